@@ -13,13 +13,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::command::tool;
-use crate::wait::{SHORT, wait_until};
+use crate::wait::{SHORT, eventually};
 
 /// Kills the processes and unmounts the mounts that belong to the directory. It continues after
 /// errors.
 pub(crate) fn remove_all_below(dir: &Path) {
     let mut cgroups = BTreeSet::new();
-    let ended = wait_until("the end of all processes", SHORT, || {
+    let ended = eventually("the end of all processes", SHORT, || {
         let pids = processes_of(dir);
         for pid in &pids {
             cgroups.extend(cgroups_of(*pid));

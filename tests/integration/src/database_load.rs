@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::postgres::{self, Client};
-use crate::{Host, LONG, Lab, cleanup, containers, in_namespace, wait_for, wait_until};
+use crate::{Host, LONG, Lab, cleanup, containers, eventually, in_namespace};
 
 /// A way to lose the database's host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ impl Host {
     /// # Errors
     /// Fails if it has none in time.
     pub fn retained_volume(&self) -> Result<String> {
-        wait_for("a kept volume", LONG, || {
+        eventually("a kept volume", LONG, || {
             Ok(self.shoal(&["volume", "ls", "-q", "-f", "name=.kept-"])?.lines()?.pop())
         })
     }
@@ -172,7 +172,7 @@ impl<'a> Bank<'a> {
     /// Fails if there is none in time.
     pub fn standby(&self) -> Result<&'a Host> {
         let since = now();
-        wait_for("a new copy", 5 * LONG, || {
+        eventually("a new copy", 5 * LONG, || {
             let waited = (now() - since).as_secs();
             let copy = self.lab.host(1).volume_column("data", "Copy")?.concat();
             let (name, age) = copy.split_once(", ").context(copy.clone())?;
@@ -232,7 +232,7 @@ impl<'a> Bank<'a> {
         let manager = self.lab.hosts().iter().find(is_there).context("no other host")?;
         if loss == Loss::PlugBeforeStandby {
             standby.kill().and_then(|()| standby.start())?;
-            wait_until("the reason of the wait", LONG, || {
+            eventually("the reason of the wait", LONG, || {
                 Ok(manager.shoal(&["explain", "service", "db"])?.ok()?.contains("is not known"))
             })?;
             ensure!(self.last_answer(standby) < since, "it was started unasked");
@@ -297,7 +297,7 @@ impl<'a> Bank<'a> {
         let moment = Duration::from_nanos(moment.context("no backup is listed")?);
         self.first_answer(primary, now())?;
         self.shared.is_over.store(true, Ordering::Relaxed);
-        wait_until("the clients' end", LONG, || {
+        eventually("the clients' end", LONG, || {
             Ok(self.clients.iter().all(JoinHandle::is_finished))
         })?;
         self.shared.transactions().iter_mut().for_each(|item| item.host = "the old data".into());
@@ -306,7 +306,7 @@ impl<'a> Bank<'a> {
     }
 
     fn first_answer(&self, host: &Host, since: Duration) -> Result<Duration> {
-        wait_for(&format!("an answer on {}", host.name()), LONG, || {
+        eventually(&format!("an answer on {}", host.name()), LONG, || {
             let all = self.shared.transactions();
             let own = all.iter().filter(|item| item.host == host.name() && item.begun > since);
             Ok(own.filter_map(|item| item.confirmed).min())

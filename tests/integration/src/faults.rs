@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::Result;
 
-use crate::{Host, SHORT, wait_until};
+use crate::{Host, SHORT, eventually};
 
 const DAEMON_FILE: &str = "daemon.faults";
 
@@ -36,6 +36,6 @@ impl Host {
         fs::write(&next, faults)?;
         fs::rename(next, self.run_dir().join(DAEMON_FILE))?;
 
-        wait_until("the injection", SHORT, || Ok(reads() > before || self.exit_status()?.is_some()))
+        eventually("the injection", SHORT, || Ok(reads() > before || self.exit_status()?.is_some()))
     }
 }

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 
 use crate::command::run;
 use crate::host::Host;
 use crate::lab::{Lab, program};
-use crate::wait::{LONG, SHORT, wait_for, wait_until};
+use crate::wait::{LONG, SHORT, eventually};
 
 /// The image that every host of [`joined`] has.
 pub const IMAGE: &str = "shoal/whoami:latest";
@@ -27,7 +27,7 @@ pub fn booted(count: usize) -> Result<Lab> {
         host.spawn()?;
     }
     for host in lab.hosts() {
-        wait_until(&format!("the daemon of {}", host.name()), SHORT, || {
+        eventually(&format!("the daemon of {}", host.name()), SHORT, || {
             host.shoal(&["version"])?.ok().map(|_| true)
         })?;
     }
@@ -46,14 +46,7 @@ pub fn joined(managers: usize, workers: usize) -> Result<Lab> {
         host.join(first, if index < managers { "manager" } else { "worker" })?;
     }
     load_image(&lab)?;
-    first.wait_for_nodes(managers + workers, LONG)?;
-    wait_until("all managers to vote", LONG, || {
-        let lines = first.shoal(&["node", "ls", "--format", "{{.ManagerStatus}}"])?.lines()?;
-        let voting = lines.iter().filter(|line| *line == "Leader" || *line == "Reachable");
-        let count = voting.count();
-        ensure!(count == managers, "{count} of {managers}");
-        Ok(true)
-    })?;
+    lab.settle()?;
     Ok(lab)
 }
 
@@ -82,6 +75,7 @@ pub fn running(managers: usize, workers: usize, name: &str, replicas: usize) -> 
     let args = ["service", "create", "-d", "--name", name, "--replicas", &count, IMAGE];
     lab.host(1).shoal(&args)?.ok()?;
     lab.host(1).wait_for_running(name, replicas, LONG)?;
+    lab.settle()?;
     Ok(lab)
 }
 
@@ -155,7 +149,7 @@ impl Host {
     /// # Errors
     /// Fails if they are not in time.
     pub fn wait_for_nodes(&self, count: usize, deadline: Duration) -> Result<()> {
-        wait_until(&format!("{count} ready nodes"), deadline, || {
+        eventually(&format!("{count} ready nodes"), deadline, || {
             let lines = self.shoal(&["node", "ls", "--format", "{{.Status}}"])?.lines()?;
             Ok(lines.iter().filter(|status| status.starts_with("Ready")).count() == count)
         })
@@ -199,7 +193,7 @@ impl Host {
         count: usize,
         deadline: Duration,
     ) -> Result<Vec<Task>> {
-        wait_for(&format!("{count} running tasks of {service}"), deadline, || {
+        eventually(&format!("{count} running tasks of {service}"), deadline, || {
             let tasks = self.tasks(service)?;
             let running: Vec<Task> =
                 tasks.iter().filter(|task| task.is_running()).cloned().collect();

@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::command::{CommandOutput, run, tool};
 use crate::lab::program;
-use crate::wait::{SHORT, wait_until};
+use crate::wait::{SHORT, eventually};
 
 pub struct Host {
     name: String,
@@ -95,7 +95,7 @@ impl Host {
     /// Fails if it runs already, cannot be started or does not answer.
     pub fn start(&self) -> Result<()> {
         self.spawn()?;
-        wait_until(&format!("the daemon of {}", self.name), SHORT, || {
+        eventually(&format!("the daemon of {}", self.name), SHORT, || {
             if let Some(status) = self.exit_status()? {
                 bail!("the daemon ended with {status}: {}", self.log_tail(20));
             }
@@ -230,7 +230,7 @@ impl Host {
     pub fn kill_netd(&self) -> Result<()> {
         let pid = self.netd()?;
         kill(pid, Signal::SIGKILL)?;
-        wait_until("the end of netd", SHORT, || Ok(self.netd().map_or(true, |now| now != pid)))
+        eventually("the end of netd", SHORT, || Ok(self.netd().map_or(true, |now| now != pid)))
     }
 
     /// Returns the daemon's exit status, if it has exited.
@@ -262,7 +262,7 @@ impl Host {
     /// Fails if it does not end in time.
     pub fn stop(&self) -> Result<()> {
         self.signal(Signal::SIGTERM)?;
-        wait_until("the daemon's end", SHORT, || Ok(self.exit_status()?.is_some()))?;
+        eventually("the daemon's end", SHORT, || Ok(self.exit_status()?.is_some()))?;
         self.lock().take();
         Ok(())
     }

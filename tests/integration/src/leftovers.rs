@@ -28,7 +28,7 @@ impl Leftovers {
     /// Fails if the host does not come to rest.
     pub fn baseline(host: &Host) -> Result<Self> {
         let layers = host.data_dir().join("layers");
-        crate::wait_for("no layer to be on its way", crate::LONG, || {
+        crate::eventually("no layer to be on its way", crate::LONG, || {
             let now = Self::of(host)?;
             Ok(now.layers.iter().all(|path| path.starts_with(&layers)).then_some(now))
         })

@@ -62,5 +62,5 @@ pub use traffic::{
     WhoamiResponse, connections, connects_to, in_namespace, udp_refused, whoami_tcp, whoami_udp,
     whoami_with_marker,
 };
-pub use wait::{LONG, SHORT, wait_for, wait_until};
+pub use wait::{LONG, Observation, SHORT, eventually};
 pub use webhook::Webhook;

@@ -10,7 +10,7 @@ use std::net::TcpStream;
 use anyhow::{Context, Result, bail};
 
 use crate::command::tool;
-use crate::{Host, LONG, Lab, in_namespace, wait_for};
+use crate::{Host, LONG, Lab, eventually, in_namespace};
 
 /// An image that runs this machine's binaries when [`MACHINE_MOUNT`] is mounted.
 pub const MACHINE_IMAGE: &str = "shoal/machine:latest";
@@ -60,7 +60,7 @@ pub(crate) fn find<'a>(
     hosts: impl Iterator<Item = &'a Host> + Clone,
 ) -> Result<(&'a Host, Client)> {
     let answers = |host: &'a Host| Some((host, in_namespace(&host.netns(), Client::connect).ok()?));
-    wait_for("the database", LONG, || Ok(hosts.clone().find_map(answers)))
+    eventually("the database", LONG, || Ok(hosts.clone().find_map(answers)))
 }
 
 pub(crate) struct Client(BufReader<TcpStream>);

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::host::Host;
 use crate::lab::Lab;
-use crate::wait::{SHORT, wait_until};
+use crate::wait::{SHORT, eventually};
 
 /// The port on which the lab's hosts reach the registry.
 const PORT: u16 = 5000;
@@ -37,7 +37,7 @@ impl Registry {
             let mut command = Command::new("nsenter");
             command.arg(format!("--net=/run/netns/{}", host.namespace())).arg(PROGRAM);
             registry.start(&mut command)?;
-            wait_until("the registry", SHORT, || is_reached(host))?;
+            eventually("the registry", SHORT, || is_reached(host))?;
         }
         Ok(registry)
     }
@@ -50,7 +50,7 @@ impl Registry {
         let port = testkit::ports::reserve()?.port();
         let mut registry = Self::new(dir, port, None)?;
         registry.start(&mut Command::new(PROGRAM))?;
-        wait_until("the registry", SHORT, || Ok(TcpStream::connect(("127.0.0.1", port)).is_ok()))?;
+        eventually("the registry", SHORT, || Ok(TcpStream::connect(("127.0.0.1", port)).is_ok()))?;
         Ok(registry)
     }
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Result;
 
-use crate::{Host, LONG, Lab, wait_until};
+use crate::{Host, LONG, Lab, eventually};
 
 pub const S3_KEY: [&str; 2] = ["AWS_ACCESS_KEY_ID=someone", "AWS_SECRET_ACCESS_KEY=secret-word"];
 pub const S3_ENDPOINT: &str = "http://127.0.0.1:8333";
@@ -39,6 +39,6 @@ pub fn serve_s3(lab: &Lab, host: &Host) -> Result<Option<String>> {
          -H x-amz-content-sha256:UNSIGNED-PAYLOAD {S3_ENDPOINT}/vault"
     );
     let make: Vec<&str> = make.split(' ').collect();
-    wait_until("the bucket", LONG, || host.inside("curl", &make)?.ok().map(|_| true))?;
+    eventually("the bucket", LONG, || host.inside("curl", &make)?.ok().map(|_| true))?;
     Ok(Some(format!("{}\nAWS_ENDPOINT_URL={S3_ENDPOINT}", S3_KEY.join("\n"))))
 }

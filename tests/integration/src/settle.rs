@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::{Result, bail, ensure};
 
-use crate::{Host, LONG, Lab, SHORT, wait_until};
+use crate::{Host, LONG, Lab, SHORT, eventually};
 
 impl Lab {
     /// Waits until there is a leader, every running daemon of the cluster is ready, every running
@@ -18,7 +18,7 @@ impl Lab {
     /// # Errors
     /// Fails if the cluster doesn't settle in time.
     pub fn settle(&self) -> Result<()> {
-        wait_until("the cluster to settle", LONG, || {
+        eventually("the cluster to settle", LONG, || {
             let mut running = Vec::new();
             for host in self.hosts() {
                 if host.exit_status()?.is_none() {

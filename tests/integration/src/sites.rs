@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::command::tool;
 use crate::host::Host;
 use crate::lab::Lab;
-use crate::{IMAGE, LONG, Task, cleanup, wait_for};
+use crate::{IMAGE, LONG, Task, cleanup, eventually};
 
 /// How a site is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,7 +231,7 @@ pub fn deploy_everywhere<'a>(
     let place = |host: &'a Host| {
         let task = tasks.iter().find(|it| it.node == host.name()).context("no task")?.clone();
         let address =
-            wait_for("its address", LONG, || host.address_of(&task, &task.id[..12]).map(Some))?;
+            eventually("its address", LONG, || host.address_of(&task, &task.id[..12]).map(Some))?;
         Ok(PlacedTask { host, task, address })
     };
     lab.hosts().iter().map(place).collect()

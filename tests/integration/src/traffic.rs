@@ -17,7 +17,7 @@ use crate::command::{CommandOutput, run};
 use crate::fixture::Task;
 use crate::host::Host;
 use crate::lab::{Lab, v6_address};
-use crate::wait::{SHORT, wait_for};
+use crate::wait::{SHORT, eventually};
 
 /// Answer to a request: the task that gave it, its node, and the client address that it saw.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -194,7 +194,7 @@ impl Host {
     /// # Errors
     /// Fails if there is none in time.
     pub fn address_of(&self, task: &Task, name: &str) -> Result<IpAddr> {
-        wait_for(name, SHORT, || Ok(self.resolve(&task.id, "a", name)?.first().copied()))
+        eventually(name, SHORT, || Ok(self.resolve(&task.id, "a", name)?.first().copied()))
     }
 
     /// Runs a program in the network namespace of a task's container.

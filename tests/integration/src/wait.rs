@@ -10,19 +10,43 @@ pub const SHORT: Duration = Duration::from_secs(30);
 /// Time limit for steps that take a down grace, an election or the pull of an image.
 pub const LONG: Duration = Duration::from_secs(120);
 
-/// Polls until the closure returns a value. On a timeout, its last error is reported.
+/// The result of one poll. `true` and `Some` end the wait.
+pub trait Observation {
+    type Value;
+
+    fn into_value(self) -> Option<Self::Value>;
+}
+
+impl Observation for bool {
+    type Value = ();
+
+    fn into_value(self) -> Option<()> {
+        self.then_some(())
+    }
+}
+
+impl<T> Observation for Option<T> {
+    type Value = T;
+
+    fn into_value(self) -> Option<T> {
+        self
+    }
+}
+
+/// Polls until the closure returns `true` or a value. An error counts as "not yet", and a timeout
+/// reports the last one.
 ///
 /// # Errors
 /// Fails if the deadline has passed.
-pub fn wait_for<T>(
+pub fn eventually<O: Observation>(
     what: &str,
     deadline: Duration,
-    mut look: impl FnMut() -> Result<Option<T>>,
-) -> Result<T> {
+    mut look: impl FnMut() -> Result<O>,
+) -> Result<O::Value> {
     let started = Instant::now();
     loop {
         let looked = Instant::now();
-        let seen = match look() {
+        let seen = match look().map(O::into_value) {
             Ok(Some(value)) => return Ok(value),
             Ok(None) => "not yet".to_owned(),
             Err(error) => format!("{error:#}"),
@@ -32,18 +56,6 @@ pub fn wait_for<T>(
         }
         std::thread::sleep((looked.elapsed() * 3).clamp(PERIOD_MIN, PERIOD_MAX));
     }
-}
-
-/// Polls until the closure returns `true`.
-///
-/// # Errors
-/// Fails if the deadline has passed.
-pub fn wait_until(
-    what: &str,
-    deadline: Duration,
-    mut look: impl FnMut() -> Result<bool>,
-) -> Result<()> {
-    wait_for(what, deadline, || Ok(look()?.then_some(())))
 }
 
 /// The pause between two polls is three times as long as a poll took. Most polls start a program,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use integration::{Host, IMAGE, LONG, Lab, joined, load_image, program, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, eventually, joined, load_image, program};
 
 fn tasks(host: &Host) -> BTreeSet<String> {
     let tasks = host.wait_for_running("web", 3, LONG).unwrap();
@@ -59,7 +59,7 @@ fn every_manager_deploys_at_every_step_and_no_container_is_replaced() {
         deploy(&lab, step + 1);
         assert_eq!(tasks(host), before, "after {}", host.name());
     }
-    wait_until("the managers to write what all of them read", LONG, || {
+    eventually("the managers to write what all of them read", LONG, || {
         Ok(level(first) == types::limits::FORMAT_LEVEL)
     })
     .unwrap();
@@ -67,7 +67,7 @@ fn every_manager_deploys_at_every_step_and_no_container_is_replaced() {
     first.shoal(&words).unwrap().ok().unwrap();
     assert!(tasks(first).is_disjoint(&before));
     // By now, the descriptions that nodes reported earlier are known too.
-    wait_until("another authority", LONG, || {
+    eventually("another authority", LONG, || {
         first.shoal(&["swarm", "ca", "--rotate", "-q"])?.ok().map(|_| true)
     })
     .unwrap();
@@ -98,7 +98,7 @@ fn an_earlier_release_refuses_a_standalone_container_and_harms_nothing() {
 
     choose("SHOAL_BIN");
     host.spawn().unwrap();
-    wait_until("the earlier daemon's end", LONG, || Ok(host.exit_status()?.is_some())).unwrap();
+    eventually("the earlier daemon's end", LONG, || Ok(host.exit_status()?.is_some())).unwrap();
     let log = host.log().split_off(logged);
     let directory = host.data_dir();
     assert_eq!(host.exit_status().unwrap().unwrap(), "exit status: 1", "{log}");
@@ -148,21 +148,21 @@ fn keys_that_are_valid_for_the_apis_name_are_replaced_and_every_name_stays_serve
         host.set_program(program("shoal", "SHOAL_NEW_BIN", false).unwrap());
         host.start().unwrap();
     };
-    wait_until("the names", LONG, || sites().map(|_| true)).unwrap();
+    eventually("the names", LONG, || sites().map(|_| true)).unwrap();
     let old_api = api(worker).unwrap();
     let old_sites = sites().unwrap();
 
     upgrade(manager);
-    wait_until("a new key for the API", LONG, || Ok(api(manager)? != old_api)).unwrap();
-    wait_until("the worker to lose it", LONG, || Ok(api(worker)? == old_sites[0])).unwrap();
+    eventually("a new key for the API", LONG, || Ok(api(manager)? != old_api)).unwrap();
+    eventually("the worker to lose it", LONG, || Ok(api(worker)? == old_sites[0])).unwrap();
     assert_eq!(sites().unwrap(), old_sites);
 
     upgrade(worker);
-    wait_until("a new key for the wildcard", LONG, || Ok(sites()?[0] != old_sites[0])).unwrap();
-    wait_until("the report", LONG, || {
+    eventually("a new key for the wildcard", LONG, || Ok(sites()?[0] != old_sites[0])).unwrap();
+    eventually("the report", LONG, || {
         Ok(manager.run("web ls")?.contains("workers have had its key"))
     })
     .unwrap();
     assert_eq!(sites().unwrap()[1..], old_sites[1..]);
-    wait_until("the worker to refuse the API", LONG, || Ok(api(worker).is_err())).unwrap();
+    eventually("the worker to refuse the API", LONG, || Ok(api(worker).is_err())).unwrap();
 }

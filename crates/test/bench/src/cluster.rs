@@ -212,7 +212,7 @@ fn measure_failover(fleet: &Fleet, state: &str, show: Show<'_>) -> Result<()> {
     show(&format!("leader killed with {state}, replaced"), "tasks", replaced as f64)?;
     let stopped = counters.stopped_tasks.load(Ordering::Relaxed);
     ensure!(stopped == 0, "the cluster stopped {stopped} healthy tasks");
-    integration::wait_until("the former leader to return", TIMEOUT * 2, || {
+    integration::eventually("the former leader to return", TIMEOUT * 2, || {
         Ok(leader.run("info --format {{.Swarm.ControlAvailable}}")?.trim() == "true")
     })
 }

@@ -3,7 +3,7 @@
 //! The tests' daemons log at the debug level, which costs more than an idle node does.
 
 use anyhow::{Context, Result};
-use integration::{Host, LONG, Lab, load_image, wait_until};
+use integration::{Host, LONG, Lab, eventually, load_image};
 
 pub(crate) fn cluster_of(managers: usize, workers: usize) -> Result<Lab> {
     let lab = Lab::new(managers + workers)?;
@@ -17,7 +17,7 @@ pub(crate) fn cluster_of(managers: usize, workers: usize) -> Result<Lab> {
         host.join(first, if index < managers { "manager" } else { "worker" })?;
     }
     load_image(&lab)?;
-    wait_until("a leader", LONG, || Ok(first.leader().is_ok()))?;
+    eventually("a leader", LONG, || Ok(first.leader().is_ok()))?;
     Ok(lab)
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use hyper_util::rt::TokioIo;
-use integration::{Host, IMAGE, LONG, Lab, in_namespace, joined, wait_until, whoami_tcp};
+use integration::{Host, IMAGE, LONG, Lab, eventually, in_namespace, joined, whoami_tcp};
 use tonic::transport::Endpoint;
 use wire::v1::control_client::ControlClient;
 use wire::v1::{ListTasksRequest, TaskState};
@@ -84,7 +84,7 @@ fn one_trial(
     let create = ["service", "create", "-d", "--name", &name, "--network", "back", "-p", &port];
     manager.shoal(&[&create[..], &["--replicas", "0", IMAGE]].concat())?.ok()?;
     let mut virtual_address = None;
-    wait_until("the name on every node", LONG, || {
+    eventually("the name on every node", LONG, || {
         for item in asking {
             let requested = name.clone();
             match in_namespace(&item.inside, move || look_up(&requested))? {

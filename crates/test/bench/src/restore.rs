@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use integration::{Host, LONG, S3_ENDPOINT, S3_KEY, joined, serve_s3, wait_until};
+use integration::{Host, LONG, S3_ENDPOINT, S3_KEY, eventually, joined, serve_s3};
 
 use crate::docker::find_program;
 use crate::figure::{Figure, median};
@@ -33,7 +33,7 @@ pub fn measure() -> Result<Vec<Figure>> {
     )?;
     let content = |volume: &str| host.data_dir().join("volumes").join(volume).join("_data");
     fill(&content("data"))?;
-    wait_until("the backup", LONG, || shoal("volume backup data").map(|_| true))?;
+    eventually("the backup", LONG, || shoal("volume backup data").map(|_| true))?;
     let password = format!("RESTIC_PASSWORD={}", shoal("volume backups --key")?.trim());
     let repository = format!("s3:{S3_ENDPOINT}/vault/files");
     let mut ours = Vec::new();

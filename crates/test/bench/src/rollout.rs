@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use integration::{Host, IMAGE, wait_until};
+use integration::{Host, IMAGE, eventually};
 
 use crate::cpu::{group_times, percent_of_a_core};
 use crate::figure::{Figure, median};
@@ -38,7 +38,7 @@ pub fn measure() -> Result<Vec<Figure>> {
     let before = group_times(&groups)?;
     let started = Instant::now();
     manager.run("service update -d --force web")?;
-    wait_until("the update to complete", TIMEOUT, || {
+    eventually("the update to complete", TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(500));
         let format = "{{if .UpdateStatus}}{{.UpdateStatus.State}}{{end}}";
         let state = manager.shoal(&["service", "inspect", "--format", format, "web"])?.ok()?;

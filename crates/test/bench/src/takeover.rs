@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use integration::{Host, IMAGE, LONG, Lab, joined, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, eventually, joined};
 
 use crate::figure::{Figure, median};
 
@@ -63,13 +63,13 @@ fn lose_leader(lab: &Lab, trial: usize, lose: Loss, restore: Loss) -> Result<f64
     }
     let took = started.elapsed();
     restore(leader)?;
-    wait_until("all managers to be back", LONG, || {
+    eventually("all managers to be back", LONG, || {
         let format = "{{.Status}} {{.ManagerStatus}}";
         let lines = requested.shoal(&["node", "ls", "--format", format])?.lines()?;
         let well = |line: &&String| *line == "Ready Leader" || *line == "Ready Reachable";
         Ok(lines.iter().filter(well).count() == 3)
     })?;
     // The manager that was down may not know the leader yet.
-    wait_until("its own view of the leader", LONG, || Ok(lab.host(1).leader().is_ok()))?;
+    eventually("its own view of the leader", LONG, || Ok(lab.host(1).leader().is_ok()))?;
     Ok(took.as_secs_f64() * 1e3)
 }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use integration::{
-    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined,
 };
 use serde_json::json;
 use testkit::servers::{HAPROXY, TRAEFIK, path_or_name};
@@ -138,7 +138,7 @@ fn spawn_in(host: &Host, words: &str) -> Result<Child> {
 }
 
 fn wait_until_served(lab: &Lab, port: u16) -> Result<()> {
-    wait_until("the proxy", LONG, || Ok(send(lab, port, "--h1", 1)? == 1))
+    eventually("the proxy", LONG, || Ok(send(lab, port, "--h1", 1)? == 1))
 }
 
 /// Returns the number of requests that have succeeded.
@@ -169,13 +169,13 @@ fn lost_requests(lab: &Lab) -> Result<Figure> {
     let change = || -> Result<()> {
         manager.run("service update --env-add A=1 shop")?;
         manager.run(&format!("node update --availability drain {}", door.name()))?;
-        wait_until("the drain", LONG, || {
+        eventually("the drain", LONG, || {
             Ok(manager.spread("shop")?.get(manager.name()) == Some(&4))
         })?;
         door.stop()?;
         door.use_another_build()?;
         door.start()?;
-        wait_until("the new proxy", LONG, || {
+        eventually("the new proxy", LONG, || {
             Ok(door.log().matches("starting the HTTP proxy").count() == 2)
         })
     };

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::{CommandOutput, Host, Lab, SHORT, program, wait_until};
+use crate::{CommandOutput, Host, Lab, SHORT, eventually, program};
 
 /// A project's directory, and the node that runs it.
 pub struct Project<'a> {
@@ -91,13 +91,13 @@ impl<'a> Project<'a> {
         self.write("src/skipped.tmp", "");
         // Keep rewriting the file, because there is no signal that the command has started
         // watching. Docker's plugin only syncs after half a second without changes.
-        let copied = wait_until("the file to come", SHORT, || {
+        let copied = eventually("the file to come", SHORT, || {
             self.write("src/page", "new");
             std::thread::sleep(std::time::Duration::from_millis(700));
             Ok(inside() == "page\n")
         });
         fs::remove_file(self.dir.join("src/page")).unwrap();
-        let removed = wait_until("the file to go", SHORT, || Ok(inside().is_empty()));
+        let removed = eventually("the file to go", SHORT, || Ok(inside().is_empty()));
         child.kill().and(child.wait()).unwrap();
         copied.and(removed).unwrap();
     }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value as Json;
 
 use super::web::get_json;
-use crate::{Host, LONG, Lab, SHORT, in_namespace, wait_until};
+use crate::{Host, LONG, Lab, SHORT, eventually, in_namespace};
 
 /// A host name, as the lab's client reaches it through one node.
 #[derive(Clone)]
@@ -56,7 +56,7 @@ impl Website {
     }
 
     pub fn wait_for_version(&self, expected: &str) {
-        wait_until(&self.name, LONG, || self.check_version(expected).map(|()| true)).unwrap();
+        eventually(&self.name, LONG, || self.check_version(expected).map(|()| true)).unwrap();
     }
 
     /// Starts clients that repeat a request, and pause after each response.

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use super::cli::run;
 use super::metrics::PORT;
-use crate::{Host, Lab, SHORT, program, wait_until};
+use crate::{Host, Lab, SHORT, eventually, program};
 
 /// Hosts without images, of which the first `members` are a cluster with one manager.
 pub fn cluster(hosts: usize, members: usize) -> Lab {
@@ -56,5 +56,5 @@ pub fn has(host: &Host, image: &str) -> bool {
 
 pub fn wait_for_copies(lab: &Lab, image: &str, count: usize) {
     let copies = || lab.hosts().iter().filter(|host| has(host, image)).count();
-    wait_until(&format!("{count} copies"), SHORT, || Ok(copies() == count)).unwrap();
+    eventually(&format!("{count} copies"), SHORT, || Ok(copies() == count)).unwrap();
 }

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use crate::command::tool;
-use crate::{Host, LONG, SHORT, wait_until};
+use crate::{Host, LONG, SHORT, eventually};
 
 /// The commands that write a key, in each format that a CA's key comes in.
 pub const RSA_PKCS1: &str = "genrsa -traditional";
@@ -82,7 +82,7 @@ pub fn openssl(line: &str) -> Result<String> {
 
 /// Waits until the rotation is over, and `count` nodes are ready.
 pub fn wait_for_rotation(manager: &Host, count: usize) {
-    wait_until("the end of the CA rotation", LONG, || {
+    eventually("the end of the CA rotation", LONG, || {
         let rotates = manager.run("info --format {{.Swarm.Cluster.RootRotationInProgress}}")?;
         let nodes = manager.run("node ls --format {{.Status}}/{{.TLSStatus}}")?;
         let ready = nodes.lines().filter(|line| *line == "Ready/Ready").count();
@@ -124,7 +124,7 @@ impl Cfssl {
 
         let spec = format!("protocol=cfssl,url=https://{address}:8888/api/v1/cfssl/sign");
         let started = Self { process, spec };
-        wait_until("cfssl", SHORT, || Ok(host.inside("ss", &["-Hltn"])?.ok()?.contains(":8888")))?;
+        eventually("cfssl", SHORT, || Ok(host.inside("ss", &["-Hltn"])?.ok()?.contains(":8888")))?;
         Ok(started)
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::{Host, LONG, Lab, joined, wait_until};
+use crate::{Host, LONG, Lab, eventually, joined};
 
 /// Sends requests from the lab's client to `host`. The CA is in the lab's `ca.pem`.
 pub fn curl(lab: &Lab, host: &Host, args: &str) -> Result<String> {
@@ -17,7 +17,7 @@ pub fn status(lab: &Lab, host: &Host, args: &str) -> Result<String> {
 }
 
 pub fn wait_for_status(lab: &Lab, host: &Host, args: &str, expected: &str) {
-    wait_until(&format!("status {expected} for {args}"), LONG, || {
+    eventually(&format!("status {expected} for {args}"), LONG, || {
         let found = status(lab, host, args)?;
         ensure!(found == expected, "the status is {found}");
         Ok(true)

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use integration::steps::web::{curl, lab_with_client, wait_for_status};
-use integration::{Host, IMAGE, LONG, Lab, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, eventually};
 use serde_json::json;
 
 /// The requests that an order consists of.
@@ -95,7 +95,7 @@ impl Pebble {
             &file("ca.pem"),
             &root,
         ];
-        wait_until("Pebble", LONG, || Ok(lab.client().inside("curl", &fetch)?.code == 0))
+        eventually("Pebble", LONG, || Ok(lab.client().inside("curl", &fetch)?.code == 0))
             .expect("the package pebble is needed");
         for host in lab.hosts() {
             host.set_wrapper_command(&["env", &format!("SSL_CERT_FILE={}", file("pebble-ca.pem"))]);
@@ -104,7 +104,7 @@ impl Pebble {
             host.start().unwrap();
         }
         let update = format!("swarm update --acme-url https://{address}:14000/dir");
-        wait_until("the setting", LONG, || lab.host(1).run(&update).map(|_| true)).unwrap();
+        eventually("the setting", LONG, || lab.host(1).run(&update).map(|_| true)).unwrap();
         pebble
     }
 
@@ -173,7 +173,7 @@ fn a_certificate_is_renewed_when_due_although_the_leader_is_killed() {
         leader.kill().unwrap();
         leader.start().unwrap();
         for host in lab.hosts() {
-            wait_until("the new certificate", LONG, || Ok(served(host)? != before)).unwrap();
+            eventually("the new certificate", LONG, || Ok(served(host)? != before)).unwrap();
         }
     }
 }
@@ -202,7 +202,7 @@ fn certificates_are_renewed_wildcards_use_the_hook_and_failures_are_reported() {
     assert!(failure.contains("run `shoal web renew shop.example.com`"), "{failure}");
     let failure = manager.attempt("web renew shop.example.com").unwrap().failure().unwrap();
     assert!(failure.contains("cannot renew shop.example.com"), "{failure}");
-    wait_until("the reason", LONG, || {
+    eventually("the reason", LONG, || {
         Ok(manager.run("explain shop")?.contains("cannot renew the certificate"))
     })
     .unwrap();

@@ -1,7 +1,7 @@
 //! Tests `status`, and alerts from real managers to a webhook, across a change of leader.
 
 use anyhow::ensure;
-use integration::{IMAGE, LONG, Webhook, joined, wait_until};
+use integration::{IMAGE, LONG, Webhook, eventually, joined};
 use serde_json::Value;
 
 #[test]
@@ -27,16 +27,16 @@ fn a_dead_leader_is_one_alert_and_one_all_clear() {
     };
     leader.kill().unwrap();
     let beats = webhook.received("/beat").len();
-    wait_until("the alert", LONG, || Ok(!messages().is_empty())).unwrap();
+    eventually("the alert", LONG, || Ok(!messages().is_empty())).unwrap();
     assert!(webhook.received("/beat").len() > beats + 1);
-    wait_until("the problems", LONG, || {
+    eventually("the problems", LONG, || {
         let status = other.attempt("status --format {{.Kind}}")?;
         ensure!(status.out == "node-down\nquorum-at-risk\nbelow-replicas\n", "{status:?}");
         Ok(status.code == 1)
     })
     .unwrap();
     leader.start().unwrap();
-    wait_until("the all-clear", LONG, || Ok(messages().len() > 1)).unwrap();
+    eventually("the all-clear", LONG, || Ok(messages().len() > 1)).unwrap();
     other.run("status").unwrap();
     let [alert, clear] = &messages()[..] else { panic!("{:#?}", messages()) };
     assert_eq!([&alert["status"], &clear["status"]], ["firing", "resolved"]);
@@ -56,7 +56,7 @@ fn status_names_a_node_that_has_not_returned_with_its_manager() {
     worker.kill().unwrap();
     manager.start().unwrap();
 
-    wait_until("the missing node", LONG, || {
+    eventually("the missing node", LONG, || {
         let status = manager.attempt("status")?;
         assert_ne!(status.code, 0, "{status:?}");
         Ok(status.out.contains("node h2 "))
@@ -64,5 +64,5 @@ fn status_names_a_node_that_has_not_returned_with_its_manager() {
     .unwrap();
 
     worker.start().unwrap();
-    wait_until("no problems", LONG, || manager.run("status").map(|_| true)).unwrap();
+    eventually("no problems", LONG, || manager.run("status").map(|_| true)).unwrap();
 }

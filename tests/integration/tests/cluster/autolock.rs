@@ -1,6 +1,6 @@
 //! Tests autolock, which encrypts the managers' keys on disk.
 
-use integration::{CommandOutput, Host, IMAGE, LONG, containers, joined, program, wait_until};
+use integration::{CommandOutput, Host, IMAGE, LONG, containers, eventually, joined, program};
 
 /// Passes the unlock key as a script would.
 fn unlock(host: &Host, key: &str) -> CommandOutput {
@@ -13,7 +13,7 @@ fn unlock(host: &Host, key: &str) -> CommandOutput {
 
 fn wait_for_keys(host: &Host, are_locked: bool) {
     let dir = host.data_dir().join("swarm/certificates");
-    wait_until("the keys on the disk", LONG, || {
+    eventually("the keys on the disk", LONG, || {
         for name in ["node.key", "data.key"] {
             let text = std::fs::read_to_string(dir.join(name))?;
             if text.starts_with("shoal-locked 1\n") != are_locked {
@@ -53,7 +53,7 @@ fn a_locked_manager_waits_for_its_key_while_containers_keep_running() {
         assert!(rejected.err.contains("invalid key provided"), "{rejected:?}");
     }
     unlock(host, &first).ok().unwrap();
-    wait_until("the manager", LONG, || Ok(host.shoal(&["node", "ls"])?.code == 0)).unwrap();
+    eventually("the manager", LONG, || Ok(host.shoal(&["node", "ls"])?.code == 0)).unwrap();
     assert_eq!(host.wait_for_running("web", 1, LONG).unwrap(), before);
     assert!(unlock(host, &first).err.contains("swarm is not locked"));
 
@@ -61,13 +61,13 @@ fn a_locked_manager_waits_for_its_key_while_containers_keep_running() {
     let second = shoal(&["swarm", "unlock-key", "-q"]).trim().to_owned();
     assert_ne!(first, second);
     // Both keys work until the files have been re-encrypted with the new one.
-    wait_until("the first key to be of no use", LONG, || {
+    eventually("the first key to be of no use", LONG, || {
         restart();
         let opened = unlock(host, &first).code == 0;
         if !opened {
             unlock(host, &second).ok()?;
         }
-        wait_until("the manager", LONG, || Ok(host.shoal(&["node", "ls"])?.code == 0))?;
+        eventually("the manager", LONG, || Ok(host.shoal(&["node", "ls"])?.code == 0))?;
         Ok(!opened)
     })
     .unwrap();
@@ -75,6 +75,6 @@ fn a_locked_manager_waits_for_its_key_while_containers_keep_running() {
     shoal(&["swarm", "update", "--autolock=false"]);
     wait_for_keys(host, false);
     restart();
-    wait_until("the manager", LONG, || Ok(host.shoal(&["node", "ls"])?.code == 0)).unwrap();
+    eventually("the manager", LONG, || Ok(host.shoal(&["node", "ls"])?.code == 0)).unwrap();
     assert_eq!(host.wait_for_running("web", 1, LONG).unwrap(), before);
 }

@@ -1,6 +1,6 @@
 //! Checks that invalid input is rejected with an error that names the field.
 
-use integration::{IMAGE, LONG, SHORT, booted, joined, wait_for, wait_until};
+use integration::{IMAGE, LONG, SHORT, booted, eventually, joined};
 
 #[test]
 fn errors_name_the_invalid_field() {
@@ -63,7 +63,7 @@ fn an_image_that_nobody_has_is_rejected_with_its_name() {
     let image = "127.0.0.1:1/no/such:1";
     let args = ["service", "create", "-d", "--name", "none", "--restart-delay", "1s", image];
     manager.shoal(&args).unwrap().ok().unwrap();
-    let task = wait_for("a rejected task", LONG, || {
+    let task = eventually("a rejected task", LONG, || {
         Ok(manager.tasks("none")?.into_iter().find(|task| task.state == "Rejected"))
     })
     .unwrap();
@@ -110,7 +110,7 @@ fn without_a_quorum_writes_fail_and_reads_work() {
     let first = lab.host(1);
     lab.host(2).kill().unwrap();
     lab.host(3).kill().unwrap();
-    wait_until("a write to be refused", SHORT, || {
+    eventually("a write to be refused", SHORT, || {
         let args = ["service", "create", "-d", "--name", "x", IMAGE];
         let error = first.shoal(&args)?.failure()?;
         Ok(error.contains("quorum") || error.contains("leader"))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use integration::steps::busybox::{BUSYBOX, idle, script};
 use integration::steps::cli::workstation;
-use integration::{Host, IMAGE, wait_until};
+use integration::{Host, IMAGE, eventually};
 
 const WAIT: Duration = Duration::from_secs(30);
 
@@ -148,7 +148,7 @@ fn each_run_starts_with_a_clean_network_and_keeps_its_address_and_ports() {
     host.run("restart vpn").unwrap();
     script(host, "app", "ip link show tunnel0").unwrap();
     serve(host, "app");
-    wait_until("the joined container to answer", WAIT, || {
+    eventually("the joined container to answer", WAIT, || {
         seen_from(host, "127.0.0.1").map(|_| true)
     })
     .unwrap();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use integration::steps::compose::{Project, Tool};
-use integration::{CommandOutput, LONG, Registry, booted, wait_until};
+use integration::{CommandOutput, LONG, Registry, booted, eventually};
 
 const DOCKERFILE: &str = "\
 FROM box:1 AS make
@@ -159,7 +159,7 @@ fn compose_builds_what_is_missing_or_asked_for() {
     let (program, args) = site.command(Tool::Shoal, "compose --progress quiet watch --no-up");
     let mut watch = Command::new(program).args(args).current_dir(&site.dir).spawn().unwrap();
     let mut round = 0;
-    let rebuilt = wait_until("the new container, and files in it", LONG, || {
+    let rebuilt = eventually("the new container, and files in it", LONG, || {
         // Rewrite the file periodically, because there is no signal that the command has started
         // watching.
         if round % 20 == 0 {

@@ -2,7 +2,7 @@
 //! `tests/compat/builds`.
 
 use integration::steps::cli::run;
-use integration::{Host, Lab, SHORT, joined, wait_until};
+use integration::{Host, Lab, SHORT, eventually, joined};
 
 /// Builds `my/app` with one more RUN on a busybox, and returns its ID.
 fn build(host: &Host, command: &str) -> anyhow::Result<String> {
@@ -29,7 +29,7 @@ fn a_node_takes_the_cache_of_a_manager_until_it_is_pruned() {
     let of_manager = build(manager, NOISE).unwrap();
     assert_ne!(of_manager, of_worker, "a worker's image is no cache for others");
     let first = build(manager, OTHER_NOISE).unwrap();
-    wait_until("the manager's image on the worker", SHORT, || {
+    eventually("the manager's image on the worker", SHORT, || {
         Ok(worker.shoal(&["image", "inspect", &first])?.code == 0)
     })
     .unwrap();
@@ -74,7 +74,7 @@ fn the_cache_outlives_a_crash_and_keeps_its_limit() {
     let is_running = || Ok(host.inside("busybox", &["ps"])?.ok()?.contains("sleep 876543"));
     std::thread::scope(|scope| {
         scope.spawn(|| build(host, "sleep 876543").unwrap_err());
-        wait_until("the step", SHORT, is_running).unwrap();
+        eventually("the step", SHORT, is_running).unwrap();
         host.kill().unwrap();
     });
     host.start().unwrap();
@@ -90,6 +90,6 @@ fn the_cache_outlives_a_crash_and_keeps_its_limit() {
     std::fs::write(&config, "build_cache_size = \"4MB\"").unwrap();
     host.set_daemon_options(&["--config", &config.to_string_lossy()]);
     host.start().unwrap();
-    wait_until("the upper layer to go", SHORT, || Ok(count("layers") == layers - 1)).unwrap();
+    eventually("the upper layer to go", SHORT, || Ok(count("layers") == layers - 1)).unwrap();
     assert_ne!(build(host, NOISE).unwrap(), first);
 }

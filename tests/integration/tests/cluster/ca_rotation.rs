@@ -1,6 +1,6 @@
 //! Tests rotating the cluster's CA.
 
-use integration::{Host, IMAGE, LONG, booted, load_image, wait_until};
+use integration::{Host, IMAGE, LONG, booted, eventually, load_image};
 
 fn token(host: &Host) -> String {
     let shown = host.shoal(&["swarm", "join-token", "-q", "worker"]).unwrap().ok().unwrap();
@@ -14,7 +14,7 @@ fn join(host: &Host, manager: &Host, token: &str) -> integration::CommandOutput 
 }
 
 fn wait_for_ready(manager: &Host, count: usize) {
-    wait_until("every node to be ready, with a certificate that is right", LONG, || {
+    eventually("every node to be ready, with a certificate that is right", LONG, || {
         let args = ["node", "ls", "--format", "{{.Status}} {{.TLSStatus}}"];
         let lines = manager.shoal(&args)?.lines()?;
         anyhow::ensure!(lines == vec!["Ready Ready"; count], "{lines:?}");
@@ -44,7 +44,7 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     // trusted meanwhile.
     down.kill().unwrap();
     assert_eq!(shoal(&["swarm", "ca", "--rotate", "-d"]), "");
-    wait_until("the nodes that are there to follow", LONG, || {
+    eventually("the nodes that are there to follow", LONG, || {
         let args = ["node", "ls", "--format", "{{.Hostname}} {{.TLSStatus}}"];
         let mut lines = first.shoal(&args)?.lines()?;
         lines.sort();
@@ -55,7 +55,7 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
     assert_eq!((token(first), shoal(&["swarm", "ca"])), (old.clone(), before.clone()));
     join(late, first, &old).ok().unwrap();
     down.start().unwrap();
-    wait_until("the new authority", LONG, || Ok(first.shoal(&["swarm", "ca"])?.ok()? != before))
+    eventually("the new authority", LONG, || Ok(first.shoal(&["swarm", "ca"])?.ok()? != before))
         .unwrap();
     wait_for_ready(first, 4);
 
@@ -90,7 +90,7 @@ fn every_node_follows_a_new_ca_and_old_tokens_are_rejected() {
 /// The record of the node that left.
 fn departed(manager: &Host) -> String {
     let mut found = String::new();
-    wait_until("the node that left to be down", LONG, || {
+    eventually("the node that left to be down", LONG, || {
         let lines = manager.shoal(&["node", "ls", "--format", "{{.ID}} {{.Status}}"])?.lines()?;
         let down = lines.iter().find_map(|line| line.strip_suffix(" Down"));
         found = down.unwrap_or_default().to_owned();

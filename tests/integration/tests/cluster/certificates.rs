@@ -1,7 +1,7 @@
 //! Checks that certificates are renewed in time, and that an expired one is rejected with the
 //! reason.
 
-use integration::{Host, IMAGE, LONG, booted, wait_until};
+use integration::{Host, IMAGE, LONG, booted, eventually};
 
 fn init(lab: &integration::Lab) {
     let first = lab.host(1);
@@ -27,7 +27,7 @@ fn a_certificate_is_renewed_before_it_expires() {
     for host in lab.hosts() {
         host.start().unwrap();
     }
-    wait_until("a new certificate", LONG, || Ok(expires()? > before)).unwrap();
+    eventually("a new certificate", LONG, || Ok(expires()? > before)).unwrap();
     lab.host(1).wait_for_nodes(2, LONG).unwrap();
 }
 
@@ -39,7 +39,7 @@ fn an_expired_certificate_is_refused_with_the_reason() {
     worker.stop().unwrap();
     worker.set_clock_offset("+3h");
     worker.start().unwrap();
-    wait_until("the reason on the worker", LONG, || {
+    eventually("the reason on the worker", LONG, || {
         let info = worker.shoal(&["info", "--format", "{{.Swarm.Error}}"])?.ok()?;
         anyhow::ensure!(info.contains("expired"), "{info}");
         Ok(true)
@@ -63,25 +63,25 @@ fn a_node_that_the_managers_find_expired_is_refused_until_it_joins_again() {
     worker.stop().unwrap();
     // The manager renews its own certificate while the worker is down.
     restart_at(manager, "+50m");
-    wait_until("the manager's new certificate", LONG, || Ok(expires()? > before)).unwrap();
+    eventually("the manager's new certificate", LONG, || Ok(expires()? > before)).unwrap();
     restart_at(manager, "+65m");
 
     // The worker's clock is behind, so it still considers its certificate valid.
     worker.start().unwrap();
-    wait_until("the managers' refusal", LONG, || {
+    eventually("the managers' refusal", LONG, || {
         anyhow::ensure!(worker.log().contains("CertificateExpired"), "{}", worker.log_tail(3));
         Ok(true)
     })
     .unwrap();
     let status = ["node", "ls", "--filter", "name=h2", "--format", "{{.Status}}"];
-    wait_until("the worker to be down", LONG, || {
+    eventually("the worker to be down", LONG, || {
         Ok(manager.shoal(&status)?.ok()?.starts_with("Down"))
     })
     .unwrap();
 
     // With the correct time, the worker reports the problem and a fix that works.
     restart_at(worker, "+65m");
-    wait_until("the reason on the worker", LONG, || {
+    eventually("the reason on the worker", LONG, || {
         let info = worker.shoal(&["info", "--format", "{{.Swarm.Error}}"])?.ok()?;
         anyhow::ensure!(info.contains("leave the swarm and join again"), "{info}");
         Ok(true)
@@ -89,7 +89,7 @@ fn a_node_that_the_managers_find_expired_is_refused_until_it_joins_again() {
     .unwrap();
     worker.shoal(&["swarm", "leave"]).unwrap().ok().unwrap();
     worker.join(manager, "worker").unwrap();
-    wait_until("the worker to be ready", LONG, || {
+    eventually("the worker to be ready", LONG, || {
         let lines = manager.shoal(&status)?.lines()?;
         Ok(lines.iter().any(|line| line.starts_with("Ready")))
     })
@@ -110,7 +110,7 @@ fn managers_recover_after_all_their_certificates_expired() {
         host.set_clock_offset("+3h");
         host.spawn().unwrap();
     }
-    wait_until("the managers to lead again", LONG, || {
+    eventually("the managers to lead again", LONG, || {
         // A manager answers reads even without a leader.
         first.run("node update --label-add a=b h1").map(|_| true)
     })

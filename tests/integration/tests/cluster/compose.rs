@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use integration::steps::compose::{PLUGIN, Project, Tool};
-use integration::{LONG, booted, joined, wait_until};
+use integration::{LONG, booted, eventually, joined};
 use serde_json::{Value, json};
 
 /// Returns Docker's Compose plugin, or Shoal if the plugin isn't installed.
@@ -243,12 +243,12 @@ fn a_stack_remembers_its_rules_and_which_bind_sources_hold_data() {
     assert!(output.err.contains("PASSWORD") && !output.err.contains("Tq9"), "{output:?}");
     assert_eq!(site.shoal("stack diff --resolve-image never"), "No changes.");
     let explain = || site.run(Tool::Shoal, "explain shop_db").out;
-    wait_until("the missing source", LONG, || Ok(explain().contains("shop/src"))).unwrap();
+    eventually("the missing source", LONG, || Ok(explain().contains("shop/src"))).unwrap();
     assert!(!site.dir.join("src").exists());
 
     fs::rename(site.dir.join("unmounted"), site.dir.join("src")).unwrap();
     let password = || site.run(Tool::Shoal, "exec shop_db.1 env").out;
-    wait_until("the new task", LONG, || Ok(password().contains("PASSWORD=k7\n"))).unwrap();
+    eventually("the new task", LONG, || Ok(password().contains("PASSWORD=k7\n"))).unwrap();
     assert!(site.dir.join("cache").exists());
 
     site.write("compose.yml", "services: {db: {image: 'box:${TAG}'}}");
@@ -321,7 +321,7 @@ fn public_examples_come_up_with_all_three_commands() {
         site.shoal("stack deploy");
         assert_eq!(site.shoal("stack diff"), "No changes.");
         site.shoal(&format!("stack rm {}", model["name"].as_str().unwrap()));
-        wait_until("its tasks to go", LONG, || Ok(site.shoal("ps -q").is_empty())).unwrap();
+        eventually("its tasks to go", LONG, || Ok(site.shoal("ps -q").is_empty())).unwrap();
         count += 1;
     }
     assert!(count > 0);

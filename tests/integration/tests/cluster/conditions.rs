@@ -1,6 +1,6 @@
 //! Checks that `node ls` shows a node's problems, such as a skewed clock or a full disk.
 
-use integration::{Host, LONG, Lab, booted, wait_for, wait_until};
+use integration::{Host, LONG, Lab, booted, eventually};
 use serde_json::Value;
 
 /// Returns the conditions of the node `name`, as seen by the given host.
@@ -22,7 +22,7 @@ fn init(lab: &Lab) {
 }
 
 fn wait_for_condition(requested: &Host, name: &str, text: &str) {
-    wait_until(&format!("`{text}` on {name}"), LONG, || {
+    eventually(&format!("`{text}` on {name}"), LONG, || {
         let found = conditions(requested, name)?;
         anyhow::ensure!(found.contains(text), "found `{found}`");
         Ok(true)
@@ -41,13 +41,13 @@ fn a_leader_whose_clock_is_ahead_is_marked_and_another_leads() {
     let requested = lab.host(2);
     // The clocks are compared over a network, on a machine that may be busy.
     let texts: Vec<String> = (58..=62).map(|secs| format!("clock {secs} s ahead")).collect();
-    wait_until("h1 to be marked", LONG, || {
+    eventually("h1 to be marked", LONG, || {
         let found = conditions(requested, "h1")?;
         anyhow::ensure!(texts.contains(&found), "found `{found}`");
         Ok(true)
     })
     .unwrap();
-    let second = wait_for("another leader", LONG, || {
+    let second = eventually("another leader", LONG, || {
         let leader = requested.leader()?;
         Ok((leader != "h1").then_some(leader))
     })
@@ -62,14 +62,14 @@ fn a_leader_whose_clock_is_ahead_is_marked_and_another_leads() {
         _ => (lab.host(3), lab.host(2)),
     };
     second.kill().unwrap();
-    wait_until("the other one to lead", LONG, || Ok(third.leader()? == third.name())).unwrap();
+    eventually("the other one to lead", LONG, || Ok(third.leader()? == third.name())).unwrap();
     second.start().unwrap();
 
     // The condition is cleared once the clock is correct again.
     lab.host(1).stop().unwrap();
     lab.host(1).set_wrapper_command(&[]);
     lab.host(1).start().unwrap();
-    wait_until("h1 to be in order", LONG, || {
+    eventually("h1 to be in order", LONG, || {
         let found = conditions(third, "h1")?;
         anyhow::ensure!(found.is_empty(), "found `{found}`");
         Ok(true)
@@ -98,7 +98,7 @@ fn a_full_disk_is_named_on_the_managers_node() {
     for requested in lab.hosts().iter().rev() {
         wait_for_condition(requested, "h1", &text);
     }
-    wait_until("another leader", LONG, || Ok(lab.host(2).leader()? != "h1")).unwrap();
+    eventually("another leader", LONG, || Ok(lab.host(2).leader()? != "h1")).unwrap();
     let rows: Vec<Value> = ["h2", "h3"]
         .iter()
         .flat_map(|name| {
@@ -109,7 +109,7 @@ fn a_full_disk_is_named_on_the_managers_node() {
     assert!(rows.iter().all(|row| row.get("Conditions").is_none()), "{rows:?}");
 
     std::fs::remove_file(&filler).unwrap();
-    wait_until("h1 to be in order", LONG, || Ok(conditions(lab.host(2), "h1")?.is_empty()))
+    eventually("h1 to be in order", LONG, || Ok(conditions(lab.host(2), "h1")?.is_empty()))
         .unwrap();
 }
 

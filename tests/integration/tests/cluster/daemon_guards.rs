@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-use integration::{IMAGE, LONG, joined, wait_until};
+use integration::{IMAGE, LONG, eventually, joined};
 
 const SHELL: &str = "-v /bin/busybox:/bin/sh:ro";
 
@@ -32,7 +32,7 @@ fn the_debug_log_contains_no_secrets() {
     host.stop().unwrap();
     host.set_daemon_options(&["--log-level", "debug"]);
     host.start().unwrap();
-    wait_until("a leader", LONG, || host.run("network create -d overlay n").map(|_| true)).unwrap();
+    eventually("a leader", LONG, || host.run("network create -d overlay n").map(|_| true)).unwrap();
 
     let file = lab.folder().join("secret");
     for (command, text) in [("create", "hush-hush 1"), ("update", "hush-hush 2")] {
@@ -80,6 +80,6 @@ fn only_the_start_of_a_health_checks_output_is_kept() {
         let found = host.shoal(&["inspect", "loud"]).unwrap().json().unwrap();
         found[0]["State"]["Health"]["Log"][0]["Output"].as_str().map(str::len)
     };
-    wait_until("a health check", LONG, || Ok(output().is_some())).unwrap();
+    eventually("a health check", LONG, || Ok(output().is_some())).unwrap();
     assert!((4_000..5_000).contains(&output().unwrap()), "{:?}", output());
 }

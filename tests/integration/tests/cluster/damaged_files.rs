@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 
 use integration::steps::cli::run;
-use integration::{LONG, Lab, SHORT, containers, load_image, running, wait_until};
+use integration::{LONG, Lab, SHORT, containers, eventually, load_image, running};
 
 #[test]
 fn damaged_databases_are_set_aside_and_a_log_needs_force() {
@@ -17,7 +17,7 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
         names.iter().for_each(|name| fs::write(data.join(name), [0xa5; 9_000]).unwrap());
         host.start().unwrap();
         let is_aside = |name: &&str| data.join(format!("{name}.damaged")).exists();
-        wait_until("the files to be set aside", LONG, || Ok(names.iter().all(is_aside))).unwrap();
+        eventually("the files to be set aside", LONG, || Ok(names.iter().all(is_aside))).unwrap();
     };
     restart_with_damaged(&["images.redb", "networks.db"]);
     assert_eq!(containers(host).unwrap(), before);
@@ -25,7 +25,7 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     load_image(&lab).unwrap();
 
     restart_with_damaged(&["swarm/tasks.db"]);
-    wait_until("the task", LONG, || {
+    eventually("the task", LONG, || {
         Ok(host.running_tasks("web")?.len() == 1 && containers(host)?.len() == 1)
     })
     .unwrap();
@@ -34,7 +34,7 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     let key = data.join("swarm/certificates/data.key");
     fs::rename(&key, host.folder().join("key")).unwrap();
     host.start().unwrap();
-    wait_until("the start to fail", LONG, || Ok(host.run("info")?.contains("data.key is missing")))
+    eventually("the start to fail", LONG, || Ok(host.run("info")?.contains("data.key is missing")))
         .unwrap();
     assert!(!key.exists(), "a new key would hide what is wrong");
     fs::rename(host.folder().join("key"), &key).unwrap();
@@ -66,7 +66,7 @@ fn the_first_manager_rejoins_without_its_log() {
     fs::rename(host.data_dir().join("swarm/raft"), host.folder().join("damaged")).unwrap();
     host.start().unwrap();
 
-    wait_until("a write", LONG, || host.run("service scale -d web=1").map(|_| true)).unwrap();
+    eventually("a write", LONG, || host.run("service scale -d web=1").map(|_| true)).unwrap();
 }
 
 #[test]
@@ -90,13 +90,13 @@ fn a_log_that_hangs_and_a_store_that_stops_are_reported() {
     std::thread::scope(|scope| {
         scope.spawn(|| host.attempt(&write("hang")).unwrap());
         let is_report = |line: &str| line.contains("not feeding") && line.contains("raft-log");
-        wait_until("the watchdog", SHORT, || Ok(host.log().lines().any(is_report))).unwrap();
+        eventually("the watchdog", SHORT, || Ok(host.log().lines().any(is_report))).unwrap();
         host.inject("").unwrap();
     });
 
     host.inject("panic apply").unwrap();
     for command in [write("panic").as_str(), "service ls", "status"] {
-        wait_until(&format!("{command} to give the reason"), SHORT, || {
+        eventually(&format!("{command} to give the reason"), SHORT, || {
             let error = host.attempt(command)?.failure()?;
             let parts = ["this manager's store stopped", "cannot be applied", "another manager"];
             anyhow::ensure!(parts.iter().all(|part| error.contains(part)), "{error}");

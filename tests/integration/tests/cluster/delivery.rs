@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use integration::steps::delivery::{Website, is_asleep, service_field};
 use integration::steps::web::{lab_with_client, wait_for_status};
-use integration::{CommandOutput, Host, IMAGE, LONG, Lab, joined, program, wait_until};
+use integration::{CommandOutput, Host, IMAGE, LONG, Lab, eventually, joined, program};
 
 const CREATE: &str =
     "service create -q --update-monitor 500ms --rollback-monitor 500ms -e SHOAL_TASK_NAME=1";
@@ -53,7 +53,7 @@ fn task_ids(host: &Host, service: &str, count: usize) -> BTreeSet<String> {
 }
 
 fn wait_for_field(host: &Host, service: &str, pointer: &str, expected: &str) {
-    wait_until(&format!("{pointer} to be {expected}"), LONG, || {
+    eventually(&format!("{pointer} to be {expected}"), LONG, || {
         let found = service_field(host, service, pointer)?;
         ensure!(found == expected, "it is {found}");
         Ok(true)
@@ -62,7 +62,7 @@ fn wait_for_field(host: &Host, service: &str, pointer: &str, expected: &str) {
 }
 
 fn wait_for_sleep(host: &Host, service: &str) {
-    wait_until(&format!("{service} to sleep"), LONG, || is_asleep(host, service)).unwrap();
+    eventually(&format!("{service} to sleep"), LONG, || is_asleep(host, service)).unwrap();
 }
 
 #[track_caller]
@@ -138,7 +138,7 @@ fn a_failing_canary_is_rolled_back_and_a_deploy_token_promotes_a_good_one() {
 
     let held = update(host, "shop_web", 3, "--canary '1 manual'");
     assert!(held.code == 0 && held.err.contains("service promote shop_web"), "{held:?}");
-    wait_until("the canary to respond", LONG, || Ok(site.get("/")? == "3")).unwrap();
+    eventually("the canary to respond", LONG, || Ok(site.get("/")? == "3")).unwrap();
 
     wait_for_status(&lab, host, &format!("https://{}/services", host.address()), "401");
     assert_fails(promote_with_token(&lab, "viewer --role view"), &["Permission denied"]);

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use integration::{Host, IMAGE, LONG, Lab, containers, joined, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, containers, eventually, joined};
 
 /// The default number of cycles. `SHOAL_CYCLES` overrides it.
 const CYCLES: usize = 4;
@@ -53,7 +53,7 @@ fn deploy_cycles_leave_nothing_behind() {
         host.stop().unwrap();
         host.set_daemon_options(&["--log-level", "info"]);
         host.start().unwrap();
-        wait_until("a leader", LONG, || host.leader().map(|_| true)).unwrap();
+        eventually("a leader", LONG, || host.leader().map(|_| true)).unwrap();
     }
     lab.host(1).run("alert add idle --after 24h --url http://127.0.0.1:1").unwrap();
     let mut heaps: Vec<Vec<f64>> = Vec::new();

@@ -1,7 +1,7 @@
 //! Tests full disks. A cluster keeps working, and a single manager rejects writes with the reason.
 
 use integration::steps::faults::SmallDisk;
-use integration::{IMAGE, LONG, Lab, wait_until};
+use integration::{IMAGE, LONG, Lab, eventually};
 
 #[test]
 fn a_single_manager_on_a_full_disk_rejects_writes_and_serves_reads() {
@@ -16,7 +16,7 @@ fn a_single_manager_on_a_full_disk_rejects_writes_and_serves_reads() {
     create("before").unwrap().ok().unwrap();
     disk.fill();
     let mut number = 0;
-    wait_until("a write to be refused", LONG, || {
+    eventually("a write to be refused", LONG, || {
         number += 1;
         let error = create(&format!("s{number}"))?.failure()?;
         let path = host.data_dir();
@@ -27,7 +27,7 @@ fn a_single_manager_on_a_full_disk_rejects_writes_and_serves_reads() {
     let listed = host.shoal(&["service", "ls", "-q"]).unwrap().lines().unwrap();
     assert!(!listed.is_empty());
     disk.free_space();
-    wait_until("writes to go on", LONG, || create("after")?.ok().map(|_| true)).unwrap();
+    eventually("writes to go on", LONG, || create("after")?.ok().map(|_| true)).unwrap();
 }
 
 #[test]
@@ -60,11 +60,11 @@ fn one_of_three_managers_on_a_full_disk_does_not_stop_the_cluster() {
     for number in 0..50 {
         let name = format!("s{number}");
         let args = ["service", "create", "-d", "--name", &name, "--replicas", "0", IMAGE];
-        wait_until("the cluster to take writes", LONG, || first.shoal(&args)?.ok().map(|_| true))
+        eventually("the cluster to take writes", LONG, || first.shoal(&args)?.ok().map(|_| true))
             .unwrap();
     }
     disk.free_space();
-    wait_until("the full one to catch up", LONG, || {
+    eventually("the full one to catch up", LONG, || {
         if full.exit_status()?.is_some() {
             drop(full.stop());
             full.spawn()?;

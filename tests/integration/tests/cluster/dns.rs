@@ -13,8 +13,7 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, in_namespace, joined, load_image, wait_for, wait_until,
-    whoami_tcp,
+    Host, IMAGE, LONG, Lab, SHORT, Task, eventually, in_namespace, joined, load_image, whoami_tcp,
 };
 
 fn done(host: &Host, args: &[&str]) -> String {
@@ -214,7 +213,7 @@ fn every_kind_of_record_is_answered_and_an_application_may_listen_on_port_53() {
     let netns = third.task_netns(&there.id);
     let (known, _) = found(&netns, "db", RecordType::A).unwrap();
     third.cut().unwrap();
-    wait_until("the managers to miss it", LONG, || {
+    eventually("the managers to miss it", LONG, || {
         let list = done(manager, &["node", "ls", "--format", "{{.Hostname}} {{.Status}}"]);
         Ok(list.contains("h3 Down"))
     })
@@ -230,7 +229,7 @@ fn every_kind_of_record_is_answered_and_an_application_may_listen_on_port_53() {
 /// Everything that is known of the service db, from one container.
 fn answers_of(netns: &Path, tasks: &[Task], of_its_own: bool) {
     let whole = |name: &str, kind| {
-        wait_for(name, SHORT, || {
+        eventually(name, SHORT, || {
             let (all, ttl) = found(netns, name, kind)?;
             Ok((all.len() == tasks.len()).then_some((all, ttl)))
         })
@@ -370,7 +369,7 @@ fn a_resolver_on_the_hosts_loopback_is_queried_from_the_host() {
     done(host, &["network", "create", "-d", "overlay", "back"]);
     create(host, &["--name", "web", "--network", "back"]);
     let task = host.wait_for_running("web", 1, LONG).unwrap().remove(0);
-    let process = wait_for("its process", SHORT, || Ok(process_of(&task))).unwrap();
+    let process = eventually("its process", SHORT, || Ok(process_of(&task))).unwrap();
     let netns = process.join("ns/net");
     assert_eq!(found(&netns, "www.example.org", RecordType::A).unwrap().0, others());
     assert_eq!(server.count(), 1);
@@ -381,7 +380,7 @@ fn a_resolver_on_the_hosts_loopback_is_queried_from_the_host() {
     done(host, &["network", "create", "-d", "overlay", "--internal", "inner"]);
     create(host, &["--name", "closed", "--network", "inner", "-p", "8080:80"]);
     let task = host.wait_for_running("closed", 1, LONG).unwrap().remove(0);
-    let netns = wait_for("its process", SHORT, || Ok(process_of(&task))).unwrap().join("ns/net");
+    let netns = eventually("its process", SHORT, || Ok(process_of(&task))).unwrap().join("ns/net");
     assert_eq!(code(&netns, "leak.example.org", RecordType::A), ResponseCode::NXDomain);
     assert_eq!(server.count(), 1);
 }
@@ -440,7 +439,7 @@ fn no_name_resolves_to_a_task_that_has_stopped() {
     let space = |client: &Task| lab.host_of(client).task_netns(&client.id);
     let count = |netns: &Path| Ok(found(netns, "tasks.db", RecordType::A)?.0.len());
     let all_know = |wanted: usize| {
-        wait_until("all nodes to know", SHORT, || {
+        eventually("all nodes to know", SHORT, || {
             let counts: Result<Vec<usize>> =
                 clients.iter().map(|item| count(&space(item))).collect();
             Ok(counts?.iter().all(|count| *count == wanted))

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use integration::steps::cli::CURRENT_CLI;
-use integration::{CommandOutput, IMAGE, LONG, Lab, joined, wait_until};
+use integration::{CommandOutput, IMAGE, LONG, Lab, eventually, joined};
 
 const LINES: &str = include_str!("docker.txt");
 const STACK: &str = include_str!("stack.yml");
@@ -157,7 +157,7 @@ fn settle(lab: &Lab, case: &Case) {
     if !looks || !["service", "stack", "node", "ps"].contains(&case.args[0].as_str()) {
         return;
     }
-    wait_until("the services to be as wanted", LONG, || {
+    eventually("the services to be as wanted", LONG, || {
         let lines = lab.host(1).shoal(&["service", "ls", "--format", "{{.Replicas}}"])?.lines()?;
         Ok(lines
             .iter()

@@ -161,7 +161,7 @@ fn a_service_on_the_hosts_network_is_created_as_dockers_cli_does_it() {
     let options =
         "-p mode=host,published=80,target=80 --mount src=data,dst=/data,volume-nocopy=true";
     host.run(&format!("service create --name web --network {id} {options} {IMAGE}")).unwrap();
-    integration::wait_until("an answer", integration::SHORT, || {
+    integration::eventually("an answer", integration::SHORT, || {
         host.whoami(host.port_v4(80)).map(|_| true)
     })
     .unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use integration::{CommandOutput, Host, LONG, Lab, program, wait_until};
+use integration::{CommandOutput, Host, LONG, Lab, eventually, program};
 use serde_json::Value;
 
 /// Runs the doctor in the host's network and a mount namespace, after the shell text `prefix`.
@@ -98,7 +98,7 @@ fn a_finding_reaches_status_until_it_is_accepted_and_reports_have_no_secrets() {
     host.start().unwrap();
     run(&format!("swarm init --advertise-addr {}", host.address())).ok().unwrap();
 
-    wait_until("the finding", LONG, || Ok(run("status").out.contains("checks (storage)"))).unwrap();
+    eventually("the finding", LONG, || Ok(run("status").out.contains("checks (storage)"))).unwrap();
     assert_eq!(run("node ls --format {{.Status}}").ok().unwrap(), "Ready\n");
 
     run(&format!("secret create key {}", config.display())).ok().unwrap();
@@ -119,5 +119,5 @@ fn a_finding_reaches_status_until_it_is_accepted_and_reports_have_no_secrets() {
     host.stop().unwrap();
     host.start().unwrap();
     assert_finds(&doctor(host, "", ""), 0, "storage", "accepted");
-    wait_until("no problems", LONG, || Ok(run("status").code == 0)).unwrap();
+    eventually("no problems", LONG, || Ok(run("status").code == 0)).unwrap();
 }

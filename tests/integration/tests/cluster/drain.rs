@@ -4,7 +4,7 @@
 use std::fs;
 
 use integration::{
-    LONG, MACHINE_IMAGE, MACHINE_MOUNT, containers, import_machine, joined, wait_until,
+    LONG, MACHINE_IMAGE, MACHINE_MOUNT, containers, eventually, import_machine, joined,
 };
 
 /// Appends the task's host name to the volume, and keeps doing so for a second after SIGTERM.
@@ -18,7 +18,7 @@ fn a_drained_host_can_be_switched_off_and_its_volume_never_has_two_writers() {
     import_machine(&lab).unwrap();
     let target = lab.folder().join("backups");
     worker.run(&format!("volume create --label shoal.backup={} data", target.display())).unwrap();
-    wait_until("the volume", LONG, || Ok(manager.volume_column("data", "Node")? == ["h2"]))
+    eventually("the volume", LONG, || Ok(manager.volume_column("data", "Node")? == ["h2"]))
         .unwrap();
     let create = || {
         let words = "service create -d --name db --no-resolve-image --update-monitor 1ms \
@@ -28,7 +28,7 @@ fn a_drained_host_can_be_switched_off_and_its_volume_never_has_two_writers() {
     };
     let wait_for_writers = |host: &integration::Host, count: usize| {
         let mut writers = Vec::new();
-        wait_until("the next writer, alone", LONG, || {
+        eventually("the next writer, alone", LONG, || {
             let is_alone = containers(host)?.len() == 1;
             let text = fs::read_to_string(host.data_dir().join("volumes/data/_data/writers"))?;
             writers = text.lines().map(str::to_owned).collect();

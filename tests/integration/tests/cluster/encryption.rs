@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use integration::{
-    Capture, DatagramStream, Host, IMAGE, LONG, Lab, SHORT, Task, booted, in_namespace, joined,
-    load_image, wait_until, whoami_with_marker,
+    Capture, DatagramStream, Host, IMAGE, LONG, Lab, SHORT, Task, booted, eventually, in_namespace,
+    joined, load_image, whoami_with_marker,
 };
 
 /// The marker that is sent on the encrypted network. `PLAIN` is sent on the unencrypted one.
@@ -96,7 +96,7 @@ impl Nets {
         for from in 1..=count {
             for to in (1..=count).filter(|to| *to != from) {
                 let what = format!("{network} from {from} to {to}");
-                wait_until(&what, LONG, || self.crosses(network, from, to).map(|()| true)).unwrap();
+                eventually(&what, LONG, || self.crosses(network, from, to).map(|()| true)).unwrap();
             }
         }
     }
@@ -292,7 +292,7 @@ fn the_capture_sees_an_unencrypted_device_until_it_is_recreated() {
     for host in hosts {
         host.thaw().unwrap();
     }
-    wait_until("devices of the tunnel's namespace", LONG, || {
+    eventually("devices of the tunnel's namespace", LONG, || {
         let local = |at: usize| {
             inside(&sandboxes[at].path, "ip", &["-d", "link", "show", "vx"]).map(|text| {
                 let of_host = format!("local {} ", hosts[at].address());
@@ -352,7 +352,7 @@ fn cleartext_packets_are_dropped_and_shown_as_a_node_condition() {
     // A packet from outside the cluster is dropped.
     send(nets.lab.client(), &of_plain);
     plain.recv(&mut [0; 16]).unwrap_err();
-    wait_until("the condition", LONG, || {
+    eventually("the condition", LONG, || {
         let format = "{{.Hostname}} {{.Conditions}}";
         let text = nets.lab.host(1).shoal(&["node", "ls", "--format", format])?.ok()?;
         let says = |name: &str| {
@@ -383,7 +383,7 @@ fn keys_rotate_under_load_without_packet_loss() {
         let before = encryption_status(manager, "h3");
         let streams = [nets.stream(1, 3, RATE), nets.stream(3, 2, RATE / 10)];
         let sent = |count: u64| {
-            wait_until("datagrams", LONG, || Ok(streams[0].sent() > count)).unwrap();
+            eventually("datagrams", LONG, || Ok(streams[0].sent() > count)).unwrap();
         };
         sent(u64::from(RATE) / 2);
         // One node gets the new keys 300 ms after the others.
@@ -395,7 +395,7 @@ fn keys_rotate_under_load_without_packet_loss() {
         assert!(rejected.contains("h3"), "{rejected}");
         std::thread::sleep(Duration::from_millis(300));
         third.thaw().unwrap();
-        wait_until("one key of each node", LONG, || {
+        eventually("one key of each node", LONG, || {
             for node in ["h1", "h2", "h3"] {
                 let now = encryption_status(manager, node);
                 let keys = now["Keys"].as_object().unwrap();
@@ -429,13 +429,13 @@ fn a_removed_node_stops_being_a_peer_at_once() {
     let third = nets.lab.host(3);
     third.freeze().unwrap();
     nets.crosses("secret", 3, 1).unwrap();
-    wait_until("h3 to be down", LONG, || {
+    eventually("h3 to be down", LONG, || {
         let args = ["node", "ls", "--format", "{{.Hostname}} {{.Status}}"];
         Ok(manager.shoal(&args)?.ok()?.contains("h3 Down"))
     })
     .unwrap();
     manager.shoal(&["node", "rm", "--force", "h3"]).unwrap().ok().unwrap();
-    wait_until("nothing from h3", SHORT, || {
+    eventually("nothing from h3", SHORT, || {
         Ok([(3, 1), (3, 2)].iter().all(|(from, to)| nets.crosses("secret", *from, *to).is_err()))
     })
     .unwrap();
@@ -496,7 +496,7 @@ fn two_encrypted_networks_with_the_same_subnet_are_isolated() {
         for client in own {
             for server in own {
                 let to = SocketAddr::new(address_on(&lab, server), 80);
-                wait_until("its own network's", LONG, || {
+                eventually("its own network's", LONG, || {
                     let seen = lab.whoami_from(client, to)?;
                     anyhow::ensure!(seen.task == server.name, "{} answered", seen.task);
                     Ok(true)
@@ -523,7 +523,7 @@ fn network_check_reports_a_closed_port() {
         let answer = manager.shoal(&["network", "check", "secret"]).unwrap();
         format!("{}{}", answer.out, answer.err)
     };
-    wait_until("nothing wrong", LONG, || {
+    eventually("nothing wrong", LONG, || {
         let text = check();
         anyhow::ensure!(!text.contains("4794") && !text.contains("4793"), "{text}");
         Ok(true)
@@ -539,7 +539,7 @@ fn network_check_reports_a_closed_port() {
     third.kill().unwrap();
     third.kill_netd().unwrap();
     third.start().unwrap();
-    wait_until("the closed port", LONG, || {
+    eventually("the closed port", LONG, || {
         let text = check();
         anyhow::ensure!(text.contains("no handshake") && text.contains("h3"), "{text}");
         anyhow::ensure!(text.contains("4793") || text.contains("4794"), "{text}");

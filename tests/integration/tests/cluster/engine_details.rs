@@ -4,7 +4,7 @@ use std::io::Read;
 
 use integration::steps::busybox::{BUSYBOX, idle, script};
 use integration::steps::cli::{raw_request, workstation};
-use integration::{Host, IMAGE, Registry, SHORT, wait_until};
+use integration::{Host, IMAGE, Registry, SHORT, eventually};
 use serde_json::{Value, json};
 
 /// Sends a request as Docker's CLI, and returns the status and the body.
@@ -45,7 +45,7 @@ fn the_fields_that_go_clients_dereference_are_there() {
     host.run(&format!("swarm init --advertise-addr {}", host.address())).unwrap();
     let check = "--health-cmd false --health-retries 600";
     host.run(&format!("service create -d --name slow {check} {IMAGE}")).unwrap();
-    wait_until("a starting task with a container", SHORT, || {
+    eventually("a starting task with a container", SHORT, || {
         let status = &get(host, "/tasks")[0]["Status"];
         Ok(status["State"] == "starting" && status["ContainerStatus"]["ContainerID"].is_string())
     })

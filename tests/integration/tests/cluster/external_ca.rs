@@ -5,7 +5,7 @@ use std::path::Path;
 use integration::steps::backups::{backup, restore};
 use integration::steps::cli::run;
 use integration::steps::own_ca::{Cfssl, KeyPair, NODE_USAGES, P384_SEC1, wait_for_rotation};
-use integration::{Host, LONG, Lab, booted, wait_until};
+use integration::{Host, LONG, Lab, booted, eventually};
 
 /// A manager, a worker, a host in no cluster, and a client for cfssl.
 fn lab() -> Option<(Lab, KeyPair)> {
@@ -91,7 +91,7 @@ fn certificates_are_renewed_and_a_backup_is_restored_with_cfssl() {
     let certificate = || std::fs::read(worker.data_dir().join("swarm/certificates/node.crt"));
     let old = certificate().unwrap();
     worker.start().unwrap();
-    wait_until("a new certificate", LONG, || Ok(certificate()? != old)).unwrap();
+    eventually("a new certificate", LONG, || Ok(certificate()? != old)).unwrap();
 
     backup(&lab, manager);
     manager.kill().unwrap();

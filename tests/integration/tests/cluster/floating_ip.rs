@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use integration::steps::floating_ip::{has_address, listed_owner, sole_holder};
 use integration::steps::web::lab_with_client;
-use integration::{Host, IMAGE, Lab, SHORT, v6_address, wait_for, wait_until};
+use integration::{Host, IMAGE, Lab, SHORT, eventually, v6_address};
 
 const V4: &str = "10.254.0.50";
 const V6: &str = "fd54:5348::50";
@@ -22,7 +22,7 @@ fn ip(host: &Host, args: &str) -> String {
 /// Waits until only this host has the two addresses, and the published port responds on both.
 fn wait_for_holder(lab: &Lab, host: &Host) {
     for address in [V4, V6] {
-        wait_until(&format!("{address} on {}", host.name()), SHORT, || {
+        eventually(&format!("{address} on {}", host.name()), SHORT, || {
             lab.client().whoami(published(address))?;
             Ok(sole_holder(lab.hosts(), address)?.name() == host.name())
         })
@@ -49,7 +49,7 @@ fn an_address_serves_ports_and_names_until_it_is_removed() {
     let ca = lab.folder().join("ca.pem").display().to_string();
     for target in [format!("::{V4}:"), format!("::[{V6}]:")] {
         let args = ["-sSfm5", "--cacert", &ca, "--connect-to", &target, "https://shop.test/"];
-        wait_for("HTTPS", SHORT, || lab.client().inside("curl", &args)?.ok().map(Some)).unwrap();
+        eventually("HTTPS", SHORT, || lab.client().inside("curl", &args)?.ok().map(Some)).unwrap();
     }
 
     // These destinations share more bits with the floating IPs than with the host's addresses.
@@ -85,14 +85,14 @@ fn an_address_that_is_in_use_is_reported_and_taken_once_it_is_free() {
     ip(lab.client(), &format!("address add {V4}/32 dev eth0"));
     ip(lab.client(), &format!("address add {V6}/128 dev eth0 nodad"));
     assert!(failure(&format!("{V4},{V6}")).contains("already in use"));
-    wait_until("both conflicts", SHORT, || {
+    eventually("both conflicts", SHORT, || {
         Ok(manager.attempt("status")?.out.matches("address conflict").count() == 2)
     })
     .unwrap();
     assert!(!has_address(manager, V4).unwrap() && !has_address(manager, V6).unwrap());
 
     ip(lab.client(), &format!("address del {V4}/32 dev eth0"));
-    wait_until("the takeover", SHORT, || has_address(manager, V4)).unwrap();
+    eventually("the takeover", SHORT, || has_address(manager, V4)).unwrap();
 
     let own = manager.attempt(&format!("swarm set-address {V4}")).unwrap().failure().unwrap();
     assert!(own.contains("does not have the address"), "{own}");
@@ -125,10 +125,10 @@ fn a_hook_routes_an_address_from_outside_the_subnet() {
     let connect = || lab.client().whoami(published(ROUTED)).map(Some);
     manager.run(&format!("swarm update --floating-ip {ROUTED}")).unwrap();
     assert!(route().contains("via 10.254.0.2 "));
-    wait_for("a response", SHORT, connect).unwrap();
+    eventually("a response", SHORT, connect).unwrap();
 
     manager.run("node update --label-add shoal.floating-ip=false h2").unwrap();
-    wait_until("the move", SHORT, || Ok(sole_holder(lab.hosts(), ROUTED)?.name() == "h1")).unwrap();
+    eventually("the move", SHORT, || Ok(sole_holder(lab.hosts(), ROUTED)?.name() == "h1")).unwrap();
     assert!(route().contains("via 10.254.0.1 "));
-    wait_for("a response", SHORT, connect).unwrap();
+    eventually("a response", SHORT, connect).unwrap();
 }

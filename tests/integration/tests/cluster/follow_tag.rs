@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use integration::{IMAGE, LONG, Registry, joined, wait_until};
+use integration::{IMAGE, LONG, Registry, eventually, joined};
 
 const NAME: &str = "127.0.0.1:5000/team/app:stable";
 
@@ -32,7 +32,7 @@ fn a_moved_tag_is_rolled_out_and_a_rolled_back_digest_is_not_tried_again() {
         let format = "{{.Spec.TaskTemplate.ContainerSpec.Image}},{{.UpdateStatus.State}}";
         let inspect = format!("service inspect --format {format} app");
         let is_done = |shown: String| shown.contains(digest) && shown.contains("completed");
-        wait_until(digest, LONG, || manager.run(&inspect).map(is_done)).unwrap();
+        eventually(digest, LONG, || manager.run(&inspect).map(is_done)).unwrap();
     };
     let first = push("first");
     manager

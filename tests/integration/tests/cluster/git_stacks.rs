@@ -5,7 +5,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
-use integration::{Host, IMAGE, LONG, Lab, Registry, joined, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, Registry, eventually, joined};
 use serde_json::{Value, json};
 use testkit::servers::{GIT_HTTP, SOPS, SSHD};
 
@@ -58,7 +58,7 @@ impl Site {
             command.arg(format!("--net=/run/netns/{}", host.namespace()));
             self.servers.push(command.args(line.split_whitespace()).spawn().unwrap());
             let sockets = || host.inside("ss", &["-ltn"])?.ok();
-            wait_until(line, LONG, || Ok(sockets()?.contains(&format!(":{port} ")))).unwrap();
+            eventually(line, LONG, || Ok(sockets()?.contains(&format!(":{port} ")))).unwrap();
         }
     }
 
@@ -86,7 +86,7 @@ fn status(host: &Host) -> Value {
 
 fn wait_for_state(host: &Host, state: &str, commit: &str) {
     let is_reached = |it: Value| it["State"] == state && it["Commit"] == commit;
-    let reached = wait_until(state, LONG, || Ok(is_reached(status(host))));
+    let reached = eventually(state, LONG, || Ok(is_reached(status(host))));
     assert!(reached.is_ok(), "not {state} at {commit}: {}", status(host));
 }
 
@@ -259,7 +259,7 @@ fn the_next_leader_finishes_a_deploy_from_git() {
     host.run(&format!("{FOLLOW} {URL} --git-secret git")).unwrap();
 
     let commit = site.push(&compose("hostname: second").replace("100ms", "8s"));
-    wait_until("the update", LONG, || Ok(spec(host).contains("second"))).unwrap();
+    eventually("the update", LONG, || Ok(spec(host).contains("second"))).unwrap();
     assert_eq!(status(host)["State"], "syncing");
     leader[0].kill().unwrap();
 
@@ -280,7 +280,7 @@ fn a_broken_commit_prunes_nothing_and_does_not_delay_its_fix() {
 
     let renamed = |settings: &str| compose(settings).replace("web:", "new:");
     site.push(&renamed("healthcheck: {test: [CMD, /missing], start_period: 1h}"));
-    wait_until("the deploy", LONG, || Ok(host.run("service ls")?.contains("shop_new"))).unwrap();
+    eventually("the deploy", LONG, || Ok(host.run("service ls")?.contains("shop_new"))).unwrap();
     assert!(host.run("service ls").unwrap().contains("shop_web"));
 
     wait_for_state(host, "synced", &site.push(&renamed("")));
@@ -321,10 +321,10 @@ fn a_migration_survives_following_again_pruning_and_expiry() {
     site.push(&text.replace("deploy: {", migration));
     host.run(&deploy).unwrap();
     let states = || host.run("service ps --format {{.CurrentState}} shop_web");
-    wait_until("the migration", LONG, || Ok(states()?.contains("Running"))).unwrap();
+    eventually("the migration", LONG, || Ok(states()?.contains("Running"))).unwrap();
     host.run(&format!("{deploy} --expires 1s")).unwrap();
     let is_delayed = || Ok(host.log().contains("is running its pre-deploy command"));
-    wait_until("the expiry", LONG, is_delayed).unwrap();
+    eventually("the expiry", LONG, is_delayed).unwrap();
 
     site.push(&text.replace("web:", "new:"));
     assert!(host.attempt(&format!("{deploy} --prune")).unwrap().err.contains("cannot prune"));

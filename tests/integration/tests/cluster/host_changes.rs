@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 use integration::steps::busybox::create;
-use integration::{Host, IMAGE, LONG, booted, containers, joined, load_image, wait_until};
+use integration::{Host, IMAGE, LONG, booted, containers, eventually, joined, load_image};
 
 /// Replaces the host's IPv4 address.
 fn move_to(host: &Host, address: &str) {
@@ -14,7 +14,7 @@ fn move_to(host: &Host, address: &str) {
 }
 
 fn wait_for_output(host: &Host, command: &str, text: &str) {
-    wait_until(&format!("`{command}` to show {text}"), LONG, || {
+    eventually(&format!("`{command}` to show {text}"), LONG, || {
         let output = host.attempt(command)?;
         ensure!(output.out.contains(text), "{output:?}");
         Ok(true)
@@ -33,7 +33,7 @@ fn a_lone_manager_follows_its_interface_and_keeps_its_tasks() {
     let before = containers(host).unwrap();
     // A VPN has the host's only address while the real interface waits for its lease.
     let ip = |line: &str| host.inside("ip", &line.split(' ').collect::<Vec<_>>())?.ok();
-    wait_until("the interface to be recorded", LONG, || {
+    eventually("the interface to be recorded", LONG, || {
         Ok(host.data_dir().join("swarm/interface").exists())
     })
     .unwrap();
@@ -60,7 +60,7 @@ fn a_manager_that_lost_its_given_address_votes_again_after_one_command() {
     moved.run("swarm set-address 10.254.0.77").unwrap();
     wait_for_output(first, "status", "No problems.");
     second.kill().unwrap();
-    wait_until("a write with its vote", LONG, || {
+    eventually("a write with its vote", LONG, || {
         moved.run("node update --label-add moved=yes self").map(|_| true)
     })
     .unwrap();
@@ -77,7 +77,7 @@ fn a_manager_that_returns_with_an_older_disk_catches_up() {
     restored.start().unwrap();
     let label = |host: &Host, value: u32| {
         let command = format!("node update --label-add value={value} self");
-        wait_until("a write", LONG, || host.run(&command).map(|_| true)).unwrap();
+        eventually("a write", LONG, || host.run(&command).map(|_| true)).unwrap();
     };
     // With the second manager gone, each write needs the restored one.
     second.stop().unwrap();
@@ -160,7 +160,7 @@ fn dead_nodes_hold_up_no_command_and_are_removed_unless_they_have_data() {
     let removed = manager.attempt("stack rm shop").unwrap();
     assert!(removed.code == 0 && removed.err.contains(empty.name()), "{removed:?}");
     manager.run("swarm update --remove-down-nodes 10s").unwrap();
-    wait_until("the empty node to go", LONG, || Ok(manager.run("node ls -q")?.lines().count() < 3))
+    eventually("the empty node to go", LONG, || Ok(manager.run("node ls -q")?.lines().count() < 3))
         .unwrap();
     let explained = manager.run(&format!("explain {}", with_data.name())).unwrap();
     assert!(explained.contains("the only copy of orders"), "{explained}");

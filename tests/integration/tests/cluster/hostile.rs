@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use integration::{
-    BadClients, ClientTarget, Host, IMAGE, LONG, Lab, SHORT, Usage, booted, client_hello, joined,
-    load_image, wait_until,
+    BadClients, ClientTarget, Host, IMAGE, LONG, Lab, SHORT, Usage, booted, client_hello,
+    eventually, joined, load_image,
 };
 
 /// The time limit for a command under hostile load, in a debug build on a busy machine.
@@ -124,7 +124,7 @@ fn check_usage(host: &Host, before: Usage, callers: Vec<BadClients>) {
     println!("{}: {before:?} before, {during:?} with callers", host.name());
     assert!(during.bytes < before.bytes + MEMORY_MAX, "{before:?} before, {during:?} with callers");
     drop(callers);
-    wait_until("the files of callers that are gone", SHORT, || {
+    eventually("the files of callers that are gone", SHORT, || {
         let after = host.usage()?;
         ensure!(after.files < before.files + FILES_SLACK, "{before:?} before, {after:?} after");
         Ok(true)

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use integration::steps::faults::SmallDisk;
-use integration::{Host, LONG, Lab, Layer, Registry, create_layout, wait_until};
+use integration::{Host, LONG, Lab, Layer, Registry, create_layout, eventually};
 
 fn image(name: &str) -> String {
     format!("127.0.0.1:5000/{name}:1")
@@ -54,14 +54,14 @@ fn a_filling_disk_loses_only_images_that_nobody_needs() {
     let id = ids.lines().find_map(|line| line.split_once("borrowed=")).unwrap().1;
     worker.run(&format!("create --name mine {id} /busybox true")).unwrap();
     manager.run("service rm unused borrowed").unwrap();
-    wait_until("the old containers to go", LONG, || Ok(worker.run("ps -aq")?.lines().count() == 2))
+    eventually("the old containers to go", LONG, || Ok(worker.run("ps -aq")?.lines().count() == 2))
         .unwrap();
     assert_eq!(repositories(worker).unwrap().len(), 5);
 
     let filler = worker.data_dir().join("filler");
     let mut fill = std::process::Command::new("fallocate");
     assert!(fill.args(["-l", "464MiB"]).arg(filler).status().unwrap().success());
-    wait_until("the unused image to go", LONG, || {
+    eventually("the unused image to go", LONG, || {
         let left = repositories(worker)?;
         ensure!(left == ["borrowed", "current", "older", "pulled"], "{left:?}");
         Ok(manager.attempt("status --format {{.Kind}}")?.out == "disk-nearly-full\n")

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use integration::steps::busybox::create;
-use integration::{Host, LONG, containers, joined, wait_until, watched};
+use integration::{Host, LONG, containers, eventually, joined, watched};
 
 fn replicas(host: &Host, name: &str) -> anyhow::Result<String> {
     let filter = format!("name={name}");
@@ -20,7 +20,7 @@ fn a_job_runs_once_and_then_its_dependents_start() {
     create(manager, after, "echo begun; exec /bin/busybox sleep 1000");
     let work = "--name work --mode replicated-job --replicas 5 --max-concurrent 2";
     create(manager, work, "echo done; exit 0");
-    wait_until("the end of the job", LONG, || {
+    eventually("the end of the job", LONG, || {
         Ok(replicas(manager, "work")? == "0/2 (5/5 completed)")
     })
     .unwrap();
@@ -29,7 +29,7 @@ fn a_job_runs_once_and_then_its_dependents_start() {
     assert_eq!(output.matches("done").count(), 5, "{output}");
     // A change runs it again.
     manager.shoal(&["service", "update", "-d", "--force", "work"]).unwrap().ok().unwrap();
-    wait_until("the second run", LONG, || {
+    eventually("the second run", LONG, || {
         let logs = manager.shoal(&["service", "logs", "--raw", "work"])?.ok()?;
         Ok(logs.matches("done").count() >= 5 && replicas(manager, "work")?.contains("5/5"))
     })
@@ -47,12 +47,12 @@ fn each_task_gets_a_resource_of_its_own() {
     manager.start().unwrap();
     let options = "--name cards --replicas 3 --generic-resource gpu=1";
     create(manager, options, "echo has $DOCKER_RESOURCE_GPU; exec /bin/busybox sleep 1000");
-    wait_until("both cards to be named", LONG, || {
+    eventually("both cards to be named", LONG, || {
         let logs = manager.shoal(&["service", "logs", "--raw", "cards"])?.ok()?;
         Ok(logs.contains("has left") && logs.contains("has right"))
     })
     .unwrap();
-    wait_until("the reason of the third", LONG, || {
+    eventually("the reason of the third", LONG, || {
         let reason = manager.shoal(&["explain", "service", "cards"])?.ok()?;
         Ok(reason.contains("insufficient resources on 1 node"))
     })
@@ -70,7 +70,7 @@ fn an_at_most_once_task_never_runs_twice_even_if_its_node_is_cut_off() {
     let cut = lab.hosts().iter().find(|host| host.name() == first.node).unwrap();
     let (samples, ()) = watched(lab.hosts(), || {
         cut.cut()?;
-        wait_until("another one elsewhere", LONG, || {
+        eventually("another one elsewhere", LONG, || {
             let running = manager.running_tasks("ledger")?;
             Ok(running.len() == 1 && running[0].node != first.node)
         })?;

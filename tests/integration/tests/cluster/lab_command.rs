@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use integration::{IMAGE, SHORT, wait_until};
+use integration::{IMAGE, SHORT, eventually};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -44,7 +44,7 @@ fn kill_lab(target: fn(i32) -> i32) {
 
     kill(Pid::from_raw(target(lab.id().try_into().unwrap())), Signal::SIGKILL).unwrap();
     lab.wait().unwrap();
-    wait_until("the lab to vanish", SHORT, || {
+    eventually("the lab to vanish", SHORT, || {
         let left = remains(dir, instance, mounts);
         anyhow::ensure!(left.is_empty(), "{left:?}");
         Ok(true)

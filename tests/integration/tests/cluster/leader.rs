@@ -1,7 +1,7 @@
 //! Kills the leader, and checks that another manager takes over, writes work, and containers keep
 //! running.
 
-use integration::{Host, LONG, Lab, running, wait_for};
+use integration::{Host, LONG, Lab, eventually, running};
 
 fn host_named<'a>(lab: &'a Lab, name: &str) -> &'a Host {
     lab.hosts().iter().find(|host| host.name() == name).expect("every node is a host")
@@ -13,7 +13,7 @@ fn other_than<'a>(lab: &'a Lab, name: &str) -> &'a Host {
 }
 
 fn new_leader(requested: &Host, old: &str) -> String {
-    wait_for("another leader", LONG, || {
+    eventually("another leader", LONG, || {
         let leader = requested.leader()?;
         Ok((leader != old).then_some(leader))
     })

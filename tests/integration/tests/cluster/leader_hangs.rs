@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Sample, Task, containers, joined, wait_for, wait_until, watched,
+    Host, IMAGE, LONG, Lab, SHORT, Sample, Task, containers, eventually, joined, watched,
 };
 use parking_lot::Mutex;
 
@@ -59,16 +59,16 @@ fn hang(lab: &Lab, hung: &Host) -> Result<Hang> {
             scope.spawn(|| writers.write(host));
         }
         let times = (|| {
-            wait_until("the first writes", SHORT, || Ok(writers.count() >= 5))?;
+            eventually("the first writes", SHORT, || Ok(writers.count() >= 5))?;
             let from = Instant::now();
             hung.freeze()?;
-            wait_for("another leader", LONG, || {
+            eventually("another leader", LONG, || {
                 Ok((requested.leader()? != hung.name()).then_some(()))
             })?;
             let written = writers.count();
-            wait_until("writes without it", SHORT, || Ok(writers.count() > written))?;
+            eventually("writes without it", SHORT, || Ok(writers.count() > written))?;
             requested.shoal(&["service", "rm", "gone"])?.ok()?;
-            wait_until("its tasks to run elsewhere", LONG, || {
+            eventually("its tasks to run elsewhere", LONG, || {
                 let spread = requested.spread("web")?;
                 Ok(!spread.contains_key(hung.name()) && spread.values().sum::<usize>() == 6)
             })?;
@@ -76,7 +76,7 @@ fn hang(lab: &Lab, hung: &Host) -> Result<Hang> {
             thread::sleep((from + HANG).saturating_duration_since(Instant::now()));
             hung.thaw()?;
             let to = Instant::now();
-            wait_until("nothing to run twice", LONG, || {
+            eventually("nothing to run twice", LONG, || {
                 let ids: usize =
                     lab.hosts().iter().map(|h| containers(h).map_or(9, |c| c.len())).sum();
                 ensure!(ids == 6, "{ids} containers");
@@ -164,7 +164,7 @@ fn check_others_undisturbed(samples: &[Sample], before: &[Task], hung: &Host) {
 fn check_kept(lab: &Lab, acknowledged: &BTreeSet<String>) {
     for host in lab.hosts() {
         let what = format!("all that was acknowledged on {}", host.name());
-        wait_until(&what, SHORT, || {
+        eventually(&what, SHORT, || {
             let names = host.shoal(&["service", "ls", "--format", "{{.Name}}"])?.lines()?;
             let names: BTreeSet<String> = names.into_iter().collect();
             let lost: Vec<&String> = acknowledged.difference(&names).collect();
@@ -187,12 +187,12 @@ fn nodes_follow_a_new_leader_without_waiting_for_their_session_to_time_out() {
     let create = |service: &str| {
         let placement = format!("--mode global --constraint node.hostname!={name}");
         let command = format!("service create -d --name {service} {placement} {IMAGE}");
-        wait_until("a leader", LONG, || others[0].run(&command).map(|_| true)).unwrap();
+        eventually("a leader", LONG, || others[0].run(&command).map(|_| true)).unwrap();
         others[0].wait_for_running(service, 2, LONG).unwrap();
     };
     create("before");
     leader[0].freeze().unwrap();
-    wait_until("another leader", LONG, || Ok(others[0].leader()? != name)).unwrap();
+    eventually("another leader", LONG, || Ok(others[0].leader()? != name)).unwrap();
     create("after");
     leader[0].thaw().unwrap();
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use integration::steps::faults::SmallDisk;
 use integration::{
-    Action, Anomaly, Host, LONG, Lab, SHORT, WriteOutcome, check_linearizable, joined, wait_until,
+    Action, Anomaly, Host, LONG, Lab, SHORT, WriteOutcome, check_linearizable, eventually, joined,
 };
 
 use self::client::Register;
@@ -34,7 +34,7 @@ impl Drop for StopOnDrop<'_> {
 /// Returns the leader in even rounds, and a follower in odd ones.
 fn choose_victim(lab: &Lab, round: usize) -> &Host {
     let leader =
-        integration::wait_for("a leader", LONG, || lab.host(1).leader().map(Some)).unwrap();
+        integration::eventually("a leader", LONG, || lab.host(1).leader().map(Some)).unwrap();
     lab.hosts().iter().find(|host| (host.name() == leader) == round.is_multiple_of(2)).unwrap()
 }
 
@@ -60,7 +60,7 @@ fn check_under(lab: &Lab, fault: impl Fn(&Host, usize)) {
             fault(choose_victim(lab, round), round);
             has_written.iter().for_each(|flag| flag.store(false, Ordering::Relaxed));
             let have_all_written = || has_written.iter().all(|flag| flag.load(Ordering::Relaxed));
-            wait_until("a write through each manager", LONG, || Ok(have_all_written())).unwrap();
+            eventually("a write through each manager", LONG, || Ok(have_all_written())).unwrap();
         }
     });
     let history = register.history();
@@ -206,7 +206,7 @@ fn the_checker_rejects_the_stale_reads_of_an_isolated_manager() {
     let register = Register::create(lab.host(1), "register");
     let leader = choose_victim(&lab, 0);
     let follower = choose_victim(&lab, 1);
-    wait_until("the follower's copy", SHORT, || {
+    eventually("the follower's copy", SHORT, || {
         follower.cut()?;
         let has_copy = register.read(follower, true).is_some_and(|read| read.is_unconfirmed);
         if !has_copy {
@@ -216,7 +216,7 @@ fn the_checker_rejects_the_stale_reads_of_an_isolated_manager() {
         Ok(has_copy)
     })
     .unwrap();
-    wait_until("a write", SHORT, || Ok(register.update(leader))).unwrap();
+    eventually("a write", SHORT, || Ok(register.update(leader))).unwrap();
     register.read(follower, true).unwrap();
     let result = check_linearizable(&register.history());
     assert!(matches!(result, Err(Anomaly::OutOfOrder { .. })), "{result:?}");

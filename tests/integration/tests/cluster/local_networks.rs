@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use integration::{
-    Host, IMAGE, LONG, SHORT, Task, WhoamiResponse, booted, in_namespace, joined, wait_for,
-    wait_until, whoami_tcp,
+    Host, IMAGE, LONG, SHORT, Task, WhoamiResponse, booted, eventually, in_namespace, joined,
+    whoami_tcp,
 };
 
 fn done(host: &Host, args: &[&str]) -> String {
@@ -119,7 +119,7 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     assert_eq!(worker.address_of(two, "db").unwrap().to_string(), "10.77.0.2");
     worker.inside("nft", &["flush", "ruleset"]).unwrap().ok().unwrap();
     worker.inside_task(&item.id, "ip", &["link", "del", "eth1"]).unwrap().ok().unwrap();
-    wait_until("the link to come back", SHORT, || {
+    eventually("the link to come back", SHORT, || {
         worker.inside_task(&item.id, "ip", &["link", "show", "eth1"])?.ok()?;
         ask_from(worker, item, connected).map(|seen| seen.task == two.name)
     })
@@ -129,12 +129,12 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     refused(worker, &["network", "disconnect", "lan", &container(item)], "is not connected");
     done(worker, &["network", "disconnect", "--force", "lan", &container(item)]);
     refused(worker, &["network", "disconnect", "bridge", &container(item)], "by its service");
-    wait_until("the way to be closed", SHORT, || Ok(ask_from(worker, item, connected).is_err()))
+    eventually("the way to be closed", SHORT, || Ok(ask_from(worker, item, connected).is_err()))
         .unwrap();
     assert!(worker.resolve(&two.id, "a", "db").is_err(), "its names are gone");
     // The connection is removed with its container.
     done(manager, &["service", "rm", "web"]);
-    wait_until("the network to be free", LONG, || {
+    eventually("the network to be free", LONG, || {
         Ok(worker.shoal(&["network", "rm", "lan"])?.ok().is_ok())
     })
     .unwrap();
@@ -180,7 +180,7 @@ fn each_node_creates_a_network_from_its_own_configuration() {
     );
 
     // The manager has no configuration, and the error appears where a user would look for it.
-    wait_until("the reason", LONG, || {
+    eventually("the reason", LONG, || {
         let format = ["--no-trunc", "--format", "{{.Node}} {{.Error}}"];
         let all = manager.shoal(&[&["service", "ps", "web"], &format[..]].concat())?.ok()?;
         let text = "configuration network \"parts\" does not exist";
@@ -220,12 +220,12 @@ fn each_node_creates_a_network_from_its_own_configuration() {
     assert_eq!(address(second, two), at_two);
 
     done(manager, &["service", "rm", "web"]);
-    wait_until("the network to be free", LONG, || {
+    eventually("the network to be free", LONG, || {
         Ok(manager.shoal(&["network", "rm", "wire"])?.ok().is_ok())
     })
     .unwrap();
     for host in [second, third] {
-        wait_until("the node's part to be gone", LONG, || {
+        eventually("the node's part to be gone", LONG, || {
             Ok(host.shoal(&["network", "rm", "parts"])?.ok().is_ok())
         })
         .unwrap();
@@ -279,7 +279,7 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
     let works = || {
         assert_eq!(third.address_of(&two, "db").unwrap(), at);
         let own = third.address_of(&two, &two.name).unwrap();
-        let seen = wait_for("an answer", SHORT, || Ok(Some(ask_from(third, &two, at)?))).unwrap();
+        let seen = eventually("an answer", SHORT, || Ok(Some(ask_from(third, &two, at)?))).unwrap();
         assert_eq!((seen.task.as_str(), seen.client.ip()), (item.name.as_str(), own));
     };
     works();
@@ -299,13 +299,13 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
     works();
 
     done(second, &["network", "disconnect", "side", &container(&item)]);
-    wait_until("the name to be gone", SHORT, || Ok(third.resolve(&two.id, "a", "db").is_err()))
+    eventually("the name to be gone", SHORT, || Ok(third.resolve(&two.id, "a", "db").is_err()))
         .unwrap();
     assert!(ask_from(third, &two, at).is_err());
     assert!(!listed(second).contains(&"side overlay swarm".to_owned()));
     // The other one is gone with its task.
     done(manager, &["service", "rm", "two"]);
-    wait_until("the network to be free", LONG, || {
+    eventually("the network to be free", LONG, || {
         Ok(manager.shoal(&["network", "rm", "side"])?.ok().is_ok())
     })
     .unwrap();
@@ -327,7 +327,7 @@ fn a_connect_that_times_out_leaves_the_container_disconnected() {
     assert!(started.elapsed().as_secs() < 40, "{:?}", started.elapsed());
     worker.reconnect().unwrap();
     manager.wait_for_nodes(2, LONG).unwrap();
-    wait_until("the network to be free", LONG, || {
+    eventually("the network to be free", LONG, || {
         Ok(manager.shoal(&["network", "rm", "side"])?.ok().is_ok())
     })
     .unwrap();

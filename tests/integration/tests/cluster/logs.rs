@@ -5,13 +5,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use integration::{IMAGE, LONG, in_namespace, running, wait_until};
+use integration::{IMAGE, LONG, eventually, in_namespace, running};
 
 #[test]
 fn lines_of_all_tasks_are_shown_with_their_source() {
     let lab = running(2, 1, "web", 3).unwrap();
     for host in [lab.host(1), lab.host(2)] {
-        wait_until("a line of each task", LONG, || {
+        eventually("a line of each task", LONG, || {
             let lines = host.shoal(&["service", "logs", "web"])?.lines()?;
             let names: BTreeSet<&str> = lines
                 .iter()
@@ -64,12 +64,12 @@ fn following_logs_continues_after_a_daemon_restart() {
         lines.lines().filter(|line| line.contains(text) && !line.contains("/log")).count()
     };
     write("before");
-    wait_until("the first line", LONG, || Ok(followed("before") == 1)).unwrap();
+    eventually("the first line", LONG, || Ok(followed("before") == 1)).unwrap();
     worker.stop().unwrap();
     write("meanwhile");
     worker.start().unwrap();
     write("after");
-    let seen = wait_until("the lines since", LONG, || Ok(followed("after") == 1));
+    let seen = eventually("the lines since", LONG, || Ok(followed("after") == 1));
     let counts = ["before", "meanwhile", "after"].map(followed);
     follower.kill().unwrap();
     follower.wait().unwrap();

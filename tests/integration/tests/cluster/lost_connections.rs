@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use integration::steps::busybox::SERVICE_BUSYBOX;
 use integration::steps::web::lab_with_client;
-use integration::{IMAGE, LONG, Lab, SHORT, in_namespace, wait_for, wait_until};
+use integration::{IMAGE, LONG, Lab, SHORT, eventually, in_namespace};
 
 fn connect(from: &Path, to: SocketAddr) -> anyhow::Result<TcpStream> {
     let stream = in_namespace(from, move || Ok(TcpStream::connect_timeout(&to, LONG)?))?;
@@ -37,13 +37,13 @@ fn connected(network_options: &str, server_options: &str) -> (Lab, Vec<TcpStream
     let mut ways = Vec::from(outside.map(|to| (lab.client().netns(), to)));
     ways.push((manager.netns(), ([127, 0, 0, 1], 5432).into()));
     for (kind, name) in [("a", "db"), ("aaaa", "db"), ("a", "tasks.db"), ("aaaa", "tasks.db")] {
-        let address = wait_for(name, SHORT, || Ok(manager.resolve(&app.id, kind, name)?.pop()));
+        let address = eventually(name, SHORT, || Ok(manager.resolve(&app.id, kind, name)?.pop()));
         ways.push((manager.task_netns(&app.id), (address.unwrap(), 5432).into()));
     }
 
     let mut streams = Vec::new();
     for (from, to) in ways.iter().chain(&ways) {
-        let stream = wait_for("a connection", SHORT, || connect(from, *to).map(Some)).unwrap();
+        let stream = eventually("a connection", SHORT, || connect(from, *to).map(Some)).unwrap();
         echo(&stream).unwrap();
         streams.push(stream);
     }
@@ -71,11 +71,11 @@ fn connections_to_an_abandoned_task_are_reset_once_its_host_is_silent() {
     manager.run("swarm update --dispatcher-heartbeat 1s").unwrap();
     lab.host(2).kill().unwrap();
     manager.run("service scale -d db=0").unwrap();
-    wait_until("h2 is down", LONG, || Ok(manager.run("node ls")?.contains("Down"))).unwrap();
+    eventually("h2 is down", LONG, || Ok(manager.run("node ls")?.contains("Down"))).unwrap();
 
     // Only the daemon is gone, so the task still serves.
     let until = Instant::now() + Duration::from_secs(1);
-    wait_until("a second of service", SHORT, || {
+    eventually("a second of service", SHORT, || {
         streams.iter().for_each(|stream| echo(stream).unwrap());
         Ok(Instant::now() >= until)
     })

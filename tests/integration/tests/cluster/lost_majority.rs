@@ -5,7 +5,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::PathBuf;
 
-use integration::{Host, IMAGE, LONG, in_namespace, joined, running, wait_until};
+use integration::{Host, IMAGE, LONG, eventually, in_namespace, joined, running};
 
 /// The directories in which a host has set a Raft log aside, together with its key.
 fn orphaned_logs(host: &Host) -> Vec<PathBuf> {
@@ -51,7 +51,7 @@ fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
         host.cut().unwrap();
         host.kill().unwrap();
     }
-    wait_until("writes to be refused", LONG, || {
+    eventually("writes to be refused", LONG, || {
         let rejected = left.shoal(&["service", "scale", "-d", "web=3"])?.failure()?;
         Ok(rejected.contains("does not have a leader"))
     })
@@ -63,7 +63,7 @@ fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
     // A manager that comes back rejoins as a worker.
     lost.reconnect().unwrap();
     lost.start().unwrap();
-    wait_until("the lost manager to be a worker", LONG, || {
+    eventually("the lost manager to be a worker", LONG, || {
         let format = "{{.Hostname}} {{.Status}}{{.ManagerStatus}}";
         let lines = left.shoal(&["node", "ls", "--format", format])?.lines()?;
         anyhow::ensure!(lines.iter().any(|line| line.trim() == "h2 Ready"), "{lines:?}");
@@ -71,9 +71,9 @@ fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
     })
     .unwrap();
     // Its log may have changes that the new cluster lacks.
-    wait_until("its log to be set aside", LONG, || Ok(orphaned_logs(lost).len() == 1)).unwrap();
+    eventually("its log to be set aside", LONG, || Ok(orphaned_logs(lost).len() == 1)).unwrap();
     left.shoal(&["node", "promote", "h2"]).unwrap().ok().unwrap();
-    wait_until("two managers", LONG, || {
+    eventually("two managers", LONG, || {
         let lines = left.shoal(&["node", "ls", "--format", "{{.ManagerStatus}}"])?.lines()?;
         anyhow::ensure!(lines.iter().any(|line| line == "Reachable"), "{lines:?}");
         Ok(true)
@@ -89,12 +89,12 @@ fn a_manager_that_failed_to_start_cannot_force_a_cluster_beside_a_leader() {
     broken.stop().unwrap();
     let port = in_namespace(&broken.netns(), || Ok(TcpListener::bind("0.0.0.0:2377")?)).unwrap();
     broken.start().unwrap();
-    wait_until("the start to fail", LONG, || {
+    eventually("the start to fail", LONG, || {
         Ok(broken.run("info --format {{.Swarm.LocalNodeState}}")?.trim() == "error")
     })
     .unwrap();
     drop(port);
-    wait_until("another leader", LONG, || Ok(lab.host(2).leader()? != "h1")).unwrap();
+    eventually("another leader", LONG, || Ok(lab.host(2).leader()? != "h1")).unwrap();
 
     let rejected = broken.attempt("swarm init --force-new-cluster").unwrap().failure().unwrap();
     assert!(rejected.contains("the swarm has a leader"), "{rejected}");
@@ -104,7 +104,7 @@ fn a_manager_that_failed_to_start_cannot_force_a_cluster_beside_a_leader() {
     broken.start().unwrap();
     lab.settle().unwrap();
     lab.host(2).run("node demote h1").unwrap();
-    wait_until("the log to go", LONG, || Ok(!broken.data_dir().join("swarm/raft").exists()))
+    eventually("the log to go", LONG, || Ok(!broken.data_dir().join("swarm/raft").exists()))
         .unwrap();
     assert_eq!(orphaned_logs(broken), Vec::<PathBuf>::new());
 
@@ -113,7 +113,7 @@ fn a_manager_that_failed_to_start_cannot_force_a_cluster_beside_a_leader() {
     fs::create_dir(broken.data_dir().join("swarm/raft")).unwrap();
     fs::write(broken.data_dir().join("swarm/raft/raft.id"), "").unwrap();
     broken.start().unwrap();
-    wait_until("the log to be set aside", LONG, || Ok(orphaned_logs(broken).len() == 1)).unwrap();
+    eventually("the log to be set aside", LONG, || Ok(orphaned_logs(broken).len() == 1)).unwrap();
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn published_ports_avoid_dead_nodes_even_without_a_leader() {
         host.cut().unwrap();
         host.kill().unwrap();
     }
-    wait_until("each connection to be answered", LONG, || {
+    eventually("each connection to be answered", LONG, || {
         for requested in [left, worker] {
             for _ in 0..12 {
                 left.whoami(requested.port_v4(8080))?;

@@ -1,7 +1,7 @@
 //! Checks that when a node loses its task database, its tasks fail with the reason and are
 //! replaced.
 
-use integration::{LONG, running, wait_for, wait_until};
+use integration::{LONG, eventually, running};
 
 #[test]
 fn tasks_that_a_node_no_longer_knows_fail_and_are_replaced() {
@@ -15,7 +15,7 @@ fn tasks_that_a_node_no_longer_knows_fail_and_are_replaced() {
     std::fs::remove_file(worker.data_dir().join("swarm/tasks.db")).unwrap();
     worker.start().unwrap();
 
-    let error = wait_for("the lost task to fail", LONG, || {
+    let error = eventually("the lost task to fail", LONG, || {
         let tasks = manager.tasks("web")?;
         let task = tasks.into_iter().find(|task| task.id == lost.id);
         Ok(task.filter(|task| task.state == "Failed").map(|task| task.error))
@@ -25,7 +25,7 @@ fn tasks_that_a_node_no_longer_knows_fail_and_are_replaced() {
     let after = manager.wait_for_running("web", 2, LONG).unwrap();
     assert!(after.iter().any(|task| task.id == kept.id), "the other one went on");
     assert!(after.iter().all(|task| task.id != lost.id));
-    wait_until("one container on each node", LONG, || {
+    eventually("one container on each node", LONG, || {
         let count = |host: &integration::Host| -> anyhow::Result<u64> {
             let args = ["info", "--format", "{{.ContainersRunning}}"];
             Ok(host.shoal(&args)?.ok()?.trim().parse()?)

@@ -6,8 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use integration::{
-    BackgroundCommand, CommandOutput, FakeSystemd, Host, IMAGE, LONG, Lab, load_image, wait_for,
-    wait_until,
+    BackgroundCommand, CommandOutput, FakeSystemd, Host, IMAGE, LONG, Lab, eventually, load_image,
 };
 
 fn cluster(managers: usize, workers: usize) -> Lab {
@@ -107,7 +106,7 @@ fn a_node_without_containers_keeps_its_network_only_for_an_upgrade() {
     let options = "--name web -p 8080:80 --constraint node.role==manager";
     manager.run(&format!("service create {options} {IMAGE}")).unwrap();
     let request = || lab.client().whoami(idle.port_v4(8080));
-    wait_until("the published port", LONG, || request().map(|_| true)).unwrap();
+    eventually("the published port", LONG, || request().map(|_| true)).unwrap();
 
     let mut served = None;
     let output = start(&lab, &upgrade(&lab, "good"), "").finish(|| {
@@ -166,7 +165,7 @@ fn an_abort_removes_the_temporary_files_that_no_installer_needs() {
     // The worker may still be reconnecting after the manager's restart.
     fs::remove_dir(installer).unwrap();
     let is_clean = || Ok(manager.attempt("swarm upgrade --abort")?.err.is_empty());
-    wait_until("an abort without a warning", LONG, is_clean).unwrap();
+    eventually("an abort without a warning", LONG, is_clean).unwrap();
     assert_eq!(packages(2), 0);
 }
 
@@ -231,7 +230,7 @@ fn an_upgrade_unlocks_each_manager_even_without_a_quorum() {
     for host in lab.hosts() {
         let file = host.data_dir().join("swarm/certificates/node.key");
         let is_locked = || Ok(fs::read_to_string(&file)?.starts_with("shoal-locked"));
-        wait_until("the locked key", LONG, is_locked).unwrap();
+        eventually("the locked key", LONG, is_locked).unwrap();
     }
 
     let command = upgrade(&lab, "good");
@@ -259,14 +258,14 @@ fn an_upgrade_installs_once_per_node_although_its_command_and_leader_are_killed(
     for round in 0..lab.hosts().len() {
         let running = start(&lab, &command, "");
         let installing = || Ok(lab.hosts().iter().find(|it| FakeSystemd::of(it).wants_restart()));
-        let host = wait_for("an installer", LONG, installing).unwrap();
+        let host = eventually("an installer", LONG, installing).unwrap();
         if round == 0 {
             let second = lab.host(1).attempt(&format!("{command} -f")).unwrap();
             assert!(second.code == 1 && second.err.contains("is running"), "{second:?}");
         }
         drop(running);
 
-        let name = wait_for("a leader", LONG, || lab.host(1).leader().map(Some)).unwrap();
+        let name = eventually("a leader", LONG, || lab.host(1).leader().map(Some)).unwrap();
         let leader = lab.hosts().iter().find(|it| it.name() == name).unwrap();
         assert_ne!(leader.name(), host.name());
         leader.kill().and_then(|()| leader.start()).unwrap();
@@ -294,16 +293,16 @@ fn a_reboot_drains_first_and_survives_the_loss_of_its_command() {
     manager.wait_for_running("web", 2, LONG).unwrap();
 
     let running = start(&lab, "node reboot --all", "");
-    wait_until("the request", LONG, || Ok(FakeSystemd::of(worker).take_reboot())).unwrap();
+    eventually("the request", LONG, || Ok(FakeSystemd::of(worker).take_reboot())).unwrap();
     drop(running);
     assert_eq!(manager.spread("web").unwrap()["h1"], 2);
-    wait_until("the abandoned run", LONG, || Ok(is_unfinished(manager))).unwrap();
+    eventually("the abandoned run", LONG, || Ok(is_unfinished(manager))).unwrap();
     assert!(manager.attempt("node reboot -f gone").unwrap().err.contains("reboot --abort"));
     reboot(worker).unwrap();
 
     // This command dies with its own host.
     assert_eq!(run(&lab, "node reboot --all", "").1, ["h1"]);
-    wait_until("both nodes", LONG, || Ok(availability(manager)? == ["Active", "Active"])).unwrap();
+    eventually("both nodes", LONG, || Ok(availability(manager)? == ["Active", "Active"])).unwrap();
 
     let (output, restarted) = run(&lab, "node reboot --all", "");
     assert!(output.code == 0 && restarted.is_empty(), "{output:?}");

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::UdpSocket;
 use std::os::unix::net::UnixStream;
 
-use integration::{Host, IMAGE, LONG, booted, in_namespace, joined, wait_until};
+use integration::{Host, IMAGE, LONG, booted, eventually, in_namespace, joined};
 
 #[test]
 fn a_manager_with_an_empty_disk_catches_up_with_a_thousand_services() {
@@ -15,7 +15,7 @@ fn a_manager_with_an_empty_disk_catches_up_with_a_thousand_services() {
     (0..1_000).for_each(|number| create_service(first, number));
     second.join(first, "manager").unwrap();
     first.wait_for_nodes(2, LONG).unwrap();
-    wait_until("all services on the new manager", LONG, || {
+    eventually("all services on the new manager", LONG, || {
         let lines = second.shoal(&["service", "ls", "-q"])?.lines()?;
         anyhow::ensure!(lines.len() == 1_000, "{} services", lines.len());
         Ok(true)
@@ -48,7 +48,7 @@ fn managers_are_demoted_and_removed_and_the_last_one_stays() {
     let first = lab.host(1);
     first.run("node demote h3").unwrap();
     first.run("node promote h3").unwrap();
-    wait_until("h3 to vote again", LONG, || {
+    eventually("h3 to vote again", LONG, || {
         Ok(first.run("node ls -f name=h3 --format {{.ManagerStatus}}")? == "Reachable\n")
     })
     .unwrap();
@@ -68,7 +68,7 @@ fn managers_are_demoted_and_removed_and_the_last_one_stays() {
     let rejected = first.shoal(&["node", "rm", "h2"]).unwrap().failure().unwrap();
     assert!(rejected.contains("is not down"), "{rejected}");
     lab.host(3).kill().unwrap();
-    wait_until("h3 to be down", LONG, || {
+    eventually("h3 to be down", LONG, || {
         let args = ["node", "ls", "--filter", "name=h3", "--format", "{{.Status}}"];
         Ok(first.shoal(&args)?.ok()?.starts_with("Down"))
     })
@@ -79,7 +79,7 @@ fn managers_are_demoted_and_removed_and_the_last_one_stays() {
 
     let text = first.shoal(&["node", "promote", "h2"]).unwrap().ok().unwrap();
     assert_eq!(text, "Node h2 promoted to a manager in the swarm.\n");
-    wait_until("h2 to be a manager", LONG, || {
+    eventually("h2 to be a manager", LONG, || {
         let args = ["node", "ls", "--filter", "name=h2", "--format", "{{.ManagerStatus}}"];
         Ok(first.shoal(&args)?.ok()?.starts_with("Reachable"))
     })
@@ -99,7 +99,7 @@ fn a_manager_can_vote_as_soon_as_it_has_joined() {
     // Two of three are a majority, if both may vote.
     first.kill().unwrap();
     let args = ["service", "create", "-d", "--name", "x", "--replicas", "0", IMAGE];
-    wait_until("another leader", LONG, || second.shoal(&args)?.ok().map(|_| true)).unwrap();
+    eventually("another leader", LONG, || second.shoal(&args)?.ok().map(|_| true)).unwrap();
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn info_prints_warnings_only_without_a_format() {
     let host = lab.host(1);
     host.run(&format!("swarm init --advertise-addr {}", host.address())).unwrap();
     lab.host(2).join(host, "manager").unwrap();
-    wait_until("the warning", LONG, || Ok(host.attempt("info")?.err.contains("two-manager")))
+    eventually("the warning", LONG, || Ok(host.attempt("info")?.err.contains("two-manager")))
         .unwrap();
 
     let formatted = host.attempt("info --format json").unwrap();

@@ -4,9 +4,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::Result;
 use integration::steps::metrics::{PORT, Scrape, send_request};
-use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, in_namespace, joined, wait_for, wait_until,
-};
+use integration::{Host, IMAGE, LONG, Lab, SHORT, Task, eventually, in_namespace, joined};
 use serde_json::Value;
 
 /// Two nodes that serve metrics and encrypt in user space.
@@ -20,7 +18,7 @@ fn measured() -> Lab {
     }
     lab.host(1).wait_for_nodes(2, LONG).unwrap();
     for host in lab.hosts() {
-        wait_until("the membership goes on", SHORT, || {
+        eventually("the membership goes on", SHORT, || {
             Ok(Scrape::of(lab.host(1), host)?.has_any("swarm_node_info{"))
         })
         .unwrap();
@@ -47,7 +45,7 @@ fn connected(lab: &Lab) -> Vec<Task> {
     for (from, to) in [(1, 2), (2, 1)] {
         let from = lab.host(from);
         let to = lab.host(to);
-        wait_until("a handshake is told", LONG, || {
+        eventually("a handshake is told", LONG, || {
             let scrape = Scrape::of(to, from)?;
             let labels = [("peer", to.name()), ("generation", "1")];
             let at = scrape.value("shoal_tunnel_peer_last_handshake_timestamp_seconds", &labels);
@@ -84,11 +82,11 @@ fn a_scrape_has_tunnel_and_cluster_metrics() {
     let before = (traffic(&lab, 1, 2), traffic(&lab, 2, 1));
     let name = "the address of the service";
     let vip =
-        wait_for(name, SHORT, || Ok(Some(manager.resolve(&first.id, "a", "db")?[0]))).unwrap();
+        eventually(name, SHORT, || Ok(Some(manager.resolve(&first.id, "a", "db")?[0]))).unwrap();
     for _ in 0..40 {
         lab.whoami_from(first, SocketAddr::new(vip, 80)).unwrap();
     }
-    wait_until("both ends count what was sent", SHORT, || {
+    eventually("both ends count what was sent", SHORT, || {
         let now = (traffic(&lab, 1, 2), traffic(&lab, 2, 1));
         let grown = |now: (f64, f64), before: (f64, f64)| {
             now.0 - before.0 > 5_000.0 && now.1 - before.1 > 5_000.0
@@ -114,7 +112,7 @@ fn a_scrape_has_tunnel_and_cluster_metrics() {
 
     run(manager, &["service", "rm", "db"]);
     for host in lab.hosts() {
-        wait_until("nothing is told of a peer that is gone", LONG, || {
+        eventually("nothing is told of a peer that is gone", LONG, || {
             Ok(!Scrape::of(manager, host)?.has_any("shoal_tunnel_peer_"))
         })
         .unwrap();
@@ -151,7 +149,7 @@ fn drops_are_counted_by_cause_and_cleartext_packets_by_direction() {
             send(near, to(port), vec![9; 40]);
         }
     }
-    wait_until("what is no message is counted", SHORT, || {
+    eventually("what is no message is counted", SHORT, || {
         let labels = [("generation", "1"), ("cause", "garbage")];
         let count = Scrape::of(near, far)?.value("shoal_tunnel_dropped_packets_total", &labels);
         Ok(count == Some(5.0))
@@ -168,7 +166,7 @@ fn drops_are_counted_by_cause_and_cleartext_packets_by_direction() {
     for _ in 0..3 {
         send(near, to(4789), clear_packet(vni));
     }
-    wait_until("packets in clear are counted", SHORT, || Ok(clear(near, "out")? == Some(3.0)))
+    eventually("packets in clear are counted", SHORT, || Ok(clear(near, "out")? == Some(3.0)))
         .unwrap();
     assert_eq!(clear(far, "in").unwrap(), Some(0.0), "they did not leave");
 }
@@ -181,7 +179,7 @@ fn network_inspect_shows_the_tunnels_of_the_local_node() {
         let own = lab.host(own);
         let peer = lab.host(peer);
         // Nodes probe their paths to each other automatically.
-        let shown = wait_for("bytes are counted", SHORT, || {
+        let shown = eventually("bytes are counted", SHORT, || {
             let shown = inspect(own, "back");
             let count = |field: &str| shown["Tunnels"][0][field].as_u64();
             let any = count("SentBytes") > Some(0) && count("ReceivedBytes") > Some(0);
@@ -225,7 +223,7 @@ fn an_unavailable_address_is_rejected_with_its_setting() {
     ] {
         host.set_daemon_options(&options);
         host.spawn().unwrap();
-        wait_until("the daemon ends", SHORT, || Ok(host.exit_status()?.is_some())).unwrap();
+        eventually("the daemon ends", SHORT, || Ok(host.exit_status()?.is_some())).unwrap();
         assert!(host.log_tail(3).contains(words), "{words}\n{}", host.log_tail(3));
     }
     drop(standby);

@@ -4,7 +4,7 @@ use std::io::IoSliceMut;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 
-use integration::{IMAGE, LONG, Lab, SHORT, load_image, program, wait_for};
+use integration::{IMAGE, LONG, Lab, SHORT, eventually, load_image, program};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
 /// Returns the descriptor of the socket that the daemon stores with systemd, which the test
@@ -52,6 +52,6 @@ fn a_mounted_socket_reaches_the_daemon_that_replaces_another() {
     let hand_over = format!("LISTEN_PID=$$ LISTEN_FDS=1 exec \"$@\" 3<&{kept}");
     host.set_wrapper_command(&["env", &notify, "bash", "-c", &hand_over, "bash"]);
     host.start().unwrap();
-    let services = wait_for("an answer through the mounted socket", LONG, || ask().map(Some));
+    let services = eventually("an answer through the mounted socket", LONG, || ask().map(Some));
     assert_eq!(services.unwrap().lines().count(), 1);
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use integration::steps::cli::workstation;
-use integration::{Host, Lab, Registry, SHORT, wait_until};
+use integration::{Host, Lab, Registry, SHORT, eventually};
 
 const REPOSITORY: &str = "127.0.0.1:5000/app";
 const BOTH: &str = "--platform linux/amd64,linux/arm64";
@@ -165,7 +165,7 @@ fn each_node_of_a_mixed_cluster_gets_its_variant_also_after_the_builder_has_lost
     manager
         .run(&format!("build --platform linux/amd64,linux/386 -t app {}", dir.display()))
         .unwrap();
-    wait_until("both variants on the replica", SHORT, || {
+    eventually("both variants on the replica", SHORT, || {
         Ok(replica.run("images -aq")?.lines().count() == 2)
     })
     .unwrap();
@@ -220,12 +220,12 @@ fn a_worker_that_is_no_replica_prunes_a_multi_platform_image() {
     let [manager, workers @ ..] = lab.hosts() else { unreachable!() };
     manager.run(&format!("build {BOTH} -t app {}", context(manager).display())).unwrap();
     for worker in workers {
-        wait_until("the name on a worker", SHORT, || {
+        eventually("the name on a worker", SHORT, || {
             Ok(worker.run("run --rm --pull never app /arch").is_ok())
         })
         .unwrap();
     }
-    wait_until("one worker to prune its copy", SHORT, || {
+    eventually("one worker to prune its copy", SHORT, || {
         let mut copies = 0;
         for worker in workers {
             worker.run("image prune -af").unwrap();

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use integration::{
-    Host, IMAGE, LONG, Lab, in_namespace, program, v6_address, wait_until, whoami_tcp, whoami_udp,
+    Host, IMAGE, LONG, Lab, eventually, in_namespace, program, v6_address, whoami_tcp, whoami_udp,
 };
 
 /// The node's address on a second network, and the addresses of another machine there.
@@ -90,7 +90,7 @@ fn check_private_ports(ports: &[u16], bindings: usize, deploy: impl Fn(&Host)) {
     let on = |address: IpAddr| ports.iter().map(move |port| SocketAddr::new(address, *port));
     let loopback = IpAddr::from([127, 0, 0, 1]);
     let serves = || Ok(reached(host, on(loopback).collect()).len() == bindings);
-    wait_until("the host to reach its ports", LONG, serves).unwrap();
+    eventually("the host to reach its ports", LONG, serves).unwrap();
     let exposed = || {
         let addresses = mesh_addresses(host).into_iter().chain([loopback, host.port_v4(0).ip()]);
         reached(lab.client(), addresses.flat_map(on).collect())
@@ -113,7 +113,7 @@ fn check_private_ports(ports: &[u16], bindings: usize, deploy: impl Fn(&Host)) {
         assert_eq!(is_router(&lab), [true, false]);
         shell(host, "echo 0 >/proc/sys/net/ipv4/ip_forward");
         let is_on = || Ok(shell(host, "cat /proc/sys/net/ipv4/ip_forward") == "1\n");
-        wait_until("Shoal to enable forwarding", LONG, is_on).unwrap();
+        eventually("Shoal to enable forwarding", LONG, is_on).unwrap();
     }
     assert_eq!(is_router(&lab), [false, false]);
     let trusting = "cd /proc/sys/net; cat ipv6/conf/s*-*/accept_ra */conf/s*-*/accept_redirects";
@@ -122,7 +122,7 @@ fn check_private_ports(ports: &[u16], bindings: usize, deploy: impl Fn(&Host)) {
     let read =
         format!("nsenter -n -t {} cat /proc/sys/net/ipv6/conf/eth0/disable_ipv6", pid.trim());
     assert_eq!(shell(host, &read), "1\n");
-    wait_until("the host to reach its ports", LONG, serves).unwrap();
+    eventually("the host to reach its ports", LONG, serves).unwrap();
     assert_eq!(pids(), before);
 }
 
@@ -163,7 +163,7 @@ fn dockers_setting_keeps_a_router_open() {
     std::fs::write(&config, host.run(&format!("daemon --convert {config}")).unwrap()).unwrap();
     host.set_daemon_options(&["--config", &config]);
     host.start().unwrap();
-    wait_until("the host to route", LONG, || Ok(is_router(&lab) == [true, true])).unwrap();
+    eventually("the host to route", LONG, || Ok(is_router(&lab) == [true, true])).unwrap();
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, booted, in_namespace, joined, load_image, wait_until,
+    Host, IMAGE, LONG, Lab, SHORT, Task, booted, eventually, in_namespace, joined, load_image,
     whoami_tcp,
 };
 use nix::sys::signal::{Signal, kill};
@@ -107,7 +107,7 @@ fn another_build_of_the_daemon_takes_over_without_a_gap() {
     third.use_another_build().unwrap();
     third.start().unwrap();
     manager.wait_for_nodes(3, LONG).unwrap();
-    wait_until("another process that keeps names", SHORT, || Ok(third.netd()? != before)).unwrap();
+    eventually("another process that keeps names", SHORT, || Ok(third.netd()? != before)).unwrap();
     // The previous process may have been serving queries until now.
     std::thread::sleep(Duration::from_secs(1));
     for (what, asking) in ways {
@@ -125,7 +125,7 @@ fn netd_that_is_killed_is_back_within_a_second() {
     let ways = check_connectivity(&lab, third, task);
     let before = third.netd().unwrap();
     kill(before, Signal::SIGKILL).unwrap();
-    wait_until("another process that keeps names", SHORT, || {
+    eventually("another process that keeps names", SHORT, || {
         Ok(third.netd().is_ok_and(|pid| pid != before))
     })
     .unwrap();
@@ -136,7 +136,7 @@ fn netd_that_is_killed_is_back_within_a_second() {
     }
     // Check ::1 too, because its forwarder runs in the same process.
     let loopback: SocketAddr = "[::1]:8080".parse().unwrap();
-    wait_until("an answer by ::1", SHORT, || Ok(third.whoami(loopback).is_ok())).unwrap();
+    eventually("an answer by ::1", SHORT, || Ok(third.whoami(loopback).is_ok())).unwrap();
 }
 
 #[test]
@@ -169,5 +169,5 @@ fn change_address(manager: &Host, third: &Host, tasks: &[Task], address: &str) {
         let args = [&["addr"], &words[..], &["dev", "eth0"]].concat();
         third.inside("ip", &args).unwrap().ok().unwrap();
     }
-    wait_until("the task at the new address", LONG, || Ok(reaches(far))).unwrap();
+    eventually("the task at the new address", LONG, || Ok(reaches(far))).unwrap();
 }

@@ -4,9 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
-use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, in_namespace, joined, wait_for, wait_until,
-};
+use integration::{Host, IMAGE, LONG, Lab, SHORT, Task, eventually, in_namespace, joined};
 
 /// The managers' port.
 const API: &str = "2377";
@@ -20,7 +18,7 @@ fn of<'a>(tasks: &'a [Task], host: &Host) -> &'a Task {
 }
 
 fn addresses(lab: &Lab, task: &Task, name: &str) -> Vec<IpAddr> {
-    wait_for(name, SHORT, || Ok(Some(lab.host_of(task).resolve(&task.id, "a", name)?))).unwrap()
+    eventually(name, SHORT, || Ok(Some(lab.host_of(task).resolve(&task.id, "a", name)?))).unwrap()
 }
 
 /// A network with a server and a client on each node.
@@ -47,15 +45,15 @@ fn a_node_that_hears_no_manager_keeps_its_connections_from_a_peer_that_does_not_
     let reached = |client: &Task, count: usize| -> anyhow::Result<BTreeSet<String>> {
         (0..count).map(|_| Ok(lab.whoami_from(client, vip)?.task)).collect()
     };
-    wait_until("every task is reached", SHORT, || Ok(reached(client, 20)?.len() == 3)).unwrap();
+    eventually("every task is reached", SHORT, || Ok(reached(client, 20)?.len() == 3)).unwrap();
     // The node can't reach the managers, but can reach the other nodes.
     let rule = ["pref", "1", "ipproto", "tcp", "dport", API, "blackhole"];
     cut.inside("ip", &[&["rule", "add"], &rule[..]].concat()).unwrap().ok().unwrap();
     // The managers' packets still arrive, and say whom to spare.
     let other = of(&clients, lab.host(1));
-    wait_until("others spare it", SHORT, || Ok(!reached(other, 30)?.contains(&own))).unwrap();
+    eventually("others spare it", SHORT, || Ok(!reached(other, 30)?.contains(&own))).unwrap();
     dead.cut().unwrap();
-    wait_until("no connection goes to the dead peer", LONG, || {
+    eventually("no connection goes to the dead peer", LONG, || {
         let seen = reached(client, 30)?;
         anyhow::ensure!(seen.len() == 2 && !seen.contains(&gone), "{seen:?}\n{}", cut.log_tail(30));
         Ok(true)
@@ -66,7 +64,7 @@ fn a_node_that_hears_no_manager_keeps_its_connections_from_a_peer_that_does_not_
     dead.reconnect().unwrap();
     cut.inside("ip", &[&["rule", "del"], &rule[..]].concat()).unwrap().ok().unwrap();
     lab.host(1).wait_for_nodes(3, LONG).unwrap();
-    wait_until("every task is reached again", LONG, || Ok(reached(client, 20)?.len() == 3))
+    eventually("every task is reached again", LONG, || Ok(reached(client, 20)?.len() == 3))
         .unwrap();
 }
 
@@ -77,7 +75,7 @@ fn a_node_avoids_a_peer_that_it_cannot_reach_although_the_managers_can() {
     let vip = SocketAddr::new(addresses(&lab, client, "db")[0], 80);
     let wait_for_backends = |count: usize| {
         let has_count = || Ok(addresses(&lab, client, "tasks.db").len() == count);
-        wait_until(&format!("{count} backends"), SHORT, has_count).unwrap();
+        eventually(&format!("{count} backends"), SHORT, has_count).unwrap();
     };
     let block = |verb: &str| {
         let rule = ["rule", verb, "pref", "1", "ipproto", "udp", "dport", "4789", "blackhole"];
@@ -155,20 +153,20 @@ fn network_check_explains_problems_between_nodes() {
     assert_eq!(words.lines().count(), 4, "{words}");
     let expected = "back: h2 -> h1: no response: UDP port 4789 is blocked between";
     assert!(words.contains(expected), "{words}");
-    wait_until("the node says so by itself", LONG, || {
+    eventually("the node says so by itself", LONG, || {
         Ok(conditions(manager, "h2").contains("no response over the data path"))
     })
     .unwrap();
-    wait_until("and so does the network", LONG, || Ok(!problems(manager).is_empty())).unwrap();
+    eventually("and so does the network", LONG, || Ok(!problems(manager).is_empty())).unwrap();
     let expected = "not reachable from every node: h1 - h2 (back): no response over the data path";
-    wait_until("and its services", SHORT, || {
+    eventually("and its services", SHORT, || {
         let output = reason(manager, "db");
         anyhow::ensure!(output.contains(expected), "{output} / {}", problems(manager));
         Ok(true)
     })
     .unwrap();
     deaf.inside("ip", &[&["rule", "del"], &rule[..]].concat()).unwrap().ok().unwrap();
-    wait_until("nothing is said any more", LONG, || {
+    eventually("nothing is said any more", LONG, || {
         Ok(!conditions(manager, "h2").contains("over the data path")
             && problems(manager).is_empty()
             && !reason(manager, "db").contains("not reachable"))
@@ -177,7 +175,7 @@ fn network_check_explains_problems_between_nodes() {
     assert_eq!(check(manager, &["-q"]).0, 0);
 
     narrow.kill().unwrap();
-    wait_until("a node without a daemon is said to be away", LONG, || {
+    eventually("a node without a daemon is said to be away", LONG, || {
         let (code, words, _) = check(manager, &["-q", "back"]);
         Ok(code == 1
             && (words.contains("h3: it is down")
@@ -198,20 +196,20 @@ fn a_port_in_use_on_a_host_is_shown_on_the_node_and_the_service() {
     create(manager, &["--name", "quiet", "--replicas", "1"]);
     manager.wait_for_running("web", 3, LONG).unwrap();
     let expected = "8080/tcp on h2";
-    wait_until("the port on its service", LONG, || Ok(reason(manager, "web").contains(expected)))
+    eventually("the port on its service", LONG, || Ok(reason(manager, "web").contains(expected)))
         .unwrap();
     assert!(conditions(manager, "h2").contains("port 8080/tcp is in use by a host process"));
     assert!(!reason(manager, "quiet").contains("8080"));
     let inspected = manager.shoal(&["service", "inspect", "web"]).unwrap().json().unwrap();
     assert_eq!(inspected[0]["Reasons"][0]["Code"], "port-taken");
-    wait_until("the others answer", SHORT, || {
+    eventually("the others answer", SHORT, || {
         lab.client().whoami(manager.port_v4(8080)).map(|_| true)
     })
     .unwrap();
     // Once the process releases the port, it is published within seconds and the warning
     // disappears.
     drop(held);
-    wait_until("the node answers", LONG, || {
+    eventually("the node answers", LONG, || {
         Ok(lab.client().whoami(taken.port_v4(8080)).is_ok()
             && !reason(manager, "web").contains("8080"))
     })

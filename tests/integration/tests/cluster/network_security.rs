@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use integration::{
-    IMAGE, LONG, Lab, SHORT, Task, connects_to, in_namespace, joined, udp_refused, wait_for,
-    wait_until,
+    IMAGE, LONG, Lab, SHORT, Task, connects_to, eventually, in_namespace, joined, udp_refused,
 };
 
 const MANAGERS: u16 = 2377;
@@ -55,13 +54,13 @@ fn a_container_reaches_only_what_it_may() {
     for friend in &friends {
         for server in &servers {
             let address = addresses(&lab, server)["eth0"];
-            wait_until("a friend's connection", SHORT, || {
+            eventually("a friend's connection", SHORT, || {
                 Ok(connects(&lab, friend, SocketAddr::new(address, 80)))
             })
             .unwrap();
         }
     }
-    let vip = wait_for("the virtual address", SHORT, || {
+    let vip = eventually("the virtual address", SHORT, || {
         Ok(Some(lab.host_of(&friends[0]).resolve(&friends[0].id, "a", "server")?[0]))
     })
     .unwrap();

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use integration::{
-    Host, IMAGE, LONG, Lab, SHORT, Task, connections, in_namespace, joined, wait_for, wait_until,
-    whoami_tcp, whoami_udp,
+    Host, IMAGE, LONG, Lab, SHORT, Task, connections, eventually, in_namespace, joined, whoami_tcp,
+    whoami_udp,
 };
 
 /// Three nodes, and a client outside.
@@ -41,7 +41,7 @@ fn services_find_and_reach_each_other_by_name_across_nodes() {
             vip,
             "without regard to case"
         );
-        let each = wait_for("all tasks by name", SHORT, || {
+        let each = eventually("all tasks by name", SHORT, || {
             let found = host.resolve(&client.id, "a", "tasks.db")?;
             Ok((found.len() == 3).then_some(found))
         })
@@ -55,7 +55,7 @@ fn services_find_and_reach_each_other_by_name_across_nodes() {
         // address.
         let own = lab.host_of(client).address_of(client, &client.name).unwrap();
         let mut seen = BTreeSet::new();
-        wait_until("every task behind the virtual address", SHORT, || {
+        eventually("every task behind the virtual address", SHORT, || {
             let answer = lab.whoami_from(client, SocketAddr::new(vip, 80))?;
             assert_eq!(answer.client.ip(), own, "the source address is kept");
             seen.insert(answer.task);
@@ -91,7 +91,7 @@ fn a_published_port_answers_on_every_node_and_the_task_sees_the_client() {
         for (target, own) in
             [(host.port_v4(8080), client.port_v4(0)), (host.port_v6(8080), client.port_v6(0))]
         {
-            let seen = wait_for("an answer", SHORT, || Ok(Some(client.whoami(target)?))).unwrap();
+            let seen = eventually("an answer", SHORT, || Ok(Some(client.whoami(target)?))).unwrap();
             assert_eq!((seen.node.as_str(), seen.client.ip()), ("h2", own.ip()), "by {target}");
             let udp = in_namespace(&client.netns(), move || whoami_udp(target)).unwrap();
             assert_eq!(udp.client.ip(), own.ip(), "UDP by {target}");
@@ -114,7 +114,7 @@ fn no_connection_fails_while_tasks_are_replaced_one_by_one() {
     create(manager, &[&words[..], &place].concat());
     manager.wait_for_running("web", 10, LONG).unwrap();
     let target = lab.host(3).port_v4(8080);
-    wait_until("an answer", SHORT, || lab.client().whoami(target).map(|_| true)).unwrap();
+    eventually("an answer", SHORT, || lab.client().whoami(target).map(|_| true)).unwrap();
     let started = Instant::now();
     let asking = Clients::begin(&lab, target);
     // A single update may finish before this many connections have been made.
@@ -198,16 +198,16 @@ fn a_node_that_is_cut_off_gets_no_new_connections_and_comes_back() {
         }
         Ok(nodes)
     };
-    wait_until("all nodes answer", SHORT, || Ok(nodes()?.len() == 3)).unwrap();
+    eventually("all nodes answer", SHORT, || Ok(nodes()?.len() == 3)).unwrap();
     // Not the leader: its loss is another test.
     let leader = manager.leader().unwrap();
     let lost = lab.hosts()[1..].iter().find(|host| host.name() != leader).unwrap();
     lost.cut().unwrap();
     // The managers would only mark the node as down after 15 s.
     let is_avoided = || Ok(!nodes()?.contains(lost.name()));
-    wait_until("the mesh to avoid the node", Duration::from_secs(8), is_avoided).unwrap();
+    eventually("the mesh to avoid the node", Duration::from_secs(8), is_avoided).unwrap();
     lost.reconnect().unwrap();
-    wait_until("all nodes answer again", LONG, || Ok(nodes()?.len() == 3)).unwrap();
+    eventually("all nodes answer again", LONG, || Ok(nodes()?.len() == 3)).unwrap();
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn dns_and_traffic_work_without_the_daemon_and_deleted_rules_are_restored() {
     manager.wait_for_nodes(3, LONG).unwrap();
 
     third.inside("nft", &["flush", "ruleset"]).unwrap();
-    wait_until("the rules to come back", SHORT, || {
+    eventually("the rules to come back", SHORT, || {
         lab.client().whoami(third.port_v4(8080)).map(|_| true)
     })
     .unwrap();
@@ -256,10 +256,10 @@ fn a_node_that_drains_connections_too_slowly_is_named_on_the_service() {
     };
     // On a busy machine the command may arrive after the node is known to be silent. In that case
     // nothing waits for it.
-    wait_until("the node's name on the service", LONG, || {
+    eventually("the node's name on the service", LONG, || {
         hangs.freeze()?;
         manager.shoal(&["service", "scale", "-d", "web=1"])?.ok()?;
-        if wait_until("its name", Duration::from_secs(10), is_named).is_ok() {
+        if eventually("its name", Duration::from_secs(10), is_named).is_ok() {
             return Ok(true);
         }
         hangs.thaw()?;
@@ -273,7 +273,7 @@ fn a_node_that_drains_connections_too_slowly_is_named_on_the_service() {
     manager.shoal(&["service", "scale", "-d", "web=2"]).unwrap().ok().unwrap();
     manager.wait_for_running("web", 2, LONG).unwrap();
     manager.shoal(&["service", "scale", "-d", "web=1"]).unwrap().ok().unwrap();
-    wait_until("the reason to go", LONG, || Ok(!reasons()?.contains("still-sent-to"))).unwrap();
+    eventually("the reason to go", LONG, || Ok(!reasons()?.contains("still-sent-to"))).unwrap();
 }
 
 /// A host port that the node chooses is shown on the task, and reaches it.
@@ -300,7 +300,7 @@ fn chosen_host_ports_are_shown_on_their_tasks() {
     let chosen: Vec<u16> = tasks
         .iter()
         .map(|task| {
-            let port = wait_for("its port", SHORT, || shown(task)).unwrap();
+            let port = eventually("its port", SHORT, || shown(task)).unwrap();
             let seen = lab.client().whoami(lab.host_of(task).port_v4(port)).unwrap();
             assert_eq!((seen.task.as_str(), seen.node.as_str()), (&*task.name, &*task.node));
             port
@@ -343,7 +343,7 @@ fn adding_a_port_replaces_no_task_and_adding_a_network_only_its_services() {
         manager.shoal(&args).unwrap().ok().unwrap();
     };
     update(&["--publish-add", "8081:80"], "web");
-    wait_until("the further port on every node", SHORT, || {
+    eventually("the further port on every node", SHORT, || {
         lab.hosts().iter().try_for_each(|host| client.whoami(host.port_v4(8081)).map(drop))?;
         Ok(true)
     })

@@ -5,7 +5,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use integration::{CommandOutput, Host, Lab, SHORT, program, wait_until};
+use integration::{CommandOutput, Host, Lab, SHORT, eventually, program};
 
 const SERVER: &str = testkit::servers::SSHD;
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -57,7 +57,7 @@ impl FreshHost {
         command.args(["unshare", "-mup", "--kill-child", "--mount-proc", "sh", "-ec", &script]);
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
         let fresh = Self(child);
-        wait_until("sshd", SHORT, || Ok(ssh(lab, host, "true").code == 0)).unwrap();
+        eventually("sshd", SHORT, || Ok(ssh(lab, host, "true").code == 0)).unwrap();
         fresh
     }
 }
@@ -105,7 +105,7 @@ fn check_interruptions(lab: &Lab, token: &str, add: impl Fn() -> CommandOutput) 
         assert_ne!(add().code, 0);
         assert_eq!(std::fs::read_to_string(lab.folder().join("found")).unwrap(), "searched\n");
         let is_removed = || Ok(std::fs::read_dir(host.folder().join("tmp"))?.count() == 0);
-        wait_until("the upload's removal", SHORT, is_removed).unwrap();
+        eventually("the upload's removal", SHORT, is_removed).unwrap();
     }
     std::fs::remove_file(outage).unwrap();
 }

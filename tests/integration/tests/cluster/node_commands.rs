@@ -1,6 +1,6 @@
 //! Commands about the containers, images and events of one node.
 
-use integration::{Host, IMAGE, LONG, SHORT, joined, wait_until};
+use integration::{Host, IMAGE, LONG, SHORT, eventually, joined};
 
 fn printed(host: &Host, args: &[&str]) -> Vec<String> {
     host.shoal(args).unwrap().lines().unwrap()
@@ -47,7 +47,7 @@ fn containers_and_images_are_shown_and_changed_on_their_node() {
     assert_eq!(printed(host, &["image", "load", "-q", "-i", &archive]), ["Loaded image: mine:1"]);
     printed(host, &["service", "create", "-q", "--name", "saved", "mine:1"]);
     printed(host, &["service", "rm", "saved"]);
-    wait_until("the end of its container", SHORT, || {
+    eventually("the end of its container", SHORT, || {
         Ok(host.shoal(&["image", "rm", "mine:1"])?.code == 0)
     })
     .unwrap();

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use integration::steps::busybox::{create, script};
-use integration::{BackgroundCommand, Host, IMAGE, LONG, Lab, SHORT, joined, program, wait_until};
+use integration::{BackgroundCommand, Host, IMAGE, LONG, Lab, SHORT, eventually, joined, program};
 
 const APP: &str = "--name app --constraint node.role==worker --stop-signal KILL";
 
@@ -60,14 +60,14 @@ fn start_endless_command() -> (Lab, BackgroundCommand) {
 
     let line = "service run --entrypoint /whoami app -- --port 81";
     let command = BackgroundCommand::start(manager, line, "").unwrap();
-    wait_until("the command", LONG, || Ok(command.output()?.contains("listening"))).unwrap();
+    eventually("the command", LONG, || Ok(command.output()?.contains("listening"))).unwrap();
     wait_for_containers(lab.host(2), 2);
     (lab, command)
 }
 
 fn wait_for_containers(host: &Host, count: usize) {
     let has_count = || Ok(host.run("ps -aq")?.lines().count() == count);
-    wait_until(&format!("{count} containers"), LONG, has_count).unwrap();
+    eventually(&format!("{count} containers"), LONG, has_count).unwrap();
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_command_is_stopped_when_its_input_is_cut_off() {
     // The command never reads, so most of the input is still unsent when the daemon dies.
     let line = "service run -i --entrypoint /whoami app -- --port 81";
     let command = BackgroundCommand::start(manager, line, &"x".repeat(32 << 20)).unwrap();
-    wait_until("the command", LONG, || Ok(command.output()?.contains("listening"))).unwrap();
+    eventually("the command", LONG, || Ok(command.output()?.contains("listening"))).unwrap();
     manager.kill().unwrap();
     manager.start().unwrap();
 
@@ -155,7 +155,7 @@ fn a_forwarded_port_passes_on_a_half_close_and_follows_a_replaced_task() {
     manager.wait_for_running("app", 1, LONG).unwrap();
 
     let forward = BackgroundCommand::start(manager, "port-forward app 0:81", "").unwrap();
-    wait_until("the local port", LONG, || Ok(forward.output()?.ends_with('\n'))).unwrap();
+    eventually("the local port", LONG, || Ok(forward.output()?.ends_with('\n'))).unwrap();
     let output = forward.output().unwrap();
     let address = output.split(' ').nth(1).unwrap();
 
@@ -169,10 +169,10 @@ fn a_forwarded_port_passes_on_a_half_close_and_follows_a_replaced_task() {
         ensure!(response == expected, "the response is {response:?}");
         Ok(true)
     };
-    wait_until("the first task", LONG, || responds("ping 1\n")).unwrap();
+    eventually("the first task", LONG, || responds("ping 1\n")).unwrap();
 
     manager.run("service update -q --env-add V=2 app").unwrap();
-    wait_until("the second task", LONG, || responds("ping 2\n")).unwrap();
+    eventually("the second task", LONG, || responds("ping 2\n")).unwrap();
 }
 
 #[test]
@@ -185,5 +185,5 @@ fn a_health_check_reads_a_secret_variable() {
                    --health-interval 200ms \
                    --mount type=bind,source=/bin/busybox,target=/bin/sh,readonly";
     shell(host, &format!("$shoal service create -d {options} {IMAGE}"));
-    wait_until("a healthy container", LONG, || Ok(host.run("ps")?.contains("(healthy)"))).unwrap();
+    eventually("a healthy container", LONG, || Ok(host.run("ps")?.contains("(healthy)"))).unwrap();
 }

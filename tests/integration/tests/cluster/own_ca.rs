@@ -4,7 +4,7 @@ use integration::steps::cli::{run, save_as_windows};
 use integration::steps::own_ca::{
     KeyPair, P256_PKCS8, P384_SEC1, RSA_PKCS1, openssl, wait_for_rotation,
 };
-use integration::{Host, LONG, Lab, booted, joined, wait_until};
+use integration::{Host, LONG, Lab, booted, eventually, joined};
 
 fn phase(manager: &Host) -> anyhow::Result<String> {
     let swarm = manager.shoal(&["info", "--format", "{{json .Swarm.Cluster}}"])?.json()?;
@@ -106,7 +106,7 @@ fn nodes_follow_an_intermediate_and_reject_the_cas_above_it() {
     ))
     .unwrap();
     late.start().unwrap();
-    wait_until("the manager's refusal", LONG, || Ok(late.log().contains("UnknownCA"))).unwrap();
+    eventually("the manager's refusal", LONG, || Ok(late.log().contains("UnknownCA"))).unwrap();
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn rotations_lose_no_node_if_the_leader_dies_in_each_phase() {
         for (name, down, up) in
             [("trust", one, other), ("renew", other, one), ("retire", one, other)]
         {
-            wait_until(name, LONG, || {
+            eventually(name, LONG, || {
                 let status = first
                     .run(&format!("node ls --format {{{{.TLSStatus}}}} -f name={}", up.name()))?;
                 Ok(phase(first)? == name && status.trim() == "Ready")
@@ -155,11 +155,11 @@ fn restart_leader(lab: &Lab) {
     let first = lab.host(1);
     // A manager answers reads even without a leader.
     let can_write = || first.run("node update --label-add a=b h1").map(|_| true);
-    wait_until("a leader", LONG, can_write).unwrap();
+    eventually("a leader", LONG, can_write).unwrap();
 
     let name = first.leader().unwrap();
     let leader = lab.hosts().iter().find(|host| host.name() == name).unwrap();
     leader.kill().unwrap();
     leader.start().unwrap();
-    wait_until("the next leader", LONG, can_write).unwrap();
+    eventually("the next leader", LONG, can_write).unwrap();
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use integration::{IMAGE, LONG, joined, program, wait_until};
+use integration::{IMAGE, LONG, eventually, joined, program};
 use serde_json::Value as Json;
 
 /// `SHOAL_PAGE` names another script: `long`, `team`, `gallery`, `measure` or `picture`.
@@ -59,7 +59,7 @@ fn usage_is_added_up_over_nodes_and_outlives_their_daemons() {
         assert_eq!((points.len(), report["Usage"]["StepMs"].as_u64()), (288, Some(300_000)));
         points.iter().filter_map(|point| point[figure].as_f64()).fold(0., f64::max)
     };
-    wait_until("all four figures", LONG, || {
+    eventually("all four figures", LONG, || {
         manager.whoami(manager.port_v4(8080))?;
         Ok((0..4).all(|figure| peak("web", figure) > 0.) && peak("idle", 1) > 0.)
     })
@@ -78,6 +78,6 @@ fn usage_is_added_up_over_nodes_and_outlives_their_daemons() {
     let without = shoal("service stats web");
     assert!(without.code == 0 && without.err.contains("no data from node h2"), "{without:?}");
     worker.start().unwrap();
-    wait_until("the connections from before the restart", LONG, || Ok(peak("web", 2) > 0.))
+    eventually("the connections from before the restart", LONG, || Ok(peak("web", 2) > 0.))
         .unwrap();
 }

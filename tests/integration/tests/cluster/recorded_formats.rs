@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use integration::{
-    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, booted, import_machine, wait_until,
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, booted, eventually, import_machine,
 };
 use serde_json::Value;
 
@@ -86,7 +86,7 @@ fn hold(host: &Host, service: &HeldService) {
         let dependency = if name == "waiting" { "--depends-on endless:completed" } else { "" };
         host.run(&format!("service update -d --env-add VERSION=2 {dependency} {name}")).unwrap();
     }
-    wait_until("the hold", LONG, || check_phase(host, name, name.into())).unwrap();
+    eventually("the hold", LONG, || check_phase(host, name, name.into())).unwrap();
 }
 
 /// Records one of two managers. Alone, it has no quorum, so the holds stay as they are when the
@@ -131,7 +131,7 @@ fn held_updates_of_format_5_open_whole() {
 
     for (service, expected) in HELD.iter().zip(&recorded) {
         let name = service.phase;
-        wait_until("the hold", LONG, || check_phase(host, name, name.into())).unwrap();
+        eventually("the hold", LONG, || check_phase(host, name, name.into())).unwrap();
         assert_contains(&inspect(host, name).unwrap(), expected, name);
     }
 }

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
-use integration::{IMAGE, LONG, Registry, joined, program, wait_until};
+use integration::{IMAGE, LONG, Registry, eventually, joined, program};
 
 const NAME: &str = "127.0.0.1:5000/team/app:1";
 
@@ -48,13 +48,13 @@ fn nodes_pull_the_pinned_image_with_the_users_login() {
     create("without", &[]).ok().unwrap();
     manager.wait_for_running("without", 1, LONG).unwrap();
     manager.shoal(&["service", "rm", "with", "without"]).unwrap().ok().unwrap();
-    wait_until("the image to be gone", LONG, || {
+    eventually("the image to be gone", LONG, || {
         Ok(lab.host(2).shoal(&["image", "rm", &format!("127.0.0.1:5000/team/app@{digest}")])?.code
             == 0)
     })
     .unwrap();
     create("denied", &[]).ok().unwrap();
-    wait_until("a task that may not pull", LONG, || {
+    eventually("a task that may not pull", LONG, || {
         let tasks = manager.tasks("denied")?;
         Ok(tasks
             .iter()

@@ -3,12 +3,12 @@
 use integration::steps::backups::{backup, cluster, restore};
 use integration::steps::cli::{CREATE, run, save_as_windows};
 use integration::steps::images::create_image;
-use integration::{Host, IMAGE, LONG, SHORT, booted, containers, wait_until};
+use integration::{Host, IMAGE, LONG, SHORT, booted, containers, eventually};
 
 const SERVICES: &str = "service ls --format {{.ID}}/{{.Name}}/{{.Replicas}}/{{.Image}}/{{.Ports}}";
 
 fn wait_for_services(host: &Host, wanted: &str) {
-    wait_until("the services of before", SHORT, || {
+    eventually("the services of before", SHORT, || {
         let listed = run(host, SERVICES);
         anyhow::ensure!(listed == wanted, "{listed}\n{wanted}\n{}", run(host, "swarm unknown"));
         Ok(true)
@@ -54,7 +54,7 @@ fn nodes_reconnect_and_tasks_newer_than_the_backup_keep_running() {
     worker.kill().unwrap();
     worker.start().unwrap();
     run(worker, &format!("swarm rejoin {}", manager.address()));
-    wait_until("four unknown tasks", SHORT, || {
+    eventually("four unknown tasks", SHORT, || {
         Ok(run(manager, "swarm unknown").matches("running").count() == 4)
     })
     .unwrap();
@@ -67,8 +67,8 @@ fn nodes_reconnect_and_tasks_newer_than_the_backup_keep_running() {
     run(manager, "service adopt changed");
     wait_for_services(manager, &services);
     assert!(run(manager, "service inspect changed").contains("AFTER=file"));
-    wait_until("the port", SHORT, || manager.whoami(newer.port_v4(8080)).map(|_| true)).unwrap();
-    wait_until("the containers of before", SHORT, || Ok(running() == before)).unwrap();
+    eventually("the port", SHORT, || manager.whoami(newer.port_v4(8080)).map(|_| true)).unwrap();
+    eventually("the containers of before", SHORT, || Ok(running() == before)).unwrap();
     assert_eq!(run(manager, "swarm unknown"), "");
     for host in [manager, newer] {
         let container = run(host, "create my/app");
@@ -121,23 +121,23 @@ fn a_node_follows_only_one_of_two_restores() {
     std::fs::remove_dir_all(first.data_dir().join("swarm")).unwrap();
     first.start().unwrap();
     restore(&lab, first).ok().unwrap();
-    wait_until("a refusal", SHORT, || {
+    eventually("a refusal", SHORT, || {
         Ok(first.log().contains("belongs to another restore of the swarm"))
     })
     .unwrap();
     run(worker, &format!("swarm rejoin {}", first.address()));
-    wait_until("the worker", SHORT, || Ok(run(first, "swarm unknown").is_empty())).unwrap();
+    eventually("the worker", SHORT, || Ok(run(first, "swarm unknown").is_empty())).unwrap();
     assert_eq!(containers(worker).unwrap(), before);
 
     // A manager that wasn't lost after all rejoins as a worker, and can be promoted.
     follower.start().unwrap();
     run(follower, &format!("swarm rejoin {}", first.address()));
-    wait_until("a worker", SHORT, || {
+    eventually("a worker", SHORT, || {
         Ok(follower.shoal(&["node", "ls"])?.err.contains("Worker nodes"))
     })
     .unwrap();
     run(first, "node promote h4");
-    wait_until("two managers", SHORT, || Ok(run(first, "node ls").contains("Reachable"))).unwrap();
+    eventually("two managers", SHORT, || Ok(run(first, "node ls").contains("Reachable"))).unwrap();
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
     std::fs::rename(&share, &down).unwrap();
     first.set_clock_offset("+1d");
     first.start().unwrap();
-    wait_until("the failure", LONG, || {
+    eventually("the failure", LONG, || {
         Ok(shoal(first, "swarm backup --status").failure()?.contains("mount the share"))
     })
     .unwrap();
@@ -173,7 +173,7 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
     assert!(changed.contains("mount the share"), "{changed}");
     assert!(!share.exists());
     std::fs::rename(&down, &share).unwrap();
-    wait_until("the retry", LONG, || shoal(first, "swarm backup --status").ok().map(|_| true))
+    eventually("the retry", LONG, || shoal(first, "swarm backup --status").ok().map(|_| true))
         .unwrap();
 
     first.kill().unwrap();

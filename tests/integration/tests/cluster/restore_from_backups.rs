@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use integration::steps::backups::{backup, cluster};
 use integration::steps::cli::{CREATE, run};
 use integration::steps::images::{create_image, has, wait_for_copies};
-use integration::{CommandOutput, Host, IMAGE, LONG, Lab, booted, wait_until};
+use integration::{CommandOutput, Host, IMAGE, LONG, Lab, booted, eventually};
 
 fn shoal(host: &Host, line: &str) -> CommandOutput {
     host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap()
 }
 
 fn wait_for_output(host: &Host, line: &str, words: &str) {
-    wait_until(words, LONG, || {
+    eventually(words, LONG, || {
         let output = shoal(host, line);
         anyhow::ensure!(output.out.contains(words), "{}{}", output.out, output.err);
         Ok(true)
@@ -77,7 +77,7 @@ fn a_cluster_that_has_lost_every_host_comes_back_with_its_images_and_newest_data
     assert_eq!(fs::read_to_string(orders(new)).unwrap(), "newest");
     assert!(shoal(new, "status").out.contains("was restored from a backup, and lost"));
     run(new, "volume dismiss-loss data");
-    wait_until("no problems", LONG, || new.run("status").map(|_| true)).unwrap();
+    eventually("no problems", LONG, || new.run("status").map(|_| true)).unwrap();
 
     // If the first cluster is alive after all, neither restores the other's data.
     manager.start().unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
-use integration::{Host, IMAGE, LONG, Lab, SHORT, load_image, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, SHORT, eventually, load_image};
 
 const DOCKERFILE: &str = r#"FROM scratch
 COPY busybox /bin/
@@ -28,7 +28,7 @@ fn status_reports_a_data_directory_that_has_moved_onto_overlayfs() {
     host.run(&format!("swarm init --advertise-addr {}", host.address())).unwrap();
 
     let is_reported = || Ok(host.attempt("status")?.out.contains("no longer works there"));
-    wait_until("the finding", SHORT, is_reported).unwrap();
+    eventually("the finding", SHORT, is_reported).unwrap();
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_node_works_inside_a_user_namespace() {
 
     for host in [inner, outer] {
         let responds = || lab.client().whoami(host.port_v4(8080)).map(|_| true);
-        wait_until("the published port", SHORT, responds).unwrap();
+        eventually("the published port", SHORT, responds).unwrap();
     }
     inner.run("run --rm --network net built nslookup -type=a web.").unwrap();
 }
@@ -129,7 +129,7 @@ impl UserNamespace {
         let holder = Self(command.spawn().unwrap());
         let pid = holder.0.id().to_string();
         let is_ready = || Ok(fs::read_to_string(format!("/proc/{pid}/comm"))? == "cat\n");
-        wait_until("the user namespace", SHORT, is_ready).unwrap();
+        eventually("the user namespace", SHORT, is_ready).unwrap();
 
         // The IDs keep their numbers, so that the daemon can use the test's files and cgroups.
         for map in ["uid_map", "gid_map"] {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use integration::{Host, IMAGE, LONG, connections, in_namespace, joined, wait_until, whoami_tcp};
+use integration::{Host, IMAGE, LONG, connections, eventually, in_namespace, joined, whoami_tcp};
 
 const CLIENTS: usize = 4;
 
@@ -23,7 +23,7 @@ fn no_connection_fails_while_all_tasks_are_replaced_and_two_nodes_are_drained() 
     let is_over = AtomicBool::new(false);
     let ports: Vec<_> = lab.hosts().iter().map(|host| host.port_v4(8080)).collect();
     for port in &ports {
-        wait_until("the published port", LONG, || {
+        eventually("the published port", LONG, || {
             let port = *port;
             in_namespace(&lab.client().netns(), move || whoami_tcp(port).map(|_| true))
         })
@@ -80,7 +80,7 @@ fn no_connection_fails_while_all_tasks_are_replaced_and_two_nodes_are_drained() 
 
 fn drain(manager: &Host, node: &str) -> anyhow::Result<()> {
     manager.shoal(&["node", "update", "--availability", "drain", node])?.ok()?;
-    wait_until("the drained node to be empty", LONG, || {
+    eventually("the drained node to be empty", LONG, || {
         let spread = manager.spread("web")?;
         Ok(!spread.contains_key(node) && spread.values().sum::<usize>() == 50)
     })
@@ -99,7 +99,7 @@ fn an_update_that_fails_is_rolled_back_and_says_why() {
     assert_ne!(answer.code, 0, "{answer:?}");
     assert!(answer.err.contains("rolled back"), "{answer:?}");
     let state = ["service", "inspect", "--format", "{{.UpdateStatus.State}}", "web"];
-    wait_until("the end of the rollback", LONG, || {
+    eventually("the end of the rollback", LONG, || {
         Ok(manager.shoal(&state)?.ok()? == "rollback_completed\n")
     })
     .unwrap();
@@ -124,7 +124,7 @@ fn a_service_stops_starts_and_moves_to_nodes_that_return() {
     manager.wait_for_running("web", 4, LONG).unwrap();
     manager.shoal(&["node", "update", "--availability", "active", "h2"]).unwrap().ok().unwrap();
     manager.shoal(&["service", "rebalance", "web"]).unwrap().ok().unwrap();
-    wait_until("two tasks on each node", LONG, || {
+    eventually("two tasks on each node", LONG, || {
         Ok(manager.spread("web")?.into_values().collect::<Vec<_>>() == [2, 2])
     })
     .unwrap();

@@ -5,9 +5,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
-use integration::{
-    Lab, Layer, Registry, SHORT, booted, create_layout, program, wait_for, wait_until,
-};
+use integration::{Lab, Layer, Registry, SHORT, booted, create_layout, eventually, program};
 use nix::pty::{Winsize, openpty};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::termios::tcgetattr;
@@ -53,12 +51,12 @@ impl Node {
 
     fn wait_for_log(&self, container: &str, text: &str) {
         let logs = || self.0.host(1).shoal(&["logs", container])?.ok();
-        wait_until(text, SHORT, || Ok(logs()?.contains(text))).unwrap();
+        eventually(text, SHORT, || Ok(logs()?.contains(text))).unwrap();
     }
 }
 
 fn exit_code(mut child: Child) -> Option<i32> {
-    wait_for("the command's end", SHORT, || Ok(child.try_wait()?)).unwrap().code()
+    eventually("the command's end", SHORT, || Ok(child.try_wait()?)).unwrap().code()
 }
 
 #[test]
@@ -138,7 +136,7 @@ fn signals_and_keys_reach_the_program_and_detach_keys_leave_it_running() {
     let in_terminal = |line: &str| {
         let side = || terminal.try_clone().unwrap();
         let child = node.command(line).stdin(side()).stdout(side()).spawn().unwrap();
-        wait_until("a raw terminal", SHORT, || Ok(mode() != usual)).unwrap();
+        eventually("a raw terminal", SHORT, || Ok(mode() != usual)).unwrap();
         child
     };
     let script = "read a; stty size; read code; echo leaving; exit $code";

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use integration::steps::cli::{CREATE, run, workstation};
-use integration::{Bank, Host, IMAGE, LONG, Loss, joined, load_image, wait_until};
+use integration::{Bank, Host, IMAGE, LONG, Loss, eventually, joined, load_image};
 
 const FIRST_MAPPED_ID: u32 = 0x7000_0000;
 
@@ -103,7 +103,7 @@ fn tasks_run_only_where_their_runtime_is() {
     run(manager, &format!("service create -d --name web --replicas 2 -p 8080:80 {label} {IMAGE}"));
     let is_explained =
         || Ok(manager.run("explain service web")?.contains("no runtime other on 2 nodes"));
-    wait_until("the reason", LONG, is_explained).unwrap();
+    eventually("the reason", LONG, is_explained).unwrap();
 
     // The script records that the real runtime was used.
     let [script, calls] = ["runtime", "calls"].map(|name| lab.folder().join(name));
@@ -113,7 +113,7 @@ fn tasks_run_only_where_their_runtime_is() {
     manager.wait_for_running("web", 2, LONG).unwrap();
     assert_eq!(run(manager, "service ps web --format {{.Node}}"), "h2\nh2");
     let url = format!("http://{}:8080/", manager.address());
-    wait_until("an answer", LONG, || {
+    eventually("an answer", LONG, || {
         Ok(manager.inside("curl", &["-fsS", "--noproxy", "*", &url])?.code == 0)
     })
     .unwrap();
@@ -186,7 +186,7 @@ fn a_slow_start_is_adopted_by_the_next_daemon() {
 
     std::thread::scope(|scope| {
         scope.spawn(|| host.attempt(&format!("run -d --name web --runtime slow {IMAGE}")));
-        wait_until("the start", LONG, || Ok(reached.exists())).unwrap();
+        eventually("the start", LONG, || Ok(reached.exists())).unwrap();
         host.kill().unwrap();
     });
     // The daemon must come up while the start still hangs.
@@ -194,7 +194,7 @@ fn a_slow_start_is_adopted_by_the_next_daemon() {
     fs::remove_file(&reached).unwrap();
 
     let is_running = || Ok(run(host, "inspect --format {{.State.Status}} web") == "running");
-    wait_until("the container", LONG, is_running).unwrap();
+    eventually("the container", LONG, is_running).unwrap();
     run(host, "stop web");
     assert_eq!(run(host, "inspect --format {{.State.Status}} web"), "exited");
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use integration::{IMAGE, LONG, Leftovers, cgroups, joined, wait_until};
+use integration::{IMAGE, LONG, Leftovers, cgroups, eventually, joined};
 
 #[test]
 fn replicas_spread_scale_and_leave_nothing_behind() {
@@ -31,7 +31,7 @@ fn replicas_spread_scale_and_leave_nothing_behind() {
     let used: Vec<_> = lab.hosts().iter().flat_map(cgroups).collect();
     first.shoal(&["service", "rm", "web"]).unwrap().ok().unwrap();
     for (host, before) in lab.hosts().iter().zip(&before) {
-        wait_until(&format!("nothing left on {}", host.name()), LONG, || {
+        eventually(&format!("nothing left on {}", host.name()), LONG, || {
             let now = Leftovers::of(host)?;
             // A bridge for tasks may stay; links of tasks may not.
             let links = now.links.difference(&before.links).count();
@@ -41,7 +41,7 @@ fn replicas_spread_scale_and_leave_nothing_behind() {
         })
         .unwrap();
     }
-    wait_until("no cgroup left", LONG, || {
+    eventually("no cgroup left", LONG, || {
         let left: Vec<_> = used.iter().filter(|path| path.exists() && is_of_task(path)).collect();
         anyhow::ensure!(left.is_empty(), "{left:?}");
         Ok(true)

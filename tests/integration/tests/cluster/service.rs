@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use integration::{IMAGE, LONG, joined, running, wait_for, wait_until};
+use integration::{IMAGE, LONG, eventually, joined, running};
 
 #[test]
 fn a_global_service_runs_once_on_each_node_and_follows_drain() {
@@ -60,7 +60,7 @@ fn a_service_that_fits_nowhere_says_why_and_waiting_ends() {
 
     let args = ["service", "create", "-d", "--name", "far", "--constraint", "node.role==worker"];
     manager.shoal(&[&args[..], &[IMAGE]].concat()).unwrap().ok().unwrap();
-    wait_until("the reason on the service", LONG, || {
+    eventually("the reason on the service", LONG, || {
         let args = ["service", "ls", "--filter", "name=far", "--format", "{{.Reason}}"];
         Ok(manager.shoal(&args)?.ok()?.contains("constraint"))
     })
@@ -87,7 +87,7 @@ fn a_task_that_exits_is_replaced_according_to_its_restart_policy() {
         "no-such-mode",
     ];
     manager.shoal(&args).unwrap().ok().unwrap();
-    wait_for("three attempts and no more", LONG, || {
+    eventually("three attempts and no more", LONG, || {
         let tasks = manager.tasks("once")?;
         let ended = tasks.iter().filter(|task| task.state == "Failed").count();
         anyhow::ensure!(ended == 3 && tasks.len() == 3, "{tasks:#?}");
@@ -113,7 +113,7 @@ fn max_replicas_per_node_holds() {
         IMAGE,
     ];
     manager.shoal(&args).unwrap().ok().unwrap();
-    wait_until("four running tasks", LONG, || Ok(manager.running_tasks("few")?.len() == 4))
+    eventually("four running tasks", LONG, || Ok(manager.running_tasks("few")?.len() == 4))
         .unwrap();
     assert!(manager.spread("few").unwrap().values().all(|count| *count == 2));
 }

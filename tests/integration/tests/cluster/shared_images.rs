@@ -3,7 +3,7 @@
 use integration::steps::cli::run;
 use integration::steps::images::{cluster, create_image, has, load, wait_for_copies};
 use integration::steps::metrics::Scrape;
-use integration::{Host, IMAGE, LONG, Registry, SHORT, wait_until};
+use integration::{Host, IMAGE, LONG, Registry, SHORT, eventually};
 
 const APP: &str = "my/app";
 
@@ -44,7 +44,7 @@ fn an_image_outlives_the_node_that_made_it() {
     builder.kill().unwrap();
     late.join(manager, "worker").unwrap();
     run(manager, "service scale -d web=7");
-    wait_until("a task on the new node", LONG, || Ok(manager.spread("web")?.contains_key("h4")))
+    eventually("a task on the new node", LONG, || Ok(manager.spread("web")?.contains_key("h4")))
         .unwrap();
     assert!(has(late, &id));
     run(
@@ -101,7 +101,7 @@ fn a_loaded_image_passes_firewalls_and_goes_with_its_copies() {
     run(manager, &format!("service create -q --name web --replicas 3 {IMAGE}"));
     assert_eq!(manager.spread("web").unwrap().len(), 3);
     run(manager, "service rm web");
-    wait_until("the removal", SHORT, || loader.shoal(&["image", "rm", IMAGE])?.ok().map(|_| true))
+    eventually("the removal", SHORT, || loader.shoal(&["image", "rm", IMAGE])?.ok().map(|_| true))
         .unwrap();
     wait_for_copies(&lab, &id, 0);
 }
@@ -136,7 +136,7 @@ fn a_registry_ranks_below_built_images_and_above_loaded_ones_and_may_be_down() {
 
     drop(registry);
     // Without a task a node gets nothing that came from a registry.
-    wait_until("the spare copy to go", SHORT, || Ok(!has(lab.host(3), NAME))).unwrap();
+    eventually("the spare copy to go", SHORT, || Ok(!has(lab.host(3), NAME))).unwrap();
     lab.host(3).shoal(&["create", "--pull", "never", NAME]).unwrap().failure().unwrap();
     assert!(!has(lab.host(3), &pushed));
     assert_eq!(runs("away", 3), pushed);

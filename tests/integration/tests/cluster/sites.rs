@@ -12,8 +12,8 @@ use integration::Uplink::{Cone, Double, Firewall, Home, Leaky, NoUdp, Open, Rand
 use integration::steps::images::{create_image, has};
 use integration::steps::sites::{current_path, is_long_run};
 use integration::{
-    Capture, Host, IMAGE, LONG, Lab, PlacedTask, Sites, Uplink, deploy_everywhere, in_namespace,
-    joined, load_image, v6_address, wait_until, whoami_with_marker,
+    Capture, Host, IMAGE, LONG, Lab, PlacedTask, Sites, Uplink, deploy_everywhere, eventually,
+    in_namespace, joined, load_image, v6_address, whoami_with_marker,
 };
 
 const MARKER: &str = "words-between-sites";
@@ -27,7 +27,7 @@ fn connect_all(places: &[PlacedTask<'_>]) {
     for from in places {
         for to in places {
             let what = format!("{} to reach {}", from.host.name(), to.host.name());
-            wait_until(&what, LONG, || call(from, to)).unwrap();
+            eventually(&what, LONG, || call(from, to)).unwrap();
         }
     }
 }
@@ -45,7 +45,7 @@ fn paths(lab: &Lab, network: &str) -> Result<BTreeMap<String, String>> {
 }
 
 fn wait_for_paths(lab: &Lab, network: &str, expected: &[(&str, &str)]) {
-    wait_until("the paths", LONG, || {
+    eventually("the paths", LONG, || {
         let found = paths(lab, network)?;
         ensure!(expected.iter().all(|(pair, path)| found[*pair] == *path), "{found:?}");
         Ok(true)
@@ -117,7 +117,7 @@ fn nodes_behind_nat_take_full_part_and_send_nothing_in_the_clear() {
 
     let door = format!("{}:8080", Sites::public(1)).parse().unwrap();
     let mut served = std::collections::BTreeSet::new();
-    wait_until("every task to serve the client", LONG, || {
+    eventually("every task to serve the client", LONG, || {
         let response = lab.client().whoami(door)?;
         assert_eq!(response.client.ip().to_string(), Sites::client_address());
         served.insert(response.task);
@@ -169,7 +169,7 @@ fn a_label_moves_a_node_between_sites_and_keys_rotate_across_them() {
     let moved = manager.attempt("node update --label-rm shoal.site h3").unwrap();
     assert!(moved.code == 0 && moved.err.contains("not in effect yet"), "{}", moved.err);
     lab.host(3).start().unwrap();
-    wait_until("the tunnel to close", LONG, || Ok(!has_tunnel())).unwrap();
+    eventually("the tunnel to close", LONG, || Ok(!has_tunnel())).unwrap();
     connect_all(&plain);
     connect_all(&sealed);
 }
@@ -228,7 +228,7 @@ fn move_out_of_site(family: &str, [leader, old, new]: [&str; 3]) {
     script(mover, &format!("ip route add {leader} dev eth0"));
     let count = "type filter hook postrouting priority 900; udp dport 4789 counter;";
     script(mover, &format!("nft 'table {family} own {{ chain late {{ {count} }}; }}'"));
-    wait_until("the new address", LONG, || {
+    eventually("the new address", LONG, || {
         send();
         Ok(mover.log().contains("this node has a new address"))
     })
@@ -238,7 +238,7 @@ fn move_out_of_site(family: &str, [leader, old, new]: [&str; 3]) {
         std::thread::sleep(Duration::from_millis(20));
     }
     manager.thaw().unwrap();
-    wait_until("the node's new site", LONG, || {
+    eventually("the node's new site", LONG, || {
         send();
         Ok(manager.run("node ls --format {{.Site}}")? == "default\nnone\n")
     })
@@ -275,7 +275,7 @@ fn a_manager_behind_nat_needs_its_public_address_to_promote_a_worker() {
         manager.run("node ls --format {{.Site}}/{{.Status}}").unwrap(),
         "none/Ready\n".repeat(2)
     );
-    wait_until("a path", LONG, || manager.run("network check").map(|_| true)).unwrap();
+    eventually("a path", LONG, || manager.run("network check").map(|_| true)).unwrap();
 
     let moved = manager.attempt("swarm set-address 198.18.1.2").unwrap();
     assert!(moved.code == 0 && moved.err.contains("router forwards"), "{}", moved.err);
@@ -308,7 +308,7 @@ fn a_manager_behind_nat_follows_its_dns_name() {
         lab.host(number).run(&join).unwrap();
     }
     let wait_for_address = |address: &str| {
-        wait_until(address, LONG, || {
+        eventually(address, LONG, || {
             let format = "{{.ManagerStatus.Addr}}/{{.ManagerStatus.Reachability}}";
             let found = leader.run(&format!("node inspect --format {format} h3"))?;
             ensure!(found.trim() == format!("{address}:2377/reachable"), "{found}");
@@ -346,11 +346,11 @@ fn all_kinds_of_nat_connect_and_most_go_direct() {
         pairs.map(|(first, second)| (first + 1, second + 1 + kinds.len())).collect();
     let slowest = pairs.iter().map(|(from, to)| {
         let started = Instant::now();
-        wait_until("a response", LONG, || call(&places[*from], &places[*to])).unwrap();
+        eventually("a response", LONG, || call(&places[*from], &places[*to])).unwrap();
         started.elapsed()
     });
     println!("the slowest pair connected in {:?}", slowest.max().unwrap());
-    wait_until("direct paths", LONG, || {
+    eventually("direct paths", LONG, || {
         let mut others = Vec::new();
         for &(from, to) in &pairs {
             let path = current_path(places[from].host, places[to].host);

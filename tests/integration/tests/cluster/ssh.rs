@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use integration::{CommandOutput, Host, IMAGE, LONG, Lab, SHORT, booted, program, wait_until};
+use integration::{CommandOutput, Host, IMAGE, LONG, Lab, SHORT, booted, eventually, program};
 
 const SERVER: &str = testkit::servers::SSHD;
 const PORT: u16 = 2222;
@@ -53,7 +53,7 @@ fn a_daemon_on_another_host_is_reached_through_ssh() {
     assert!(down.err.contains("cannot connect to unix://"), "{down:?}");
 
     // No command leaves a process behind on the far side.
-    wait_until("the end of the far side's commands", SHORT, || Ok(!is_dialled(far)?)).unwrap();
+    eventually("the end of the far side's commands", SHORT, || Ok(!is_dialled(far)?)).unwrap();
 }
 
 /// `true` if a `shoal system dial-stdio` runs for this host.
@@ -127,7 +127,7 @@ impl Ssh {
             .spawn()
             .unwrap();
         let port = format!("exec 3<>/dev/tcp/{address}/{PORT}");
-        wait_until("the ssh server", SHORT, || Ok(far.inside("bash", &["-c", &port])?.code == 0))
+        eventually("the ssh server", SHORT, || Ok(far.inside("bash", &["-c", &port])?.code == 0))
             .unwrap();
         Self { server, log, path }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use integration::steps::faults::below;
 use integration::{
-    CommandOutput, Host, IMAGE, LONG, Lab, Leftovers, booted, load_image, wait_until,
+    CommandOutput, Host, IMAGE, LONG, Lab, Leftovers, booted, eventually, load_image,
 };
 
 /// The default number of kills. `SHOAL_ROUNDS` overrides it.
@@ -46,7 +46,7 @@ fn field(host: &Host, name: &str, path: &str) -> String {
 
 fn until_field(host: &Host, name: &str, path: &str, part: &str) {
     let what = format!("{part} in {path} of {name}");
-    wait_until(&what, LONG, || Ok(field(host, name, path).contains(part))).unwrap();
+    eventually(&what, LONG, || Ok(field(host, name, path).contains(part))).unwrap();
 }
 
 fn written(host: &Host, file: &str) -> String {
@@ -77,7 +77,7 @@ fn a_container_outlives_the_daemon_and_the_cluster() {
     assert_eq!(docker(host, "ps -a --format {{.Names}}"), "keep");
     assert_eq!(field(host, "keep", ".State.Pid"), pid);
     docker(host, "restart keep");
-    wait_until("the layer of both runs", LONG, || Ok(written(host, "runs") == "x\nx\n")).unwrap();
+    eventually("the layer of both runs", LONG, || Ok(written(host, "runs") == "x\nx\n")).unwrap();
     // Damaged settings affect neither the process nor its files.
     let dir = std::path::PathBuf::from(field(host, "keep", ".HostsPath"));
     host.kill().unwrap();
@@ -104,7 +104,7 @@ fn containers_stop_and_start_in_dependency_order() {
         )
     };
     let until_order =
-        |text: &str| wait_until(text, LONG, || Ok(written(host, "order") == text)).unwrap();
+        |text: &str| eventually(text, LONG, || Ok(written(host, "order") == text)).unwrap();
     let policy = "--restart unless-stopped";
     let label = "-l com.docker.compose";
     let health = "--health-cmd cat</dev/shm/ready --health-interval 100ms";
@@ -160,7 +160,7 @@ fn a_daemon_killed_in_a_storm_of_commands_loses_and_doubles_nothing() {
     let host = lab.host(1);
     // The baseline counts processes, so the shell must have started its child by then.
     run(host, "--name stays", "/bin/sh -c 'sleep 600' & echo x >/out/forked; wait");
-    wait_until("the child to start", LONG, || Ok(!written(host, "forked").is_empty())).unwrap();
+    eventually("the child to start", LONG, || Ok(!written(host, "forked").is_empty())).unwrap();
     let pid = field(host, "stays", ".State.Pid");
     let before = Leftovers::baseline(host).unwrap();
     let started = std::time::Instant::now();
@@ -178,7 +178,7 @@ fn a_daemon_killed_in_a_storm_of_commands_loses_and_doubles_nothing() {
             life.join().unwrap()
         });
         host.start().unwrap();
-        wait_until(&format!("the state after {done} commands"), LONG, || {
+        eventually(&format!("the state after {done} commands"), LONG, || {
             let now = docker(host, "ps -a --filter name=one|two --format {{.Names}}:{{.State}}");
             let is_half = done == 0 && now == "one:created";
             anyhow::ensure!(is_half || states[done..=done + 1].contains(&now.as_str()), "{now}");
@@ -188,7 +188,7 @@ fn a_daemon_killed_in_a_storm_of_commands_loses_and_doubles_nothing() {
         docker(host, "rm -f one two");
     }
     assert_eq!((field(host, "stays", ".State.Pid"), written(host, "twice")), (pid, String::new()));
-    wait_until("nothing to be left", LONG, || {
+    eventually("nothing to be left", LONG, || {
         let now = Leftovers::of(host)?;
         anyhow::ensure!(now == before, "{now:#?}\nnot {before:#?}");
         Ok(true)

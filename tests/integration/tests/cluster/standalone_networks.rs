@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use integration::{
-    Host, IMAGE, LONG, SHORT, booted, in_namespace, joined, load_image, wait_until, whoami_tcp,
+    Host, IMAGE, LONG, SHORT, booted, eventually, in_namespace, joined, load_image, whoami_tcp,
 };
 
 fn done(host: &Host, line: &str) -> String {
@@ -45,7 +45,7 @@ fn a_workers_container_is_on_an_overlay_until_it_or_its_node_leaves() {
     let fixed = "--network shop --ip 10.7.0.99";
     let db = run(worker, &format!("--name db {fixed} --network-alias store -p 8080:80"));
     let own = IpAddr::from([10, 7, 0, 99]);
-    let found = |name| wait_until(name, SHORT, || Ok(call(manager, &task.id, name)? == own));
+    let found = |name| eventually(name, SHORT, || Ok(call(manager, &task.id, name)? == own));
     found("db").unwrap();
     found("store").unwrap();
     call(worker, &db, "web").unwrap();
@@ -79,7 +79,7 @@ fn a_workers_container_is_on_an_overlay_until_it_or_its_node_leaves() {
     manager.start().unwrap();
     worker.start().unwrap();
     done(manager, &format!("create --name heir --network shop --ip 10.7.0.98 {IMAGE}"));
-    wait_until("the address", SHORT, || manager.shoal(&["start", "heir"])?.ok().map(|_| true))
+    eventually("the address", SHORT, || manager.shoal(&["start", "heir"])?.ok().map(|_| true))
         .unwrap();
     found("cache").unwrap();
 
@@ -116,12 +116,12 @@ fn a_container_keeps_its_port_and_names_through_a_clusters_life() {
     host.join(manager, "worker").unwrap();
     done(manager, &format!("service create -d --name web -p 8080:80 -p 9090:80 {IMAGE}"));
     for at in [host.port_v4(9090), manager.port_v4(8080)] {
-        wait_until("the service", LONG, || Ok(manager.whoami(at)?.task == "web.1")).unwrap();
+        eventually("the service", LONG, || Ok(manager.whoami(at)?.task == "web.1")).unwrap();
     }
     is_untouched();
     refused(host, &format!("run -p 9090:80 {IMAGE}"), "already allocated by service web");
     let output = "port 8080/tcp is in use by container first: not published for service web";
-    wait_until(output, SHORT, || {
+    eventually(output, SHORT, || {
         let answer = manager.shoal(&["node", "ls"])?;
         Ok(format!("{answer:?}").contains(output))
     })

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use integration::steps::faults::below;
 use integration::{
-    Host, IMAGE, LONG, Lab, Layer, Leftovers, Registry, containers, create_layout, joined,
-    wait_until,
+    Host, IMAGE, LONG, Lab, Layer, Leftovers, Registry, containers, create_layout, eventually,
+    joined,
 };
 
 const LARGE: &str = "127.0.0.1:5000/large:1";
@@ -76,10 +76,10 @@ fn a_daemon_that_is_killed_in_a_storm_leaves_nothing_behind_and_nothing_doubled(
         wanted
             .extend(manager.wait_for_running(name, count, LONG).unwrap().into_iter().map(|t| t.id));
     }
-    wait_until("exactly the containers of the tasks", LONG, || Ok(containers(worker)? == wanted))
+    eventually("exactly the containers of the tasks", LONG, || Ok(containers(worker)? == wanted))
         .unwrap();
     manager.shoal(&["service", "rm", "grows", "stays"]).unwrap().ok().unwrap();
-    wait_until("nothing to be left", LONG, || {
+    eventually("nothing to be left", LONG, || {
         let now = Leftovers::of(worker)?;
         anyhow::ensure!(now == before, "{now:#?}, before: {before:#?}");
         Ok(containers(worker)?.is_empty())
@@ -106,7 +106,7 @@ fn another_build_takes_over_fifty_containers_and_what_was_started_in_them() {
         let long = "/bin/busybox touch /begun; /bin/busybox sleep 8; echo ended > /proof";
         // The command's connection closes with the daemon, but the process keeps running.
         let session = scope.spawn(|| inside(long));
-        wait_until("the program to begin", LONG, || {
+        eventually("the program to begin", LONG, || {
             Ok(inside("/bin/busybox test -e /begun")?.code == 0)
         })
         .unwrap();
@@ -116,10 +116,10 @@ fn another_build_takes_over_fifty_containers_and_what_was_started_in_them() {
         drop(session.join().unwrap());
     });
     assert_eq!(host.wait_for_running("web", 50, LONG).unwrap(), before);
-    wait_until("the program's end", LONG, || {
+    eventually("the program's end", LONG, || {
         Ok(inside("/bin/busybox cat /proof")?.out == "ended\n")
     })
     .unwrap();
     let seen = ticks().unwrap();
-    wait_until("the logs to go on", LONG, || Ok(ticks()? >= seen + 50)).unwrap();
+    eventually("the logs to go on", LONG, || Ok(ticks()? >= seen + 50)).unwrap();
 }

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 
 use anyhow::ensure;
 use integration::steps::web::{status, wait_for_status};
-use integration::{Host, IMAGE, LONG, Lab, SHORT, containers, load_image, wait_for, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, SHORT, containers, eventually, load_image};
 use testkit::is_long_run;
 
 const NETD_FAULTS: &str = "netd.faults";
@@ -34,12 +34,12 @@ fn cluster(managers: usize) -> Option<Lab> {
 }
 
 fn wait_for_log(host: &Host, text: &str) {
-    wait_until(text, SHORT, || Ok(host.log().contains(text))).unwrap();
+    eventually(text, SHORT, || Ok(host.log().contains(text))).unwrap();
 }
 
 /// Waits until `status` lists exactly these objects as set aside.
 fn wait_for_set_aside(host: &Host, expected: &[&str]) {
-    wait_until(&format!("{expected:?} to be set aside"), LONG, || {
+    eventually(&format!("{expected:?} to be set aside"), LONG, || {
         let status = host.attempt("status --format {{.Kind}}:{{.Object}}")?;
         let found: Vec<_> =
             status.out.lines().filter_map(|it| it.strip_prefix("set-aside:")).collect();
@@ -81,7 +81,7 @@ fn the_daemon_exits_when_an_essential_loop_fails_and_containers_survive() {
     let panics = names.into_iter().map(|name| ("panic", name, "panicked at"));
     for (action, name, reason) in panics.chain([("return", "network-repair", "it returned")]) {
         host.inject(&format!("{action} {name}")).unwrap();
-        let status = wait_for(&format!("an exit after {action} {name}"), SHORT, || {
+        let status = eventually(&format!("an exit after {action} {name}"), SHORT, || {
             // Raft's threads only run when there is something to write.
             if ["raft-log", "raft-state"].contains(&name) && host.exit_status()?.is_none() {
                 host.attempt(&format!("node update --label-add loop={name} {}", host.name()))?;
@@ -121,7 +121,7 @@ fn a_panic_in_a_request_a_task_or_an_entry_leaves_the_daemon_running() {
     assert_eq!(containers(host).unwrap(), before);
     host.run("rm -f alone").unwrap();
     host.run("service scale web=0").unwrap();
-    wait_until("the task to stop", LONG, || Ok(containers(host)?.is_empty())).unwrap();
+    eventually("the task to stop", LONG, || Ok(containers(host)?.is_empty())).unwrap();
 
     // The entry is in the log, so the next daemon applies it.
     host.inject("panic apply").unwrap();
@@ -130,7 +130,7 @@ fn a_panic_in_a_request_a_task_or_an_entry_leaves_the_daemon_running() {
     host.run("ps").unwrap();
     host.stop().unwrap();
     host.start().unwrap();
-    wait_until("a write", LONG, || host.run("service scale web=2").map(|_| true)).unwrap();
+    eventually("a write", LONG, || host.run("service scale web=2").map(|_| true)).unwrap();
     assert_no_loop_failed(&lab);
 }
 
@@ -193,7 +193,7 @@ fn a_service_that_causes_a_panic_is_set_aside_until_it_is_updated_or_removed() {
     host.run("service rm scheduler").unwrap();
     host.run("alert rm ops").unwrap();
     wait_for_set_aside(host, &[]);
-    wait_until("its task to stop", LONG, || Ok(containers(host)?.len() == running - 1)).unwrap();
+    eventually("its task to stop", LONG, || Ok(containers(host)?.len() == running - 1)).unwrap();
     assert_no_loop_failed(&lab);
 }
 
@@ -211,7 +211,7 @@ fn the_tasks_of_a_removed_service_are_stopped_or_stay_reported() {
 
     assert_fails_in_step(host, "service scale b=0", "assignment");
     host.run("service rm b").unwrap();
-    wait_until("its task to stop", LONG, || Ok(containers(host)?.len() == 1)).unwrap();
+    eventually("its task to stop", LONG, || Ok(containers(host)?.len() == 1)).unwrap();
 
     // A removed service goes by its ID, so this fault begins with the removal.
     host.run("service rm a").unwrap();
@@ -277,7 +277,7 @@ fn the_requests_of_a_service_that_is_set_aside_reach_no_other_route() {
     host.inject("panic routes admin").unwrap();
     host.run(&format!("service create -d --name admin --http shop.test/admin {IMAGE}")).unwrap();
     wait_for_set_aside(host, &["admin"]);
-    wait_until("the block", SHORT, || Ok(status(&lab, host, "https://shop.test/")? != "200"))
+    eventually("the block", SHORT, || Ok(status(&lab, host, "https://shop.test/")? != "200"))
         .unwrap();
     wait_for_status(&lab, host, "https://blog.test/", "200");
 
@@ -304,7 +304,7 @@ fn the_daemon_replaces_a_netd_or_webd_whose_loop_has_failed() {
     ] {
         fs::write(host.run_dir().join(file), format!("panic {name}")).unwrap();
         let message = format!("{message} {name}");
-        wait_until(&message, SHORT, || {
+        eventually(&message, SHORT, || {
             Ok(fs::read_to_string(host.run_dir().join(log))?.contains(&message))
         })
         .unwrap();
@@ -331,7 +331,7 @@ fn the_watchdog_is_fed_without_a_quorum_or_an_unlock_key_but_not_during_a_hang()
     let expect_feeds = |when: &str| {
         take_feeds();
         let mut feeds = 0;
-        wait_until(&format!("feeds {when}"), SHORT, || {
+        eventually(&format!("feeds {when}"), SHORT, || {
             feeds += take_feeds();
             Ok(feeds >= 5)
         })
@@ -343,12 +343,12 @@ fn the_watchdog_is_fed_without_a_quorum_or_an_unlock_key_but_not_during_a_hang()
     fs::write(&key, host.run("swarm unlock-key -q").unwrap()).unwrap();
     lab.host(2).kill().unwrap();
     host.stop().unwrap();
-    wait_until("the idle netd to exit", SHORT, || Ok(host.netd().is_err())).unwrap();
+    eventually("the idle netd to exit", SHORT, || Ok(host.netd().is_err())).unwrap();
     let socket = format!("NOTIFY_SOCKET={}", path.display());
     host.set_wrapper_command(&["env", &socket, "WATCHDOG_USEC=600000"]);
     host.spawn().unwrap();
     // The daemon blocks if nothing reads its messages.
-    wait_until("the lock", SHORT, || {
+    eventually("the lock", SHORT, || {
         Ok(take_feeds() > 0 && host.log().contains("manager is locked"))
     })
     .unwrap();
@@ -369,7 +369,7 @@ fn the_watchdog_is_fed_without_a_quorum_or_an_unlock_key_but_not_during_a_hang()
         };
         let wanted = refusals() + count;
         let mut feeds = 0;
-        wait_until("the hang to be noticed", SHORT, || {
+        eventually("the hang to be noticed", SHORT, || {
             let is_done = refusals() >= wanted;
             feeds += take_feeds();
             Ok(is_done)
@@ -380,7 +380,7 @@ fn the_watchdog_is_fed_without_a_quorum_or_an_unlock_key_but_not_during_a_hang()
     host.inject("hang dispatcher").unwrap();
     feeds_during_refusals(1);
     // A slow disk on the test machine may excuse one check.
-    wait_until("a whole timeout without feeds", SHORT, || Ok(feeds_during_refusals(4) == 0))
+    eventually("a whole timeout without feeds", SHORT, || Ok(feeds_during_refusals(4) == 0))
         .unwrap();
 
     host.inject("").unwrap();

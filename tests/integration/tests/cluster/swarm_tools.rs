@@ -5,13 +5,13 @@ use std::fs;
 use integration::steps::busybox::{BUSYBOX, SERVICE_BUSYBOX};
 use integration::steps::cli::run;
 use integration::steps::web::get_json;
-use integration::{Host, IMAGE, LONG, joined, wait_until};
+use integration::{Host, IMAGE, LONG, eventually, joined};
 
 /// Waits for the only container of the service `web`, and returns its ID.
 fn container_after(host: &Host, previous: &str) -> String {
     let find = || run(host, "ps -q --no-trunc -f name=web").trim().to_owned();
     let is_new = |id: String| id.len() == 64 && id != previous;
-    wait_until("a new container", LONG, || Ok(is_new(find()))).unwrap();
+    eventually("a new container", LONG, || Ok(is_new(find()))).unwrap();
     find()
 }
 
@@ -54,7 +54,7 @@ fn collectors_can_tell_whose_logs_and_cgroups_they_read() {
     let shown = get_json(host, &format!("/containers/{id}/json")).unwrap();
     let log = || fs::read_to_string(shown["LogPath"].as_str().unwrap());
     let pair = format!(r#""{label}":"web""#);
-    wait_until("a log line", LONG, || Ok(log()?.contains(&format!(r#""attrs":{{{pair}}}"#))))
+    eventually("a log line", LONG, || Ok(log()?.contains(&format!(r#""attrs":{{{pair}}}"#))))
         .unwrap();
 
     let read = |path: String| fs::read_to_string(host.data_dir().join(path)).unwrap();
@@ -81,7 +81,7 @@ fn statuses_tell_scripts_that_a_run_or_an_update_is_over() {
     let once = "--name once --restart-condition none";
     run(host, &format!("{create} {once} {SERVICE_BUSYBOX} {IMAGE} true"));
     let desired = || run(host, "service ps --format {{.DesiredState}} once");
-    wait_until("the end of the run", LONG, || Ok(desired().trim() == "Shutdown")).unwrap();
+    eventually("the end of the run", LONG, || Ok(desired().trim() == "Shutdown")).unwrap();
     run(host, "service scale once=1");
 
     let status = || get_json(host, "/services/web").unwrap()["UpdateStatus"]["State"].clone();

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use integration::{Host, IMAGE, LONG, SHORT, joined, wait_until};
+use integration::{Host, IMAGE, LONG, SHORT, eventually, joined};
 
 const BUSYBOX: &str = "/bin/busybox";
 
@@ -64,9 +64,9 @@ fn a_terminal_that_is_closed_hangs_up(host: &Host) {
     let upgrade = "Connection: Upgrade\r\nUpgrade: tcp\r\n";
     let (client, answer) = ask(host, &format!("/exec/{id}/start"), upgrade, r#"{"Tty":true}"#);
     assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
-    wait_until("the program to run", SHORT, || Ok(sleeps())).unwrap();
+    eventually("the program to run", SHORT, || Ok(sleeps())).unwrap();
     drop(client);
-    wait_until("the program to end", SHORT, || Ok(!sleeps())).unwrap();
+    eventually("the program to end", SHORT, || Ok(!sleeps())).unwrap();
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn any_manager_reaches_into_containers_of_other_nodes() {
 
     let before = lab.host(1).running_tasks("web").unwrap();
     lab.host(1).shoal(&["kill", "web.1"]).unwrap().ok().unwrap();
-    wait_until("another task in its place", LONG, || {
+    eventually("another task in its place", LONG, || {
         let now = lab.host(1).running_tasks("web")?;
         Ok(now.len() == 1 && now[0].id != before[0].id)
     })
@@ -138,7 +138,7 @@ fn secrets_reach_their_tasks_and_are_not_on_disk_in_cleartext() {
 
     // New content reaches the very same container.
     manager.shoal(&["secret", "update", "password", &two]).unwrap().ok().unwrap();
-    wait_until("the new password", LONG, || Ok(read("/etc/password") == "battery staple")).unwrap();
+    eventually("the new password", LONG, || Ok(read("/etc/password") == "battery staple")).unwrap();
     assert_eq!(manager.running_tasks("web").unwrap(), [task]);
 
     for host in lab.hosts() {
@@ -163,18 +163,18 @@ fn a_task_runs_once_it_is_healthy_and_is_replaced_when_it_is_not() {
     let options = [&health[..], &["--health-retries", "2", "--health-start-period", "2m"]].concat();
     let volume = ["--mount", "type=volume,source=data,target=/data"];
     create(manager, "web", &[&options[..], &volume].concat());
-    wait_until("a task that starts", LONG, || {
+    eventually("a task that starts", LONG, || {
         Ok(manager.tasks("web")?.iter().any(|task| task.state == "Starting"))
     })
     .unwrap();
     // A task is already "Starting" just before its container's process exists.
-    wait_until("an exec in the starting task", LONG, || {
+    eventually("an exec in the starting task", LONG, || {
         Ok(manager.shoal(&["exec", "web.1", BUSYBOX, "touch", "/data/well"])?.ok().is_ok())
     })
     .unwrap();
     let task = manager.wait_for_running("web", 1, SHORT).unwrap().remove(0);
     inside(manager, "web.1", &["rm", "/data/well"]);
-    wait_until("the ill one to end", LONG, || {
+    eventually("the ill one to end", LONG, || {
         let tasks = manager.tasks("web")?;
         let ended = tasks.iter().find(|item| item.id == task.id);
         Ok(ended.is_some_and(|item| item.state == "Failed" && item.error.contains("unhealthy")))

@@ -2,7 +2,7 @@
 
 use integration::steps::busybox::{create, script};
 use integration::steps::cli::{raw_request, run};
-use integration::{Host, LONG, SHORT, booted, joined, load_image, wait_until};
+use integration::{Host, LONG, SHORT, booted, eventually, joined, load_image};
 
 fn start(host: &Host, options: &str) {
     create(host, &format!("--stop-signal KILL {options}"), "exec /bin/busybox sleep 999");
@@ -10,7 +10,7 @@ fn start(host: &Host, options: &str) {
 
 /// Waits until a name resolves to these addresses, and to no others.
 fn assert_resolves(host: &Host, task: &str, name: &str, expected: &[&str]) {
-    wait_until(name, SHORT, || {
+    eventually(name, SHORT, || {
         let output = script(host, task, &format!("nslookup -type=a {name}. || true"))?;
         let found = output.split_whitespace().filter(|word| word.starts_with("10."));
         Ok(found.eq(expected.iter().copied()))
@@ -78,7 +78,7 @@ fn a_worker_with_two_addresses_runs_a_task_whose_networks_can_be_inspected_and_r
     assert_eq!(shown["IPAM"]["Options"]["a"], "b");
 
     // The worker lists the task once the leader has sent it the next network map.
-    wait_until("the task on the worker's network", SHORT, || {
+    eventually("the task on the worker's network", SHORT, || {
         Ok(inspect(worker)[0]["Services"]["web"]["Tasks"][0]["EndpointID"] == task)
     })
     .unwrap();

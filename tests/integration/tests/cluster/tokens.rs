@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use integration::steps::cli::CURRENT_CLI;
 use integration::steps::web::{lab_with_client, wait_for_status};
-use integration::{CommandOutput, IMAGE, LONG, Lab, program, wait_until};
+use integration::{CommandOutput, IMAGE, LONG, Lab, eventually, program};
 
 /// A client on another host, which has only a token and the CA's certificate.
 struct Remote<'a> {
@@ -68,7 +68,7 @@ impl<'a> Remote<'a> {
 
 fn wait_for_text(lab: &Lab, name: &str, text: &str) {
     let read = || std::fs::read(lab.folder().join(name));
-    wait_until(name, LONG, || Ok(String::from_utf8_lossy(&read()?).contains(text))).unwrap();
+    eventually(name, LONG, || Ok(String::from_utf8_lossy(&read()?).contains(text))).unwrap();
 }
 
 /// Serves the API on the second manager, which is a follower, and returns its address.
@@ -151,7 +151,7 @@ fn a_preview_is_edited_within_its_quota_and_expires_with_its_volume() {
     for kind in ["stack", "secret", "network", "volume"] {
         for host in [lab.host(1), lab.host(2)] {
             let is_gone = || Ok(!host.run(&format!("{kind} ls"))?.contains("pr-1"));
-            wait_until(kind, LONG, is_gone).unwrap();
+            eventually(kind, LONG, is_gone).unwrap();
         }
     }
 }
@@ -219,7 +219,7 @@ fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
     ci.docker("stack rm shop").ok().unwrap();
     admin.run("token rm ci").unwrap();
     assert_denied(ci.shoal("service ls"), "not valid");
-    wait_until("the removal", LONG, || Ok(!admin.run("service ls")?.contains("shop"))).unwrap();
+    eventually("the removal", LONG, || Ok(!admin.run("service ls")?.contains("shop"))).unwrap();
 }
 
 #[test]
@@ -240,12 +240,12 @@ fn a_token_that_is_revoked_or_expires_loses_its_open_streams() {
             scope.spawn(|| leaked.shoal("exec web.1 /whoami --port 81")),
         ];
         ["bystander", "events", "logs"].iter().for_each(|name| wait_for_text(&lab, name, " 200"));
-        wait_until("the exec", LONG, || Ok(lab.host(2).log().contains("result=101"))).unwrap();
+        eventually("the exec", LONG, || Ok(lab.host(2).log().contains("result=101"))).unwrap();
         assert!(streams.iter().all(|stream| !stream.is_finished()));
 
         admin.run("token rm leaked").unwrap();
         let have_ended = || Ok(streams.iter().all(|stream| stream.is_finished()));
-        wait_until("the end of the streams", Duration::from_secs(10), have_ended).unwrap();
+        eventually("the end of the streams", Duration::from_secs(10), have_ended).unwrap();
         assert!(streams.into_iter().all(|stream| stream.join().unwrap().code != 0));
 
         admin.run("network create -d overlay afterwards").unwrap();
@@ -255,7 +255,7 @@ fn a_token_that_is_revoked_or_expires_loses_its_open_streams() {
     });
 
     Remote::new(&lab, address, "brief --role view --expires 3s").follow("/events", "brief");
-    wait_until("the expiry", LONG, || Ok(lab.host(2).log().contains("token brief expired")))
+    eventually("the expiry", LONG, || Ok(lab.host(2).log().contains("token brief expired")))
         .unwrap();
 }
 

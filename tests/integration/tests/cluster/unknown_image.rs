@@ -1,6 +1,6 @@
 //! Checks that when an image cannot be pulled, the error names the node, the image and the fix.
 
-use integration::{LONG, booted, joined, wait_for, wait_until};
+use integration::{LONG, booted, eventually, joined};
 
 #[test]
 fn the_task_and_the_service_name_node_and_image() {
@@ -10,12 +10,12 @@ fn the_task_and_the_service_name_node_and_image() {
     let args = ["service", "create", "-d", "--name", "none", "--restart-delay", "1s", image];
     manager.shoal(&args).unwrap().ok().unwrap();
     let names_both = |text: &str| text.contains("node h1") && text.contains(image);
-    let task = wait_for("a rejected task", LONG, || {
+    let task = eventually("a rejected task", LONG, || {
         Ok(manager.tasks("none")?.into_iter().find(|task| task.state == "Rejected"))
     })
     .unwrap();
     assert!(names_both(&task.error), "{task:?}");
-    wait_until("the reason on the service", LONG, || {
+    eventually("the reason on the service", LONG, || {
         let service = manager.shoal(&["service", "inspect", "none"])?.json()?;
         let reasons = service[0]["Reasons"].to_string();
         anyhow::ensure!(names_both(&reasons), "{reasons}");

@@ -1,6 +1,6 @@
 //! Tests the version history, and rollbacks of a stack together with its config.
 
-use integration::{Host, IMAGE, LONG, joined, wait_until};
+use integration::{Host, IMAGE, LONG, eventually, joined};
 
 /// The task prints its config and `V`, and exits if the config has a typo.
 fn stack_file(version: u32) -> String {
@@ -25,7 +25,7 @@ configs:
 
 /// Waits until the only task has this config and this value of `V`.
 fn expect_running(host: &Host, expected: &str) {
-    wait_until(expected, LONG, || {
+    eventually(expected, LONG, || {
         let id = host.run("ps -q")?;
         let script = "read text </site; echo $text $V";
         let shown = host.shoal(&["exec", id.trim(), "/bin/busybox", "sh", "-c", script])?.ok()?;
@@ -61,7 +61,7 @@ fn every_kind_of_rollback_restores_the_config() {
 
     host.kill().unwrap();
     host.start().unwrap();
-    wait_until("the history", LONG, || {
+    eventually("the history", LONG, || {
         let files = host.run("service history --format {{.Version}}={{.Files}} shop_web")?;
         let expected =
             "5=shop_site:1\n4=shop_site:3\n3=shop_site:1\n2=shop_site:2\n1=shop_site:1\n";

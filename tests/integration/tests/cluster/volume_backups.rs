@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use integration::steps::cli::run;
 use integration::{
-    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined,
 };
 
 /// Notes outside the volumes what each task finds, and then counts in both, `data` first.
@@ -28,12 +28,12 @@ fn count(host: &Host, volume: &str) -> usize {
 /// Waits for so many starts of the task, and returns what each found.
 fn starts(lab: &Lab, wanted: usize) -> Vec<String> {
     let read = || fs::read_to_string(lab.folder().join("said/starts")).unwrap_or_default();
-    wait_until("the task's start", LONG, || Ok(read().lines().count() >= wanted)).unwrap();
+    eventually("the task's start", LONG, || Ok(read().lines().count() >= wanted)).unwrap();
     read().lines().map(str::to_owned).collect()
 }
 
 fn wait_for_status(manager: &Host, words: &str) {
-    wait_until(words, LONG, || {
+    eventually(words, LONG, || {
         let output = manager.volume_column("data", "Status")?.concat();
         anyhow::ensure!(output.contains(words), "{output}");
         Ok(true)
@@ -64,9 +64,9 @@ fn start(labels_of_data: &[&str]) -> Lab {
     run(manager, "node update --availability pause h1");
     let rest = [MACHINE_IMAGE, "/bin/sh", "-c", COUNTER];
     manager.shoal(&[&head[..], &mounts, &rest].concat()).unwrap().ok().unwrap();
-    wait_until("the first writes", LONG, || Ok(count(lab.host(2), "log") > 0)).unwrap();
+    eventually("the first writes", LONG, || Ok(count(lab.host(2), "log") > 0)).unwrap();
     run(manager, "node update --availability active h1");
-    wait_until("the first backup", LONG, || {
+    eventually("the first backup", LONG, || {
         Ok(manager.shoal(&["volume", "backup", "data"])?.ok()?.lines().count() == 2)
     })
     .unwrap();

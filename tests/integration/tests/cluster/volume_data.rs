@@ -7,7 +7,7 @@ use std::time::Instant;
 use integration::steps::cli::save_as_windows;
 use integration::steps::metrics::{PORT, Scrape};
 use integration::{
-    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, S3_KEY, import_machine, joined, wait_until,
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, S3_KEY, eventually, import_machine, joined,
 };
 
 /// Notes each start and each orderly stop in the volume.
@@ -32,7 +32,7 @@ fn read(host: &Host, volume: &str, name: &str) -> String {
 }
 
 fn wait_for_starts(host: &Host, count: usize) {
-    wait_until(&format!("start {count} on {}", host.name()), LONG, || {
+    eventually(&format!("start {count} on {}", host.name()), LONG, || {
         let log = fs::read_to_string(file(host, "data", "log"))?;
         anyhow::ensure!(log == vec!["start\n"; count].join("stop\n"), "{log:?}");
         Ok(true)
@@ -43,14 +43,14 @@ fn wait_for_starts(host: &Host, count: usize) {
 /// Retries the move, because the leader learns with a delay that an obstacle is gone.
 fn move_when_allowed(manager: &Host, to: &Host) {
     let moved = || manager.shoal(&["volume", "move", "data", to.name()])?.ok().map(|_| true);
-    wait_until("the move", LONG, moved).unwrap();
+    eventually("the move", LONG, moved).unwrap();
 }
 
 /// Starts the service `app` on the node where its volume `data` is created.
 fn create(lab: &Lab, primary: &Host, labels: &[&str]) {
     import_machine(lab).unwrap();
     ok(primary, "volume create data");
-    wait_until("the volume", LONG, || {
+    eventually("the volume", LONG, || {
         Ok(lab.host(1).volume_column("data", "Node")? == [primary.name()])
     })
     .unwrap();
@@ -79,19 +79,19 @@ fn data_goes_along_with_a_move_and_a_drain() {
     let kept = second.retained_volume().unwrap();
     ok(second, "volume prune --all --force");
     assert_eq!(read(second, &kept, "log"), "another's");
-    wait_until("the old folder to go", LONG, || Ok(ok(first, "volume ls -q").is_empty())).unwrap();
+    eventually("the old folder to go", LONG, || Ok(ok(first, "volume ls -q").is_empty())).unwrap();
 
     ok(manager, "node update --availability pause h2");
     ok(manager, "node update --availability drain h3");
     wait_for_starts(manager, 4);
-    wait_until("the line of info", LONG, || {
+    eventually("the line of info", LONG, || {
         Ok(ok(manager, "info").contains("Volumes: 1, 1 more kept, without copy and backup: data"))
     })
     .unwrap();
 }
 
 fn wait_for_column(manager: &Host, column: &str, words: &str) {
-    wait_until(words, LONG, || {
+    eventually(words, LONG, || {
         let output = manager.volume_column("data", column)?.concat();
         anyhow::ensure!(output.contains(words), "{output}");
         Ok(true)
@@ -112,7 +112,7 @@ fn an_empty_primary_starts_no_task_and_does_not_wipe_the_copy() {
     standby.kill().unwrap();
     primary.pull_plug().unwrap();
     primary.start_without_volumes().and_then(|()| standby.start()).unwrap();
-    wait_until("the task's reason", LONG, || {
+    eventually("the task's reason", LONG, || {
         Ok(ok(standby, "explain service app").contains("the data of its volume data is missing"))
     })
     .unwrap();
@@ -121,7 +121,7 @@ fn an_empty_primary_starts_no_task_and_does_not_wipe_the_copy() {
 
     ok(primary, "volume create data");
     let kept = standby.retained_volume().unwrap();
-    wait_until("its report", LONG, || Ok(standby.volume_column(&kept, "Node")? == ["h1"])).unwrap();
+    eventually("its report", LONG, || Ok(standby.volume_column(&kept, "Node")? == ["h1"])).unwrap();
     ok(standby, &format!("volume use {kept}"));
     assert_eq!(read(standby, "data", "precious"), "all there");
 }
@@ -145,7 +145,7 @@ fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metric
     let started = Instant::now();
     let mut count = 0;
     ok(manager, "volume backup data");
-    wait_until("a round with the file", LONG, || {
+    eventually("a round with the file", LONG, || {
         count += 1;
         fs::write(lab.folder().join("next"), format!("{count:1000}"))?;
         fs::rename(lab.folder().join("next"), file(worker, "data", "precious"))?;
@@ -167,7 +167,7 @@ fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metric
 
     wait_for_column(manager, "Copy", "old");
     ok(manager, "volume rm data");
-    wait_until("the copy and the record to go", LONG, || {
+    eventually("the copy and the record to go", LONG, || {
         let count = |host: &Host, dir| fs::read_dir(host.data_dir().join(dir)).map(Iterator::count);
         let left = count(worker, "volumes/.copies")? + count(manager, "volumes/.tombstones")?;
         Ok(left == 0 && ok(manager, "volume ls --cluster -q").is_empty())
@@ -268,7 +268,7 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     assert!(output.contains("started empty"), "{output}");
     wait_for_column(manager, "Status", "backups are paused");
     fs::write(file(primary, "data", "note"), "after the loss").unwrap();
-    wait_until("the task", LONG, || {
+    eventually("the task", LONG, || {
         manager.shoal(&["volume", "backup", "data"])?.ok().map(|_| true)
     })
     .unwrap();

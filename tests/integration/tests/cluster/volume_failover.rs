@@ -9,8 +9,8 @@ use std::time::Duration;
 use integration::steps::cli::run;
 use integration::steps::sites::{current_path, is_long_run};
 use integration::{
-    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, Sites, Uplink, import_machine, joined,
-    wait_until,
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, Sites, Uplink, eventually, import_machine,
+    joined,
 };
 
 /// Notes how many bytes it found, and then keeps appending.
@@ -34,7 +34,7 @@ fn is_writing(host: &Host) -> bool {
 }
 
 fn wait_for_column(manager: &Host, column: &str, is_met: impl Fn(&str) -> bool) {
-    wait_until(column, LONG, || {
+    eventually(column, LONG, || {
         let output = manager.volume_column("data", column)?.concat();
         anyhow::ensure!(is_met(&output), "{output}");
         Ok(true)
@@ -47,7 +47,7 @@ fn status(manager: &Host) -> String {
 }
 
 fn wait_for_status(manager: &Host, text: &str) {
-    wait_until(text, LONG, || {
+    eventually(text, LONG, || {
         let output = status(manager);
         anyhow::ensure!(output.contains(text), "{output}");
         Ok(true)
@@ -69,7 +69,7 @@ fn create(lab: &Lab, primary: &Host, labels: &[&str], options: &[&str]) {
     let head = ["service", "create", "-d", "--name", "app", "--no-resolve-image", &mount];
     let rest = [MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", WRITER];
     lab.host(1).shoal(&[&head, options, &rest].concat()).unwrap().ok().unwrap();
-    wait_until("the first write", LONG, || Ok(written(primary) > 0)).unwrap();
+    eventually("the first write", LONG, || Ok(written(primary) > 0)).unwrap();
 }
 
 #[test]
@@ -88,17 +88,17 @@ fn a_task_is_paused_without_its_daemon_and_an_orderly_stop_loses_nothing() {
     let task = manager.running_tasks("app").unwrap().remove(0).id;
 
     primary.kill().unwrap();
-    wait_until("the pause", LONG, || Ok(!is_writing(primary))).unwrap();
+    eventually("the pause", LONG, || Ok(!is_writing(primary))).unwrap();
     primary.start().unwrap();
-    wait_until("the task to resume", LONG, || Ok(is_writing(primary))).unwrap();
+    eventually("the task to resume", LONG, || Ok(is_writing(primary))).unwrap();
     assert_eq!(manager.running_tasks("app").unwrap()[0].id, task, "it was paused, not killed");
     assert!(!run(primary, "ps").contains("Paused"));
 
     wait_until_guarded();
     primary.stop().unwrap();
     let confirmed = written(primary);
-    wait_until("the failover", LONG, || Ok(directory(standby).join("found").exists())).unwrap();
-    wait_until("the new task's note", LONG, || {
+    eventually("the failover", LONG, || Ok(directory(standby).join("found").exists())).unwrap();
+    eventually("the new task's note", LONG, || {
         let found = fs::read_to_string(directory(standby).join("found"))?;
         anyhow::ensure!(found.lines().last() == Some(&confirmed.to_string()), "{found:?}");
         Ok(true)
@@ -129,20 +129,20 @@ fn an_unmounted_disk_is_missing_data_and_prune_and_scaling_leave_it_alone() {
     assert!(rejection.contains("only one writer"), "{rejection}");
 
     run(host, "service scale app=0");
-    wait_until("the container to go", LONG, || Ok(run(host, "ps -aq").is_empty())).unwrap();
+    eventually("the container to go", LONG, || Ok(run(host, "ps -aq").is_empty())).unwrap();
     run(host, "volume prune --all --force");
     assert_eq!(run(host, "volume ls -q"), "data");
 
     assert!(unmount().success());
     wait_for_column(host, "Status", |output| output.contains("is not mounted"));
     run(host, "service scale -d app=1");
-    wait_until("the task's reason", LONG, || {
+    eventually("the task's reason", LONG, || {
         Ok(run(host, "explain service app").contains("the data of its volume data is missing"))
     })
     .unwrap();
     assert_eq!(fs::read_dir(directory(host)).unwrap().count(), 0);
     mount();
-    wait_until("the task", LONG, || Ok(is_writing(host))).unwrap();
+    eventually("the task", LONG, || Ok(is_writing(host))).unwrap();
     unmount();
 }
 
@@ -210,7 +210,7 @@ fn a_host_that_shuts_down_hands_its_volume_to_the_standby() {
     run(primary, "system stop");
     assert!(written(standby) >= confirmed);
     primary.kill().unwrap();
-    wait_until("the new task", LONG, || Ok(is_writing(standby))).unwrap();
+    eventually("the new task", LONG, || Ok(is_writing(standby))).unwrap();
 
     // The only manager would be a poor standby, so the volume waits for the host to return.
     sleep(Duration::from_secs(4));
@@ -232,14 +232,14 @@ fn a_primary_and_its_standby_reconnect_without_a_manager() {
         restarted.kill().unwrap();
         restarted.start().unwrap();
         wait_for_sync(primary, standby, &format!("{} has restarted", restarted.name()));
-        wait_until("the task", LONG, || Ok(is_writing(primary))).unwrap();
+        eventually("the task", LONG, || Ok(is_writing(primary))).unwrap();
     }
 }
 
 /// Adds a file with this text to the volume, and waits until the standby has received it.
 fn wait_for_sync(primary: &Host, standby: &Host, text: &str) {
     fs::write(directory(primary).join(text), text).unwrap();
-    wait_until(text, LONG, || {
+    eventually(text, LONG, || {
         let mut grep = Command::new("grep");
         grep.args(["-rqs", "--include=state", text])
             .arg(standby.data_dir().join("volumes/.copies"));
@@ -285,7 +285,7 @@ fn two_homes_keep_replicating_while_the_only_manager_is_unreachable() {
     run(primary, "volume create data");
     create(&sites.lab, primary, &["shoal.copies=1", "shoal.max-loss=8s"], &[]);
     wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, ") && copy.ends_with(" old"));
-    wait_until("a direct path", LONG, || Ok(current_path(primary, standby) == "direct")).unwrap();
+    eventually("a direct path", LONG, || Ok(current_path(primary, standby) == "direct")).unwrap();
 
     sites.filter_internet("ip daddr 198.18.1.2 drop").unwrap();
     sleep(Duration::from_secs(25));
@@ -295,7 +295,7 @@ fn two_homes_keep_replicating_while_the_only_manager_is_unreachable() {
     standby.kill().unwrap();
     standby.start().unwrap();
     wait_for_sync(primary, standby, "through the tunnel");
-    wait_until("the task", LONG, || Ok(is_writing(primary))).unwrap();
+    eventually("the task", LONG, || Ok(is_writing(primary))).unwrap();
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn a_task_keeps_writing_if_its_standby_fails_right_after_a_sync() {
 
     let syncs = || primary.log().matches("sync confirmed").count();
     let before = syncs();
-    wait_until("two more syncs", LONG, || Ok(syncs() > before + 1)).unwrap();
+    eventually("two more syncs", LONG, || Ok(syncs() > before + 1)).unwrap();
     standby.cut().unwrap();
 
     // The deadline of the sync before the last one has passed by then.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use integration::steps::backups::{backup, cluster, restore};
 use integration::steps::cli::{CREATE, run};
-use integration::{Host, IMAGE, LONG, SHORT, containers, wait_until};
+use integration::{Host, IMAGE, LONG, SHORT, containers, eventually};
 
 fn mark(host: &Host, volume: &str) -> PathBuf {
     PathBuf::from(run(host, &format!("volume inspect --format {{{{.Mountpoint}}}} {volume}")))
@@ -28,7 +28,7 @@ fn an_update_and_a_rebalancing_take_the_data_along_and_a_restore_finds_it() {
 
     run(manager, "service update -q --constraint-add node.hostname==h3 db");
     run(manager, "service rebalance parts");
-    wait_until("one part on each worker", LONG, || Ok(manager.spread("parts")?.len() == 2))
+    eventually("one part on each worker", LONG, || Ok(manager.spread("parts")?.len() == 2))
         .unwrap();
     let moved = run(second, "volume ls -q");
     assert_eq!(moved.lines().count(), 3, "{moved}");
@@ -44,7 +44,7 @@ fn an_update_and_a_rebalancing_take_the_data_along_and_a_restore_finds_it() {
     fs::remove_dir_all(manager.data_dir().join("swarm")).unwrap();
     manager.start().unwrap();
     restore(&lab, manager).ok().unwrap();
-    wait_until("the newer place", SHORT, || {
+    eventually("the newer place", SHORT, || {
         Ok(run(manager, "explain service db").contains("two: on h3"))
     })
     .unwrap();

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use integration::{
-    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_for, wait_until,
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined,
 };
 
 fn directory(host: &Host, volume: &str) -> PathBuf {
@@ -21,7 +21,7 @@ fn objects(host: &Host) -> Vec<PathBuf> {
 
 fn wait_for_object(host: &Host, content: &[u8]) -> PathBuf {
     let is_equal = |object: &PathBuf| fs::read(object).is_ok_and(|own| own == content);
-    wait_for("an intact object", LONG, || Ok(objects(host).into_iter().find(is_equal))).unwrap()
+    eventually("an intact object", LONG, || Ok(objects(host).into_iter().find(is_equal))).unwrap()
 }
 
 /// Starts a task on `primary` with replicated volumes, each given by its name and its max-loss.
@@ -31,7 +31,7 @@ fn create(lab: &Lab, primary: &Host, volumes: &[(&str, &str)], program: &str) {
     for (name, max_loss) in volumes {
         primary.shoal(&["volume", "create", name]).unwrap().ok().unwrap();
         let is_known = || Ok(lab.host(1).volume_column(name, "Node")? == [primary.name()]);
-        wait_until("the volume", LONG, is_known).unwrap();
+        eventually("the volume", LONG, is_known).unwrap();
         let labels = format!("volume-label=shoal.copies=1,volume-label=shoal.max-loss={max_loss}");
         mounts.push(format!("--mount=source={name},target=/{name},{labels}"));
     }
@@ -44,7 +44,7 @@ fn create(lab: &Lab, primary: &Host, volumes: &[(&str, &str)], program: &str) {
 
 fn wait_for_copy(manager: &Host, volume: &str) {
     let is_whole = || Ok(manager.volume_column(volume, "Copy")?.concat().ends_with("old"));
-    wait_until("a whole copy", LONG, is_whole).unwrap();
+    eventually("a whole copy", LONG, is_whole).unwrap();
 }
 
 /// The bytes of each sync that the host has sent.
@@ -69,10 +69,10 @@ fn a_damaged_copy_is_repaired_when_idle_and_before_a_move_and_the_old_directory_
         object.write_all_at(&[0; 4_096], offset).unwrap();
     }
     let moved = || first.shoal(&["volume", "move", "data", second.name()])?.ok().map(|_| true);
-    wait_until("the move", LONG, moved).unwrap();
+    eventually("the move", LONG, moved).unwrap();
     assert!(fs::read(directory(second, "data").join("table")).unwrap() == table);
 
-    wait_until("a sync to the old primary", LONG, || Ok(!sent_bytes(second).is_empty())).unwrap();
+    eventually("a sync to the old primary", LONG, || Ok(!sent_bytes(second).is_empty())).unwrap();
     assert_eq!(sent_bytes(second)[0], 0);
     wait_for_object(first, &table);
     assert_eq!(first.shoal(&["volume", "ls", "-q"]).unwrap().ok().unwrap(), "");
@@ -88,12 +88,12 @@ fn the_volumes_of_a_task_are_copied_at_one_moment_and_at_the_shortest_period() {
         let contents = objects(standby).into_iter().filter_map(|object| fs::read(object).ok());
         contents.filter(|content| content.first() == Some(&letter)).map(|all| all.len()).sum()
     };
-    wait_until("both copies", LONG, || Ok(length(b'l') > 0 && length(b'd') > 0)).unwrap();
+    eventually("both copies", LONG, || Ok(length(b'l') > 0 && length(b'd') > 0)).unwrap();
     let first: usize = length(b'l');
-    wait_until("another sync", LONG, || Ok(length(b'l') > first)).unwrap();
+    eventually("another sync", LONG, || Ok(length(b'l') > first)).unwrap();
     primary.pull_plug().unwrap();
     // The standby may still be applying the last sync.
-    wait_until("the same moment", LONG, || {
+    eventually("the same moment", LONG, || {
         let [log, data] = [b'l', b'd'].map(length);
         anyhow::ensure!((data..=data + 1).contains(&log), "log {log}, data {data}");
         Ok(true)

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use integration::steps::busybox;
-use integration::{IMAGE, LONG, joined, wait_until};
+use integration::{IMAGE, LONG, eventually, joined};
 
 #[test]
 fn a_wait_returns_when_its_condition_is_met() {
@@ -61,7 +61,7 @@ fn a_node_leaves_within_the_time_of_its_slowest_task() {
     busybox::create(first, &options, script);
     let wait_for_all = |state: &str| {
         let what = format!("all tasks to be {state}");
-        wait_until(&what, LONG, || Ok(std::fs::metadata(out.join(state))?.len() >= 8)).unwrap();
+        eventually(&what, LONG, || Ok(std::fs::metadata(out.join(state))?.len() >= 8)).unwrap();
     };
     first.wait_for_running("stubborn", 1, LONG).unwrap();
     first.wait_for_running("slow", 8, LONG).unwrap();
@@ -95,13 +95,13 @@ fn following_logs_shows_tasks_that_start_later() {
         .spawn()
         .unwrap();
     // A task that is created before the follower connects doesn't count as a later task.
-    wait_until("the follower to listen", LONG, || {
+    eventually("the follower to listen", LONG, || {
         shoal(&["exec", "web.1", "/sh", "-c", "echo probe >/proc/1/fd/1"]);
         Ok(std::fs::metadata(&path)?.len() > 0)
     })
     .unwrap();
     let shown = |name: &str| {
-        wait_until(&format!("a line of {name}"), LONG, || {
+        eventually(&format!("a line of {name}"), LONG, || {
             let text = std::fs::read_to_string(&path)?;
             let is_own = |line: &str| line.contains(name) && !line.ends_with("probe");
             anyhow::ensure!(text.lines().any(is_own), "{text}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
 use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_status};
-use integration::{Host, IMAGE, LONG, wait_until};
+use integration::{Host, IMAGE, LONG, eventually};
 
 const PORT_REUSE_SETTING: &str = "/proc/sys/net/ipv4/tcp_tw_reuse";
 const RIVALS: usize = 9;
@@ -161,7 +161,7 @@ fn a_name_is_served_by_every_node_until_its_service_is_removed() {
     assert_eq!(requests(), counted + 5, "rejected paths count too, and a renewal loses nothing");
 
     manager.run("service rm shop admin").unwrap();
-    wait_until("the ports to close", LONG, || Ok(!lab.hosts().iter().any(is_listening))).unwrap();
+    eventually("the ports to close", LONG, || Ok(!lab.hosts().iter().any(is_listening))).unwrap();
 }
 
 #[test]
@@ -186,13 +186,13 @@ fn no_request_fails_during_an_update_a_drain_and_an_upgrade() {
     let change = || {
         manager.run("service update --env-add A=1 shop")?;
         manager.run(&format!("node update --availability drain {}", worker.name()))?;
-        wait_until("the drain", LONG, || {
+        eventually("the drain", LONG, || {
             Ok(manager.spread("shop")?.get(manager.name()) == Some(&2))
         })?;
         worker.kill()?;
         worker.use_another_build()?;
         worker.start()?;
-        wait_until("the new proxy", LONG, || {
+        eventually("the new proxy", LONG, || {
             Ok(worker.log().matches("starting the HTTP proxy").count() == 2)
         })?;
         manager.run("service update --env-add A=2 shop")
@@ -266,7 +266,7 @@ fn traefik_labels_work_after_one_setting_and_unknown_restrictions_block_the_rout
         .unwrap();
     assert!(updated.err.contains("sso@file"), "{updated:?}");
     wait_for_status(&lab, manager, "https://blog.test/", "503");
-    wait_until("the reason", LONG, || Ok(manager.run("explain blog")?.contains("not served")))
+    eventually("the reason", LONG, || Ok(manager.run("explain blog")?.contains("not served")))
         .unwrap();
 }
 

@@ -3,11 +3,11 @@
 use anyhow::ensure;
 use integration::steps::busybox::SERVICE_BUSYBOX;
 use integration::steps::web::{lab_with_client, status, wait_for_status};
-use integration::{Host, IMAGE, LONG, wait_until};
+use integration::{Host, IMAGE, LONG, eventually};
 
 /// Repeats `act` until the output of `shoal status` has all of these texts.
 fn wait_for_report(host: &Host, texts: &[&str], act: impl Fn()) {
-    wait_until(&format!("a status with {texts:?}"), LONG, || {
+    eventually(&format!("a status with {texts:?}"), LONG, || {
         act();
         let output = host.attempt("status")?.out;
         ensure!(texts.iter().all(|text| output.contains(text)), "{output}");
@@ -17,7 +17,7 @@ fn wait_for_report(host: &Host, texts: &[&str], act: impl Fn()) {
 }
 
 fn wait_for_recovery(host: &Host, act: impl Fn()) {
-    wait_until("no service has a problem", LONG, || {
+    eventually("no service has a problem", LONG, || {
         act();
         let output = host.attempt("status")?.out;
         ensure!(output.contains("problem") && !output.contains("- service"), "{output}");

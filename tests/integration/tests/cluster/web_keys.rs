@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_status};
-use integration::{Host, IMAGE, LONG, Lab, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, eventually};
 
 /// Waits until the node has the keys of exactly these names, and returns their IDs.
 fn wait_for_keys(host: &Host, names: &[&str]) -> BTreeMap<String, String> {
     let keys = || -> Result<BTreeMap<String, String>> {
         Ok(serde_json::from_value(get_json(host, "/shoal/node/web/keys")?)?)
     };
-    wait_until(&format!("the keys {names:?} on {}", host.name()), LONG, || {
+    eventually(&format!("the keys {names:?} on {}", host.name()), LONG, || {
         let found = keys()?;
         ensure!(found.keys().eq(names), "it has {:?}", found.keys());
         Ok(true)
@@ -63,15 +63,15 @@ fn a_worker_gets_no_key_that_is_valid_for_the_apis_name() {
     // The worker loses both wildcards' keys, and they are replaced or reported.
     manager.run("swarm update --api-name api.a.test").unwrap();
     let all = ["*.a.test", "api.a.test", "b.test", "own.a.test"];
-    wait_until("a new key", LONG, || {
+    eventually("a new key", LONG, || {
         Ok(wait_for_keys(manager, &all)["*.a.test"] != shared["*.a.test"])
     })
     .unwrap();
     let is_reported = || Ok(manager.run("web ls")?.contains("workers have had its key"));
-    wait_until("the report", LONG, is_reported).unwrap();
+    eventually("the report", LONG, is_reported).unwrap();
     wait_for_keys(worker, &["b.test"]);
     store_wildcard(&lab, "update");
-    wait_until("the new secret", LONG, || {
+    eventually("the new secret", LONG, || {
         Ok(wait_for_keys(manager, &all)["own.a.test"] != shared["own.a.test"])
     })
     .unwrap();
@@ -143,7 +143,7 @@ fn rotating_keys_succeeds_only_once_every_node_has_switched() {
     worker.freeze().unwrap();
     std::thread::scope(|scope| {
         let rotation = scope.spawn(|| manager.run("web rotate-keys"));
-        let switched = wait_until("the manager's new key", LONG, || Ok(served()[0] != before[0]));
+        let switched = eventually("the manager's new key", LONG, || Ok(served()[0] != before[0]));
         // This takes as long as the leader waits for a node.
         let progress = get_json(manager, "/shoal/web/keys");
         let has_waited = !rotation.is_finished();

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_status};
-use integration::{IMAGE, LONG, wait_until};
+use integration::{IMAGE, LONG, eventually};
 
 #[test]
 fn the_log_has_the_requests_of_all_nodes_and_the_reasons_for_errors() {
@@ -15,7 +15,7 @@ fn the_log_has_the_requests_of_all_nodes_and_the_reasons_for_errors() {
         manager.run(&format!("service create -d --name {name} {options} {IMAGE}")).unwrap();
     }
     let wait_for_output = |command: &str, text: &str| {
-        wait_until(text, LONG, || {
+        eventually(text, LONG, || {
             let output = manager.run(command)?;
             ensure!(output.contains(text), "{output}");
             Ok(true)
@@ -35,7 +35,7 @@ fn the_log_has_the_requests_of_all_nodes_and_the_reasons_for_errors() {
     let next = format!("/shoal/web/logs?name=blog&cursor={}", first["Cursor"].as_str().unwrap());
     status(&lab, worker, "https://a.test/blog/next").unwrap();
     let is_next = || Ok(get_json(manager, &next)?["Entries"][0]["Path"] == "/blog/next");
-    wait_until("the request after the cursor", LONG, is_next).unwrap();
+    eventually("the request after the cursor", LONG, is_next).unwrap();
 
     let token = manager.run("token create ci --role view --stack shop").unwrap();
     let url = format!("--oauth2-bearer {} https://api.test/shoal/web/logs?name=", token.trim());

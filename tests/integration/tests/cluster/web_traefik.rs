@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Result, ensure};
 use integration::steps::login::{PASSWORD_HASH, USER};
 use integration::steps::web::{lab_with_client, status, wait_for_status};
-use integration::{Host, IMAGE, LONG, wait_until};
+use integration::{Host, IMAGE, LONG, eventually};
 use testkit::servers::TRAEFIK;
 
 /// It only listens on the loopback address of a test host.
@@ -81,7 +81,7 @@ fn label_flags(service: &str, lines: &str) -> Vec<String> {
 
 /// `run` returns the status that a probe gets, and the one that it should get.
 fn check(probes: &[Probe], run: impl Fn(&Probe) -> Result<(String, &str)>) -> Result<()> {
-    wait_until("the expected statuses", LONG, || {
+    eventually("the expected statuses", LONG, || {
         let mut wrong = Vec::new();
         for probe in probes {
             let (found, expected) = run(probe)?;
@@ -102,7 +102,7 @@ fn no_request_that_traefik_would_reject_reaches_a_task() {
     host.run("swarm update --traefik-labels on").unwrap();
     let probes = deploy_cases(host, &[]);
     // A route without a running task responds with 503 too.
-    wait_until("the tasks", LONG, || {
+    eventually("the tasks", LONG, || {
         Ok(host.run("service ls --format {{.Replicas}}")?.lines().all(|line| line == "1/1"))
     })
     .unwrap();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use integration::{IMAGE, LONG, containers, running, wait_until};
+use integration::{IMAGE, LONG, containers, eventually, running};
 
 #[test]
 fn tasks_of_a_host_that_is_cut_off_run_elsewhere() {
@@ -17,7 +17,7 @@ fn tasks_of_a_host_that_is_cut_off_run_elsewhere() {
     let ledger = manager.wait_for_running("ledger", 1, LONG).unwrap().remove(0);
 
     cut.cut().unwrap();
-    wait_until("six tasks on the other two", LONG, || {
+    eventually("six tasks on the other two", LONG, || {
         let spread = manager.spread("web")?;
         Ok(!spread.contains_key("h3") && spread.values().sum::<usize>() == 6)
     })
@@ -29,7 +29,7 @@ fn tasks_of_a_host_that_is_cut_off_run_elsewhere() {
     manager.wait_for_nodes(3, LONG).unwrap();
     manager.wait_for_running("web", 6, LONG).unwrap();
     let only = BTreeSet::from([ledger.id.clone()]);
-    wait_until("only the task that has no other place", LONG, || Ok(containers(cut)? == only))
+    eventually("only the task that has no other place", LONG, || Ok(containers(cut)? == only))
         .unwrap();
     let left = manager.wait_for_running("ledger", 1, LONG).unwrap();
     assert_eq!(left[0].id, ledger.id, "it was never stopped");

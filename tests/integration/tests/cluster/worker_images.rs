@@ -2,7 +2,7 @@
 
 use integration::steps::cli::{CREATE, run};
 use integration::steps::images::{cluster, create_image, has, load, wait_for_copies};
-use integration::{Host, IMAGE, Registry, SHORT, wait_until};
+use integration::{Host, IMAGE, Registry, SHORT, eventually};
 
 /// The ID of the image that a new container of this name gets on the host.
 fn resolved_image_id(host: &Host, name: &str) -> String {
@@ -56,7 +56,7 @@ fn a_worker_adds_names_of_its_own_and_redefines_none() {
     // A pinned service keeps the image, but the tag no longer points to it.
     run(manager, &format!("{CREATE} --name web --constraint node.hostname==h1 worker/app"));
     run(manager, "swarm update --worker-images off");
-    wait_until("the name to end", SHORT, || Ok(!has(manager, "worker/app"))).unwrap();
+    eventually("the name to end", SHORT, || Ok(!has(manager, "worker/app"))).unwrap();
     failure(manager, "create --pull never worker/app");
     assert!(has(manager, &own) && has(worker, "worker/app"));
     assert!(
@@ -109,7 +109,7 @@ fn a_prune_frees_one_node_and_removes_no_name_from_the_cluster() {
     run(manager, "image prune -a -f");
     assert!(has(manager, &id), "the spare copy is damaged");
     std::fs::write(&program, intact).unwrap();
-    wait_until("the prune", SHORT, || {
+    eventually("the prune", SHORT, || {
         run(manager, "image prune -a -f");
         Ok(!has(manager, &id))
     })

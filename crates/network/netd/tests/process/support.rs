@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base::Id;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};

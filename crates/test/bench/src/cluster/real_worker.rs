@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use integration::{Host, IMAGE, LONG, in_namespace, wait_for};
+use integration::{Host, IMAGE, LONG, eventually, in_namespace};
 use serde_json::{Value, json};
 
 use super::fleet::{Fleet, MANAGERS};
@@ -148,7 +148,7 @@ impl<'a> RealWorker<'a> {
         leader.wait_for_running("everywhere", agents.len(), TIMEOUT)?;
         self.fleet.wait_until_quiet()?;
         let address = in_namespace(&self.container, || {
-            wait_for("the service's name", TIMEOUT, || look_up("everywhere"))
+            eventually("the service's name", TIMEOUT, || look_up("everywhere"))
         })?;
 
         let dead = agents.len().div_ceil(10);

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use integration::{LONG, joined, wait_until};
+use integration::{LONG, eventually, joined};
 
 use super::service::{self, directory, wait_for_copy};
 use super::{pauses, percentiles};
@@ -38,7 +38,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     service::start(&lab, &["shoal.max-loss=6s"], PROGRAM)?;
     wait_for_copy(&lab, lab.host(3))?;
     let seen = pauses(primary).len();
-    wait_until("the syncs", LONG * u32::try_from(rounds)?, || {
+    eventually("the syncs", LONG * u32::try_from(rounds)?, || {
         std::thread::sleep(Duration::from_secs(1));
         Ok(pauses(primary).len() >= seen + 20 * rounds)
     })?;
@@ -53,7 +53,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let plugged = Instant::now();
     let lost = lab.folder().join("lost");
     fs::write(&lost, "")?;
-    let lost_ms: f64 = integration::wait_for("the failover", LONG, || {
+    let lost_ms: f64 = integration::eventually("the failover", LONG, || {
         Ok(Some(fs::read_to_string(&lost)?.trim().parse().context("no task has started")?))
     })?;
     let figure = |name: &str, unit, ours, rounds| Figure {

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, Result};
-use integration::{Host, LONG, joined, wait_until};
+use integration::{Host, LONG, eventually, joined};
 
 use super::service::{self, directory, wait_for_copy};
 use crate::figure::Figure;
@@ -34,7 +34,7 @@ pub fn measure() -> Result<Vec<Figure>> {
     let moved = received_bytes(first)? - before;
 
     second.pull_plug()?;
-    wait_until("the failover", LONG, || Ok(directory(first).exists()))?;
+    eventually("the failover", LONG, || Ok(directory(first).exists()))?;
     change(first)?;
     let before = received_bytes(second)?;
     second.reconnect().and_then(|()| second.start())?;

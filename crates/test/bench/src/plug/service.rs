@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use integration::{Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, wait_until};
+use integration::{Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine};
 
 pub(super) fn directory(host: &Host) -> PathBuf {
     host.data_dir().join("volumes/data/_data")
@@ -13,7 +13,7 @@ pub(super) fn directory(host: &Host) -> PathBuf {
 pub(super) fn create_volume(lab: &Lab, host: &Host) -> Result<()> {
     import_machine(lab)?;
     host.shoal(&["volume", "create", "data"])?.ok()?;
-    wait_until("the volume", LONG, || {
+    eventually("the volume", LONG, || {
         Ok(lab.host(1).volume_column("data", "Node")? == [host.name()])
     })
 }
@@ -39,7 +39,7 @@ fn mount(labels: &[&str]) -> String {
 /// Waits until `standby` has a copy that is younger than this call.
 pub(super) fn wait_for_copy(lab: &Lab, standby: &Host) -> Result<()> {
     let since = Instant::now();
-    wait_until("a new copy", 5 * LONG, || {
+    eventually("a new copy", 5 * LONG, || {
         // Polling faster would take CPU time from the sync.
         std::thread::sleep(Duration::from_millis(500));
         let waited = since.elapsed().as_secs();

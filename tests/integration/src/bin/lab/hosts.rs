@@ -78,7 +78,7 @@ pub(crate) fn kill(name: &str) -> Result<()> {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL)?;
 
     let is_gone = || Ok(!Path::new(&format!("/proc/{pid}")).exists());
-    integration::wait_until("the daemon's exit", integration::SHORT, is_gone)
+    integration::eventually("the daemon's exit", integration::SHORT, is_gone)
 }
 
 fn network() -> Result<Network> {

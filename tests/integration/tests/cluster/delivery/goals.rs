@@ -136,7 +136,7 @@ fn check_fourfold_load(options: &str, path: &'static str, pause: Duration) {
 
     let crowd = site.visit(12, path, pause);
     let goal = Duration::from_secs(180);
-    let time = timed(|| wait_until("three replicas", goal, || Ok(replicas() >= 3)).unwrap());
+    let time = timed(|| eventually("three replicas", goal, || Ok(replicas() >= 3)).unwrap());
     println!("{options}: fourfold load was met in {time:.0?}");
 
     let writes = || {

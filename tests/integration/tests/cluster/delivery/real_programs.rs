@@ -40,7 +40,7 @@ fn the_docker_cli_uses_each_feature_by_label() {
     site.wait_for_version("3");
 
     change("-d --label-add 'shoal.scale=2-4 requests=10'");
-    wait_until("the minimum of the range", LONG, || {
+    eventually("the minimum of the range", LONG, || {
         Ok(docker("service ls --format {{.Replicas}}").trim() == "2/2")
     })
     .unwrap();
@@ -62,7 +62,7 @@ fn postgres_is_migrated_once_before_each_version_starts() {
     let servers = servers_dir().unwrap();
     let client = "postgresql/pgbench -n -t 1 -f - -h 127.0.0.1 -U postgres postgres";
     let probe = format!("echo select 1 | {servers}/{client}");
-    wait_until("the database", LONG, || host.inside("sh", &["-c", &probe])?.ok().map(|_| true))
+    eventually("the database", LONG, || host.inside("sh", &["-c", &probe])?.ok().map(|_| true))
         .unwrap();
 
     // A migration fails if it runs twice, and a replica fails if its column doesn't exist yet.

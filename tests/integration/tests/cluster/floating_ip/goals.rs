@@ -102,7 +102,7 @@ fn check(event: &str, goal_secs: u64, [v4, v6, vrrp]: [Duration; 3]) {
 /// Starts keepalived so that its address is on the owner too.
 fn start_keepalived(lab: &Lab, owner: &Host, spare: &Host) -> [Keepalived; 2] {
     let first = Keepalived::start(owner);
-    wait_for("keepalived", SHORT, || lab.client().whoami(published(VRRP)).map(Some)).unwrap();
+    eventually("keepalived", SHORT, || lab.client().whoami(published(VRRP)).map(Some)).unwrap();
     [first, Keepalived::start(spare)]
 }
 
@@ -148,7 +148,7 @@ fn failover_meets_its_goals_beside_keepalived() {
     check("two owners after the partition", 2, times_to_one_holder(&lab));
     wait_for_holder(&lab, second);
     manager.start().unwrap();
-    wait_for("a healthy cluster", LONG, || manager.run("status").map(Some)).unwrap();
+    eventually("a healthy cluster", LONG, || manager.run("status").map(Some)).unwrap();
 
     drop(keepalived);
     let [on_second, _on_first] = start_keepalived(&lab, second, first);

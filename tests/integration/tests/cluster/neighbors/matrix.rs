@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use integration::{IMAGE, LONG, Lab, v6_address, wait_for, wait_until};
+use integration::{IMAGE, LONG, Lab, eventually, v6_address};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::{SECOND_ADDRESS, is_router, mesh_addresses, neighborhood, reached, whoami_archive};
@@ -58,7 +58,7 @@ impl<'a> Matrix<'a> {
         matrix.docker(&format!(
             "service create -d --name web --no-resolve-image {tcp} {tcp},protocol=udp {image}"
         ));
-        wait_for("the service", LONG, || host.whoami(host.port_v4(port)).map(Some)).unwrap();
+        eventually("the service", LONG, || host.whoami(host.port_v4(port)).map(Some)).unwrap();
 
         let mut ways: Vec<(&str, IpAddr)> = vec![
             ("host4", host.port_v4(0).ip()),
@@ -144,7 +144,7 @@ fn record_docker() {
     // Docker filters IPv6 by default only since version 27.
     let mut dockerd =
         host.dockerd().unwrap().args(["--experimental", "--ip6tables"]).spawn().unwrap();
-    wait_until("dockerd", LONG, || Ok(host.docker(lab.folder(), &["version"])?.code == 0)).unwrap();
+    eventually("dockerd", LONG, || Ok(host.docker(lab.folder(), &["version"])?.code == 0)).unwrap();
 
     let matrix = Matrix::deploy(&lab);
     let mut results = Results::new();

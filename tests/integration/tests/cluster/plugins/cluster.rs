@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use integration::{IMAGE, LONG, Registry, SHORT, booted, joined, load_image, wait_until};
+use integration::{IMAGE, LONG, Registry, SHORT, booted, eventually, joined, load_image};
 
 use super::mock::{REMOTE, SocketPlugin, assert_has, failure, publish};
 
@@ -28,7 +28,7 @@ fn tasks_wait_for_a_node_with_their_plugins_and_release_them_when_they_stop() {
     let file = lab.folder().join("stack.yml");
     fs::write(&file, STACK).unwrap();
     manager.run(&format!("stack deploy --detach=true -c {} shop", file.display())).unwrap();
-    wait_until("the explanation", SHORT, || {
+    eventually("the explanation", SHORT, || {
         Ok(manager.attempt("explain shop_app")?.out.contains("no node has the volume plugin mock"))
     })
     .unwrap();
@@ -87,12 +87,12 @@ fn a_cluster_plugin_reaches_matching_nodes_and_never_restarts_under_a_user() {
     late.run(&format!("plugin create mock {}", manager.folder().join("plugin").display())).unwrap();
     let states = || manager.run("plugin ls --cluster --format {{.State}}");
     late.join(manager, "worker").unwrap();
-    wait_until("the conflict", LONG, || {
+    eventually("the conflict", LONG, || {
         Ok(manager.run("plugin ls --cluster")?.contains("has its own plugin mock"))
     })
     .unwrap();
     late.run("plugin rm mock").unwrap();
-    wait_until("the new node's plugin", LONG, || Ok(states()? == "ready\nready\n")).unwrap();
+    eventually("the new node's plugin", LONG, || Ok(states()? == "ready\nready\n")).unwrap();
     assert!(!manager.run("plugin ls --cluster --format json").unwrap().contains("secret"));
 
     late.run(&format!("run -d --name user --volume-driver mock -v data:/data {IMAGE}")).unwrap();
@@ -102,15 +102,15 @@ fn a_cluster_plugin_reaches_matching_nodes_and_never_restarts_under_a_user() {
         |host: &integration::Host| host.run("plugin ls --format {{.Description}}").unwrap();
     assert_eq!([version(manager), version(late)], ["version 2\n", "version 1\n"]);
     late.run("rm --force user").unwrap();
-    wait_until("the upgrade", LONG, || Ok(states()? == "ready\nready\n")).unwrap();
+    eventually("the upgrade", LONG, || Ok(states()? == "ready\nready\n")).unwrap();
     assert_eq!(version(late), "version 2\n");
     assert_has(&late.run("plugin logs mock").unwrap(), "DEBUG=secret");
 
     manager.run(&format!("node update --label-add no=1 {}", manager.name())).unwrap();
-    wait_until("the removal", SHORT, || Ok(version(manager).is_empty())).unwrap();
+    eventually("the removal", SHORT, || Ok(version(manager).is_empty())).unwrap();
     assert_has(&failure(manager, "plugin rm --cluster mock"), "in use by volume data");
     late.run("volume rm data").unwrap();
-    wait_until("the removal", SHORT, || Ok(states()?.is_empty() && version(late).is_empty()))
+    eventually("the removal", SHORT, || Ok(states()?.is_empty() && version(late).is_empty()))
         .unwrap();
 
     // A node that doesn't respond may still be running the plugin.

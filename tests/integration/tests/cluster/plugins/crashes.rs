@@ -2,7 +2,7 @@
 
 use integration::steps::busybox::{BUSYBOX, idle, script};
 use integration::steps::cli::workstation;
-use integration::{Host, IMAGE, SHORT, wait_until};
+use integration::{Host, IMAGE, SHORT, eventually};
 use serde_json::{Value, json};
 
 use super::mock::SocketPlugin;
@@ -49,20 +49,20 @@ fn a_crash_at_any_call_leaves_nothing_behind_and_takes_nothing_away() {
         let kill = json!({ "pid": host.pid().unwrap(), "moment": moment, "after_calls": call });
         mock.configure(json!({ "kill": kill }));
         let _ = use_every_kind(host);
-        wait_until("the kill", SHORT, || Ok(host.exit_status()?.is_some())).unwrap();
+        eventually("the kill", SHORT, || Ok(host.exit_status()?.is_some())).unwrap();
         let point = format!("{moment} {}", mock.state()["killed_at"]);
         println!("killed the daemon {point}");
         host.start().unwrap();
 
         host.attempt("stop victim").unwrap();
-        wait_until(&format!("the container's resources, {point}"), SHORT, || {
+        eventually(&format!("the container's resources, {point}"), SHORT, || {
             Ok(held(&mock, &of_containers) == baseline[..3] && mock.count("streams") == 0)
         })
         .unwrap();
         for command in ["rm victim", "network rm net", "volume rm data"] {
             host.attempt(command).unwrap();
         }
-        let _ = wait_until("", SHORT, || Ok(held(&mock, &everything) == baseline));
+        let _ = eventually("", SHORT, || Ok(held(&mock, &everything) == baseline));
         assert_eq!(held(&mock, &everything), baseline, "{point}");
         script(host, "bystander", "touch /data/alive && ping -c 1 10.77.0.254").unwrap();
     }
@@ -79,12 +79,12 @@ fn a_mount_that_completes_after_a_crash_is_unmounted() {
 
     std::thread::scope(|scope| {
         scope.spawn(|| host.attempt("cp web:/data -"));
-        wait_until("the call", SHORT, || Ok(mock.state()["hanging"] == true)).unwrap();
+        eventually("the call", SHORT, || Ok(mock.state()["hanging"] == true)).unwrap();
         host.kill().unwrap();
     });
     host.start().unwrap();
-    wait_until("an early Unmount", SHORT, || Ok(mock.calls().contains("Unmount"))).unwrap();
+    eventually("an early Unmount", SHORT, || Ok(mock.calls().contains("Unmount"))).unwrap();
     mock.configure(json!({ "hang": [] }));
-    wait_until("a late Unmount", SHORT, || Ok(mock.calls().ends_with(" Mount Unmount"))).unwrap();
+    eventually("a late Unmount", SHORT, || Ok(mock.calls().ends_with(" Mount Unmount"))).unwrap();
     assert_eq!(mock.count("mounts"), 0);
 }

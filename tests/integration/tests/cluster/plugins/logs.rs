@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use integration::steps::busybox::BUSYBOX;
 use integration::steps::cli::workstation;
-use integration::{IMAGE, LONG, SHORT, wait_until};
+use integration::{IMAGE, LONG, SHORT, eventually};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, assert_has, failure};
@@ -41,12 +41,12 @@ fn a_log_plugin_that_stalls_or_dies_blocks_nothing_and_loses_nothing() {
     let all: Vec<String> = (1..=20_000).map(|number| number.to_string()).collect();
     mock.wait_for_count("streams", 0);
     for container in ["kept", "removed"] {
-        wait_until("all lines", LONG, || Ok(lines_of(&mock, container) == all)).unwrap();
+        eventually("all lines", LONG, || Ok(lines_of(&mock, container) == all)).unwrap();
     }
 
     drop(mock);
     host.run(&run("--name late", 3)).unwrap();
     let mock = SocketPlugin::mock(host);
-    wait_until("the lines of the outage", SHORT, || Ok(lines_of(&mock, "late") == all[..3]))
+    eventually("the lines of the outage", SHORT, || Ok(lines_of(&mock, "late") == all[..3]))
         .unwrap();
 }

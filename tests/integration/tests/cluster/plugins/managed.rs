@@ -5,7 +5,7 @@ use std::path::Path;
 
 use integration::steps::busybox::{idle, script};
 use integration::steps::cli::workstation;
-use integration::{IMAGE, Registry, SHORT, wait_until};
+use integration::{IMAGE, Registry, SHORT, eventually};
 use serde_json::json;
 
 use super::mock::{REMOTE, assert_has, failure, managed_mock, publish, write_plugin};
@@ -54,7 +54,7 @@ fn a_managed_plugin_is_installed_used_upgraded_and_removed() {
     host.run("system stop").unwrap();
     host.stop().unwrap();
     host.start().unwrap();
-    wait_until("the plugin", SHORT, || Ok(host.run("info")?.contains("local mock:latest")))
+    eventually("the plugin", SHORT, || Ok(host.run("info")?.contains("local mock:latest")))
         .unwrap();
     host.run("plugin disable --force mock").unwrap();
     host.run(&format!("plugin upgrade --grant-all-permissions mock {REMOTE}:2")).unwrap();

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use integration::{Host, SHORT, wait_until};
+use integration::{Host, SHORT, eventually};
 use serde_json::{Value, json};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/plugins/mock.py");
@@ -38,7 +38,7 @@ impl SocketPlugin {
             .args(words(socket.to_str().unwrap()));
         let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let plugin = Self { process, socket };
-        wait_until("the plugin", SHORT, || Ok(UnixStream::connect(&plugin.socket).is_ok()))
+        eventually("the plugin", SHORT, || Ok(UnixStream::connect(&plugin.socket).is_ok()))
             .unwrap();
         plugin
     }
@@ -72,7 +72,7 @@ impl SocketPlugin {
     }
 
     pub(super) fn wait_for_count(&self, kind: &str, count: usize) {
-        wait_until(&format!("{count} {kind}"), SHORT, || Ok(self.count(kind) == count)).unwrap();
+        eventually(&format!("{count} {kind}"), SHORT, || Ok(self.count(kind) == count)).unwrap();
     }
 }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use integration::steps::busybox::{idle, script};
 use integration::steps::cli::workstation;
-use integration::{IMAGE, SHORT, wait_until};
+use integration::{IMAGE, SHORT, eventually};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, assert_has, failure};
@@ -130,7 +130,7 @@ fn a_network_plugin_that_hangs_keeps_its_network_and_lets_the_daemon_start() {
     let pid = host.run("inspect -f {{.State.Pid}} web").unwrap();
     host.kill().unwrap();
     assert!(Command::new("kill").args(["-KILL", pid.trim()]).status().unwrap().success());
-    wait_until("the exit", SHORT, || Ok(!Path::new("/proc").join(pid.trim()).exists())).unwrap();
+    eventually("the exit", SHORT, || Ok(!Path::new("/proc").join(pid.trim()).exists())).unwrap();
     host.start().unwrap();
     assert_eq!(mock.count("joins"), 1);
     mock.configure(json!({ "hang": [] }));

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use integration::steps::busybox::BUSYBOX;
 use integration::steps::cli::workstation;
-use integration::{Host, IMAGE, LONG, wait_until};
+use integration::{Host, IMAGE, LONG, eventually};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, write_plugin};
@@ -27,7 +27,7 @@ fn count_writes(host: &Host, writer: &str, result: &str) -> usize {
 
 fn wait_for_more_writes(host: &Host, writer: &str) {
     let before = count_writes(host, writer, "ok");
-    wait_until("more writes", LONG, || Ok(count_writes(host, writer, "ok") > before)).unwrap();
+    eventually("more writes", LONG, || Ok(count_writes(host, writer, "ok") > before)).unwrap();
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn rclone_volumes_keep_working_while_the_daemon_restarts() {
 
     // The FUSE mount dies with the plugin, so its user is restarted once the plugin is back.
     host.run("plugin disable --force managed").unwrap();
-    wait_until("a failed write", LONG, || Ok(count_writes(host, "managed", "failed") > 0)).unwrap();
+    eventually("a failed write", LONG, || Ok(count_writes(host, "managed", "failed") > 0)).unwrap();
     host.run("plugin enable managed").unwrap();
     wait_for_more_writes(host, "managed");
 

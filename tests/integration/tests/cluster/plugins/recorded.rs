@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use integration::{LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, wait_until};
+use integration::{LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine};
 
 use super::mock::{SocketPlugin, assert_has, managed_mock, write_plugin};
 use crate::recorded_formats::{sample, tar};
@@ -70,12 +70,12 @@ fn assert_opens_whole(archive: &Path) {
 
     let task = "ps -q --filter label=com.docker.swarm.service.name=db";
     let in_task = |command: &str| host.run(&format!("exec {} {command}", host.run(task)?.trim()));
-    wait_until("the task", LONG, || Ok(in_task("/bin/cat /run/secrets/key")? == "sesame")).unwrap();
+    eventually("the task", LONG, || Ok(in_task("/bin/cat /run/secrets/key")? == "sesame")).unwrap();
     assert_eq!(in_task("/bin/ls /db").unwrap(), "row\n");
     assert_eq!(in_task("/bin/printenv VERSION").unwrap(), "2\n");
-    wait_until("the container", LONG, || host.run("exec kept /bin/ls /written").map(|_| true))
+    eventually("the container", LONG, || host.run("exec kept /bin/ls /written").map(|_| true))
         .unwrap();
-    wait_until("the plugin", LONG, || Ok(host.run("info")?.contains("managed:latest"))).unwrap();
+    eventually("the plugin", LONG, || Ok(host.run("info")?.contains("managed:latest"))).unwrap();
     for (command, expected) in [
         ("plugin inspect managed", "DEBUG=1"),
         ("volume inspect -f {{.Driver}} inner", "managed"),
@@ -91,6 +91,6 @@ fn assert_opens_whole(archive: &Path) {
 
     // Only the plugin records say what the container still held when the power failed.
     for call in ["Unmount", "DeleteEndpoint", "ReleaseAddress"] {
-        wait_until(call, LONG, || Ok(mock.calls().contains(call))).unwrap();
+        eventually(call, LONG, || Ok(mock.calls().contains(call))).unwrap();
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use integration::{
-    Host, IMAGE, LONG, Lab, Registry, SHORT, SecretProvider, Task, joined, wait_until,
+    Host, IMAGE, LONG, Lab, Registry, SHORT, SecretProvider, Task, eventually, joined,
 };
 use serde_json::{Value, json};
 
@@ -53,7 +53,7 @@ fn running(manager: &Host, service: &str) -> Task {
 }
 
 fn wait_for_output(host: &Host, command: &str, text: &str, limit: Duration) {
-    wait_until(text, limit, || {
+    eventually(text, limit, || {
         let output = host.attempt(command)?.out;
         anyhow::ensure!(output.contains(text), "{output}");
         Ok(true)
@@ -62,7 +62,7 @@ fn wait_for_output(host: &Host, command: &str, text: &str, limit: Duration) {
 }
 
 fn wait_for_replacement(manager: &Host, service: &str, old: &Task) -> Task {
-    wait_until("the replacement", LONG, || {
+    eventually("the replacement", LONG, || {
         Ok(manager.running_tasks(service)?.iter().any(|task| task.id != old.id))
     })
     .unwrap();
@@ -145,7 +145,7 @@ fn each_task_gets_its_own_value_and_an_update_fetches_before_it_stops() {
         manager.run(&format!("{deploy} {stack}")).unwrap();
     }
     assert_fetched_once(manager, &vault, &running(manager, "ours_app"));
-    wait_until("Docker's stack", LONG, || Ok(!vault.requests("theirs_app").is_empty())).unwrap();
+    eventually("Docker's stack", LONG, || Ok(!vault.requests("theirs_app").is_empty())).unwrap();
     assert_eq!(vault.requests("theirs_app")[0]["SecretLabels"]["path"], "shop/key");
 
     check_rejections(&lab);
@@ -182,7 +182,7 @@ fn bad_values_and_hung_calls_only_hold_up_their_own_tasks() {
     let stuck = ["a", "b", "c", "d", "e"];
     stuck.iter().for_each(|name| create(manager, name, "--secret stuck --replicas 2"));
     let calls = || stuck.iter().map(|name| vault.requests(name).len()).sum::<usize>();
-    wait_until("the driver's limit", SHORT, || Ok(calls() == 8)).unwrap();
+    eventually("the driver's limit", SHORT, || Ok(calls() == 8)).unwrap();
 
     create_with_mode(manager, "hang", "-d vault", "--replicas 9");
     for mode in ["empty", "too-large", "server-error", "largest"] {
@@ -215,7 +215,7 @@ fn bad_values_and_hung_calls_only_hold_up_their_own_tasks() {
     // Removing a service cancels its calls, which lets the next ones through.
     let busy = stuck.into_iter().find(|name| vault.requests(name).len() >= 2).unwrap();
     manager.run(&format!("service rm {busy}")).unwrap();
-    wait_until("the next calls", SHORT, || Ok(calls() >= 10)).unwrap();
+    eventually("the next calls", SHORT, || Ok(calls() >= 10)).unwrap();
     assert_no_leaks(&lab, &vault);
 }
 
@@ -232,7 +232,7 @@ fn running_tasks_keep_their_values_when_the_leader_or_their_daemon_restarts() {
     let missing = format!("secret driver vault is not running on manager {}", third.name());
     wait_for_output(first, "status", &missing, SHORT);
     vault.serve(third, "vault").unwrap();
-    wait_until("no problem", SHORT, || Ok(!first.attempt("status")?.out.contains("vault")))
+    eventually("no problem", SHORT, || Ok(!first.attempt("status")?.out.contains("vault")))
         .unwrap();
 
     let config = lab.folder().join("config");
@@ -251,10 +251,10 @@ fn running_tasks_keep_their_values_when_the_leader_or_their_daemon_restarts() {
 
     assert_eq!(first.leader().unwrap(), first.name());
     first.kill().unwrap();
-    wait_until("a new leader", LONG, || Ok(second.leader()? != first.name())).unwrap();
+    eventually("a new leader", LONG, || Ok(second.leader()? != first.name())).unwrap();
     first.start().unwrap();
     let asked = vault.requests("late").len();
-    wait_until("the new leader's call", LONG, || Ok(vault.requests("late").len() > asked)).unwrap();
+    eventually("the new leader's call", LONG, || Ok(vault.requests("late").len() > asked)).unwrap();
     worker.kill().unwrap();
     worker.start().unwrap();
     vault.set_sealed(false);
@@ -265,7 +265,7 @@ fn running_tasks_keep_their_values_when_the_leader_or_their_daemon_restarts() {
     assert_eq!([vault.requests("web").len(), vault.requests("slow").len()], [1, 1]);
     fs::write(&config, "two").unwrap();
     second.run(&format!("config update live {}", config.display())).unwrap();
-    wait_until("the new config", SHORT, || Ok(read(second, &task, "/live") == "two")).unwrap();
+    eventually("the new config", SHORT, || Ok(read(second, &task, "/live") == "two")).unwrap();
     assert_no_leaks(&lab, &vault);
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use integration::steps::busybox::{BUSYBOX, idle, script};
 use integration::steps::cli::workstation;
-use integration::{IMAGE, SHORT, wait_until};
+use integration::{IMAGE, SHORT, eventually};
 use serde_json::json;
 
 use super::mock::{SocketPlugin, assert_has, failure};
@@ -94,7 +94,7 @@ fn a_plugin_that_hangs_or_is_gone_delays_only_its_own_users() {
     drop(mock);
     fs::remove_file(host.run_dir().join("plugins/mock.sock")).unwrap();
     host.run("rm --force stuck").unwrap();
-    wait_until("the plugin to be unlisted", SHORT, || Ok(!host.run("info")?.contains("mock")))
+    eventually("the plugin to be unlisted", SHORT, || Ok(!host.run("info")?.contains("mock")))
         .unwrap();
     assert_has(&failure(host, "volume rm data"), "plugin \"mock\" not found");
     assert_has(&failure(host, "volume create -d mock new"), "plugin \"mock\" not found");

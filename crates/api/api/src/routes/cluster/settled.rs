@@ -13,6 +13,6 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 pub(crate) async fn wait(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     match cluster.api.wait_for_nodes(cluster.view.index(), WAIT_MAX).await {
         true => Ok(docker_api::no_content()),
-        false => Err(Fault::new(ErrorCode::TimedOut, "some nodes are behind").into()),
+        false => Err(Fault::new(ErrorCode::TimedOut, "some nodes are behind")),
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use integration::steps::backups::{backup, restore};
 use integration::steps::busybox::script;
-use integration::{Host, LONG, Lab, Registry, SHORT, joined, wait_until};
+use integration::{Host, LONG, Lab, Registry, SHORT, eventually, joined};
 use serde_json::json;
 
 use super::storage::{Storage, wait_for_text};
@@ -131,7 +131,7 @@ fn a_daemon_or_driver_that_dies_around_any_call_leaves_no_second_writer_and_no_a
 /// Repeats each command until it succeeds, because the manager may be restarting.
 fn use_a_volume_on_both_hosts(lab: &Lab, storage: &Storage) {
     let manager = lab.host(1);
-    let run = |line: &str| wait_until(line, LONG, || manager.run(line).map(|_| true)).unwrap();
+    let run = |line: &str| eventually(line, LONG, || manager.run(line).map(|_| true)).unwrap();
     run(CREATE);
     storage.create_writer(manager, "--name db --constraint node.role==worker", "data");
     let task = storage.wait_for_writer(manager, "db", lab.host(2));
@@ -144,7 +144,7 @@ fn use_a_volume_on_both_hosts(lab: &Lab, storage: &Storage) {
 
     run("service rm db");
     storage.wait_until_released();
-    wait_until("the removal", LONG, || {
+    eventually("the removal", LONG, || {
         manager.attempt("volume rm data")?;
         Ok(manager.run("volume ls -q")?.trim().is_empty())
     })
@@ -202,7 +202,7 @@ fn a_leased_volume_fails_over_within_five_seconds_of_the_leases_end() {
     storage.set("lost-disk-host-2", "");
     let cut_at = Instant::now();
     worker.cut().unwrap();
-    wait_until("the node's failure", LONG, || Ok(manager.run("node ls")?.contains("Down")))
+    eventually("the node's failure", LONG, || Ok(manager.run("node ls")?.contains("Down")))
         .unwrap();
     let down_at = Instant::now();
     storage.wait_for_writer(manager, "db", manager);
@@ -213,7 +213,7 @@ fn a_leased_volume_fails_over_within_five_seconds_of_the_leases_end() {
 
     // The old node removes its dead mount, and can then get the volume again.
     worker.reconnect().unwrap();
-    wait_until("the old mount's removal", LONG, || {
+    eventually("the old mount's removal", LONG, || {
         Ok(storage.volume("data")["staged"].get("disk-host-2").is_none())
     })
     .unwrap();
@@ -236,7 +236,7 @@ fn without_a_lease_a_volume_waits_for_its_node_or_for_the_nodes_removal() {
     let advice = format!("shoal node rm --force {}", worker.name());
     let lose_worker = || {
         worker.power_off().unwrap();
-        wait_until("the advice", LONG, || Ok(manager.attempt("explain db")?.out.contains(&advice)))
+        eventually("the advice", LONG, || Ok(manager.attempt("explain db")?.out.contains(&advice)))
             .unwrap();
         wait_for_text(manager, "status", &advice);
         assert!(storage.volume("data")["attached"].get("disk-host-2").is_some());
@@ -286,7 +286,7 @@ fn a_restored_cluster_does_not_trust_the_attachments_in_its_backup() {
     assert_eq!(storage.calls(), calls);
 
     lab.host(3).reconnect().unwrap();
-    wait_until("the rejoin", SHORT, || lab.host(3).run(&rejoin).map(|_| true)).unwrap();
+    eventually("the rejoin", SHORT, || lab.host(3).run(&rejoin).map(|_| true)).unwrap();
     set_availability(manager, lab.host(3), "drain");
     assert_moves_with_its_data(&storage, manager, lab.host(2));
     storage.assert_no_violations();
@@ -325,7 +325,7 @@ fn a_call_that_hangs_is_repeated_and_delays_no_other_volume() {
     manager.run("volume create -d disks --type mount other").unwrap();
     manager.run("volume rm other").unwrap();
     manager.run("service rm db").unwrap();
-    wait_until("the second attempt", 2 * LONG, || {
+    eventually("the second attempt", 2 * LONG, || {
         Ok(manager.run("volume ls --cluster")?.contains("another call is pending"))
     })
     .unwrap();
@@ -346,7 +346,7 @@ fn nodes_that_get_one_id_from_a_cluster_plugin_do_not_both_get_volumes() {
     let storage = Storage::install_for_cluster(&lab);
     let manager = lab.host(1);
     let create = "volume create -d disks --type mount --scope multi --sharing all data";
-    wait_until("the driver", SHORT, || manager.run(create).map(|_| true)).unwrap();
+    eventually("the driver", SHORT, || manager.run(create).map(|_| true)).unwrap();
     wait_for_text(manager, "status", "reports the same CSI node ID");
 
     storage.create_writer(manager, "--name db --mode global", "data");
@@ -367,9 +367,9 @@ fn a_node_that_leaves_the_cluster_unmounts_its_volumes() {
     start_on_worker(&lab, &storage, "--replicas 1");
 
     worker.run("swarm leave").unwrap();
-    wait_until("the unmount", SHORT, || Ok(storage.volume("data")["staged"] == json!({}))).unwrap();
+    eventually("the unmount", SHORT, || Ok(storage.volume("data")["staged"] == json!({}))).unwrap();
     let remove = format!("node rm --force {}", worker.name());
-    wait_until("the removal", LONG, || manager.run(&remove).map(|_| true)).unwrap();
+    eventually("the removal", LONG, || manager.run(&remove).map(|_| true)).unwrap();
     assert_moves_with_its_data(&storage, manager, manager);
     storage.assert_no_violations();
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use integration::steps::busybox;
-use integration::{CsiStorage, Host, LONG, Lab, SHORT, Task, wait_for, wait_until};
+use integration::{CsiStorage, Host, LONG, Lab, SHORT, Task, eventually};
 use serde_json::{Value, json};
 
 pub(super) struct Storage(CsiStorage);
@@ -60,7 +60,7 @@ impl Storage {
 
     /// Waits until a call is held, and returns the number of the host whose driver has it.
     pub(super) fn wait_until_held(&self) -> usize {
-        let number = wait_for("the held call", LONG, || {
+        let number = eventually("the held call", LONG, || {
             let node = fs::read_to_string(self.0.dir.join("held"))?;
             Ok(node.strip_prefix("disk-host-").and_then(|number| number.parse().ok()))
         });
@@ -101,7 +101,7 @@ impl Storage {
 
     /// Waits until the service's only task runs on `host`, and has written to its volume.
     pub(super) fn wait_for_writer(&self, manager: &Host, service: &str, host: &Host) -> Task {
-        let found = wait_for(&format!("a writer on {}", host.name()), LONG, || {
+        let found = eventually(&format!("a writer on {}", host.name()), LONG, || {
             let tasks = manager.tasks(service)?;
             let last = self.writers().pop();
             let is_writer = |it: &&Task| it.is_running() && Some(&it.id) == last.as_ref();
@@ -121,7 +121,7 @@ impl Storage {
     }
 
     pub(super) fn wait_until_released(&self) {
-        wait_until("the end of all attachments and mounts", LONG, || {
+        eventually("the end of all attachments and mounts", LONG, || {
             let is_free = |volume: &Value| {
                 ["attached", "staged", "published"].iter().all(|kind| volume[kind] == json!({}))
             };
@@ -143,7 +143,7 @@ impl Storage {
 /// Waits until a command prints `part`, whatever its exit status.
 #[track_caller]
 pub(super) fn wait_for_text(host: &Host, command: &str, part: &str) {
-    wait_until(&format!("{part:?} in `{command}`"), SHORT, || {
+    eventually(&format!("{part:?} in `{command}`"), SHORT, || {
         let output = host.attempt(command)?;
         anyhow::ensure!(output.out.contains(part), "{}{}", output.out, output.err);
         Ok(true)
