@@ -14,7 +14,7 @@ def unpack(name: str, packages: list[str]) -> Path:
 
     root.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=root.parent) as work:
-        download = ["apt-get", "download", "-qq", "-o", "APT::Machines::User=root", *packages]
+        download = ["apt-get", "download", "-qq", "-o", "APT::Sandbox::User=root", *packages]
         subprocess.run(download, cwd=work, check=True)
         for package in Path(work).glob("*.deb"):
             subprocess.run(["dpkg-deb", "-x", package, "root"], cwd=work, check=True)
