@@ -178,6 +178,7 @@ fn every_kind_of_record_is_answered_and_an_application_may_listen_on_port_53() {
     create(manager, &[&turns[..], &["--replicas", "2"]].concat());
     let tasks = manager.wait_for_running("db", 3, LONG).unwrap();
     let by_turns = manager.wait_for_running("turns", 2, LONG).unwrap();
+    lab.settle().unwrap();
     for task in [&tasks[0], &by_turns[0]] {
         let host = lab.host_of(task);
         let netns = lab.host_of(task).task_netns(&task.id);
@@ -299,6 +300,7 @@ fn external_names_use_the_services_dns_servers_except_on_internal_networks() {
     }
     let web = manager.wait_for_running("web", 1, LONG).unwrap().remove(0);
     let closed = manager.wait_for_running("closed", 1, LONG).unwrap().remove(0);
+    lab.settle().unwrap();
     let netns = lab.host_of(&web).task_netns(&web.id);
     let text = file_of(lab.host_of(&web), &web, "resolv.conf");
     let expected = "nameserver 127.0.0.11\nsearch example.org\noptions timeout:3 ndots:0\n";
@@ -436,6 +438,7 @@ fn no_name_resolves_to_a_task_that_has_stopped() {
     create(manager, &["--name", "db", "--network", "back", "--replicas", "6"]);
     let clients = manager.wait_for_running("web", 3, LONG).unwrap();
     manager.wait_for_running("db", 6, LONG).unwrap();
+    lab.settle().unwrap();
     let space = |client: &Task| lab.host_of(client).task_netns(&client.id);
     let count = |netns: &Path| Ok(found(netns, "tasks.db", RecordType::A)?.0.len());
     let all_know = |wanted: usize| {

@@ -51,6 +51,7 @@ impl Nets {
         let count = lab.hosts().len();
         let secret = manager.wait_for_running("secret", count, LONG).unwrap();
         let plain = manager.wait_for_running("plain", count, LONG).unwrap();
+        lab.settle().unwrap();
         let vnis = (manager.vni("secret").unwrap(), manager.vni("plain").unwrap());
         Self { lab, secret, plain, vnis }
     }
@@ -492,6 +493,7 @@ fn two_encrypted_networks_with_the_same_subnet_are_isolated() {
     }
     let red = manager.wait_for_running("red", 3, LONG).unwrap();
     let blue = manager.wait_for_running("blue", 3, LONG).unwrap();
+    lab.settle().unwrap();
     for (own, other) in [(&red, &blue), (&blue, &red)] {
         for client in own {
             for server in own {

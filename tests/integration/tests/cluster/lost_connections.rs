@@ -32,6 +32,7 @@ fn connected(network_options: &str, server_options: &str) -> (Lab, Vec<TcpStream
     manager.run(&format!("{create} node.hostname==h2 --name db -p 5432:5432 {server}")).unwrap();
     manager.wait_for_running("db", 1, LONG).unwrap();
     let app = manager.wait_for_running("app", 1, LONG).unwrap().remove(0);
+    lab.settle().unwrap();
 
     let outside = [manager.port_v4(5432), manager.port_v6(5432)];
     let mut ways = Vec::from(outside.map(|to| (lab.client().netns(), to)));

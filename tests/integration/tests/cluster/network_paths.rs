@@ -31,6 +31,7 @@ fn with_services(managers: usize, workers: usize) -> (Lab, Vec<Task>, Vec<Task>)
     create(manager, &["--name", "web", "--network", "back", "--mode", "global"]);
     let servers = manager.wait_for_running("db", count, LONG).unwrap();
     let clients = manager.wait_for_running("web", count, LONG).unwrap();
+    lab.settle().unwrap();
     (lab, servers, clients)
 }
 

@@ -48,6 +48,7 @@ fn a_container_reaches_only_what_it_may() {
     let clients = manager.wait_for_running("client", 3, LONG).unwrap();
     let servers = manager.wait_for_running("server", 3, LONG).unwrap();
     let friends = manager.wait_for_running("friend", 3, LONG).unwrap();
+    lab.settle().unwrap();
 
     // Members of the network reach it on every node, so the failures below aren't caused by a
     // missing route.

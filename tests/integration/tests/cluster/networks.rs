@@ -32,6 +32,7 @@ fn services_find_and_reach_each_other_by_name_across_nodes() {
     create(manager, &["--name", "web", "--network", "back", "--replicas", "3"]);
     let servers = manager.wait_for_running("db", 3, LONG).unwrap();
     let clients = manager.wait_for_running("web", 3, LONG).unwrap();
+    lab.settle().unwrap();
     let names: BTreeSet<String> = servers.iter().map(|task| task.name.clone()).collect();
     for client in &clients {
         let host = lab.host_of(client);
@@ -86,6 +87,7 @@ fn a_published_port_answers_on_every_node_and_the_task_sees_the_client() {
         ],
     );
     manager.wait_for_running("web", 1, LONG).unwrap();
+    lab.settle().unwrap();
     let client = lab.client();
     for host in lab.hosts() {
         for (target, own) in
@@ -113,6 +115,7 @@ fn no_connection_fails_while_tasks_are_replaced_one_by_one() {
     let words = ["--name", "web", "-p", "8080:80", "--replicas", "10"];
     create(manager, &[&words[..], &place].concat());
     manager.wait_for_running("web", 10, LONG).unwrap();
+    lab.settle().unwrap();
     let target = lab.host(3).port_v4(8080);
     eventually("an answer", SHORT, || lab.client().whoami(target).map(|_| true)).unwrap();
     let started = Instant::now();
@@ -190,6 +193,7 @@ fn a_node_that_is_cut_off_gets_no_new_connections_and_comes_back() {
     let manager = lab.host(1);
     create(manager, &["--name", "web", "-p", "8080:80", "--mode", "global"]);
     manager.wait_for_running("web", 3, LONG).unwrap();
+    lab.settle().unwrap();
     let target = manager.port_v4(8080);
     let nodes = || -> anyhow::Result<BTreeSet<String>> {
         let mut nodes = BTreeSet::new();
@@ -217,6 +221,7 @@ fn dns_and_traffic_work_without_the_daemon_and_deleted_rules_are_restored() {
     manager.shoal(&["network", "create", "-d", "overlay", "back"]).unwrap().ok().unwrap();
     create(manager, &["--name", "db", "--network", "back", "-p", "8080:80", "--mode", "global"]);
     let tasks = manager.wait_for_running("db", 3, LONG).unwrap();
+    lab.settle().unwrap();
     let task = tasks.iter().find(|task| task.node == "h3").unwrap();
     let vip = lab.host_of(task).address_of(task, "db").unwrap();
     lab.whoami_from(task, SocketAddr::new(vip, 80)).unwrap();

@@ -67,6 +67,7 @@ fn a_worker_with_two_addresses_runs_a_task_whose_networks_can_be_inspected_and_r
     let network = format!("--network name=back,{option}.ifname=db0,{option}.sysctls={sysctl}");
     start(manager, &format!("--name web -p 8080:80 --constraint node.role==worker {network}"));
     let task = manager.wait_for_running("web", 1, LONG).unwrap().remove(0).id;
+    lab.settle().unwrap();
     let value = script(worker, &task, "cat /proc/sys/net/ipv4/conf/db0/arp_announce");
     assert_eq!(value.unwrap(), "2\n");
 
