@@ -79,10 +79,8 @@ impl Membership {
         known: &MemberSettings,
         tls: &Arc<NodeTls>,
     ) -> Result<(), Fault> {
-        if let Some(manager) = member.and_then(|member| member.manager.as_ref()) {
-            if manager.store().members().len() == 1 {
-                return Ok(());
-            }
+        let manager = member.and_then(|member| member.manager.as_ref());
+        if let Some(manager) = manager.filter(|manager| manager.store().members().len() != 1) {
             let leader = manager.cluster.leader();
             if tokio::time::timeout(LEADER_TIMEOUT, leader.is_confirmed()).await == Ok(true) {
                 return Err(has_leader().hint("to remove managers, use `shoal node demote`"));

@@ -55,7 +55,8 @@ impl Membership {
         let followed = member.agent.directives.borrow().raft_group;
         let mut is_replaced = !self.dir.has_log();
         if let Some(manager) = member.manager.take() {
-            is_replaced = manager.store().snapshot().raft_group() == followed;
+            let view = manager.store().snapshot();
+            is_replaced = view.cluster().is_some() && view.raft_group() == followed;
             manager.stop().await;
         }
 
