@@ -10,7 +10,8 @@ use super::TestOptions;
 /// The packages outside `crates/core` that have quick tests. `.config/nextest.toml` says which of
 /// their tests those are.
 const QUICK_PACKAGES: [&str; 4] = ["store", "wire", "sim", HARNESS];
-const TIMED_PACKAGES: [&str; 5] = ["store", "datapath", "netd", "tunnel", HARNESS];
+/// The packages whose tests the `time-goals` profile lists.
+const TIMED_PACKAGES: [&str; 3] = ["store", "datapath", HARNESS];
 /// The package whose harness starts daemons.
 const HARNESS: &str = "integration";
 

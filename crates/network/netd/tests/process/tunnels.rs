@@ -321,11 +321,7 @@ fn killed() {
         });
         assert!(answer.is_some());
         // Without the old session the next handshake would be tried after 5 s.
-        testkit::time_goal(
-            "packets after netd was killed",
-            started.elapsed(),
-            Duration::from_secs(4),
-        );
+        assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
     });
 }
 

@@ -115,7 +115,7 @@ fn the_first_packet_waits_for_the_session_and_is_not_lost() {
     });
     let mut buffer = [0; 16];
     assert_eq!(socket.recv(&mut buffer).unwrap(), 5);
-    testkit::time_goal("the first packet", started.elapsed(), BEFORE_RETRY);
+    assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
 }
 
 #[test]

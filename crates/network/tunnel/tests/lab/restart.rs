@@ -29,7 +29,7 @@ fn a_restarted_engine_is_reached_at_once() {
     let echo = Echo::start(&near.inside, inner(1).into());
     let answer = ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(5));
     assert!(answer.is_some());
-    testkit::time_goal("reaching a restarted engine", started.elapsed(), BEFORE_RETRY);
+    assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn the_device_outlives_a_killed_process_and_packets_pass_at_once() {
     near.start_with(Offload::Tunnel, DeviceLifetime::Persistent, 100);
     near.set_peers(&[far.config()]);
     assert!(trip().is_some());
-    testkit::time_goal("reaching a killed engine", started.elapsed(), BEFORE_RETRY);
+    assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
     let index = |line: &str| line.split(':').next().map(str::to_owned);
     assert_eq!(index(&near.inside.run("ip -o link show wg0")), index(&link));
 }
@@ -172,7 +172,7 @@ fn a_peer_reconnects_after_its_clock_was_set_back() {
     let echo = Echo::start(&near.inside, inner(1).into());
     let answer = ping(&far.inside, inner(2).into(), echo.address, Duration::from_secs(5));
     assert!(answer.is_some(), "{:?}", far.observe());
-    testkit::time_goal("reconnecting with an earlier clock", started.elapsed(), BEFORE_RETRY);
+    assert!(started.elapsed() < BEFORE_RETRY, "{:?}", started.elapsed());
 }
 
 /// A second engine on a node, with its own key, device and port.
