@@ -346,6 +346,12 @@ mod tests {
         }
     }
 
+    /// `Lab::settle` takes a 404 for a release build, so it wouldn't notice a new name.
+    #[test]
+    fn only_debug_builds_have_the_route_that_the_harness_waits_on() {
+        assert_eq!(table().find(&GET, "/debug/settled").is_some(), cfg!(debug_assertions));
+    }
+
     #[test]
     fn every_route_has_a_permission_and_the_handlers_for_its_scope() {
         for row in table().rows() {
