@@ -1,4 +1,4 @@
-"""Runs one page: execute.py PAGE DIRECTORY [--update]. `run` starts it inside a sandbox."""
+"""Runs one page: execute.py PAGE [--update]. `run` starts it inside a lab."""
 
 import sys
 import textwrap
@@ -7,12 +7,12 @@ from pathlib import Path
 
 import output
 import pages
-from sandbox import Sandbox, SandboxError
+from harness.lab import LabError, Machines
 
 RETRY_SECONDS = 60
 
 
-def attempt(hosts: Sandbox, command: pages.Command, update: bool) -> tuple[int, list[str], bool]:
+def attempt(hosts: Machines, command: pages.Command, update: bool) -> tuple[int, list[str], bool]:
     """Returns the exit status, the output, and whether the output is what the page shows."""
     deadline = time.monotonic() + (RETRY_SECONDS if command.options.retry else 0)
     while True:
@@ -44,7 +44,7 @@ def rewrite(page: pages.Page, changes: list[tuple[pages.Command, list[str]]]) ->
     print(f"updated the output of {len(changes)} commands")
 
 
-def run_page(page: pages.Page, hosts: Sandbox, update: bool) -> bool:
+def run_page(page: pages.Page, hosts: Machines, update: bool) -> bool:
     passed = True
     changes = []
     for command in page.commands:
@@ -66,15 +66,13 @@ def run_page(page: pages.Page, hosts: Sandbox, update: bool) -> bool:
 
 def main() -> int:
     page = pages.parse(Path(sys.argv[1]))
-    hosts = Sandbox(Path(sys.argv[2]))
+    hosts = Machines()
     try:
         hosts.start(page.setup)
         return 0 if run_page(page, hosts, "--update" in sys.argv) else 1
-    except SandboxError as error:
+    except (LabError, TimeoutError) as error:
         print(f"{page.path}: {error}")
         return 1
-    finally:
-        hosts.stop()
 
 
 if __name__ == "__main__":
