@@ -1,4 +1,4 @@
-//! Removes the processes, cgroups, mounts and namespaces of a host or a lab while the test goes on.
+//! Removes the processes, cgroups, mounts and namespaces of a host or a lab during a test.
 //! The sweeper uses the same steps after an isolated test.
 //!
 //! They are found by the test's directory or namespace name, which appears in command lines and
