@@ -12,6 +12,7 @@ mod mutants;
 mod nextest;
 mod package;
 mod static_build;
+mod store_simulation;
 mod tidy;
 
 use std::os::unix::process::CommandExt;
@@ -55,8 +56,17 @@ enum Chore {
         /// Revert the fixes for volume data loss instead, and run the volume simulation
         #[arg(long)]
         volumes: bool,
+        /// Revert the fixes of the Raft store instead, and run its simulation
+        #[arg(long, conflicts_with = "volumes")]
+        store: bool,
         /// Only use mutants whose file or line contains this text
         only: Option<String>,
+    },
+    /// Run the Raft store's simulation in an optimised build
+    SimStore {
+        /// The seeds to run
+        #[arg(value_name = "FIRST..END", default_value = "0..2000")]
+        seeds: String,
     },
     /// Build a static release binary and package it as a tarball, a .deb and an .rpm
     Package(package::PackageOptions),
@@ -104,9 +114,15 @@ fn run(chore: &Chore) -> Result<()> {
         Chore::Docs { check } => docs::run(&root, Mode::of(*check)),
         Chore::Build => dev_build::cluster_programs(&root),
         Chore::Test(options) => nextest::run(&root, options),
-        Chore::Mutants { only, volumes } => {
-            mutants::run(&root, only.as_deref().unwrap_or_default(), *volumes)
+        Chore::Mutants { only, volumes, store } => {
+            let suite = match (volumes, store) {
+                (true, _) => mutants::VOLUMES,
+                (_, true) => mutants::STORE,
+                _ => mutants::DECIDERS,
+            };
+            mutants::run(&root, only.as_deref().unwrap_or_default(), &suite)
         }
+        Chore::SimStore { seeds } => store_simulation::run(&root, seeds),
         Chore::Package(options) => package::run(&root, options),
         Chore::Bench { args } if args == &["time-goals"] => nextest::run_time_goals(&root),
         Chore::Bench { args } => bench(&root, args),

@@ -7,9 +7,11 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::store_simulation;
+
 /// A list of mutants, and the checks that should catch them. The quick checks come first, because
 /// they catch most mutants.
-struct Suite {
+pub(crate) struct Suite {
     list: &'static str,
     checks: &'static [Check],
 }
@@ -21,7 +23,7 @@ enum Check {
     Simulation(&'static str),
 }
 
-const DECIDERS: Suite = Suite {
+pub(crate) const DECIDERS: Suite = Suite {
     list: "tests/support/mutants/list.txt",
     checks: &[
         Check::Tests("--package orchestrator --package scheduler --package dispatch --tests"),
@@ -29,10 +31,15 @@ const DECIDERS: Suite = Suite {
         Check::Simulation("--seed 1 --count 200"),
     ],
 };
-const VOLUMES: Suite = Suite {
+pub(crate) const VOLUMES: Suite = Suite {
     list: "tests/support/mutants/volumes.txt",
     checks: &[Check::Simulation("--volumes --count 100")],
 };
+pub(crate) const STORE: Suite = Suite {
+    list: "tests/support/mutants/store.txt",
+    checks: &[Check::Tests(store_simulation::TEST_OPTIONS)],
+};
+const STORE_SEEDS: &str = "0..2000";
 /// Some mutations cause endless loops.
 const TIMEOUT_SECONDS: &str = "600";
 const CAUGHT_PERCENT_MIN: usize = 95;
@@ -57,7 +64,7 @@ impl Mutant {
 /// Finds the entries that no longer match the source. Returns the list and the problem for each.
 pub(crate) fn stale_entries(root: &Path) -> Result<Vec<(&'static str, String)>> {
     let mut stale = Vec::new();
-    for Suite { list, .. } in [DECIDERS, VOLUMES] {
+    for Suite { list, .. } in [DECIDERS, VOLUMES, STORE] {
         for mutant in load(root, list)? {
             stale.extend(mutant.apply(root).err().map(|error| (list, format!("{error:#}"))));
         }
@@ -65,8 +72,8 @@ pub(crate) fn stale_entries(root: &Path) -> Result<Vec<(&'static str, String)>> 
     Ok(stale)
 }
 
-pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
-    let Suite { list, checks } = if of_volumes { VOLUMES } else { DECIDERS };
+pub(crate) fn run(root: &Path, only: &str, suite: &Suite) -> Result<()> {
+    let Suite { list, checks } = *suite;
     let mut mutants = load(root, list)?;
     mutants.retain(|it| it.file.to_string_lossy().contains(only) || it.old.contains(only));
     ensure!(!mutants.is_empty(), "no entry in {list} contains `{only}`");
@@ -156,7 +163,7 @@ fn failing_check(tree: &Path, checks: &[Check]) -> Result<Option<&'static str>> 
 
 /// The copy has its own build directory, so that no mutant can end up in a real binary.
 fn in_tree<'a>(cargo: &'a mut Command, tree: &Path) -> &'a mut Command {
-    cargo
+    store_simulation::choose_seeds(cargo, STORE_SEEDS)
         .current_dir(tree)
         .env("CARGO_TARGET_DIR", tree.with_file_name("build"))
         .env("CARGO_INCREMENTAL", "1")

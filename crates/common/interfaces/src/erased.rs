@@ -45,6 +45,7 @@ trait DynStore: Send + Sync {
         proposal: Proposal,
     ) -> BoxFuture<'_, ProposeResult<AppliedProposal>>;
     fn read_barrier(&self) -> BoxFuture<'_, ProposeResult<()>>;
+    fn confirmation_age(&self, term: u64) -> Option<Millis>;
     fn leadership(&self) -> watch::Receiver<Leadership>;
     fn watch(&self) -> ChangeCursor;
     fn raft_id(&self) -> u64;
@@ -80,6 +81,10 @@ impl<S: Store> DynStore for S {
 
     fn read_barrier(&self) -> BoxFuture<'_, ProposeResult<()>> {
         Box::pin(Store::read_barrier(self))
+    }
+
+    fn confirmation_age(&self, term: u64) -> Option<Millis> {
+        Store::confirmation_age(self, term)
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -143,6 +148,10 @@ impl Store for AnyStore {
 
     async fn read_barrier(&self) -> ProposeResult<()> {
         self.0.read_barrier().await
+    }
+
+    fn confirmation_age(&self, term: u64) -> Option<Millis> {
+        self.0.confirmation_age(term)
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {

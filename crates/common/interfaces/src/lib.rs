@@ -30,6 +30,6 @@ pub use erased::{AnyClock, AnyStore};
 pub use ids::SharedIds;
 pub use keyed_locks::KeyedLocks;
 pub use latencies::{Histogram, Latencies};
-pub use link::{DialError, SessionDialer, SessionLink};
+pub use link::{DialError, DialledSession, SessionDialer, SessionLink};
 pub use network::{ContainerNetwork, DrainLimits, HostPort, NetworkSandbox, NodeNetworking};
 pub use store::{AppliedProposal, Leadership, ProposeError, Store};

@@ -23,6 +23,14 @@ impl<Tx, Rx> SessionLink<Tx, Rx> {
     }
 }
 
+/// A node's end of a new session.
+#[derive(Debug)]
+pub struct DialledSession<Tx, Rx> {
+    pub link: SessionLink<Tx, Rx>,
+    /// A link for heartbeats alone. An older manager expects them on `link`.
+    pub heartbeats: Option<SessionLink<Tx, Rx>>,
+}
+
 /// Why a session could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
@@ -39,7 +47,7 @@ pub trait SessionDialer<Tx, Rx>: Send + Sync + 'static {
     fn dial(
         &self,
         address: &str,
-    ) -> impl Future<Output = Result<SessionLink<Tx, Rx>, DialError>> + Send;
+    ) -> impl Future<Output = Result<DialledSession<Tx, Rx>, DialError>> + Send;
 
     /// Asks a manager for the leader's address. Returns `None` if it doesn't name one.
     fn find_leader(&self, _manager: &str) -> impl Future<Output = Option<String>> + Send {

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use base::Millis;
 use state::{ApplyError, Proposal, RaftMember, Snapshot};
 use tokio::sync::watch;
 
@@ -89,6 +90,10 @@ pub trait Store: Clone + Send + Sync + 'static {
 
     /// Waits until the snapshot holds everything acknowledged before the call. On the leader only.
     fn read_barrier(&self) -> impl Future<Output = Result<(), ProposeError>> + Send;
+
+    /// The time since a quorum last confirmed this manager as the leader of `term`. It waits for
+    /// nothing, so it also works while the disk hangs. `None` if it doesn't lead in that term.
+    fn confirmation_age(&self, term: u64) -> Option<Millis>;
 
     fn leadership(&self) -> watch::Receiver<Leadership>;
 

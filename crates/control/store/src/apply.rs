@@ -5,7 +5,6 @@
 
 use std::io::Read;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -16,13 +15,14 @@ use crate::applied_index::AppliedIndex;
 use crate::limits::APPLY_QUEUE_MAX;
 use crate::machine::{ApplyEvent, Machine, OnApply};
 use crate::raft_types::{ErasedReply, LogId};
+use crate::tasks::{self, LoopThread};
 
 /// Handle of the thread; it ends when the last clone is dropped.
 pub(crate) struct Applier<M: Machine> {
     queue: mpsc::Sender<Command>,
     view: Arc<ArcSwap<M::View>>,
     applied: watch::Receiver<u64>,
-    _thread: Arc<ThreadGuard>,
+    _thread: Arc<LoopThread>,
 }
 
 impl<M: Machine> Clone for Applier<M> {
@@ -52,19 +52,6 @@ enum Command {
 
 type ReplySender<T> = oneshot::Sender<Result<T, String>>;
 
-/// Joins the thread when the last handle is gone; its queue is closed by then.
-struct ThreadGuard(Option<JoinHandle<()>>);
-
-impl Drop for ThreadGuard {
-    fn drop(&mut self) {
-        if let Some(handle) = self.0.take()
-            && handle.join().is_err()
-        {
-            tracing::error!("state machine thread panicked");
-        }
-    }
-}
-
 impl<M: Machine> Applier<M> {
     pub(crate) fn start(
         machine: M,
@@ -75,10 +62,7 @@ impl<M: Machine> Applier<M> {
         let view = Arc::new(ArcSwap::from_pointee(machine.view()));
         let (applied, applied_seen) = watch::channel(0);
         let worker = Worker { machine, hook, view: Arc::clone(&view), applied, progress };
-        let thread = std::thread::Builder::new().name("state".to_owned()).spawn(move || {
-            supervision::essential_blocking("raft-state", || worker.run(commands))
-        })?;
-        let _thread = Arc::new(ThreadGuard(Some(thread)));
+        let _thread = Arc::new(LoopThread::start("raft-state", Box::pin(worker.run(commands)))?);
         Ok(Self { queue, view, applied: applied_seen, _thread })
     }
 
@@ -132,9 +116,10 @@ struct Worker<M: Machine> {
 }
 
 impl<M: Machine> Worker<M> {
-    fn run(mut self, mut commands: mpsc::Receiver<Command>) {
+    async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
         let progress = LoopProgress::new("raft-state");
-        while let Some(command) = commands.blocking_recv() {
+        while let Some(command) = commands.recv().await {
+            tasks::disk_delay().await;
             faults::point("raft-state");
             // The sender may be gone, but the state has changed regardless.
             match command {

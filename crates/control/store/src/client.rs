@@ -1,61 +1,55 @@
 //! The Raft client: sends RPCs to other managers, with one connection per member and purpose.
 //!
-//! Every call ends with a response, a timeout or a lost connection. A connection is only used if
-//! its certificate names the node that the membership expects.
+//! Every call ends with a response, a timeout or a lost connection.
 
 use std::future::Future;
-use std::io::Read;
+use std::io::{self, Read};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use base::Id;
-use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
-use openraft::metrics::RaftServerMetrics;
 use openraft::network::{Backoff, RPCOption, RPCTypes};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{RaftNetworkFactory, RaftNetworkV2};
-use pki::{ExpectedPeer, NodeTls};
-use tokio::sync::mpsc;
+use openraft::{RaftMetrics, RaftNetworkFactory, RaftNetworkV2};
+use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
-use wire::raft_v1::{self as pb, raft_client::RaftClient};
+use wire::raft_v1::{self as pb, snapshot_part::Part};
 
 use crate::convert::{self, ConvertError};
-use crate::limits::{
-    MESSAGE_BYTES_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_QUEUED, SNAPSHOT_LIMIT,
-};
+use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_QUEUED, SNAPSHOT_LIMIT};
 use crate::options::RaftTiming;
 use crate::raft_types::{Ballot, Peer, Types};
-use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::reversion::Reversion;
+use crate::snapshot::SnapshotFile;
+use crate::tasks;
+use crate::transport::{Dialer, Rpcs};
 
 type RpcError = RPCError<Types>;
 type BoxFuture<'a, T> = futures::future::BoxFuture<'a, T>;
 type BoxStream<'a, T> = futures::stream::BoxStream<'a, T>;
 type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 
-/// The protocol that marks a connection as Raft's.
-pub(crate) const PROTOCOL: &[u8] = b"shoal-raft";
-
 /// Creates the clients for openraft.
 #[derive(Clone)]
 pub(crate) struct ClientFactory {
     pub(crate) own: u64,
-    pub(crate) tls: Arc<NodeTls>,
+    pub(crate) dialer: Arc<dyn Dialer>,
     pub(crate) timing: RaftTiming,
-    pub(crate) snapshots: SnapshotStore,
+    pub(crate) reversion: Arc<Reversion>,
+    /// Notified if a snapshot can't be read.
+    pub(crate) scrub_requests: Arc<Notify>,
     /// Has the members' current addresses. It is set once openraft has started.
-    pub(crate) metrics: Arc<OnceLock<WatchReceiverOf<Types, RaftServerMetrics<Types>>>>,
+    pub(crate) metrics: Arc<OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>>,
 }
 
 impl RaftNetworkFactory<Types> for ClientFactory {
@@ -78,9 +72,9 @@ impl RaftNetworkFactory<Types> for ClientFactory {
 
 impl ClientFactory {
     fn client(&self, target: u64, node: &Peer) -> Client {
-        let client = self.connect(node).map_err(|reason| {
-            tracing::error!(raft.peer = target, %reason, "cannot connect to a Raft member");
-            reason
+        let client = self.dialer.connect(node).inspect_err(|status| {
+            let reason = status.message();
+            tracing::error!(raft.peer = target, reason, "cannot connect to a Raft member");
         });
         Client { target, peer: node.clone(), factory: self.clone(), client, response_timeout: None }
     }
@@ -95,25 +89,6 @@ impl ClientFactory {
             .filter(|now| *now != known)
             .cloned()
     }
-
-    fn connect(&self, node: &Peer) -> Result<RaftClient<Channel>, String> {
-        let expected = ExpectedPeer { node: Id::from_u128(node.node) };
-        let connector = pki::connector_for(&self.tls, expected, PROTOCOL)
-            .map_err(|error| base::chain(&error).to_string())?;
-        let endpoint = Endpoint::from_shared(format!("http://{}", node.address))
-            .map_err(|_| format!("address {:?} is not host:port", node.address))?
-            .connect_timeout(self.timing.connect_timeout())
-            .http2_keep_alive_interval(self.timing.keep_alive())
-            .keep_alive_timeout(self.timing.keep_alive())
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES);
-        let channel = endpoint.connect_with_connector_lazy(connector);
-        let client = RaftClient::new(channel);
-        Ok(client
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
-    }
 }
 
 /// One connection to one member, dialled at the first call and again after each break.
@@ -121,26 +96,27 @@ pub(crate) struct Client {
     target: u64,
     peer: Peer,
     factory: ClientFactory,
-    client: Result<RaftClient<Channel>, String>,
+    client: Result<Arc<dyn Rpcs>, Status>,
     /// How long to wait for the first response of a stream.
     response_timeout: Option<Duration>,
 }
 
 impl Client {
     /// openraft keeps a member's clients when its address changes, so they follow it themselves.
-    fn client(&mut self) -> Result<RaftClient<Channel>, RpcError> {
+    fn client(&mut self) -> Result<Arc<dyn Rpcs>, RpcError> {
         if let Some(peer) = self.factory.moved(self.target, &self.peer) {
             let response_timeout = self.response_timeout;
             *self = Self { response_timeout, ..self.factory.client(self.target, &peer) };
         }
-        match &self.client {
-            Ok(client) => Ok(client.clone()),
-            Err(reason) => Err(Unreachable::from_string(reason).into()),
-        }
+        self.client.clone().map_err(|status| rpc_error(&status))
     }
 
     fn route(&self) -> Option<pb::Route> {
-        Some(pb::Route { from: self.factory.own, to: self.target })
+        let ClientFactory { own, metrics, reversion, .. } = &self.factory;
+        Some(match metrics.get() {
+            Some(metrics) => reversion.route(&metrics.borrow_watched(), self.target),
+            None => pb::Route { from: *own, to: self.target, ..Default::default() },
+        })
     }
 
     fn timed_out(&self, action: RPCTypes, timeout: Duration) -> RpcError {
@@ -151,13 +127,28 @@ impl Client {
         &self,
         action: RPCTypes,
         limit: Duration,
-        call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+        call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, RpcError> {
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(rpc_error(&status)),
+            Ok(response) => response.map_err(|status| rpc_error(&status)),
             Err(_) => Err(self.timed_out(action, limit)),
         }
+    }
+
+    async fn request_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        option: RPCOption,
+        is_pre_vote: bool,
+    ) -> Result<VoteResponse<Types>, RpcError> {
+        if !self.factory.reversion.is_covered_by(rpc.last_log_id) {
+            return Err(Unreachable::from_string("this manager lacks committed entries").into());
+        }
+
+        let request = convert::vote_request(self.route(), rpc, is_pre_vote);
+        let client = self.client()?;
+        let response = self.unary(RPCTypes::Vote, option.soft_ttl(), client.vote(request)).await?;
+        convert::vote_response(response).map_err(|error| malformed(&error))
     }
 }
 
@@ -171,7 +162,7 @@ impl RaftNetworkV2<Types> for Client {
         option: RPCOption,
     ) -> Result<AppendResult<Types>, RpcError> {
         let request = convert::append_request(self.route(), rpc);
-        let mut client = self.client()?;
+        let client = self.client()?;
         let call = client.heartbeat(request);
         let response = self.unary(RPCTypes::AppendEntries, option.hard_ttl(), call).await?;
         convert::stream_result(response).map_err(|error| malformed(&error))
@@ -193,16 +184,15 @@ impl RaftNetworkV2<Types> for Client {
             let Some(first) = input.next().await else {
                 return Ok(futures::stream::empty().boxed());
             };
-            let mut client = self.client()?;
+            let client = self.client()?;
             let route = self.route();
             let limit = self.factory.timing.append_idle();
             let input = futures::stream::once(futures::future::ready(first)).chain(input);
-            let requests = input.map(move |rpc| convert::append_request(route, rpc));
+            let requests = input.map(move |rpc| Ok(convert::append_request(route, rpc))).boxed();
             let opening = tokio::time::timeout(limit, client.append(requests)).await;
             let answers = opening
                 .map_err(|_| self.timed_out(RPCTypes::AppendEntries, limit))?
-                .map_err(|status| rpc_error(&status))?
-                .into_inner();
+                .map_err(|status| rpc_error(&status))?;
 
             let mut answers = answers.peekable();
             if let Some(limit) = self.response_timeout {
@@ -228,10 +218,7 @@ impl RaftNetworkV2<Types> for Client {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        let request = convert::vote_request(self.route(), rpc, false);
-        let mut client = self.client()?;
-        let response = self.unary(RPCTypes::Vote, option.soft_ttl(), client.vote(request)).await?;
-        convert::vote_response(response).map_err(|error| malformed(&error))
+        self.request_vote(rpc, option, false).await
     }
 
     async fn pre_vote(
@@ -239,10 +226,7 @@ impl RaftNetworkV2<Types> for Client {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        let request = convert::vote_request(self.route(), rpc, true);
-        let mut client = self.client()?;
-        let response = self.unary(RPCTypes::Vote, option.soft_ttl(), client.vote(request)).await?;
-        convert::vote_response(response).map_err(|error| malformed(&error))
+        self.request_vote(rpc, option, true).await
     }
 
     async fn full_snapshot(
@@ -252,38 +236,34 @@ impl RaftNetworkV2<Types> for Client {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let mut client = self.client().map_err(StreamingError::from)?;
+        let client = self.client().map_err(StreamingError::from)?;
         let (sender, parts) = mpsc::channel(SNAPSHOT_CHUNKS_QUEUED);
         let head = pb::SnapshotHead {
             route: self.route(),
             ballot: Some(convert::ballot(&vote)),
             meta: crate::codec::encode_meta(&snapshot.meta),
+            history: snapshot.snapshot.history.ids().map(convert::log_id).collect(),
         };
-        let snapshots = self.factory.snapshots.clone();
-        let reader = tokio::task::spawn_blocking(move || {
-            send_snapshot(&snapshots, &snapshot.snapshot, head, &sender)
-        });
-        let call = client.snapshot(ReceiverStream::new(parts));
+
+        let reading = async {
+            if let Err(error) = send_snapshot(snapshot.snapshot, head, sender).await {
+                tracing::warn!(%error, "cannot read the snapshot for another manager");
+                tasks::reached("unreadable snapshot in a transfer");
+                self.factory.scrub_requests.notify_one();
+            }
+            // The receiver fails the call if the stream has ended early.
+            std::future::pending().await
+        };
+        let call = client.snapshot(ReceiverStream::new(parts).map(Ok).boxed());
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            response = tokio::time::timeout(SNAPSHOT_LIMIT, call) => {
-                let too_long = |_| Err(Status::deadline_exceeded("snapshot transfer timed out"));
-                response.unwrap_or_else(too_long)
-            }
+            response = self.unary(RPCTypes::InstallSnapshot, SNAPSHOT_LIMIT, call) => response?,
+            never = reading => never,
         };
-        // Whatever happened, the reader has ended or will at its next piece: its receiver is gone.
-        match (response, reader.await) {
-            (Ok(response), _) => {
-                let ballot = response.into_inner().ballot;
-                let ballot = convert::required_ballot(ballot).map_err(|error| malformed(&error))?;
-                Ok(SnapshotResponse::new(ballot))
-            }
-            (Err(_), Ok(Err(error))) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-                Err(NetworkError::<Types>::new(&error).into())
-            }
-            (Err(status), _) => Err(rpc_error(&status).into()),
-        }
+
+        let ballot = convert::required_ballot(response.ballot).map_err(|it| malformed(&it))?;
+        Ok(SnapshotResponse::new(ballot))
     }
 
     async fn transfer_leader(
@@ -297,7 +277,7 @@ impl RaftNetworkV2<Types> for Client {
             last: req.last_log_id().map(convert::log_id),
             target: *req.to_node_id(),
         };
-        let mut client = self.client()?;
+        let client = self.client()?;
         let call = client.transfer(request);
         let response = self.unary(RPCTypes::TransferLeader, option.hard_ttl(), call).await?;
         match response.refused.as_str() {
@@ -314,30 +294,33 @@ impl RaftNetworkV2<Types> for Client {
     }
 }
 
-/// Reads a snapshot and queues its pieces; blocks while the queue is full.
-fn send_snapshot(
-    snapshots: &SnapshotStore,
-    file: &SnapshotFile,
+/// Reads a snapshot and queues its pieces, until the end or until the receiver is gone.
+async fn send_snapshot(
+    file: SnapshotFile,
     head: pb::SnapshotHead,
-    parts: &mpsc::Sender<pb::SnapshotPart>,
-) -> std::io::Result<()> {
-    use pb::snapshot_part::Part;
-    let send = |part| {
-        let gone = |_| std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-        parts.blocking_send(pb::SnapshotPart { part: Some(part) }).map_err(gone)
-    };
-    let mut reader = snapshots.read(file)?;
-    send(Part::Head(head))?;
-    let mut buffer = vec![0; SNAPSHOT_CHUNK_BYTES];
+    parts: mpsc::Sender<pb::SnapshotPart>,
+) -> io::Result<()> {
+    let mut reader = tasks::blocking(move || file.read()).await?;
+    let mut next = Part::Head(head);
     let mut bytes = 0;
     loop {
-        match reader.read(&mut buffer)? {
-            0 => return send(Part::End(pb::SnapshotEnd { bytes })),
-            count => {
-                bytes += count as u64;
-                send(Part::Data(Bytes::copy_from_slice(&buffer[..count])))?;
-            }
+        let is_end = matches!(next, Part::End(_));
+        if parts.send(pb::SnapshotPart { part: Some(next) }).await.is_err() || is_end {
+            return Ok(());
         }
+
+        let piece: Vec<u8>;
+        (reader, piece) = tasks::blocking(move || {
+            let mut piece = Vec::with_capacity(SNAPSHOT_CHUNK_BYTES);
+            reader.by_ref().take(SNAPSHOT_CHUNK_BYTES as u64).read_to_end(&mut piece)?;
+            Ok((reader, piece))
+        })
+        .await?;
+        bytes += piece.len() as u64;
+        next = match piece.is_empty() {
+            true => Part::End(pb::SnapshotEnd { bytes }),
+            false => Part::Data(piece.into()),
+        };
     }
 }
 
@@ -356,6 +339,3 @@ fn rpc_error(status: &Status) -> RpcError {
 fn malformed(error: &ConvertError) -> RpcError {
     Unreachable::from_string(error).into()
 }
-
-/// Large enough for one big read in flight, so that round trips don't stall a stream.
-const WINDOW_BYTES: u32 = 8 * 1024 * 1024;

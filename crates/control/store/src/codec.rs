@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::EntryPayload as Kind;
 
+use crate::history::History;
 use crate::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX};
 use crate::raft_types::{
     Ballot, Entry, EntryPayload, Leader, LogId, Membership, Payload, Peer, SnapshotMeta,
@@ -113,6 +114,16 @@ pub(crate) fn decode_meta(bytes: Bytes) -> Result<SnapshotMeta, CodecError> {
     let last_membership = StoredMembership::new(of, take_membership(&mut bytes)?);
     end(&bytes, "snapshot head")?;
     Ok(SnapshotMeta { last_log_id, last_membership })
+}
+
+pub(crate) fn encode_history(history: &History) -> Bytes {
+    let mut bytes = BytesMut::new();
+    history.ids().for_each(|id| put_log_id(&mut bytes, id));
+    bytes.freeze()
+}
+
+pub(crate) fn decode_history(mut bytes: Bytes) -> Result<History, CodecError> {
+    std::iter::from_fn(|| (!bytes.is_empty()).then(|| take_log_id(&mut bytes))).collect()
 }
 
 fn put_log_id(bytes: &mut BytesMut, id: &LogId) {

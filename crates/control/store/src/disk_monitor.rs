@@ -7,22 +7,20 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::sync::atomic::Ordering;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, Raft, ServerState};
-use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::applied_index::AppliedIndex;
-use crate::disk::Disk;
 use crate::limits::{SEGMENT_BYTES, SPACE_PERIOD, SPACE_TRANSFER_RETRY};
 use crate::machine::Machine;
 use crate::options::StoreTuning;
 use crate::raft_types::Types;
 use crate::state_machine::StateMachine;
-use crate::wal::Wal;
+use crate::store::Core;
+use crate::tasks;
 
 /// Whether there is enough disk space to write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,18 +44,10 @@ pub enum SpaceNeeded {
 
 /// The task that does the monitoring.
 pub(crate) struct DiskMonitor<M: Machine> {
-    pub(crate) raft: Raft<Types, StateMachine<M>>,
-    pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) wal: Wal,
-    pub(crate) progress: AppliedIndex,
-    pub(crate) tuning: StoreTuning,
+    pub(crate) core: Arc<Core<M>>,
     pub(crate) space_tx: watch::Sender<DiskSpace>,
     /// Whether this manager is allowed to lead, apart from disk space.
     pub(crate) may_lead: watch::Receiver<bool>,
-    /// When a leader or candidate last called.
-    pub(crate) last_leader_contact: Arc<Mutex<Option<Instant>>>,
-    /// The verdict: whether this manager may start an election.
-    pub(crate) may_campaign: Arc<AtomicBool>,
 }
 
 impl<M: Machine> DiskMonitor<M> {
@@ -86,22 +76,19 @@ impl<M: Machine> DiskMonitor<M> {
             let may_lead = stands || needed || self.is_alone();
             if may_lead != elected {
                 tracing::info!(may_lead, "this manager's eligibility for election changed");
-                self.raft.runtime_config().elect(may_lead);
-                self.may_campaign.store(may_lead, Ordering::Relaxed);
+                self.core.raft.runtime_config().elect(may_lead);
+                self.core.may_campaign.store(may_lead, Ordering::Relaxed);
                 elected = may_lead;
             }
             let waited = transferred.is_none_or(|at| at.elapsed() > SPACE_TRANSFER_RETRY);
-            if !may_lead
+            if (!may_lead || self.awaits_repair())
                 && waited
-                && give_up_leadership(&self.raft, self.tuning, &mut requested).await
+                && give_up_leadership(&self.core.raft, self.core.tuning, &mut requested).await
             {
                 transferred = Some(Instant::now());
             }
             self.compact().await;
-            if self.progress.is_unsynced() {
-                let progress = self.progress.clone();
-                drop(tokio::task::spawn_blocking(move || progress.sync()).await);
-            }
+            self.sync_records().await;
             // A manager that was just barred must not win the election that follows its handover.
             tokio::select! {
                 biased;
@@ -111,51 +98,75 @@ impl<M: Machine> DiskMonitor<M> {
         }
     }
 
+    /// This also notices within moments if writes go to files that have been deleted or replaced.
+    async fn sync_records(&self) {
+        let progress = self.core.progress.clone();
+        let wal = self.core.wal.clone();
+        if progress.file().is_unsynced() || wal.synced_end().is_unsynced() {
+            let disk = Arc::clone(&self.core.disk);
+            let sync = move || {
+                let was_replaced = wal.synced_end().restore(&*disk);
+                wal.synced_end().sync();
+                progress.file().sync();
+                Ok(was_replaced)
+            };
+            if tasks::blocking(sync).await.unwrap_or(false) {
+                self.core.scrub_requests.notify_one();
+            }
+        }
+    }
+
     /// Returns `true` if there has been no other leader for a long time.
     fn must_lead_anyway(&self, started: Instant, before: bool) -> bool {
-        if self.raft.metrics().borrow_watched().state == ServerState::Leader {
+        if self.core.raft.metrics().borrow_watched().state == ServerState::Leader {
             return before;
         }
-        let received = *self.last_leader_contact.lock();
-        received.unwrap_or(started).elapsed() >= self.tuning.leaderless_timeout.as_duration()
+        let received = *self.core.last_leader_contact.lock();
+        received.unwrap_or(started).elapsed() >= self.core.tuning.leaderless_timeout.as_duration()
+    }
+
+    /// A damaged manager can only rejoin through another leader, and needs two others for that.
+    fn awaits_repair(&self) -> bool {
+        let is_damaged = self.core.health.get().damage.is_some();
+        is_damaged && self.core.raft.voter_ids().count() > 2
     }
 
     fn is_alone(&self) -> bool {
-        let metrics = self.raft.metrics();
+        let metrics = self.core.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.voter_ids().eq([metrics.id])
     }
 
     fn check_space(&self, before: &DiskSpace) -> DiskSpace {
-        let free = match self.disk.free_bytes() {
+        let free = match self.core.disk.free_bytes() {
             Ok(free) => free,
             Err(error) => {
                 tracing::warn!(%error, "cannot determine the free disk space");
                 return before.clone();
             }
         };
-        let segment = if self.wal.spare_missing() { SEGMENT_BYTES } else { 0 };
-        match bytes_to_free(free, self.tuning.free_bytes_floor, before).max(segment) {
+        let segment = if self.core.wal.spare_missing() { SEGMENT_BYTES } else { 0 };
+        match bytes_to_free(free, self.core.tuning.free_bytes_floor, before).max(segment) {
             0 => DiskSpace::Enough,
-            missing_bytes => DiskSpace::Low { path: self.disk.path(""), missing_bytes },
+            missing_bytes => DiskSpace::Low { path: self.core.disk.path(""), missing_bytes },
         }
     }
 
     /// A log of few but large entries is compacted by its size.
     async fn compact(&self) {
-        if (self.wal.live_bytes() as u64) < self.tuning.snapshot_bytes {
+        if (self.core.wal.live_bytes() as u64) < self.core.tuning.snapshot_bytes {
             return;
         }
         let (applied, snapshot, purged) = {
-            let metrics = self.raft.metrics();
+            let metrics = self.core.raft.metrics();
             let metrics = metrics.borrow_watched();
             let index = |id: Option<crate::raft_types::LogId>| id.map_or(0, |id| id.index);
             (index(metrics.last_applied), index(metrics.snapshot), index(metrics.purged))
         };
         let requested = if snapshot > purged {
-            self.raft.trigger().purge_log(snapshot).await
+            self.core.raft.trigger().purge_log(snapshot).await
         } else if applied > snapshot {
-            self.raft.trigger().snapshot().await
+            self.core.raft.trigger().snapshot().await
         } else {
             Ok(())
         };

@@ -8,7 +8,6 @@ use std::fmt::{self, Debug, Formatter};
 use pki::DataKey;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
-use ring::rand::{SecureRandom, SystemRandom};
 
 /// Bytes that sealing adds.
 pub(crate) const TAG_BYTES: usize = 16;
@@ -70,13 +69,6 @@ impl Debug for FileKey {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str("FileKey(redacted)")
     }
-}
-
-/// Generates a salt. Returns `None` if the system has no entropy.
-pub(crate) fn salt() -> Option<[u8; SALT_BYTES]> {
-    let mut salt = [0; SALT_BYTES];
-    SystemRandom::new().fill(&mut salt).ok()?;
-    Some(salt)
 }
 
 fn nonce(position: u64) -> Nonce {

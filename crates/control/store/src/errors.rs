@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use pki::TlsError;
 
+use crate::codec::CodecError;
+use crate::disk::Disk;
+use crate::health::{Damage, DamageKind};
 use crate::identity::RaftIdError;
 use crate::leadership::LeaderRef;
 use crate::wal::WalError;
@@ -33,11 +36,23 @@ pub enum OpenError {
     #[error("snapshot cannot be used")]
     DamagedSnapshot(#[source] io::Error),
     /// The log was purged further than the newest snapshot reaches.
-    #[error(
-        "entries {from} to {to} are neither in the log nor in a snapshot; if a snapshot file was \
-         removed, put it back and restart the daemon"
-    )]
+    #[error("entries {from} to {to} are neither in the log nor in a snapshot")]
     Gap { from: u64, to: u64 },
+    /// The only voter has applied entries that its log no longer has.
+    #[error("entries {from} to {to} are missing from the end of the log")]
+    LostEnd { from: u64, to: u64 },
+    /// An earlier run found that the files are wrong, although they pass their checksums.
+    #[error("{}", .0.reason)]
+    Condemned(Damage),
+    /// The file with the data key is gone.
+    #[error("{0} is missing, so the Raft log cannot be read")]
+    MissingKey(PathBuf),
+    /// There is nothing to recover.
+    #[error("no usable state is left in this manager's Raft files")]
+    NoState,
+    /// A running store was too busy to be verified.
+    #[error("the Raft files kept changing while they were read")]
+    Changing,
     /// The address is too long to be kept.
     #[error("address must be at most {} bytes", crate::limits::ADDRESS_BYTES_MAX)]
     Address,
@@ -59,15 +74,39 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// `true` if the log or the snapshot is damaged, so that the manager needs a new copy.
+    pub(crate) fn dir(disk: &dyn Disk, source: io::Error) -> Self {
+        Self::Dir { path: disk.path(""), source }
+    }
+
+    /// `true` if the files have lost data or are wrong, so that the manager needs a new copy.
     #[must_use]
     pub fn is_damage(&self) -> bool {
-        matches!(
-            self,
-            Self::Log(WalError::Corrupt { .. } | WalError::Missing(_))
-                | Self::DamagedSnapshot(_)
-                | Self::Gap { .. }
-        )
+        match self {
+            Self::Log(error) => error.is_damage(),
+            Self::Identity(error) => error.is_damage(),
+            Self::DamagedSnapshot(_)
+            | Self::Gap { .. }
+            | Self::LostEnd { .. }
+            | Self::Condemned(_)
+            | Self::MissingKey(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Describes the damage, if [`Self::is_damage`] holds.
+    #[must_use]
+    pub fn damage(&self) -> Option<Damage> {
+        let of_files = || Damage { kind: DamageKind::Files, reason: base::chain(self).to_string() };
+        match self {
+            Self::Condemned(damage) => Some(damage.clone()),
+            _ => self.is_damage().then(of_files),
+        }
+    }
+}
+
+impl From<CodecError> for OpenError {
+    fn from(error: CodecError) -> Self {
+        Self::Raft { reason: error.to_string() }
     }
 }
 
@@ -93,7 +132,7 @@ pub enum ProposeError {
     #[error("the store has stopped: {0}")]
     Halted(Arc<str>),
     /// The proposal may or may not have been stored. Read the state before retrying.
-    #[error("the proposal timed out: it may or may not have been stored")]
+    #[error("the proposal was not confirmed: it may or may not have been stored")]
     Unknown,
 }
 

@@ -10,7 +10,8 @@ use base::Timestamp;
 use pki::DataKey;
 use state::Snapshot;
 
-use crate::encryption::{FileKey, Purpose, SALT_BYTES, TAG_BYTES, salt};
+use crate::encryption::{FileKey, Purpose, SALT_BYTES, TAG_BYTES};
+use crate::tasks::random_bytes;
 
 const MAGIC: &str = "shoal-swarm-backup 1\n";
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -29,7 +30,7 @@ pub enum ImportError {
 #[must_use]
 pub fn export(view: &Snapshot, key: &DataKey, now: Timestamp) -> Option<Vec<u8>> {
     let cluster = view.cluster()?;
-    let salt = salt()?;
+    let salt = random_bytes()?;
     let managers: Vec<&str> =
         view.nodes().filter_map(|node| Some(&*node.manager.as_ref()?.address)).collect();
     let head = format!(
@@ -69,7 +70,7 @@ pub fn import(mut file: Vec<u8>, key: &DataKey) -> Result<Snapshot, ImportError>
 /// Encrypts data that accompanies a backup under this name. Returns `None` if there is no entropy.
 #[must_use]
 pub fn seal_part(key: &DataKey, name: &str, plain: &[u8]) -> Option<Vec<u8>> {
-    let salt = salt()?;
+    let salt = random_bytes()?;
     let mut part = Vec::with_capacity(SALT_BYTES + plain.len() + TAG_BYTES);
     part.extend_from_slice(&salt);
     part.extend_from_slice(plain);

@@ -36,6 +36,9 @@ pub fn log_entry(bytes: &[u8]) {
     if let Ok(id) = codec::decode_log_id(bytes.clone()) {
         assert!(codec::decode_log_id(codec::encode_log_id(&id)).is_ok_and(|same| same == id));
     }
+    if let Ok(history) = codec::decode_history(bytes.clone()) {
+        assert_eq!(codec::decode_history(codec::encode_history(&history)), Ok(history));
+    }
     if let Ok(meta) = codec::decode_meta(bytes) {
         assert!(codec::decode_meta(codec::encode_meta(&meta)).is_ok_and(|same| same == meta));
     }

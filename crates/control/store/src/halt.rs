@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+const CLOSED: &str = "the store was closed";
+
 /// Set once; clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Halt(Arc<watch::Sender<Option<Arc<str>>>>);
@@ -27,7 +29,11 @@ impl Halt {
 
     /// Like [`Self::stop`], for an orderly shutdown, which is not logged as an error.
     pub(crate) fn close(&self) {
-        self.record(&"the store was closed".into());
+        self.record(&CLOSED.into());
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.borrow().as_deref() == Some(CLOSED)
     }
 
     /// Returns `true` if this is the first reason, which is the one that is kept.

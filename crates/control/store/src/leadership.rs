@@ -4,19 +4,18 @@
 //! Neither does one that this follower has stopped hearing from, even if the others still do.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base::Id;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant as _, Raft, ServerState};
-use parking_lot::Mutex;
+use openraft::{Instant as _, ServerState};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::halt::Halt;
 use crate::machine::Machine;
 use crate::options::RaftTiming;
 use crate::raft_types::{Peer, Types};
-use crate::state_machine::StateMachine;
+use crate::store::Core;
 
 /// Long enough that a busy leader is not given up on, with any timing.
 const LEADER_SILENCE_MIN: Duration = Duration::from_secs(3);
@@ -53,17 +52,21 @@ impl LeaderRef {
 
 /// Follows the metrics until openraft is gone.
 pub(crate) async fn watch_metrics<M: Machine>(
-    raft: Raft<Types, StateMachine<M>>,
-    timing: RaftTiming,
-    halt: Halt,
-    last_contact: Arc<Mutex<Option<Instant>>>,
+    core: Arc<Core<M>>,
     reported: watch::Sender<RaftLeadership>,
 ) {
+    let Core { raft, halt, last_leader_contact: last_contact, .. } = &*core;
+    let timing = core.tuning.timing;
     let patience = LEADER_SILENCE_MIN.max(timing.election_max() * 3);
     let mut last_entry = (None, Instant::now());
     let mut metrics = raft.metrics();
     let mut halted = halt.watch();
     loop {
+        if let Err(fatal) = &metrics.borrow_watched().running_state
+            && !matches!(fatal, openraft::errors::Fatal::Stopped)
+        {
+            halt.stop(fatal.to_string());
+        }
         let mut now = match halt.reason() {
             Some(_) => RaftLeadership { term: reported.borrow().term, ..RaftLeadership::default() },
             None => read(&metrics.borrow_and_update(), timing),
@@ -101,7 +104,7 @@ pub(crate) async fn watch_metrics<M: Machine>(
         tokio::select! {
             biased;
             _ = halted.changed() => {}
-            changed = metrics.changed() => if changed.is_err() { return },
+            changed = metrics.changed() => if changed.is_err() { halt.close() },
             () = pause, if !is_alone => {}
         }
     }
@@ -109,9 +112,24 @@ pub(crate) async fn watch_metrics<M: Machine>(
 
 /// `true` if this manager leads alone, or a majority has acknowledged it within `limit`.
 pub(crate) fn has_quorum(metrics: &openraft::RaftMetrics<Types>, limit: Duration) -> bool {
+    quorum_age(metrics).is_some_and(|age| age < limit)
+}
+
+/// The time since a majority has acknowledged this manager as the leader of `term`.
+pub(crate) fn confirmation_age<M: Machine>(core: &Core<M>, term: u64) -> Option<Duration> {
+    let metrics = core.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let leads = metrics.state == ServerState::Leader && metrics.current_term == term;
+    quorum_age(&metrics).filter(|_| leads && core.halt.reason().is_none())
+}
+
+/// openraft counts an acknowledgement from when its request was sent.
+fn quorum_age(metrics: &openraft::RaftMetrics<Types>) -> Option<Duration> {
     let is_alone = metrics.membership_config.voter_ids().count() == 1;
-    is_alone && metrics.state == ServerState::Leader
-        || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < limit)
+    if is_alone && metrics.state == ServerState::Leader {
+        return Some(Duration::ZERO);
+    }
+    metrics.last_quorum_acked.map(|at| at.elapsed())
 }
 
 fn read(metrics: &openraft::RaftMetrics<Types>, timing: RaftTiming) -> RaftLeadership {

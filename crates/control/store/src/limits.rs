@@ -43,7 +43,7 @@ pub const SNAPSHOT_CHUNKS_QUEUED: usize = 8;
 pub const SNAPSHOT_IDLE: Duration = Duration::from_secs(30);
 /// A whole snapshot, with its installation.
 pub const SNAPSHOT_LIMIT: Duration = Duration::from_secs(15 * 60);
-/// A snapshot that failed for lack of disk space is retried after this long.
+/// A snapshot that could not be written is retried after this long.
 pub const SNAPSHOT_RETRY: Duration = Duration::from_secs(2);
 /// Size of a message between managers: a full read plus one largest entry.
 pub const MESSAGE_BYTES_MAX: usize = READ_BYTES_MAX + FRAME_BYTES_MAX + 64 * 1024;
@@ -61,3 +61,21 @@ pub const RAFT_THREAD_NICE: i32 = -15;
 pub const MEMBERS_MAX: usize = 32;
 /// Length of a member's address.
 pub const ADDRESS_BYTES_MAX: usize = 512;
+/// The niceness of digests and verification, which must not delay writes.
+pub const BACKGROUND_NICE: i32 = 10;
+/// The number of past leaders whose entries can be told apart after the log has been purged.
+pub const HISTORY_LEADERS_MAX: usize = 256;
+/// How long another manager may take to compute its digest and to verify its files.
+pub const CHECK_LIMIT: Duration = Duration::from_secs(30);
+/// A repair that takes longer than this no longer holds up the next one.
+pub const REPAIR_TURN_TIME: Duration = Duration::from_secs(120);
+/// How often files that are in use are read before their verification is given up.
+pub const VERIFY_ATTEMPTS: usize = 5;
+/// The longest pause between two attempts to write a damaged file again.
+pub const SCRUB_RETRY_MAX: Duration = Duration::from_secs(60);
+/// How long damage is still reported after it has been repaired, so that it raises an alert.
+pub const NOTICE_TIME: Duration = Duration::from_secs(3_600);
+/// How long a stop waits for damaged files to be repaired. systemd allows 30 s for the whole stop.
+pub const HEAL_LIMIT: Duration = Duration::from_secs(15);
+/// How long a shutdown waits for openraft, which may itself be waiting for disk space.
+pub const SHUTDOWN_LIMIT: Duration = Duration::from_secs(5);

@@ -10,6 +10,10 @@ pub trait Machine: Send + 'static {
     /// A cheap, consistent copy to read from.
     type View: Clone + Send + Sync + 'static;
 
+    /// Managers compare digests of what [`Self::encode_snapshot`] writes. A release that writes the
+    /// same state differently must raise this number, and is then not compared with earlier ones.
+    const DIGEST_SCHEME: u32 = 1;
+
     /// Applies the entry at `index`.
     ///
     /// # Errors

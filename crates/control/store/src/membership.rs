@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, ForwardReason, InitializeError, RaftError,
 };
-use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
+use openraft::{ChangeMembers, RaftMetrics, ServerState};
 use tokio::time::Instant;
 
 use crate::disk_monitor::best_successor;
@@ -42,7 +42,7 @@ impl<M: Machine> RaftStore<M> {
     /// The members as this manager knows them.
     #[must_use]
     pub fn members(&self) -> Vec<MemberStatus> {
-        let metrics = self.inner.raft.metrics();
+        let metrics = self.core().raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -52,7 +52,7 @@ impl<M: Machine> RaftStore<M> {
             node: Id::from_u128(peer.node),
             address: peer.address.clone(),
             voter: voters.contains(id),
-            reachable: leads.then(|| self.is_reachable(&metrics, *id)),
+            reachable: leads.then(|| self.core().is_reachable(&metrics, *id)),
             matched: metrics
                 .replication
                 .as_ref()
@@ -65,24 +65,24 @@ impl<M: Machine> RaftStore<M> {
     /// the new majority are needed.
     #[must_use]
     pub fn is_voter(&self) -> bool {
-        let metrics = self.inner.raft.metrics();
+        let metrics = self.core().raft.metrics();
         let metrics = metrics.borrow_watched();
         let config = &metrics.membership_config;
         let [voters] = config.membership().get_joint_config().as_slice() else { return false };
-        voters.contains(&self.inner.raft_id) && *config.log_id() <= metrics.last_applied
+        voters.contains(&self.core().raft_id) && *config.log_id() <= metrics.last_applied
     }
 
     /// `true` if this manager belongs to a cluster.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
-        self.inner.has_history()
+        self.core().has_history()
     }
 
     /// Starts a cluster with only this manager, and waits until it leads. Fails if it already
     /// belongs to one.
     pub async fn bootstrap(&self) -> Result<(), MembershipError> {
-        let members = BTreeMap::from([(self.inner.raft_id, self.inner.peer.clone())]);
-        match self.inner.raft.initialize(members).await {
+        let members = BTreeMap::from([(self.core().raft_id, self.core().peer.clone())]);
+        match self.core().raft.initialize(members).await {
             Ok(()) => {}
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 return Err(MembershipError::Initialized);
@@ -90,7 +90,7 @@ impl<M: Machine> RaftStore<M> {
             Err(_) => return Err(self.stopped().into()),
         }
         let mut leadership = self.leadership();
-        let limit = self.inner.tuning.proposal_timeout.as_duration();
+        let limit = self.core().tuning.proposal_timeout.as_duration();
         let ready = leadership.wait_for(|leadership| leadership.ready);
         match tokio::time::timeout(limit, ready).await {
             Ok(Ok(_)) => Ok(()),
@@ -129,9 +129,9 @@ impl<M: Machine> RaftStore<M> {
     /// # Errors
     /// When it has not caught up in time, or this manager does not lead.
     pub async fn promote(&self, raft_id: u64) -> Result<(), MembershipError> {
-        let deadline = Instant::now() + self.inner.tuning.proposal_timeout.as_duration();
+        let deadline = Instant::now() + self.core().tuning.proposal_timeout.as_duration();
         loop {
-            let metrics = self.inner.raft.metrics();
+            let metrics = self.core().raft.metrics();
             let behind = {
                 let metrics = metrics.borrow_watched();
                 let membership = metrics.membership_config.membership();
@@ -172,7 +172,7 @@ impl<M: Machine> RaftStore<M> {
             return Err(error);
         }
         let is_voter = {
-            let metrics = self.inner.raft.metrics();
+            let metrics = self.core().raft.metrics();
             let metrics = metrics.borrow_watched();
             let membership = metrics.membership_config.membership();
             if membership.get_node(&raft_id).is_none() {
@@ -184,7 +184,7 @@ impl<M: Machine> RaftStore<M> {
             }
             voters.contains(&raft_id)
         };
-        if raft_id == self.inner.raft_id {
+        if raft_id == self.core().raft_id {
             self.transfer_leader().await?;
             let leader = self.leadership().borrow().leader.clone();
             return Err(MembershipError::NotLeader { leader });
@@ -204,9 +204,9 @@ impl<M: Machine> RaftStore<M> {
             return Err(error);
         }
         let target = {
-            let metrics = self.inner.raft.metrics();
+            let metrics = self.core().raft.metrics();
             let metrics = metrics.borrow_watched();
-            best_successor(&metrics, self.inner.tuning, &BTreeSet::new()).ok_or_else(|| {
+            best_successor(&metrics, self.core().tuning, &BTreeSet::new()).ok_or_else(|| {
                 match metrics.membership_config.voter_ids().count().saturating_sub(1) {
                     0 => MembershipError::LastManager,
                     voters => {
@@ -230,7 +230,7 @@ impl<M: Machine> RaftStore<M> {
         if let Some(error) = self.not_leader() {
             return Err(error);
         }
-        if raft_id == self.inner.raft_id {
+        if raft_id == self.core().raft_id {
             return Ok(());
         }
         if !self.members().iter().any(|member| member.raft_id == raft_id && member.voter) {
@@ -241,13 +241,13 @@ impl<M: Machine> RaftStore<M> {
         // A target that lacks entries refuses, so it is asked again when it may have them.
         while Instant::now() < deadline {
             let leads = self.not_leader().is_none();
-            if leads && self.inner.raft.trigger().transfer_leader(raft_id).await.is_err() {
+            if leads && self.core().raft.trigger().transfer_leader(raft_id).await.is_err() {
                 return Err(self.stopped().into());
             }
             let leads = leadership.wait_for(|now| {
                 now.leader.as_ref().is_some_and(|leader| leader.raft_id == raft_id)
             });
-            let pause = self.inner.tuning.timing.election_max();
+            let pause = self.core().tuning.timing.election_max();
             match tokio::time::timeout(pause, leads).await {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(_)) => return Err(self.stopped().into()),
@@ -271,7 +271,7 @@ impl<M: Machine> RaftStore<M> {
         if left.is_empty() {
             return Err(MembershipError::LastManager);
         }
-        let reachable = left.iter().filter(|id| self.is_reachable(metrics, **id)).count();
+        let reachable = left.iter().filter(|id| self.core().is_reachable(metrics, **id)).count();
         let needed = left.len() / 2 + 1;
         if reachable < needed {
             let voters = left.len();
@@ -280,16 +280,8 @@ impl<M: Machine> RaftStore<M> {
         Ok(())
     }
 
-    fn is_reachable(&self, metrics: &RaftMetrics<Types>, id: u64) -> bool {
-        if id == self.inner.raft_id {
-            return true;
-        }
-        let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(&id).copied().flatten());
-        acked.is_some_and(|at| at.elapsed() < self.inner.tuning.timing.election_max() * 3)
-    }
-
     fn not_leader(&self) -> Option<MembershipError> {
-        let leadership = self.inner.raft.metrics();
+        let leadership = self.core().raft.metrics();
         let leads = leadership.borrow_watched().state == ServerState::Leader;
         let leader = || self.leadership().borrow().leader.clone();
         (!leads).then(|| MembershipError::NotLeader { leader: leader() })
@@ -301,10 +293,10 @@ impl<M: Machine> RaftStore<M> {
         change: Change,
         retain: Retain,
     ) -> Result<(), MembershipError> {
-        let deadline = Instant::now() + self.inner.tuning.proposal_timeout.as_duration();
+        let deadline = Instant::now() + self.core().tuning.proposal_timeout.as_duration();
         loop {
             let retain = matches!(retain, Retain::Yes);
-            let changing = self.inner.raft.change_membership(change.clone(), retain);
+            let changing = self.core().raft.change_membership(change.clone(), retain);
             let outcome = tokio::time::timeout_at(deadline, changing).await;
             let error = match outcome {
                 Ok(Ok(_)) => return Ok(()),
@@ -327,9 +319,9 @@ impl<M: Machine> RaftStore<M> {
     }
 
     fn leads_without_lease(&self) -> bool {
-        let metrics = self.inner.raft.metrics();
+        let metrics = self.core().raft.metrics();
         let metrics = metrics.borrow_watched();
-        let lease = self.inner.tuning.timing.election_max();
+        let lease = self.core().tuning.timing.election_max();
         metrics.state == ServerState::Leader && !has_quorum(&metrics, lease)
     }
 

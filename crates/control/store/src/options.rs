@@ -50,6 +50,10 @@ pub struct StoreTuning {
     /// A manager that may not lead campaigns anyway once there has been no leader or candidate for
     /// this long.
     pub leaderless_timeout: Millis,
+    /// How often the managers compare their states, if those have changed.
+    pub check_period: Millis,
+    /// How often a running manager verifies its files.
+    pub scrub_period: Millis,
 }
 
 impl Default for StoreTuning {
@@ -62,6 +66,8 @@ impl Default for StoreTuning {
             free_bytes_floor: 4 * SEGMENT_BYTES,
             proposal_timeout: Millis::from_secs(30),
             leaderless_timeout: Millis::from_secs(60),
+            check_period: Millis::from_secs(300),
+            scrub_period: Millis::from_secs(86_400),
         }
     }
 }
@@ -128,8 +134,8 @@ impl StoreTuning {
             // The state is in memory, so a restarted leader must be re-elected to learn what is
             // committed.
             enable_leader_restore: Some(false),
-            // A manager that is restored from an older disk has lost entries either way. Without
-            // this, the leader would never send them again.
+            // A manager that was started from an older disk can only rejoin if the others are a
+            // quorum. Otherwise, the leader has to send it the lost entries again.
             allow_log_reversion: Some(true),
             ..Config::default()
         };

@@ -6,6 +6,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use base::Millis;
 use futures::future::BoxFuture;
 use interfaces::store::{AppliedProposal, Leadership, ProposeError, Store};
 use interfaces::{AnyStore, ChangeCursor, ChangeLog, Latencies};
@@ -186,6 +187,10 @@ impl Store for ReplicatedStore {
             ReadError::NoQuorum => ProposeError::NoQuorum,
             ReadError::Halted(reason) => ProposeError::Stopped { reason: reason.to_string() },
         })
+    }
+
+    fn confirmation_age(&self, term: u64) -> Option<Millis> {
+        crate::leadership::confirmation_age(self.store.core(), term).map(Millis::from_duration)
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {

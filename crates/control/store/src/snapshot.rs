@@ -1,119 +1,171 @@
-//! Snapshot files (format 1), which are written, read and received in encrypted chunks.
+//! Keeps a store's snapshots: which one is current, and which files may go.
 //!
-//! A file only gets its final name once it is complete and durable. The last chunk is marked, so a
-//! truncated file is never mistaken for a smaller state.
+//! A file only gets its final name once it is complete, durable and verified.
 
-use std::io::{self, Read};
+mod file;
+
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use pki::DataKey;
+use tokio::sync::watch;
 
-use crate::codec;
 use crate::disk::{Disk, DiskFile};
-use crate::encryption::{self, FileKey, Purpose, SALT_BYTES, TAG_BYTES};
 use crate::errors::OpenError;
-use crate::limits::SNAPSHOT_CHUNK_BYTES;
-use crate::raft_types::SnapshotMeta;
+use crate::history::History;
+use crate::machine::Machine;
+use crate::raft_types::{LogId, SnapshotMeta};
+use crate::tasks;
 
-/// Where snapshots are kept, and with which key.
+use file::Source;
+pub(crate) use file::{SnapshotFile, SnapshotWriter};
+
+/// Where snapshots are kept, and with which key. Clones share it.
 #[derive(Clone)]
-pub(crate) struct SnapshotStore {
+pub(crate) struct SnapshotStore(Arc<Inner>);
+
+struct Inner {
     disk: Arc<dyn Disk>,
     key: Arc<DataKey>,
     /// How many stay beside the newest.
-    kept: Arc<AtomicU64>,
-    current: Arc<Mutex<Option<SnapshotFile>>>,
+    kept: AtomicU64,
+    current: Mutex<Option<SnapshotFile>>,
+    installs: watch::Sender<()>,
     /// Held while a file is installed. It is separate, so that readers never wait for the disk.
-    installing: Arc<Mutex<()>>,
+    is_closed: Mutex<bool>,
+    /// The temporary names that are in use.
+    unfinished: Arc<Mutex<BTreeSet<String>>>,
+    /// A temporary file could not be removed.
+    has_leftovers: Arc<AtomicBool>,
 }
 
-/// An open, complete snapshot. It stays readable after its file has been replaced.
-#[derive(Clone)]
-pub(crate) struct SnapshotFile {
-    pub(crate) meta: SnapshotMeta,
-    pub(crate) bytes: u64,
-    pub(crate) name: String,
-    pub(crate) file: Arc<dyn DiskFile>,
+/// A snapshot that fails verification.
+pub(crate) struct DamagedSnapshot {
+    /// Its last entry, according to its name.
+    pub(crate) last: Option<NamedEntry>,
+    pub(crate) error: io::Error,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct NamedEntry {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
 }
 
 impl SnapshotStore {
-    /// Finds the newest snapshot and verifies all its checksums, without changing a file.
-    pub(crate) fn open(disk: Arc<dyn Disk>, key: DataKey) -> Result<Self, OpenError> {
-        let store = Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, key: DataKey) -> Self {
+        Self(Arc::new(Inner {
             disk,
             key: Arc::new(key),
-            kept: Arc::default(),
-            current: Arc::default(),
-            installing: Arc::default(),
-        };
-        *store.current.lock() = store.verify_newest().map_err(|error| {
-            match error.get_ref().is_some_and(|cause| cause.is::<Damage>()) {
-                true => OpenError::DamagedSnapshot(error),
-                false => OpenError::Snapshot(error),
-            }
-        })?;
-        Ok(store)
+            kept: AtomicU64::new(0),
+            current: Mutex::default(),
+            installs: watch::Sender::default(),
+            is_closed: Mutex::default(),
+            unfinished: Arc::default(),
+            has_leftovers: Arc::default(),
+        }))
     }
 
-    fn verify_newest(&self) -> io::Result<Option<SnapshotFile>> {
-        let Some(name) = self.disk.list()?.into_iter().rfind(|name| is_snapshot(name)) else {
-            return Ok(None);
-        };
-        let snapshot = self.open_file(&name)?;
-        io::copy(&mut self.read(&snapshot)?, &mut io::sink())?;
-        Ok(Some(snapshot))
+    /// Makes the newest intact snapshot current, without changing a file. If it has passed over
+    /// damaged ones, it returns the newest of them.
+    pub(crate) fn load_newest(&self) -> Result<Option<DamagedSnapshot>, OpenError> {
+        let names = self.0.disk.list().map_err(OpenError::Snapshot)?;
+        let mut damaged = None;
+        for name in names.iter().rev().filter(|name| is_snapshot(name)) {
+            match self.verify(name) {
+                Ok(snapshot) => {
+                    *self.0.current.lock() = Some(snapshot);
+                    break;
+                }
+                Err(error) if file::is_damage(&error) => {
+                    damaged.get_or_insert(DamagedSnapshot { last: entry_in(name), error });
+                }
+                Err(error) => return Err(OpenError::Snapshot(error)),
+            }
+        }
+        Ok(damaged)
+    }
+
+    pub(crate) fn verify(&self, name: &str) -> io::Result<SnapshotFile> {
+        SnapshotFile::verify(self.source(self.0.disk.open(name)?, name), name)
     }
 
     /// The snapshot that the next start would restore.
     pub(crate) fn current(&self) -> Option<SnapshotFile> {
-        self.current.lock().clone()
+        self.0.current.lock().clone()
+    }
+
+    /// The last entry that the current snapshot covers.
+    pub(crate) fn last_entry(&self) -> Option<LogId> {
+        self.0.current.lock().as_ref()?.meta.last_log_id
+    }
+
+    /// Changes whenever another file becomes the current snapshot.
+    pub(crate) fn watch_installs(&self) -> watch::Receiver<()> {
+        self.0.installs.subscribe()
     }
 
     /// Sets how many older snapshots are kept. Excess ones are removed with the next snapshot.
     pub(crate) fn set_retained(&self, older: u64) {
-        self.kept.store(older, Ordering::Relaxed);
+        self.0.kept.store(older, Ordering::Relaxed);
     }
 
-    /// Removes the leftovers of interrupted writes.
-    pub(crate) fn remove_unfinished(&self) -> io::Result<()> {
-        for name in self.disk.list()? {
-            if name.starts_with(PREFIX) && name.ends_with(".tmp") {
-                self.disk.remove(&name)?;
+    /// Removes temporary files whose own removal has failed, without waiting for a snapshot.
+    pub(crate) async fn remove_leftovers(&self) {
+        if !self.0.has_leftovers.swap(false, Ordering::Relaxed) {
+            return;
+        }
+
+        let this = self.clone();
+        let removal = tasks::blocking(move || {
+            let is_closed = this.0.is_closed.lock();
+            if *is_closed { Ok(()) } else { this.remove_unfinished() }
+        });
+        self.0.has_leftovers.fetch_or(removal.await.is_err(), Ordering::Relaxed);
+    }
+
+    fn remove_unfinished(&self) -> io::Result<()> {
+        for name in self.0.disk.list()? {
+            let is_temporary = name.starts_with(PREFIX) && name.ends_with(".tmp");
+            if is_temporary && !self.0.unfinished.lock().contains(&name) {
+                self.0.disk.remove(&name)?;
             }
         }
         Ok(())
     }
 
-    /// Begins a file; `purpose` tells concurrent writers apart.
-    pub(crate) fn create(&self, purpose: &str, meta: &SnapshotMeta) -> io::Result<SnapshotWriter> {
-        let name = format!("{PREFIX}{purpose}.tmp");
-        let salt =
-            encryption::salt().ok_or_else(|| io::Error::other("cannot generate a random salt"))?;
-        let file = self.disk.create(&name)?;
-        let mut head = vec![0; HEAD_BYTES];
-        head[..8].copy_from_slice(MAGIC);
-        head[8..10].copy_from_slice(&FORMAT.to_le_bytes());
-        head[12..12 + SALT_BYTES].copy_from_slice(&salt);
-        let checksum = crc32c::crc32c(&head[..HEAD_BYTES - 4]);
-        head[HEAD_BYTES - 4..].copy_from_slice(&checksum.to_le_bytes());
-        file.write_all_at(&head, 0)?;
-        let mut writer = SnapshotWriter {
-            snapshots: self.clone(),
+    /// Begins a file under a temporary name.
+    pub(crate) fn create(
+        &self,
+        meta: SnapshotMeta,
+        history: History,
+    ) -> io::Result<SnapshotWriter> {
+        let name = format!("{PREFIX}{:016x}.tmp", u64::from_le_bytes(file::random()?));
+        self.0.unfinished.lock().insert(name.clone());
+        let temporary = Arc::new(TemporaryName {
             name,
-            key: FileKey::derive(&self.key, &salt, Purpose::Snapshot),
-            file,
-            offset: HEAD_BYTES as u64,
-            piece: 0,
-            buffer: Vec::new(),
-            meta: meta.clone(),
-            bytes: 0,
-            finished: false,
-        };
-        writer.write_chunk(&codec::encode_meta(meta), false)?;
-        Ok(writer)
+            disk: Arc::clone(&self.0.disk),
+            unfinished: Arc::clone(&self.0.unfinished),
+            has_leftovers: Arc::clone(&self.0.has_leftovers),
+        });
+
+        let source = self.source(self.0.disk.create(&temporary.name)?, &temporary.name);
+        SnapshotWriter::begin(source, temporary, &meta, history)
+    }
+
+    /// Writes a view under a temporary name.
+    pub(crate) fn write<M: Machine>(
+        &self,
+        meta: SnapshotMeta,
+        history: History,
+        view: &M::View,
+    ) -> io::Result<SnapshotFile> {
+        let mut writer = self.create(meta, history)?;
+        M::encode_snapshot(view, &mut |bytes| writer.write(bytes))?;
+        writer.finish()
     }
 
     /// Makes a written file the current snapshot, and removes older ones beyond those retained.
@@ -122,244 +174,106 @@ impl SnapshotStore {
     /// A snapshot from the leader can overtake one that is being built here. The late file is then
     /// discarded, because the log has been purged up to the newer one.
     pub(crate) fn install(&self, snapshot: &SnapshotFile) -> io::Result<SnapshotFile> {
-        let _installing = self.installing.lock();
+        let is_closed = self.0.is_closed.lock();
+        if *is_closed {
+            return Err(io::Error::other("the store is closed"));
+        }
         let newer = self.current().filter(|it| it.meta.last_log_id > snapshot.meta.last_log_id);
         if let Some(newer) = newer {
-            self.disk.remove(&snapshot.name)?;
+            tasks::reached("late snapshot discarded");
             return Ok(newer);
         }
 
-        let (term, index) = match &snapshot.meta.last_log_id {
-            Some(id) => (id.leader_id.term, id.index + 1),
-            None => (0, 0),
-        };
-        let name = format!("{PREFIX}{index:016x}-{term:016x}{SUFFIX}");
+        let name = name_for(snapshot.meta.last_log_id);
         if snapshot.name != name {
-            self.disk.rename(&snapshot.name, &name)?;
-            self.disk.sync_dir()?;
+            self.0.disk.rename(&snapshot.name, &name)?;
+            self.0.disk.sync_dir()?;
         }
-        let installed = SnapshotFile { name: name.clone(), ..snapshot.clone() };
-        *self.current.lock() = Some(installed.clone());
+        let source = self.source(Arc::clone(&snapshot.source.file), &name);
+        let installed = SnapshotFile { name, source, _temporary: None, ..snapshot.clone() };
+        *self.0.current.lock() = Some(installed.clone());
+        self.0.installs.send_replace(());
 
-        let is_other = |other: &String| is_snapshot(other) && *other != name;
-        let others = self.disk.list()?.into_iter().filter(is_other).rev();
-        let kept = usize::try_from(self.kept.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
-        for (place, other) in others.enumerate() {
-            // A file of an earlier term with a higher index would be loaded at the next start.
-            if place >= kept || other > name {
-                self.disk.remove(&other)?;
-            }
-        }
-        self.disk.sync_dir()?;
+        self.remove_replaced(&installed.name)?;
         Ok(installed)
     }
 
-    /// Reads the state's bytes.
-    pub(crate) fn read(&self, snapshot: &SnapshotFile) -> io::Result<SnapshotReader> {
-        let mut reader = self.reader(Arc::clone(&snapshot.file), &snapshot.name)?;
-        reader.next_chunk()?;
-        reader.piece_bytes.clear();
-        Ok(reader)
+    /// Keeps a write that is still under way from touching the files of the directory's next user.
+    pub(crate) fn close(&self) {
+        *self.0.is_closed.lock() = true;
     }
 
-    fn open_file(&self, name: &str) -> io::Result<SnapshotFile> {
-        let file = self.disk.open(name)?;
-        let mut reader = self.reader(Arc::clone(&file), name)?;
-        reader.next_chunk()?;
-        let meta = codec::decode_meta(Bytes::from(std::mem::take(&mut reader.piece_bytes)))?;
-        let bytes = file.len()?;
-        Ok(SnapshotFile { meta, bytes, name: name.to_owned(), file })
+    fn remove_replaced(&self, current: &str) -> io::Result<()> {
+        let is_other = |other: &String| is_snapshot(other) && other != current;
+        let others = self.0.disk.list()?.into_iter().filter(is_other).rev();
+        let kept = usize::try_from(self.0.kept.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
+        for (place, other) in others.enumerate() {
+            // A file of an earlier term with a higher index would be loaded at the next start.
+            if place >= kept || other.as_str() > current {
+                self.0.disk.remove(&other)?;
+            }
+        }
+
+        self.remove_unfinished()?;
+        self.0.disk.sync_dir()
     }
 
-    fn reader(&self, file: Arc<dyn DiskFile>, name: &str) -> io::Result<SnapshotReader> {
-        let path = self.disk.path(name).display().to_string();
-        let bad =
-            |what: String| io::Error::new(io::ErrorKind::InvalidData, format!("{path} {what}"));
-        let mut head = [0; HEAD_BYTES];
-        file.read_exact_at(&mut head, 0)?;
-        if &head[..8] != MAGIC {
-            return Err(bad("is not a snapshot".to_owned()));
-        }
-        let format = u16::from_le_bytes([head[8], head[9]]);
-        if format != FORMAT {
-            return Err(bad(format!(
-                "has format {format}, but this version supports format {FORMAT}"
-            )));
-        }
-        if crc32c::crc32c(&head[..HEAD_BYTES - 4]).to_le_bytes() != head[HEAD_BYTES - 4..] {
-            return Err(Damage(format!("{path} has a damaged header")).into());
-        }
-        let mut salt = [0; SALT_BYTES];
-        salt.copy_from_slice(&head[12..12 + SALT_BYTES]);
-        let key = FileKey::derive(&self.key, &salt, Purpose::Snapshot);
-        let offset = HEAD_BYTES as u64;
-        Ok(SnapshotReader {
-            key,
-            file,
-            path,
-            offset,
-            piece: 0,
-            last: false,
-            piece_bytes: vec![],
-            at: 0,
-        })
+    fn source(&self, file: Arc<dyn DiskFile>, name: &str) -> Source {
+        let path = self.0.disk.path(name).display().to_string();
+        Source { file, key: Arc::clone(&self.0.key), path }
     }
 }
 
-fn is_snapshot(name: &str) -> bool {
+/// Removes a file that still has its temporary name when its last user is gone.
+pub(crate) struct TemporaryName {
+    name: String,
+    disk: Arc<dyn Disk>,
+    unfinished: Arc<Mutex<BTreeSet<String>>>,
+    has_leftovers: Arc<AtomicBool>,
+}
+
+impl Drop for TemporaryName {
+    fn drop(&mut self) {
+        let has_failed = self.disk.remove(&self.name).is_err();
+        self.unfinished.lock().remove(&self.name);
+        self.has_leftovers.fetch_or(has_failed, Ordering::Relaxed);
+    }
+}
+
+pub(crate) fn open_error(error: io::Error) -> OpenError {
+    match file::is_damage(&error) {
+        true => OpenError::DamagedSnapshot(error),
+        false => OpenError::Snapshot(error),
+    }
+}
+
+pub(crate) fn is_snapshot(name: &str) -> bool {
     name.starts_with(PREFIX) && name.ends_with(SUFFIX)
 }
 
-/// A snapshot being written; dropped unfinished, its file is removed.
-pub(crate) struct SnapshotWriter {
-    snapshots: SnapshotStore,
-    name: String,
-    key: FileKey,
-    file: Arc<dyn DiskFile>,
-    offset: u64,
-    piece: u64,
-    buffer: Vec<u8>,
-    meta: SnapshotMeta,
-    bytes: u64,
-    finished: bool,
+fn name_for(last: Option<LogId>) -> String {
+    let (term, end) = last.map_or((0, 0), |id| (id.leader_id.term, id.index + 1));
+    format!("{PREFIX}{end:016x}-{term:016x}{SUFFIX}")
 }
 
-impl SnapshotWriter {
-    pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.bytes += bytes.len() as u64;
-        let mut rest = bytes;
-        while !rest.is_empty() {
-            let part = rest.len().min(SNAPSHOT_CHUNK_BYTES - self.buffer.len());
-            self.buffer.extend_from_slice(&rest[..part]);
-            rest = &rest[part..];
-            if self.buffer.len() == SNAPSHOT_CHUNK_BYTES {
-                let piece = std::mem::take(&mut self.buffer);
-                self.write_chunk(&piece, false)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Bytes of the state written so far.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Completes and syncs the file, which still has its temporary name.
-    pub(crate) fn finish(mut self) -> io::Result<SnapshotFile> {
-        let piece = std::mem::take(&mut self.buffer);
-        self.write_chunk(&piece, true)?;
-        self.file.sync()?;
-        self.finished = true;
-        Ok(SnapshotFile {
-            meta: self.meta.clone(),
-            bytes: self.offset,
-            name: self.name.clone(),
-            file: Arc::clone(&self.file),
-        })
-    }
-
-    fn write_chunk(&mut self, plain: &[u8], last: bool) -> io::Result<()> {
-        let mut buffer = Vec::with_capacity(4 + plain.len() + TAG_BYTES);
-        let flags = (plain.len() + TAG_BYTES) as u32 | if last { LAST } else { 0 };
-        let bound = flags.to_le_bytes();
-        buffer.extend_from_slice(&bound);
-        buffer.extend_from_slice(plain);
-        self.key.seal(self.piece, &bound, &mut buffer, 4);
-        self.file.write_all_at(&buffer, self.offset)?;
-        self.offset += buffer.len() as u64;
-        self.piece += 1;
-        Ok(())
-    }
+fn entry_in(name: &str) -> Option<NamedEntry> {
+    let (end, term) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
+    let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
+    Some(NamedEntry { term: number(term)?, index: number(end)?.checked_sub(1)? })
 }
 
-impl Drop for SnapshotWriter {
-    fn drop(&mut self) {
-        if !self.finished {
-            // It would be removed at the next start anyway.
-            drop(self.snapshots.disk.remove(&self.name));
-        }
-    }
-}
-
-/// Reads the state's bytes of a snapshot.
-pub(crate) struct SnapshotReader {
-    key: FileKey,
-    file: Arc<dyn DiskFile>,
-    path: String,
-    offset: u64,
-    piece: u64,
-    last: bool,
-    piece_bytes: Vec<u8>,
-    at: usize,
-}
-
-impl SnapshotReader {
-    fn next_chunk(&mut self) -> io::Result<()> {
-        let damaged = |path: &str, at: u64| {
-            let text = format!("{path} is damaged at byte {at}, or was written with another key");
-            io::Error::from(Damage(text))
-        };
-        let mut bound = [0; 4];
-        self.file.read_exact_at(&mut bound, self.offset)?;
-        let flags = u32::from_le_bytes(bound);
-        let len = (flags & !LAST) as usize;
-        if !(TAG_BYTES..=CHUNK_BYTES_MAX).contains(&len) {
-            return Err(damaged(&self.path, self.offset));
-        }
-        let mut sealed = vec![0; len];
-        self.file.read_exact_at(&mut sealed, self.offset + 4)?;
-        let plain = self.key.open(self.piece, &bound, &mut sealed).map(|plain| plain.len());
-        sealed.truncate(plain.ok_or_else(|| damaged(&self.path, self.offset))?);
-        self.piece_bytes = sealed;
-        self.at = 0;
-        self.last = flags & LAST != 0;
-        self.offset += 4 + len as u64;
-        self.piece += 1;
-        Ok(())
-    }
-}
-
-/// A part of a snapshot file fails its checksum.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Damage(String);
-
-impl From<Damage> for io::Error {
-    fn from(damage: Damage) -> Self {
-        Self::new(io::ErrorKind::InvalidData, damage)
-    }
-}
-
-impl Read for SnapshotReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.piece_bytes.len() {
-            if self.last {
-                return Ok(0);
-            }
-            self.next_chunk()?;
-        }
-        let count = buffer.len().min(self.piece_bytes.len() - self.at);
-        buffer[..count].copy_from_slice(&self.piece_bytes[self.at..self.at + count]);
-        self.at += count;
-        Ok(count)
-    }
-}
-
-const MAGIC: &[u8; 8] = b"SHOALSNP";
-const FORMAT: u16 = 1;
-const HEAD_BYTES: usize = 48;
-const LAST: u32 = 1 << 31;
-/// A head with the largest membership is far below a full piece of state.
-const CHUNK_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + TAG_BYTES;
 const PREFIX: &str = "snapshot-";
 const SUFFIX: &str = ".snap";
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+
     use super::*;
     use crate::disk::faulty::FaultyDisk;
-    use crate::raft_types::{Leader, LogId};
+    use crate::encryption::TAG_BYTES;
+    use crate::limits::SNAPSHOT_CHUNK_BYTES;
+    use crate::raft_types::Leader;
 
     fn meta(index: u64) -> SnapshotMeta {
         let leader_id = Leader { term: 2, node_id: 1 };
@@ -368,7 +282,15 @@ mod tests {
     }
 
     fn open(disk: &FaultyDisk, key: u8) -> Result<SnapshotStore, OpenError> {
-        SnapshotStore::open(Arc::new(disk.clone()), DataKey::from_bytes([key; 32]))
+        let snapshots = SnapshotStore::new(Arc::new(disk.clone()), DataKey::from_bytes([key; 32]));
+        match snapshots.load_newest()? {
+            Some(damaged) => Err(OpenError::DamagedSnapshot(damaged.error)),
+            None => Ok(snapshots),
+        }
+    }
+
+    fn create(snapshots: &SnapshotStore, index: u64) -> SnapshotWriter {
+        snapshots.create(meta(index), History::from_iter(meta(index).last_log_id)).unwrap()
     }
 
     /// The snapshot that a restart finds.
@@ -377,7 +299,7 @@ mod tests {
     }
 
     fn write(snapshots: &SnapshotStore, index: u64, bytes: &[u8]) -> SnapshotFile {
-        let mut writer = snapshots.create("build", &meta(index)).unwrap();
+        let mut writer = create(snapshots, index);
         bytes.chunks(70_000).for_each(|part| writer.write(part).unwrap());
         snapshots.install(&writer.finish().unwrap()).unwrap()
     }
@@ -397,7 +319,7 @@ mod tests {
             let found = stored(&disk).unwrap();
             assert_eq!(found.meta, meta(index as u64));
             let mut back = Vec::new();
-            snapshots.read(&found).unwrap().read_to_end(&mut back).unwrap();
+            found.read().unwrap().read_to_end(&mut back).unwrap();
             assert_eq!(back, state(len));
             assert_eq!(disk.list().unwrap().len(), 1);
         }
@@ -422,16 +344,21 @@ mod tests {
         let snapshots = open(&disk, 1).unwrap();
         let file = write(&snapshots, 5, &state(2 * SNAPSHOT_CHUNK_BYTES));
         assert!(open(&disk, 2).is_err());
-        for offset in [3, 20, 47, 60, 70_000, 500_000] {
+        for offset in [3, 8, 9, 20, 47, 60, 70_000, 500_000] {
             disk.damage(&file.name, offset);
-            // With another magic number, it is not a snapshot at all.
-            assert_eq!(open(&disk, 1).err().unwrap().is_damage(), offset != 3, "{offset}");
+            assert!(open(&disk, 1).err().unwrap().is_damage(), "{offset}");
             disk.damage(&file.name, offset);
         }
         assert!(open(&disk, 1).is_ok());
-        let len = file.file.len().unwrap();
-        file.file.set_len(len - 4 - TAG_BYTES as u64).unwrap();
-        assert!(open(&disk, 1).is_err());
+
+        // The history has two entries, and the state's last chunk is empty.
+        let chunk = 4 + TAG_BYTES as u64;
+        let history = chunk + 2 * 24;
+        for (cut, is_whole) in [(1, false), (history, true), (history + chunk, false)] {
+            file.source.file.set_len(file.bytes - cut).unwrap();
+            let opened = open(&disk, 1).map(drop).map_err(|error| error.is_damage());
+            assert_eq!(opened, if is_whole { Ok(()) } else { Err(true) }, "{cut}");
+        }
     }
 
     #[test]
@@ -455,9 +382,11 @@ mod tests {
         let disk = FaultyDisk::new();
         let snapshots = open(&disk, 1).unwrap();
         write(&snapshots, 5, &state(10));
-        let mut writer = snapshots.create("build", &meta(9)).unwrap();
+        let mut writer = create(&snapshots, 9);
         writer.write(&state(10)).unwrap();
         drop(writer);
+        // openraft may decline a snapshot that was received completely.
+        drop(create(&snapshots, 3).finish().unwrap());
         let left = disk.list().unwrap();
         assert_eq!(left.len(), 1, "{left:?}");
         disk.create("snapshot-receive-1.tmp").unwrap();

@@ -1,6 +1,6 @@
 //! Triggers a snapshot after a configurable number of entries.
 //!
-//! If a snapshot fails, the next attempt comes after as many entries again.
+//! While one is still being written, the next request comes after as many entries again.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;

@@ -6,17 +6,23 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use openraft::EntryPayload as Kind;
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use parking_lot::Mutex;
 
 use crate::apply::Applier;
+use crate::checkpoint::Checkpoints;
 use crate::disk::is_full;
 use crate::halt::Halt;
+use crate::health::Health;
+use crate::history::History;
 use crate::limits::{APPLY_BATCH_MAX, SNAPSHOT_RETRY};
 use crate::machine::Machine;
 use crate::raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types};
 use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::tasks;
 
 type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 
@@ -24,10 +30,20 @@ type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 pub(crate) struct StateMachine<M: Machine> {
     applier: Applier<M>,
     snapshots: SnapshotStore,
-    last_applied: Option<LogId>,
     membership: StoredMembership,
     halt: Halt,
     opening: Arc<AtomicBool>,
+    pub(crate) health: Health,
+    /// Ends with the last entry that was handed to the machine.
+    pub(crate) history: Arc<Mutex<History>>,
+    pub(crate) checkpoints: Checkpoints,
+}
+
+/// Entries that are handed to the machine together.
+#[derive(Default)]
+struct Batch {
+    work: Vec<(u64, Option<Bytes>)>,
+    responders: Vec<Option<ApplyResponder<Types>>>,
 }
 
 impl<M: Machine> StateMachine<M> {
@@ -41,10 +57,12 @@ impl<M: Machine> StateMachine<M> {
         let mut machine = Self {
             applier,
             snapshots,
-            last_applied: None,
             membership: StoredMembership::default(),
             halt,
             opening: Arc::new(AtomicBool::new(true)),
+            health: Health::default(),
+            history: Arc::default(),
+            checkpoints: Checkpoints::default(),
         };
         if let Some(snapshot) = found {
             machine.restore(&snapshot).await?;
@@ -63,12 +81,61 @@ impl<M: Machine> StateMachine<M> {
         if self.opening.load(Ordering::Relaxed) { Ok(()) } else { Err(error) }
     }
 
+    fn last_applied(&self) -> Option<LogId> {
+        self.history.lock().last()
+    }
+
     async fn restore(&mut self, snapshot: &SnapshotFile) -> io::Result<()> {
-        let source = Box::new(self.snapshots.read(snapshot)?);
-        let index = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
-        self.applier.restore(index, source).await.map_err(|reason| self.halt.stop(reason))?;
-        self.last_applied = snapshot.meta.last_log_id;
+        *self.history.lock() = snapshot.history.clone();
         self.membership = snapshot.meta.last_membership.clone();
+        self.checkpoints.forget();
+
+        let file = snapshot.clone();
+        let source = Box::new(tasks::blocking(move || file.read()).await?);
+        let index = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
+        self.applier.restore(index, source).await.map_err(|reason| self.halt.stop(reason))
+    }
+
+    async fn apply_entries(&mut self, entries: Vec<EntryResponder<Types>>) -> Result<(), String> {
+        if let Some(reason) = self.halt.reason() {
+            return Err(reason.to_string());
+        }
+
+        let mut batch = Batch::default();
+        for (Entry { log_id, payload }, responder) in entries {
+            let is_checkpoint = matches!(payload, Kind::Blank);
+            let bytes = match payload {
+                Kind::Blank => None,
+                Kind::Normal(payload) => Some(payload.0),
+                Kind::Membership(membership) => {
+                    self.membership = StoredMembership::new(Some(log_id), membership);
+                    None
+                }
+            };
+
+            // A blank entry changes nothing, so the state before it is the state at it.
+            if is_checkpoint {
+                self.apply_batch(std::mem::take(&mut batch)).await?;
+                self.checkpoints.record::<M>(log_id, self.applier.view());
+            }
+            batch.work.push((log_id.index, bytes));
+            batch.responders.push(responder);
+            self.history.lock().record(log_id);
+        }
+        self.apply_batch(batch).await
+    }
+
+    async fn apply_batch(&self, batch: Batch) -> Result<(), String> {
+        let Some(last) = self.last_applied().filter(|_| !batch.work.is_empty()) else {
+            return Ok(());
+        };
+
+        let replies = self.applier.apply(batch.work, last).await?;
+        for (responder, reply) in batch.responders.into_iter().zip(replies) {
+            if let Some(responder) = responder {
+                responder.send(reply);
+            }
+        }
         Ok(())
     }
 }
@@ -78,7 +145,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     type SnapshotBuilder = SnapshotJob<M>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok((self.last_applied, self.membership.clone()))
+        Ok((self.last_applied(), self.membership.clone()))
     }
 
     async fn apply<Strm>(&mut self, entries: Strm) -> io::Result<()>
@@ -87,44 +154,25 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     {
         let mut batches = entries.try_ready_chunks(APPLY_BATCH_MAX);
         while let Some(batch) = batches.try_next().await.map_err(|error| error.1)? {
-            if let Some(reason) = self.halt.reason() {
-                return self.stopped(reason.to_string());
-            }
-            let mut work = Vec::new();
-            let mut responders = Vec::new();
-            for (Entry { log_id, payload }, responder) in batch {
-                let bytes = match payload {
-                    Kind::Blank => None,
-                    Kind::Normal(payload) => Some(payload.0),
-                    Kind::Membership(membership) => {
-                        self.membership = StoredMembership::new(Some(log_id), membership);
-                        None
-                    }
-                };
-                work.push((log_id.index, bytes));
-                responders.push(responder);
-                self.last_applied = Some(log_id);
-            }
-            let Some(last) = self.last_applied else { continue };
-            let replies = match self.applier.apply(work, last).await {
-                Ok(replies) => replies,
-                Err(reason) => return self.stopped(reason),
-            };
-            for (responder, reply) in responders.into_iter().zip(replies) {
-                if let Some(responder) = responder {
-                    responder.send(reply);
-                }
+            if let Err(reason) = self.apply_entries(batch).await {
+                return self.stopped(reason);
             }
         }
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotJob<M> {
-        let meta = SnapshotMeta {
-            last_log_id: self.last_applied,
-            last_membership: self.membership.clone(),
-        };
-        SnapshotJob { view: self.applier.view(), meta, snapshots: self.snapshots.clone() }
+        let history = self.history.lock().clone();
+        SnapshotJob {
+            view: self.applier.view(),
+            meta: SnapshotMeta {
+                last_log_id: history.last(),
+                last_membership: self.membership.clone(),
+            },
+            history,
+            snapshots: self.snapshots.clone(),
+            health: self.health.clone(),
+        }
     }
 
     async fn install_snapshot(
@@ -134,7 +182,10 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     ) -> io::Result<()> {
         let snapshot = SnapshotFile { meta: meta.clone(), ..snapshot };
         self.restore(&snapshot).await?;
-        self.snapshots.install(&snapshot)?;
+
+        let snapshots = self.snapshots.clone();
+        tasks::blocking(move || snapshots.install(&snapshot)).await?;
+        tasks::reached("snapshot installed");
         tracing::info!(raft.index = ?meta.last_log_id.map(|id| id.index), "snapshot installed");
         Ok(())
     }
@@ -149,37 +200,52 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
 pub(crate) struct SnapshotJob<M: Machine> {
     view: M::View,
     meta: SnapshotMeta,
+    history: History,
     snapshots: SnapshotStore,
+    health: Health,
+}
+
+impl<M: Machine> SnapshotJob<M> {
+    async fn write(&self) -> io::Result<SnapshotFile> {
+        let view = self.view.clone();
+        let meta = self.meta.clone();
+        let history = self.history.clone();
+        let snapshots = self.snapshots.clone();
+        let written = tasks::blocking(move || snapshots.write::<M>(meta, history, &view)).await?;
+
+        let snapshots = self.snapshots.clone();
+        tasks::blocking(move || snapshots.install(&written)).await
+    }
 }
 
 impl<M: Machine> RaftSnapshotBuilder<Types> for SnapshotJob<M> {
     type SnapshotData = SnapshotFile;
 
-    /// A full disk delays the snapshot and fails nothing: the log is kept meanwhile.
+    /// A failure only delays the snapshot, because the log is kept meanwhile. Returning it would
+    /// stop openraft.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         loop {
-            let view = self.view.clone();
-            let meta = self.meta.clone();
-            let snapshots = self.snapshots.clone();
-            let written = tokio::task::spawn_blocking(move || {
-                let mut writer = snapshots.create("build", &meta)?;
-                M::encode_snapshot(&view, &mut |bytes| writer.write(bytes))?;
-                snapshots.install(&writer.finish()?)
-            });
-            match written.await.map_err(io::Error::other)? {
+            let error = match self.write().await {
                 Ok(file) => {
                     if file.meta == self.meta {
                         let index = file.meta.last_log_id.map(|id| id.index);
                         tracing::info!(raft.index = ?index, bytes = file.bytes, "snapshot written");
                     }
+                    self.health.update(|health| health.snapshot_failure = None);
                     return Ok(Snapshot { meta: file.meta.clone(), snapshot: file });
                 }
-                Err(error) if is_full(&error) => {
-                    tracing::warn!(%error, "no disk space for a snapshot");
-                    tokio::time::sleep(SNAPSHOT_RETRY).await;
-                }
-                Err(error) => return Err(error),
+                Err(error) => error,
+            };
+
+            tasks::reached("snapshot retried");
+            if is_full(&error) {
+                tracing::warn!(%error, "no disk space for a snapshot");
+            } else {
+                tracing::warn!(%error, "cannot write a snapshot");
+                let text = format!("cannot write a Raft snapshot: {error}");
+                self.health.update(|health| _ = health.snapshot_failure.get_or_insert(text));
             }
+            tokio::time::sleep(SNAPSHOT_RETRY).await;
         }
     }
 }

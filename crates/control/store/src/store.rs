@@ -3,10 +3,11 @@
 //!
 //! A proposal only succeeds once a majority has it on disk. If that is unknown, the error says so.
 
+mod core;
 #[cfg(test)]
 mod crash;
 #[cfg(test)]
-mod recorded;
+pub(crate) mod recorded;
 mod start;
 
 use std::sync::Arc;
@@ -19,37 +20,37 @@ use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
 };
 use openraft::{Raft, ReadPolicy};
-use pki::{DivertedConnection, ProtocolDivert};
+use pki::ProtocolDivert;
 use supervision::Backoff;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::start::Parts;
-use crate::applied_index::AppliedIndex;
 use crate::apply::Applier;
-use crate::client::{ClientFactory, PROTOCOL};
 use crate::disk::{Disk, RealDisk};
 use crate::disk_monitor::{DiskSpace, SpaceNeeded};
 use crate::errors::{OpenError, ProposeError, ReadError};
-use crate::files::StoreFiles;
-use crate::halt::Halt;
-use crate::identity;
+use crate::health::{DamageKind, StoreHealth};
 use crate::leadership::{LeaderRef, RaftLeadership};
-use crate::limits::{CONNECTIONS_QUEUED, PROPOSAL_BYTES_MAX, PROPOSE_RETRY};
+use crate::limits::{HEAL_LIMIT, PROPOSAL_BYTES_MAX, PROPOSE_RETRY, SHUTDOWN_LIMIT};
 use crate::machine::Machine;
-use crate::options::{StoreOptions, StoreTuning};
-use crate::raft_types::{Leader, Payload, Peer, Types};
-use crate::snapshot::SnapshotStore;
+use crate::options::StoreOptions;
+use crate::raft_types::{Leader, Payload, Types};
+use crate::recovery::LogEnd;
 use crate::state_machine::StateMachine;
 use crate::thread::RaftThread;
-use crate::wal::{Wal, WalOptions};
+use crate::transport::{GrpcDialer, GrpcListener};
+use crate::wal::WalOptions;
 use crate::write_queue::WriteQueue;
+use crate::{scrub, tasks};
+
+pub(crate) use self::core::Core;
+pub(crate) use self::start::Environment;
 
 pub(crate) type RaftOf<M> = Raft<Types, StateMachine<M>>;
 
 /// A running store; clones share it. [`RaftStore::shutdown`] ends it.
 pub struct RaftStore<M: Machine> {
-    pub(crate) inner: Arc<Inner<M>>,
+    inner: Arc<Inner<M>>,
 }
 
 impl<M: Machine> Clone for RaftStore<M> {
@@ -58,32 +59,17 @@ impl<M: Machine> Clone for RaftStore<M> {
     }
 }
 
-pub(crate) struct Inner<M: Machine> {
-    pub(crate) raft: RaftOf<M>,
-    pub(crate) raft_id: u64,
-    pub(crate) peer: Peer,
-    pub(crate) tuning: StoreTuning,
-    pub(crate) halt: Halt,
+struct Inner<M: Machine> {
+    /// Comes first, so that Raft's tasks have ended before the parts that they use are dropped.
+    thread: RaftThread,
+    core: Arc<Core<M>>,
     writes: WriteQueue,
     applier: Applier<M>,
-    progress: AppliedIndex,
-    wal: Wal,
     leadership: watch::Receiver<RaftLeadership>,
     space: watch::Receiver<DiskSpace>,
     may_lead: watch::Sender<bool>,
     snapshot_entries: watch::Sender<u64>,
-    snapshots: SnapshotStore,
-    divert_tx: mpsc::Sender<DivertedConnection>,
-    thread: RaftThread,
-}
-
-impl<M: Machine> Inner<M> {
-    /// `true` if disk or memory hold anything of a cluster. Metrics would not do: openraft
-    /// publishes the first ones after it has started.
-    pub(crate) fn has_history(&self) -> bool {
-        let (_, end) = self.wal.range();
-        end > 0 || self.wal.vote().is_some() || self.snapshots.current().is_some()
-    }
+    divert: ProtocolDivert,
 }
 
 /// Metrics of the store that an operator may want to see.
@@ -108,13 +94,8 @@ impl<M: Machine> RaftStore<M> {
     /// # Errors
     /// When the directory belongs to another manager, cannot be read, or is damaged.
     pub async fn open(options: StoreOptions<M>) -> Result<Self, OpenError> {
-        let disk = RealDisk::open(&options.dir)
-            .map_err(|source| OpenError::Dir { path: options.dir.clone(), source })?;
-        let dir = &options.dir;
-        let id = options.raft_id;
-        let node = options.node;
-        identity::check_or_create(dir, id, node, options.tls.identity().cluster)?;
-        Self::open_on(Arc::new(disk), WalOptions::default(), options).await
+        let disk = Arc::new(RealDisk::open(&options.dir)?);
+        Self::open_on(disk, WalOptions::default(), options).await
     }
 
     pub(crate) async fn open_on(
@@ -122,89 +103,34 @@ impl<M: Machine> RaftStore<M> {
         wal_options: WalOptions,
         options: StoreOptions<M>,
     ) -> Result<Self, OpenError> {
-        let StoreOptions { key, raft_id, node, address, tls, machine, on_apply, tuning, .. } =
-            options;
-        if address.len() > crate::limits::ADDRESS_BYTES_MAX {
-            return Err(OpenError::Address);
-        }
-        let halt = Halt::new();
-        let poisoned = halt.clone();
-        let on_poison = Box::new(move |reason| drop(poisoned.stop(reason)));
-        let StoreFiles { wal, snapshots } = StoreFiles::open(&disk, key, wal_options, on_poison)?;
-        let (progress, last_served) = AppliedIndex::open(&*disk, wal.range().1);
-        let applier =
-            Applier::start(machine, on_apply, progress.clone()).map_err(OpenError::Thread)?;
-        let machine = StateMachine::open(applier.clone(), snapshots.clone(), halt.clone())
-            .await
-            .map_err(OpenError::Snapshot)?;
-        let (divert_tx, diverted) = mpsc::channel(CONNECTIONS_QUEUED);
-        let (leadership, leadership_seen) = watch::channel(RaftLeadership::default());
-        let (space, space_seen) = watch::channel(DiskSpace::Enough);
-        let (may_lead, stands_seen) = watch::channel(true);
-        let (snapshot_entries, entries_seen) = watch::channel(tuning.snapshot_entries);
-        let network = ClientFactory {
-            own: raft_id,
-            tls,
-            timing: tuning.timing,
-            snapshots: snapshots.clone(),
-            metrics: Arc::default(),
-        };
-        let members = Arc::clone(&network.metrics);
-        let parts = Parts {
-            raft_id,
-            disk,
-            wal: wal.clone(),
-            snapshots: snapshots.clone(),
-            machine,
-            progress: progress.clone(),
-            last_served,
-            network,
-            tuning,
-            halt: halt.clone(),
-            diverted,
-            leadership,
-            space,
-            may_lead: stands_seen,
-            snapshot_entries: entries_seen,
-        };
-        let thread = RaftThread::start().map_err(OpenError::Thread)?;
-        let raft = thread.run(parts.start()).await.ok_or(OpenError::Panicked)??;
-        members.get_or_init(|| raft.server_metrics());
-        let (writes, forwarding) = WriteQueue::new(raft.clone());
-        thread.spawn(supervision::essential("proposals", forwarding));
-        let peer = Peer { node: node.as_u128(), address };
-        Ok(Self {
-            inner: Arc::new(Inner {
-                raft,
-                raft_id,
-                peer,
-                tuning,
-                halt,
-                writes,
-                applier,
-                progress,
-                wal,
-                leadership: leadership_seen,
-                space: space_seen,
-                may_lead,
-                snapshot_entries,
-                snapshots,
-                divert_tx,
-                thread,
-            }),
-        })
+        let timing = options.tuning.timing;
+        let dialer = Arc::new(GrpcDialer { tls: Arc::clone(&options.tls), timing });
+        let (listener, divert) = GrpcListener::new(Arc::clone(&options.tls), timing);
+        let listener = Box::new(listener);
+        Self::open_in(Environment { disk, wal_options, dialer, listener, divert }, options).await
+    }
+
+    pub(crate) async fn open_in(
+        environment: Environment,
+        options: StoreOptions<M>,
+    ) -> Result<Self, OpenError> {
+        Ok(Self { inner: Arc::new(start::start(environment, options).await?) })
+    }
+
+    pub(crate) fn core(&self) -> &Core<M> {
+        &self.inner.core
     }
 
     /// Where a listener hands over connections of other managers: see `pki::Incoming::divert`.
     #[must_use]
     pub fn divert(&self) -> ProtocolDivert {
-        ProtocolDivert::new(PROTOCOL, self.inner.divert_tx.clone())
+        self.inner.divert.clone()
     }
 
     /// This manager's raft number.
     #[must_use]
     pub fn raft_id(&self) -> u64 {
-        self.inner.raft_id
+        self.core().raft_id
     }
 
     /// The state after the last applied entry, on this manager; it may be behind the leader's.
@@ -217,7 +143,16 @@ impl<M: Machine> RaftStore<M> {
     /// can answer reads.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        self.inner.halt.reason().is_none() && self.inner.progress.is_caught_up()
+        let core = self.core();
+        core.halt.reason().is_none()
+            && core.progress.is_caught_up()
+            && !core.health.get().has(DamageKind::Diverged)
+    }
+
+    /// The last entry that this manager has stored.
+    #[must_use]
+    pub fn log_end(&self) -> Option<LogEnd> {
+        self.core().raft.data_metrics().borrow_watched().last_log.map(LogEnd::of)
     }
 
     /// Returns a watch on the current leader, which also tells if it is this manager.
@@ -235,7 +170,49 @@ impl<M: Machine> RaftStore<M> {
     /// Set once, with the reason, when the store has stopped and only a restart helps.
     #[must_use]
     pub fn halted(&self) -> watch::Receiver<Option<Arc<str>>> {
-        self.inner.halt.watch()
+        self.core().halt.watch()
+    }
+
+    /// What the store's checks have found.
+    #[must_use]
+    pub fn health(&self) -> StoreHealth {
+        self.core().health.get().clone()
+    }
+
+    /// Stops the store for good if it has [`StoreHealth::damage`], so that it doesn't start again
+    /// with these files. Returns `false` if it has none.
+    pub async fn condemn(&self) -> bool {
+        self.core().contradiction.reconsider();
+        let Some(damage) = self.health().damage else { return false };
+        self.core().condemn(damage).await;
+        true
+    }
+
+    /// Verifies the files now. Any damage is then repaired from memory.
+    ///
+    /// # Errors
+    /// Returns the damage, or why the files could not be read.
+    pub async fn verify(&self) -> Result<(), OpenError> {
+        scrub::verify(self.core()).await
+    }
+
+    /// Writes any damaged file again from memory before a stop. It gives up after a few seconds.
+    pub async fn heal(&self) {
+        let mut halted = self.halted();
+        tokio::select! {
+            biased;
+            _ = halted.wait_for(Option::is_some) => {}
+            () = scrub::heal(self.core()) => {}
+            () = tokio::time::sleep(HEAL_LIMIT) => {
+                let damage = self.health().file_damage;
+                tracing::error!(damage, "cannot verify and repair the Raft files before stopping");
+            }
+        }
+    }
+
+    /// Reports damage that the caller has repaired, as [`StoreHealth::warning`].
+    pub fn announce(&self, text: String) {
+        self.core().health.update(|health| health.announce(text));
     }
 
     /// A watch on whether there is enough disk space.
@@ -261,32 +238,32 @@ impl<M: Machine> RaftStore<M> {
 
     /// How many older snapshots stay beside the newest one.
     pub fn keep_snapshots(&self, older: u64) {
-        self.inner.snapshots.set_retained(older);
+        self.core().snapshots.set_retained(older);
     }
 
     /// The latency histograms of writes.
     #[must_use]
     pub fn latencies(&self) -> &Arc<Latencies> {
-        self.inner.wal.latencies()
+        self.core().wal.latencies()
     }
 
     /// Figures for operators.
     #[must_use]
     pub fn metrics(&self) -> StoreMetrics {
-        let raft = self.inner.raft.metrics();
+        let raft = self.core().raft.metrics();
         let raft = raft.borrow_watched();
         let index = |id: Option<crate::raft_types::LogId>| id.map_or(0, |id| id.index);
-        let (first, end) = self.inner.wal.range();
+        let (first, end) = self.core().wal.range();
         StoreMetrics {
             term: raft.current_term,
             last_index: raft.last_log_index.unwrap_or(0),
             committed_index: index(raft.cluster_committed),
             applied_index: index(raft.last_applied),
             snapshot_index: index(raft.snapshot),
-            snapshot_bytes: self.inner.snapshots.current().map_or(0, |file| file.bytes),
+            snapshot_bytes: self.core().snapshots.current().map_or(0, |file| file.bytes),
             log_entries: end - first,
-            log_bytes: self.inner.wal.live_bytes() as u64,
-            log_commits: self.inner.wal.commits(),
+            log_bytes: self.core().wal.live_bytes() as u64,
+            log_commits: self.core().wal.commits(),
         }
     }
 
@@ -318,8 +295,8 @@ impl<M: Machine> RaftStore<M> {
         let payload = Bytes::from(payload);
         let leader = term.map(|term| Leader { term, node_id: self.raft_id() });
         let started = Instant::now();
-        let deadline = started + self.inner.tuning.proposal_timeout.as_duration();
-        let mut backoff = Backoff::new(PROPOSE_RETRY, self.inner.tuning.timing.heartbeat());
+        let deadline = started + self.core().tuning.proposal_timeout.as_duration();
+        let mut backoff = Backoff::new(PROPOSE_RETRY, self.core().tuning.timing.heartbeat());
         loop {
             self.check_writable(room, payload.len())?;
             // Unconstrained: it is handed over at the first poll, whatever else the task polls.
@@ -328,8 +305,8 @@ impl<M: Machine> RaftStore<M> {
             // A timeout doesn't withdraw the entry. It may still be committed, so the outcome is
             // unknown.
             let forward = match tokio::time::timeout_at(deadline, write).await {
-                Err(_) => return Err(ProposeError::Unknown),
-                Ok(None) => return Err(self.stopped()),
+                // Neither does a halt, because the followers may have received it.
+                Err(_) | Ok(None) => return Err(ProposeError::Unknown),
                 Ok(Some(Ok(response))) => return response.data.take().ok_or(ProposeError::Unknown),
                 Ok(Some(Err(ClientWriteError::ForwardToLeader(forward)))) => forward,
                 Ok(Some(Err(_))) => return Err(ProposeError::Unknown),
@@ -350,7 +327,7 @@ impl<M: Machine> RaftStore<M> {
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         let started = Instant::now();
         loop {
-            let read = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
+            let read = self.core().raft.ensure_linearizable(ReadPolicy::ReadIndex);
             let forward = match tokio::time::timeout(self.quorum_timeout(), read).await {
                 Ok(Ok(_)) => return Ok(()),
                 Err(_) => return Err(ReadError::NoQuorum),
@@ -368,28 +345,41 @@ impl<M: Machine> RaftStore<M> {
             if started.elapsed() > self.quorum_timeout() {
                 return Err(ReadError::NoQuorum);
             }
-            tokio::time::sleep(self.inner.tuning.timing.heartbeat()).await;
+            tokio::time::sleep(self.core().tuning.timing.heartbeat()).await;
         }
     }
 
-    /// Ends openraft, the network, the log and their threads. Other clones answer with errors.
+    /// Ends openraft, the network, the log and their threads. Other clones answer with errors, and
+    /// no longer change the directory.
     pub async fn shutdown(&self) {
-        drop(self.inner.raft.shutdown().await);
+        let core = self.core();
+        drop(tokio::time::timeout(SHUTDOWN_LIMIT, core.raft.shutdown()).await);
+        core.halt.close();
+        core.wal.close().await;
+
         let inner = Arc::clone(&self.inner);
-        inner.halt.close();
-        if tokio::task::spawn_blocking(move || inner.thread.stop()).await.is_err() {
+        let stop = move || {
+            inner.thread.stop();
+            inner.core.snapshots.close();
+            inner.core.progress.file().close();
+            if let Err(error) = inner.core.health.save_notice(&*inner.core.disk) {
+                tracing::warn!(%error, "cannot record the last repair for the next start");
+            }
+            Ok(())
+        };
+        if tasks::blocking(stop).await.is_err() {
             tracing::error!("raft thread could not be joined");
         }
     }
 
     /// How long a majority may take to confirm a leader.
     pub(crate) fn quorum_timeout(&self) -> Duration {
-        self.inner.tuning.timing.election_max() * 4
+        self.core().tuning.timing.election_max() * 4
     }
 
     pub(crate) fn stopped(&self) -> ProposeError {
-        let reason = self.inner.halt.reason().unwrap_or_else(|| {
-            let metrics = self.inner.raft.metrics();
+        let reason = self.core().halt.reason().unwrap_or_else(|| {
+            let metrics = self.core().raft.metrics();
             let state = metrics.borrow_watched().running_state.clone();
             state.err().map_or_else(|| "raft stopped".into(), |fatal| fatal.to_string().into())
         });
@@ -397,14 +387,14 @@ impl<M: Machine> RaftStore<M> {
     }
 
     fn check_writable(&self, room: SpaceNeeded, bytes: usize) -> Result<(), ProposeError> {
-        if self.inner.halt.reason().is_some() {
+        if self.core().halt.reason().is_some() {
             return Err(self.stopped());
         }
         match &*self.inner.space.borrow() {
             DiskSpace::Enough => Ok(()),
             DiskSpace::Low { .. }
                 if room == SpaceNeeded::Little
-                    && self.inner.wal.free_bytes() > (bytes * 2) as u64 =>
+                    && self.core().wal.free_bytes() > (bytes * 2) as u64 =>
             {
                 Ok(())
             }

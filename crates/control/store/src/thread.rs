@@ -8,13 +8,15 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::limits::RAFT_THREAD_NICE;
+use crate::tasks;
 
 /// The running thread.
 pub(crate) struct RaftThread {
-    handle: Handle,
+    /// `None` in the simulation.
+    handle: Option<Handle>,
     stop: watch::Sender<bool>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -22,10 +24,16 @@ pub(crate) struct RaftThread {
 impl RaftThread {
     pub(crate) fn start() -> std::io::Result<Self> {
         let (stop, stopped) = watch::channel(false);
+        if tasks::is_simulated() {
+            return Ok(Self { handle: None, stop, thread: Mutex::default() });
+        }
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
+        let handle = Some(runtime.handle().clone());
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
-            raise_priority();
+            if let Err(error) = tasks::set_niceness(RAFT_THREAD_NICE) {
+                tracing::info!(%error, "cannot raise the priority of the Raft thread");
+            }
             supervision::essential_blocking("raft", || runtime.block_on(until(stopped)));
             // openraft has already shut down, so cancel whatever is still running.
             runtime.shutdown_background();
@@ -33,17 +41,14 @@ impl RaftThread {
         Ok(Self { handle, stop, thread: Mutex::new(Some(thread)) })
     }
 
-    /// Runs `future` on the thread and waits for it, from any other runtime.
-    pub(crate) async fn run<T: Send + 'static>(
-        &self,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> Option<T> {
-        self.handle.spawn(future).await.ok()
-    }
-
     /// Runs `future` on the thread, at most until the thread is stopped.
-    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        self.handle.spawn(future);
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let _entered = self.handle.as_ref().map(Handle::enter);
+        tasks::spawn(name, future)
     }
 
     /// Ends the thread and waits for it. Calling it again does nothing.
@@ -68,11 +73,4 @@ impl Drop for RaftThread {
 async fn until(mut stopped: watch::Receiver<bool>) {
     // An error means that the owner is gone, which is a stop as well.
     drop(stopped.wait_for(|stopped| *stopped).await);
-}
-
-fn raise_priority() {
-    let own = rustix::thread::gettid();
-    if let Err(error) = rustix::process::setpriority_process(Some(own), RAFT_THREAD_NICE) {
-        tracing::info!(%error, "cannot raise the priority of the Raft thread");
-    }
 }

@@ -1,44 +1,36 @@
 //! Starts an election early if the leader's process has exited, and turns off the heartbeat timer
 //! while a manager is alone.
 
-use std::io::ErrorKind;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::any::Any;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
-use parking_lot::Mutex;
-use pki::NodeIdentity;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::machine::Machine;
-use crate::options::RaftTiming;
 use crate::raft_types::Types;
-use crate::store::RaftOf;
+use crate::store::Core;
 
 /// The last call that this manager accepted from a leader.
 #[derive(Clone)]
 pub(crate) struct LeaderCall {
     pub(crate) at: Instant,
-    /// The connection owns the caller's identity, so this is dangling once it has closed.
-    pub(crate) connection: Weak<NodeIdentity>,
+    /// Dangles once the connection has closed.
+    pub(crate) connection: Weak<dyn Any + Send + Sync>,
 }
 
 pub(crate) struct RaftTimers<M: Machine> {
-    pub(crate) raft: RaftOf<M>,
-    pub(crate) timing: RaftTiming,
-    pub(crate) last_heartbeat: Arc<Mutex<Option<LeaderCall>>>,
-    pub(crate) may_campaign: Arc<AtomicBool>,
+    pub(crate) core: Arc<Core<M>>,
 }
 
 impl<M: Machine> RaftTimers<M> {
     /// Runs until openraft stops.
     pub(crate) async fn run(self) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = self.core.raft.server_metrics();
         loop {
             let now = metrics.borrow_and_update().clone();
             // The metrics also change with every call from the leader.
@@ -58,7 +50,7 @@ impl<M: Machine> RaftTimers<M> {
     /// The caller restarts this when the role, vote or members change.
     async fn drive(&self, server: &RaftServerMetrics<Types>) {
         let is_alone = server.membership_config.nodes().all(|(id, _)| *id == server.id);
-        self.raft.runtime_config().tick(!is_alone);
+        self.core.raft.runtime_config().tick(!is_alone);
 
         match server.state {
             ServerState::Leader => std::future::pending().await,
@@ -67,16 +59,17 @@ impl<M: Machine> RaftTimers<M> {
     }
 
     async fn watch_leader(&self, server: &RaftServerMetrics<Types>) {
-        let period = self.timing.heartbeat();
+        let period = self.core.tuning.timing.heartbeat();
         let mut has_campaigned = false;
         loop {
-            let overdue_at = self.last_heartbeat.lock().as_ref().map(|it| it.at + period * 5 / 4);
+            let overdue_at =
+                self.core.last_heartbeat.lock().as_ref().map(|it| it.at + period * 5 / 4);
             let waits_until = overdue_at.filter(|at| *at > Instant::now());
             if let Some(at) = waits_until {
                 sleep_until(at).await;
                 continue;
             }
-            if !has_campaigned && !self.is_connected() && is_port_closed(server, period).await {
+            if !has_campaigned && !self.is_connected() && self.is_port_closed(server).await {
                 has_campaigned = true;
                 self.replace_leader(server).await;
             }
@@ -86,7 +79,7 @@ impl<M: Machine> RaftTimers<M> {
 
     /// A firewall may refuse new connections to a healthy leader, whose own then stays open.
     fn is_connected(&self) -> bool {
-        self.last_heartbeat.lock().as_ref().is_some_and(|it| it.connection.strong_count() > 0)
+        self.core.last_heartbeat.lock().as_ref().is_some_and(|it| it.connection.strong_count() > 0)
     }
 
     /// Stops waiting for the leader's lease, and campaigns.
@@ -98,23 +91,27 @@ impl<M: Machine> RaftTimers<M> {
         tracing::info!(raft.peer = leader, "the leader refuses connections; not waiting for it");
         // openraft drops the lease on every member that hears of a handover, whoever it is to.
         let handover = TransferLeaderRequest::new(server.vote, leader, None);
-        drop(self.raft.handle_transfer_leader(handover).await);
+        drop(self.core.raft.handle_transfer_leader(handover).await);
         // Each voter gives the others time to notice, and then they take turns.
         let earlier = server.membership_config.voter_ids().filter(|id| *id != leader);
         let turn = earlier.filter(|id| *id < server.id).count() as u32;
-        sleep(self.timing.heartbeat() / 8 + self.timing.heartbeat() / 2 * turn).await;
-        if self.may_campaign.load(Ordering::Relaxed) {
-            drop(self.raft.trigger().elect(true).await);
+        sleep(
+            self.core.tuning.timing.heartbeat() / 8
+                + self.core.tuning.timing.heartbeat() / 2 * turn,
+        )
+        .await;
+        if self.core.may_campaign.load(Ordering::Relaxed) {
+            drop(self.core.raft.trigger().elect(true).await);
         }
     }
-}
 
-/// Returns `true` if connections to the leader are refused, rather than slow or unanswered.
-async fn is_port_closed(server: &RaftServerMetrics<Types>, limit: Duration) -> bool {
-    let leader = server.current_leader.filter(|id| *id != server.id);
-    let Some(peer) = leader.and_then(|id| server.membership_config.get_node(&id)) else {
-        return false;
-    };
-    let connected = timeout(limit, TcpStream::connect(&peer.address)).await;
-    matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    /// Returns `true` if connections to the leader are refused, rather than slow or unanswered.
+    async fn is_port_closed(&self, server: &RaftServerMetrics<Types>) -> bool {
+        let leader = server.current_leader.filter(|id| *id != server.id);
+        let Some(peer) = leader.and_then(|id| server.membership_config.get_node(&id)) else {
+            return false;
+        };
+        let probe = self.core.dialer.is_port_closed(&peer.address);
+        timeout(self.core.tuning.timing.heartbeat(), probe).await == Ok(true)
+    }
 }

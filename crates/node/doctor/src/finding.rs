@@ -23,6 +23,7 @@ pub enum Check {
     CgroupPids,
     Storage,
     DiskSpace,
+    RaftStore,
     Firewall,
     Forwarding,
     Ports,

@@ -38,12 +38,13 @@ type Probe = fn(&DoctorOptions) -> Vec<Finding>;
 /// Runs every check. One that hangs or panics doesn't stop the others.
 #[must_use]
 pub fn examine(options: &DoctorOptions) -> Vec<Finding> {
-    let probes: [(Check, Probe); 10] = [
+    let probes: [(Check, Probe); 11] = [
         (Check::KernelVersion, |_| vec![kernel::version()]),
         (Check::KernelFeatures, |_| vec![kernel::features(), kernel::encryption(), kernel::ipv6()]),
         (Check::Cgroups, |_| kernel::cgroups()),
         (Check::Storage, |options| vec![storage::data_dir(&options.data_dir)]),
         (Check::DiskSpace, |options| vec![storage::space(options)]),
+        (Check::RaftStore, |options| Vec::from_iter(storage::raft_store(&options.data_dir))),
         (Check::Firewall, firewall::rules),
         (Check::Forwarding, |options| Vec::from_iter(firewall::forwarding(options))),
         (Check::Ports, ports::conflicts),

@@ -1,8 +1,9 @@
-//! Checks the file system of the data directory, which need not exist yet.
+//! Checks the data directory, which need not exist yet: its file system, and any Raft store.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
+use membership::{SwarmDir, Verification};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use runtime::host::{StorageMode, probe_storage, storage_mode};
 use runtime::{ContainerRuntime, DiskUsage};
@@ -83,6 +84,25 @@ pub(crate) fn space(options: &DoctorOptions) -> Finding {
         true => check.warning(message, "free some space, for example with `shoal system prune`"),
         false => check.ok(message),
     }
+}
+
+pub(crate) fn raft_store(data_dir: &Path) -> Option<Finding> {
+    let check = Check::RaftStore;
+    Some(match SwarmDir::new(data_dir).verify_log() {
+        Verification::NoLog => return None,
+        Verification::Intact => check.ok("the Raft log and its snapshot are intact"),
+        Verification::Damaged(reason) => check.error(
+            reason,
+            "follow the advice in `shoal info`; if it has none, run `systemctl restart shoal`, \
+             which repairs the store if possible",
+        ),
+        Verification::Locked => check.unchecked(
+            "with autolock, only the daemon can read the Raft store",
+            "run `shoal status`, which reports any damage that the daemon has found",
+        ),
+        Verification::Failed(_) if !is_root() => check.needs_root("verify the Raft store"),
+        Verification::Failed(reason) => check.unchecked(reason, "run `shoal doctor` again"),
+    })
 }
 
 fn nearest_existing(dir: &Path) -> &Path {

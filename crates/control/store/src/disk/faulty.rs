@@ -1,14 +1,16 @@
-//! An in-memory disk that simulates power loss.
+//! An in-memory disk that simulates power loss, failing operations and damage.
 //!
 //! Synced data and names survive a crash. Any part of the rest may or may not.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use base::IdGenerator;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use rustix::io::Errno;
 
 use super::{Disk, DiskFile};
 
@@ -23,8 +25,31 @@ struct Inner {
     contents: BTreeMap<u64, FileContent>,
     next: u64,
     operations_left: Option<u64>,
-    fail_syncs: bool,
+    has_died: bool,
+    failure: Option<Failure>,
     capacity: Option<u64>,
+    is_damaged: bool,
+    observer: Option<Observer>,
+}
+
+/// A series of operations that fail.
+#[derive(Clone, Copy)]
+pub(crate) struct Failure {
+    /// The number of operations that still succeed before it.
+    pub(crate) after: u64,
+    pub(crate) count: u64,
+    pub(crate) error: Errno,
+    /// Only syncs count and fail.
+    pub(crate) only_syncs: bool,
+}
+
+pub(crate) type Observer = Arc<dyn Fn(&FaultyDisk, DiskEvent) + Send + Sync>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskEvent {
+    /// A file was renamed or removed.
+    NameChanged,
+    Written,
 }
 
 #[derive(Clone)]
@@ -57,21 +82,99 @@ impl FaultyDisk {
         self.0.lock().operations_left = Some(count);
     }
 
+    /// `true` once an operation has failed because of [`Self::kill_after`].
+    pub(crate) fn has_died(&self) -> bool {
+        self.0.lock().has_died
+    }
+
+    pub(crate) fn fail(&self, failure: Failure) {
+        self.0.lock().failure = Some(failure);
+    }
+
     pub(crate) fn fail_syncs(&self) {
-        self.0.lock().fail_syncs = true;
+        self.fail(Failure { after: 0, count: u64::MAX, error: Errno::IO, only_syncs: true });
     }
 
     pub(crate) fn set_capacity(&self, bytes: Option<u64>) {
         self.0.lock().capacity = bytes;
     }
 
+    /// Makes all further operations succeed.
+    pub(crate) fn heal(&self) {
+        let mut inner = self.0.lock();
+        inner.operations_left.take_if(|left| *left > 0);
+        inner.failure = None;
+        inner.capacity = None;
+    }
+
+    /// The observer is called after each change.
+    pub(crate) fn observe(&self, observer: Option<Observer>) {
+        self.0.lock().observer = observer;
+    }
+
     /// Flips one bit of a file.
     pub(crate) fn damage(&self, name: &str, offset: usize) {
+        self.overwrite(name, offset..offset + 1, |byte| byte ^ 1);
+    }
+
+    pub(crate) fn zero(&self, name: &str, range: Range<usize>) {
+        self.overwrite(name, range, |_| 0);
+    }
+
+    /// Removes a file behind the store's back.
+    pub(crate) fn lose(&self, name: &str) {
         let mut inner = self.0.lock();
+        inner.is_damaged = true;
+        inner.change(NameChange::Remove(name.to_owned()));
+    }
+
+    /// `true` if this disk, or the one that it is a copy of, was ever damaged.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.0.lock().is_damaged
+    }
+
+    fn overwrite(&self, name: &str, range: Range<usize>, change: fn(u8) -> u8) {
+        let mut inner = self.0.lock();
+        inner.is_damaged = true;
         let id = inner.names[name];
         let content = inner.contents.get_mut(&id).unwrap();
-        content.volatile[offset] ^= 1;
-        content.durable[offset] ^= 1;
+        for bytes in [&mut content.volatile, &mut content.durable] {
+            bytes.iter_mut().take(range.end).skip(range.start).for_each(|it| *it = change(*it));
+        }
+    }
+
+    pub(crate) fn contents(&self) -> BTreeMap<String, Vec<u8>> {
+        let inner = self.0.lock();
+        let read = |id: &u64| inner.contents[id].volatile.clone();
+        inner.names.iter().map(|(name, id)| (name.clone(), read(id))).collect()
+    }
+
+    fn notify(&self, inner: MutexGuard<'_, Inner>, event: DiskEvent) {
+        let observer = inner.observer.clone();
+        drop(inner);
+        if let Some(observer) = observer {
+            observer(self, event);
+        }
+    }
+
+    /// Returns a new disk as the next process finds it, with the same page cache and failures.
+    pub(crate) fn restart(&self) -> Self {
+        let inner = self.0.lock();
+        let named = inner.name_changes.iter().filter_map(|change| match change {
+            NameChange::Set(_, id) => Some(id),
+            NameChange::Move(..) | NameChange::Remove(_) => None,
+        });
+        let ids = inner.durable_names.values().chain(named);
+        Self(Arc::new(Mutex::new(Inner {
+            names: inner.names.clone(),
+            durable_names: inner.durable_names.clone(),
+            name_changes: inner.name_changes.clone(),
+            contents: ids.map(|id| (*id, inner.contents[id].clone())).collect(),
+            operations_left: None,
+            has_died: false,
+            observer: None,
+            ..*inner
+        })))
     }
 
     pub(crate) fn used(&self) -> u64 {
@@ -104,6 +207,7 @@ impl FaultyDisk {
             durable_names,
             contents,
             next,
+            is_damaged: inner.is_damaged,
             ..Inner::default()
         })))
     }
@@ -111,14 +215,28 @@ impl FaultyDisk {
 
 impl Inner {
     fn step(&mut self) -> io::Result<()> {
+        self.step_as(false)
+    }
+
+    fn step_as(&mut self, is_sync: bool) -> io::Result<()> {
         match &mut self.operations_left {
-            None => Ok(()),
-            Some(0) => Err(io::Error::other("killed")),
-            Some(left) => {
-                *left -= 1;
-                Ok(())
+            None => {}
+            Some(0) => {
+                self.has_died = true;
+                return Err(io::Error::other("killed"));
             }
+            Some(left) => *left -= 1,
         }
+
+        match self.failure.as_mut().filter(|failure| is_sync || !failure.only_syncs) {
+            Some(failure) if failure.after > 0 => failure.after -= 1,
+            Some(failure) if failure.count > 0 => {
+                failure.count -= 1;
+                return Err(failure.error.into());
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     fn used(&self) -> u64 {
@@ -175,6 +293,10 @@ struct FaultyFile {
 }
 
 impl Disk for FaultyDisk {
+    fn create_dir(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut inner = self.0.lock();
         inner.step()?;
@@ -197,13 +319,17 @@ impl Disk for FaultyDisk {
         inner.step()?;
         inner.names.get(from).ok_or(io::ErrorKind::NotFound)?;
         inner.change(NameChange::Move(from.to_owned(), to.to_owned()));
+        self.notify(inner, DiskEvent::NameChanged);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut inner = self.0.lock();
         inner.step()?;
-        inner.change(NameChange::Remove(name.to_owned()));
+        if inner.names.contains_key(name) {
+            inner.change(NameChange::Remove(name.to_owned()));
+            self.notify(inner, DiskEvent::NameChanged);
+        }
         Ok(())
     }
 
@@ -215,7 +341,7 @@ impl Disk for FaultyDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut inner = self.0.lock();
-        inner.step()?;
+        inner.step_as(true)?;
         inner.durable_names = inner.names.clone();
         inner.name_changes.clear();
         Ok(())
@@ -253,18 +379,28 @@ impl DiskFile for FaultyFile {
         }
         put(&mut content.volatile, offset as usize, bytes);
         content.pending.push(Change::Write(offset, bytes.to_vec()));
+        self.disk.notify(inner, DiskEvent::Written);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut inner = self.disk.0.lock();
-        inner.step()?;
-        if inner.fail_syncs {
-            return Err(io::Error::other("sync failed"));
+        let stepped = inner.step_as(true);
+        if inner.has_died {
+            return stepped;
         }
+
+        // Linux counts the pages as clean even if writing them has failed. They can still be read,
+        // but no later sync writes them.
         let content = inner.contents.get_mut(&self.id).unwrap();
-        content.durable = content.volatile.clone();
-        content.pending.clear();
+        let pending = std::mem::take(&mut content.pending);
+        stepped?;
+        for change in pending {
+            match change {
+                Change::Write(offset, bytes) => put(&mut content.durable, offset as usize, &bytes),
+                Change::Len(len) => content.durable.resize(len as usize, 0),
+            }
+        }
         Ok(())
     }
 
@@ -280,6 +416,8 @@ impl DiskFile for FaultyFile {
         content.pending.push(Change::Len(len));
         Ok(())
     }
+
+    fn drop_cache(&self) {}
 }
 
 fn put(bytes: &mut Vec<u8>, offset: usize, part: &[u8]) {

@@ -70,7 +70,8 @@ impl StoreBuilder<Types, LogStore, StateMachine<Nothing>, Arc<FaultyDisk>> for B
         let wal = Wal::open(disk.clone(), key.clone(), options, Box::new(|_| {})).unwrap();
         let (progress, _) = AppliedIndex::open(&*disk, 0);
         let applier = Applier::start(Nothing, Box::new(|_| {}), progress).unwrap();
-        let snapshots = SnapshotStore::open(Arc::new((*shared).clone()), key).unwrap();
+        let snapshots = SnapshotStore::new(Arc::new((*shared).clone()), key);
+        snapshots.load_newest().unwrap();
         let machine = StateMachine::open(applier, snapshots, Halt::new()).await.unwrap();
         Ok((shared, LogStore::new(wal, None), machine))
     }

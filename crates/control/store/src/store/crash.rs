@@ -104,9 +104,53 @@ async fn a_failed_sync_stops_the_manager_with_the_reason() {
     let index = store.propose(vec![1; 7]).await.unwrap();
     disk.fail_syncs();
     let rejected = store.propose(vec![1; 8]).await;
+    assert!(matches!(rejected, Err(ProposeError::Unknown)), "{rejected:?}");
+    let rejected = store.propose(vec![1; 9]).await;
     assert!(matches!(rejected, Err(ProposeError::Halted(_))), "{rejected:?}");
     let reason = store.halted().borrow().clone().unwrap();
-    assert!(reason.contains("sync failed"), "{reason}");
+    assert!(reason.contains("Input/output error"), "{reason}");
     assert_eq!(store.view().0.get(&index), Some(&7));
+    store.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_store_survives_the_loss_of_all_its_files() {
+    let mut random = IdGenerator::new(1);
+    let disk = FaultyDisk::new();
+    let store = open(&disk).await.unwrap();
+    work(&store, &mut random, &mut BTreeMap::new()).await;
+    let expected = store.view();
+
+    disk.contents().keys().for_each(|name| disk.lose(name));
+    store.heal().await;
+    store.shutdown().await;
+
+    let store = open(&disk.crash(&mut random)).await.unwrap();
+    store.leadership().wait_for(|now| now.ready).await.unwrap();
+    assert_eq!(store.view(), expected);
+    store.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_raft_id_without_its_log_is_damage() {
+    let disk = FaultyDisk::new();
+    open(&disk).await.unwrap().shutdown().await;
+
+    let names = disk.contents().into_keys();
+    names.filter(|name| name != crate::identity::FILE).for_each(|name| disk.lose(&name));
+    assert!(open(&disk).await.is_err_and(|error| error.is_damage()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repair_is_still_reported_after_restarts() {
+    let disk = FaultyDisk::new();
+    let mut store = open(&disk).await.unwrap();
+    store.announce("a file was written again".to_owned());
+
+    for _ in 0..2 {
+        store.shutdown().await;
+        store = open(&disk).await.unwrap();
+        assert_eq!(store.health().warning(), Some("a file was written again"));
+    }
     store.shutdown().await;
 }

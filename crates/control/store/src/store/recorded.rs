@@ -13,7 +13,7 @@ use pki::{CertificateRole, CertificateSubject, DataKey, NodeKey, NodeTls, RootCa
 
 use crate::disk::RealDisk;
 use crate::wal::{WalError, WalOptions};
-use crate::{ApplyHalt, Machine, OpenError, RaftStore, StoreOptions, StoreTuning, identity};
+use crate::{ApplyHalt, Machine, OpenError, RaftStore, StoreOptions, StoreTuning};
 
 /// Length of each entry's payload, by index.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -55,7 +55,7 @@ pub(super) const SMALL: WalOptions =
     WalOptions { segment_bytes: 16 * 1024, reserve_bytes: 1_024, cache_bytes_max: 4_096 };
 const RAFT_ID: u64 = 0x5A5A;
 
-pub(super) fn options(dir: &Path) -> StoreOptions<Lengths> {
+pub(crate) fn tls() -> Arc<NodeTls> {
     let node = Id::from_u128(11).unwrap();
     let cluster = Id::from_u128(22).unwrap();
     let root = RootCa::generate(wall_now()).unwrap();
@@ -63,7 +63,12 @@ pub(super) fn options(dir: &Path) -> StoreOptions<Lengths> {
     let subject = CertificateSubject { node, role: CertificateRole::Manager, cluster };
     let expiry = Millis::from_secs(7_200);
     let issued = root.issue(&key.signing_request().unwrap(), &subject, expiry, wall_now()).unwrap();
-    let tls = NodeTls::new(&key, &issued.chain_pem, &root.certificate_pem()).unwrap();
+    NodeTls::new(&key, &issued.chain_pem, &root.certificate_pem()).unwrap()
+}
+
+pub(super) fn options(dir: &Path) -> StoreOptions<Lengths> {
+    let tls = tls();
+    let node = tls.identity().node;
     StoreOptions {
         dir: dir.to_owned(),
         key: DataKey::from_bytes([0x11; 32]),
@@ -84,10 +89,7 @@ pub(super) fn options(dir: &Path) -> StoreOptions<Lengths> {
 
 async fn record(dir: &Path) {
     let disk = Arc::new(RealDisk::open(dir).unwrap());
-    let options = options(dir);
-    let cluster = options.tls.identity().cluster;
-    identity::check_or_create(dir, RAFT_ID, options.node, cluster).unwrap();
-    let store = RaftStore::open_on(disk, SMALL, options).await.unwrap();
+    let store = RaftStore::open_on(disk, SMALL, options(dir)).await.unwrap();
     store.bootstrap().await.unwrap();
     for len in 0..50 {
         store.propose(vec![b'r'; len * 20]).await.unwrap();
@@ -113,14 +115,20 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
 }
 
-/// Checks that a start and a forced new cluster both refuse the directory, and change no file.
+/// Checks that a start, a verification and a recovery find the damage, and change no file.
 async fn assert_refused(dir: &Path, is_expected: fn(&OpenError) -> bool) {
     let before = contents(dir);
 
     let started = RaftStore::open(options(dir)).await.map(drop);
-    let forced = crate::force_new_cluster(options(dir), |view, _| view.clone()).await;
+    let key = options(dir).key;
+    let verified = crate::verify_store(dir, &key);
+    let recovered = crate::recover(dir, &key, Lengths::default());
+    let without_loss = recovered.as_ref().is_ok_and(|it| it.loss.is_none());
+    assert!(!without_loss, "a recovery has missed the damage");
 
-    for error in [started.unwrap_err(), forced.unwrap_err()] {
+    for error in
+        [started.err(), verified.err()].map(Option::unwrap).into_iter().chain(recovered.err())
+    {
         assert!(is_expected(&error) && error.is_damage(), "{error}");
     }
     assert!(contents(dir) == before, "a file has changed");
@@ -152,7 +160,8 @@ async fn a_snapshot_that_ends_before_the_log_begins_is_refused() {
     std::fs::remove_file(dir.path().join(name)).unwrap();
 
     let earlier = tempfile::tempdir().unwrap();
-    crate::seed_store(options(earlier.path()), Lengths::default(), 9).await.unwrap();
+    crate::seed_store(&options(earlier.path()), &Lengths::default(), 9).unwrap();
+    RaftStore::open(options(earlier.path())).await.unwrap().shutdown().await;
     for (path, bytes) in contents(earlier.path()) {
         if path.extension().is_some_and(|extension| extension == "snap") {
             std::fs::write(dir.path().join(path.file_name().unwrap()), bytes).unwrap();
@@ -171,6 +180,23 @@ async fn a_damaged_snapshot_is_refused_before_the_log_is_rewritten() {
     std::fs::write(path, bytes).unwrap();
 
     assert_refused(dir.path(), |error| matches!(error, OpenError::DamagedSnapshot(_))).await;
+}
+
+#[tokio::test]
+async fn a_sole_voter_notices_a_lost_end_in_files_without_a_recorded_end() {
+    let dir = tempfile::tempdir().unwrap();
+    record(dir.path()).await;
+    std::fs::remove_file(dir.path().join("synced")).unwrap();
+    crate::verify_store(dir.path(), &options(dir.path()).key).unwrap();
+
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|it| it == "wal");
+    let newest = contents(dir.path()).into_keys().rfind(is_segment).unwrap();
+    let mut bytes = std::fs::read(&newest).unwrap();
+    let first_commit_end = 512 + 96;
+    bytes[first_commit_end..].fill(0);
+    std::fs::write(newest, bytes).unwrap();
+
+    assert_refused(dir.path(), |error| matches!(error, OpenError::LostEnd { .. })).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

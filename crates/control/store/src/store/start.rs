@@ -1,166 +1,248 @@
-//! Starts openraft, its server and the tasks that watch it, on the Raft thread.
+//! Opens a store's files, and starts openraft, its server and the tasks that watch it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
-use pki::DivertedConnection;
-use supervision::essential;
-use tokio::sync::{mpsc, watch};
-use tonic::service::interceptor::InterceptedService;
-use wire::raft_v1::raft_server::RaftServer;
+use parking_lot::Mutex;
+use pki::{DataKey, ProtocolDivert};
+use tokio::sync::watch;
 
-use super::RaftOf;
+use super::{Core, Inner, RaftOf};
 use crate::applied_index::AppliedIndex;
-use crate::client::{ClientFactory, PROTOCOL};
+use crate::apply::Applier;
+use crate::client::ClientFactory;
+use crate::contradiction::Contradiction;
 use crate::disk::Disk;
 use crate::disk_monitor::{DiskMonitor, DiskSpace};
 use crate::errors::OpenError;
+use crate::files::{self, VerifiedFiles};
 use crate::halt::Halt;
+use crate::identity::{self, Owner};
 use crate::leadership::{self, RaftLeadership};
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::limits::ADDRESS_BYTES_MAX;
 use crate::log_store::LogStore;
 use crate::machine::Machine;
-use crate::options::StoreTuning;
-use crate::raft_types::{LogId, Types};
+use crate::options::{StoreOptions, StoreTuning};
+use crate::raft_types::{LogId, Peer, Types};
 use crate::server::RaftService;
 use crate::snapshot::SnapshotStore;
-use crate::snapshot_trigger;
 use crate::state_machine::StateMachine;
+use crate::thread::RaftThread;
 use crate::timers::RaftTimers;
-use crate::wal::Wal;
+use crate::transport::{Dialer, Listener};
+use crate::wal::{Wal, WalOptions};
+use crate::write_queue::WriteQueue;
+use crate::{compare, scrub, seed, snapshot_trigger, tasks};
 
-const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-const FRAME_BYTES: u32 = 256 * 1024;
-
-/// The parts that are made before the raft thread takes them over.
-pub(super) struct Parts<M: Machine> {
-    pub(super) raft_id: u64,
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) wal: Wal,
-    pub(super) snapshots: SnapshotStore,
-    pub(super) machine: StateMachine<M>,
-    pub(super) progress: AppliedIndex,
-    /// The last entry that was visible to readers before the restart.
-    pub(super) last_served: Option<LogId>,
-    pub(super) network: ClientFactory,
-    pub(super) tuning: StoreTuning,
-    pub(super) halt: Halt,
-    pub(super) diverted: mpsc::Receiver<DivertedConnection>,
-    pub(super) leadership: watch::Sender<RaftLeadership>,
-    pub(super) space: watch::Sender<DiskSpace>,
-    pub(super) may_lead: watch::Receiver<bool>,
-    pub(super) snapshot_entries: watch::Receiver<u64>,
+/// The disk and the network that a store runs on.
+pub(crate) struct Environment {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) wal_options: WalOptions,
+    pub(crate) dialer: Arc<dyn Dialer>,
+    pub(crate) listener: Box<dyn Listener>,
+    /// Feeds the listener.
+    pub(crate) divert: ProtocolDivert,
 }
 
-impl<M: Machine> Parts<M> {
-    /// Runs on the raft thread: everything that is spawned here stays there.
-    pub(super) async fn start(self) -> Result<RaftOf<M>, OpenError> {
-        let config = Arc::new(
-            self.tuning
-                .config()
-                .map_err(|error| OpenError::Timing { reason: error.to_string() })?,
-        );
-        let tls = Arc::clone(&self.network.tls);
-        let mut log = LogStore::new(self.wal.clone(), self.last_served);
-        let read = |error: std::io::Error| OpenError::Raft { reason: error.to_string() };
-        let end = log.get_log_state().await.map_err(read)?.last_log_id;
-        let opening = self.machine.opening();
-        let raft = Raft::new(self.raft_id, config, self.network, log, self.machine)
-            .await
-            .map_err(|fatal| OpenError::Raft { reason: fatal.to_string() })?;
+/// Starts the store, with openraft and all tasks on a new thread.
+pub(super) async fn start<M: Machine>(
+    environment: Environment,
+    options: StoreOptions<M>,
+) -> Result<Inner<M>, OpenError> {
+    if options.address.len() > ADDRESS_BYTES_MAX {
+        return Err(OpenError::Address);
+    }
+    let Environment { disk, wal_options, dialer, listener, divert } = environment;
+    let owner = Owner::of(&options);
+    let StoreOptions { key, node, address, machine, on_apply, tuning, .. } = options;
+
+    let halt = Halt::new();
+    let files = open_files(&disk, &key, wal_options, &owner, &halt)?;
+    let (progress, last_served) = AppliedIndex::open(&*disk, files.wal.range().1);
+    let applier = Applier::start(machine, on_apply, progress.clone()).map_err(OpenError::Thread)?;
+    let machine = StateMachine::open(applier.clone(), files.snapshots.clone(), halt.clone())
+        .await
+        .map_err(OpenError::Snapshot)?;
+
+    let peer = Peer { node: node.as_u128(), address };
+    let parts = Parts { owner, peer, tuning, dialer, disk, key, files, progress, halt };
+    let thread = RaftThread::start().map_err(OpenError::Thread)?;
+    let starting = thread.spawn("raft-start", parts.start(machine, last_served, listener));
+    let core = starting.await.map_err(|_| OpenError::Panicked)??;
+    if let Err(error) = core.health.load_notice(&*core.disk) {
+        tracing::warn!(%error, "cannot read the record of the last repair");
+    }
+
+    // These loops end when the store halts. That is reported, and a restart would not help.
+    let (leadership_tx, leadership) = watch::channel(RaftLeadership::default());
+    thread.spawn("raft-leadership", leadership::watch_metrics(Arc::clone(&core), leadership_tx));
+    let (space_tx, space) = watch::channel(DiskSpace::Enough);
+    let (may_lead, may_lead_rx) = watch::channel(true);
+    let monitor = DiskMonitor { core: Arc::clone(&core), space_tx, may_lead: may_lead_rx };
+    thread.spawn("raft-disk", monitor.run());
+    thread.spawn("raft-timers", RaftTimers { core: Arc::clone(&core) }.run());
+    let (snapshot_entries, entries_rx) = watch::channel(tuning.snapshot_entries);
+    thread.spawn("raft-snapshots", snapshot_trigger::run(core.raft.clone(), entries_rx));
+    let (writes, forwarding) = WriteQueue::new(core.raft.clone());
+    thread.spawn("proposals", forwarding);
+    thread.spawn("raft-checks", run_checks(Arc::clone(&core)));
+
+    Ok(Inner {
+        core,
+        writes,
+        applier,
+        leadership,
+        space,
+        may_lead,
+        snapshot_entries,
+        divert,
+        thread,
+    })
+}
+
+struct OpenFiles {
+    wal: Wal,
+    snapshots: SnapshotStore,
+    has_damaged_snapshot: bool,
+}
+
+/// Changes no file unless all of them pass verification.
+fn open_files(
+    disk: &Arc<dyn Disk>,
+    key: &DataKey,
+    options: WalOptions,
+    owner: &Owner,
+    halt: &Halt,
+) -> Result<OpenFiles, OpenError> {
+    let has_owner = identity::check(&**disk, owner)?;
+    seed::finish(disk, key, options)?;
+    files::check_not_condemned(&**disk)?;
+    let VerifiedFiles { log, snapshots, skipped } =
+        VerifiedFiles::read(disk, key, options.cache_bytes_max)?;
+
+    // A daemon that was killed may have renamed a file without making that durable.
+    disk.sync_dir().map_err(|source| OpenError::dir(&**disk, source))?;
+    if !has_owner {
+        identity::begin_creation(&**disk, owner)?;
+    }
+    seed::remove_abandoned(&**disk)?;
+
+    let halt = halt.clone();
+    let on_poison = Box::new(move |reason| drop(halt.stop(reason)));
+    let wal = Wal::resume(Arc::clone(disk), key.clone(), options, log, on_poison)?;
+    identity::finish_creation(&**disk).map_err(|source| OpenError::dir(&**disk, source))?;
+    Ok(OpenFiles { wal, snapshots, has_damaged_snapshot: skipped.is_some() })
+}
+
+/// The parts that are made before the Raft thread takes them over.
+struct Parts {
+    owner: Owner,
+    peer: Peer,
+    tuning: StoreTuning,
+    dialer: Arc<dyn Dialer>,
+    disk: Arc<dyn Disk>,
+    key: DataKey,
+    files: OpenFiles,
+    progress: AppliedIndex,
+    halt: Halt,
+}
+
+impl Parts {
+    /// Runs on the Raft thread: everything that is spawned here stays there. `last_served` is the
+    /// last entry that was visible to readers before the restart.
+    async fn start<M: Machine>(
+        self,
+        machine: StateMachine<M>,
+        last_served: Option<LogId>,
+        listener: Box<dyn Listener>,
+    ) -> Result<Arc<Core<M>>, OpenError> {
+        let Self { owner, peer, tuning, dialer, disk, key, files, progress, halt } = self;
+        let config = tuning.config().map_err(|it| OpenError::Timing { reason: it.to_string() })?;
+        let network = ClientFactory {
+            own: owner.raft_id,
+            dialer: Arc::clone(&dialer),
+            timing: tuning.timing,
+            reversion: Arc::default(),
+            scrub_requests: Arc::default(),
+            metrics: Arc::default(),
+        };
+        let mut log = LogStore::new(files.wal.clone(), last_served);
+        let state = log.get_log_state().await;
+        let end = state.map_err(|it| OpenError::Raft { reason: it.to_string() })?.last_log_id;
+
+        let opening = machine.opening();
+        let health = machine.health.clone();
+        let history = Arc::clone(&machine.history);
+        let checkpoints = machine.checkpoints.clone();
+        let raft = Raft::new(owner.raft_id, Arc::new(config), network.clone(), log, machine).await;
+        let raft = raft.map_err(|fatal| OpenError::Raft { reason: fatal.to_string() })?;
         opening.store(false, Ordering::Relaxed);
-        if self.halt.reason().is_some() {
+        network.metrics.get_or_init(|| raft.metrics());
+        if halt.reason().is_some() {
             drop(raft.shutdown().await);
         }
-        tokio::spawn(essential(
-            "raft-catch-up",
-            wait_until_caught_up(raft.clone(), end, self.progress.clone()),
-        ));
-        wait_for_membership(&raft, self.tuning).await;
-        let last_leader_contact = Arc::default();
-        let timers = RaftTimers {
-            raft: raft.clone(),
-            timing: self.tuning.timing,
-            last_heartbeat: Arc::default(),
-            may_campaign: Arc::new(AtomicBool::new(true)),
-        };
-        let server = RaftService {
-            own: self.raft_id,
-            raft: raft.clone(),
-            halt: self.halt.clone(),
-            snapshots: self.snapshots,
-            receptions: AtomicU64::new(0),
-            last_leader_contact: Arc::clone(&last_leader_contact),
-            lease: self.tuning.timing.election_max() * 2,
-            last_heartbeat: Arc::clone(&timers.last_heartbeat),
-        };
-        serve(server, self.diverted, &tls, self.tuning)?;
-        let watching = leadership::watch_metrics(
-            raft.clone(),
-            self.tuning.timing,
-            self.halt,
-            Arc::clone(&last_leader_contact),
-            self.leadership,
-        );
-        // These loops end when the store halts. That is reported, and a restart would not help.
-        tokio::spawn(essential("raft-leadership", watching));
-        let space = DiskMonitor {
-            raft: raft.clone(),
-            disk: self.disk,
-            wal: self.wal,
-            progress: self.progress,
-            tuning: self.tuning,
-            space_tx: self.space,
-            may_lead: self.may_lead,
-            may_campaign: Arc::clone(&timers.may_campaign),
-            last_leader_contact,
-        };
-        tokio::spawn(essential("raft-disk", space.run()));
-        tokio::spawn(essential("raft-timers", timers.run()));
-        tokio::spawn(essential(
-            "raft-snapshots",
-            snapshot_trigger::run(raft.clone(), self.snapshot_entries),
-        ));
-        Ok(raft)
+        tasks::spawn("raft-catch-up", wait_until_caught_up(raft.clone(), end, progress.clone()));
+        wait_for_membership(&raft, tuning).await;
+
+        if files.has_damaged_snapshot {
+            network.scrub_requests.notify_one();
+        }
+        let core = Arc::new(Core {
+            raft,
+            raft_id: owner.raft_id,
+            peer,
+            owner,
+            tuning,
+            dialer,
+            disk,
+            key,
+            wal: files.wal,
+            snapshots: files.snapshots,
+            progress,
+            last_leader_contact: Mutex::default(),
+            last_heartbeat: Mutex::default(),
+            may_campaign: AtomicBool::new(true),
+            halt,
+            contradiction: Contradiction::new(Arc::clone(&history), health.clone()),
+            health,
+            history,
+            checkpoints,
+            reversion: network.reversion,
+            scrub_requests: network.scrub_requests,
+            scrub_turn: tokio::sync::Mutex::default(),
+            repair_turn: Mutex::default(),
+        });
+
+        let served = Arc::clone(&core);
+        let accept = move |caller| Box::new(RaftService { core: Arc::clone(&served), caller }) as _;
+        listener.serve(Arc::new(accept))?;
+        Ok(core)
     }
 }
 
-/// Serves the connections from other managers.
-fn serve<M: Machine>(
-    server: RaftService<M>,
-    diverted: mpsc::Receiver<DivertedConnection>,
-    tls: &Arc<pki::NodeTls>,
-    tuning: StoreTuning,
-) -> Result<(), OpenError> {
-    let server = RaftServer::new(server)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    // The handlers check the caller too, but only after its whole message has been buffered.
-    let server = InterceptedService::new(server, |request| {
-        crate::server::manager(&request)?;
-        Ok(request)
-    });
-    let incoming = pki::diverted_stream(diverted, tls, PROTOCOL)?;
-    let keep_alive = tuning.timing.keep_alive();
-    let serving = tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(keep_alive))
-        .http2_keepalive_timeout(Some(keep_alive))
-        .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES)
-        .max_concurrent_streams(pki::limits::STREAMS_PER_CONNECTION_MAX)
-        .add_service(server)
-        .serve_with_incoming(incoming);
-    // The thread owns these tasks: they end with it.
-    tokio::spawn(essential("raft-server", async move {
-        if let Err(error) = serving.await {
-            supervision::fail("raft-server", &base::chain(&error));
+/// Checks the files and the state until the store halts, and then stops openraft too.
+async fn run_checks<M: Machine>(core: Arc<Core<M>>) {
+    let mut halted = core.halt.watch();
+    tokio::select! {
+        biased;
+        _ = halted.wait_for(Option::is_some) => {}
+        () = scrub::run(Arc::clone(&core)) => {}
+        () = compare::run(Arc::clone(&core)) => {}
+    }
+
+    let shutdown = async { drop(core.raft.shutdown().await) };
+    let diagnosis = async {
+        // A damaged entry stops openraft when it is read, and a restart would fail too.
+        if !core.halt.is_closed()
+            && let Some(damage) = scrub::verify(&core).await.err().and_then(|it| it.damage())
+        {
+            core.health.report(damage);
         }
-    }));
-    Ok(())
+    };
+    futures::future::join(shutdown, diagnosis).await;
 }
 
 /// Waits for openraft's first metrics, so that the members are known as soon as the store is open.

@@ -72,12 +72,14 @@ impl Header {
         if &bytes[..8] != MAGIC {
             return Err(HeaderError::Magic);
         }
+        // If the checksum fits our own format, the damage is in the format number.
         let format = u16::from_le_bytes([bytes[8], bytes[9]]);
-        if format != FORMAT {
-            return Err(HeaderError::Format(format));
-        }
-        if read_u32(bytes, 60) != crc32c::crc32c(&bytes[..60]) {
-            return Err(HeaderError::Checksum);
+        let mut as_own = *bytes;
+        as_own[8..10].copy_from_slice(&FORMAT.to_le_bytes());
+        match (format == FORMAT, read_u32(bytes, 60) == crc32c::crc32c(&as_own[..60])) {
+            (true, true) => {}
+            (false, false) if format > FORMAT => return Err(HeaderError::Format(format)),
+            _ => return Err(HeaderError::Checksum),
         }
         let previous = match read_u64(bytes, 20) {
             u64::MAX => Previous::None,
@@ -401,6 +403,9 @@ mod tests {
             assert_eq!(Header::decode(&bytes), Ok(header));
             let mut newer = bytes;
             newer[8] = 2;
+            assert_eq!(Header::decode(&newer), Err(HeaderError::Checksum));
+            let checksum = crc32c::crc32c(&newer[..60]);
+            newer[60..].copy_from_slice(&checksum.to_le_bytes());
             assert_eq!(Header::decode(&newer), Err(HeaderError::Format(2)));
             let mut damaged = bytes;
             damaged[30] ^= 1;

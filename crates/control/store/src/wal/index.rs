@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::disk::DiskFile;
 
-use super::WalError;
 use super::format::{Cipher, FRAME_HEAD_BYTES, Record};
+use super::{WalError, WalOptions};
 
 /// The position of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +46,8 @@ pub(crate) struct Index {
     cache_bytes_max: usize,
     live_bytes: usize,
     tickets: u64,
+    /// The highest end before any truncation.
+    highest_end: u64,
     pub(crate) segments: BTreeMap<u64, Segment>,
     pub(crate) vote: Option<Bytes>,
     pub(crate) purged: Option<(u64, Bytes)>,
@@ -61,6 +63,7 @@ impl Index {
             cache_bytes_max,
             live_bytes: 0,
             tickets: 0,
+            highest_end: 0,
             segments: BTreeMap::new(),
             vote: None,
             purged: None,
@@ -70,6 +73,15 @@ impl Index {
     /// First live entry and the one after the last; equal when there is none.
     pub(crate) fn range(&self) -> (u64, u64) {
         (self.first, self.first + self.slots.len() as u64)
+    }
+
+    /// The highest end of [`Self::range`] since the last reset.
+    pub(crate) fn highest_end(&self) -> u64 {
+        self.highest_end.max(self.range().1)
+    }
+
+    pub(crate) fn reset_highest_end(&mut self) {
+        self.highest_end = 0;
     }
 
     /// Bytes of all live entries.
@@ -108,9 +120,9 @@ impl Index {
         }
     }
 
-    /// Records where an entry was rewritten.
+    /// Records where an entry was rewritten, unless an unwritten one has replaced it meanwhile.
     pub(crate) fn replace_position(&mut self, index: u64, place: FramePosition) {
-        if let Some(slot) = self.slot(index) {
+        if let Some(slot) = self.slot(index).filter(|slot| slot.position.is_some()) {
             slot.position = Some(place);
         }
     }
@@ -131,6 +143,7 @@ impl Index {
 
     /// Forgets the entries from `from` on.
     pub(crate) fn truncate(&mut self, from: u64) {
+        self.highest_end = self.highest_end();
         while self.range().1 > from.max(self.first) {
             let slot = self.slots.pop_back();
             self.forget(slot);
@@ -164,6 +177,25 @@ impl Index {
             (None, Some(place)) => self.read_at(index, place).map(Some),
             (None, None) => unreachable!("an entry without a place is in memory"),
         }
+    }
+
+    /// Returns the entries before `end`, if all are on disk and they fill less than half a segment.
+    pub(crate) fn read_for_rewrite(
+        &self,
+        end: u64,
+        options: WalOptions,
+    ) -> Result<Option<Vec<(u64, Bytes)>>, WalError> {
+        let written = self.slots.iter().take_while(|slot| slot.position.is_some()).count() as u64;
+        let frame_bytes = self.slots.len() * 64 + self.live_bytes;
+        if end > self.first + written || frame_bytes as u64 >= options.segment_bytes / 2 {
+            return Ok(None);
+        }
+
+        let mut entries = Vec::new();
+        for index in self.first..end {
+            entries.extend(self.read(index)?.map(|bytes| (index, bytes)));
+        }
+        Ok(Some(entries))
     }
 
     /// Size of the entry at `index` without reading it.

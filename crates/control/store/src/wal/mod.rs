@@ -5,7 +5,10 @@
 
 pub(crate) mod format;
 pub(crate) mod index;
+mod intact_runs;
 mod replay;
+mod segment;
+mod synced_end;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -13,22 +16,27 @@ mod writer;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use format::{Previous, Record};
-use index::Index;
+use format::{DATA_OFFSET, Previous, Record};
+use index::{Index, Segment};
 use interfaces::Latencies;
 use parking_lot::{Mutex, MutexGuard};
 use pki::DataKey;
-use writer::{Start, WriteRequest, Writer};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
+use writer::{Command, Start, WriteRequest, Writer};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, is_bad_block};
 use crate::limits::{CACHE_BYTES_MAX, SEGMENT_BYTES, SEGMENT_RESERVE_BYTES, WRITER_QUEUE_MAX};
+use crate::record_file::RecordFile;
+use crate::tasks::{self, LoopThread};
 
+pub(crate) use intact_runs::intact_runs;
 pub(crate) use replay::{ReplayedLog, replay};
+pub(crate) use segment::{create, reserve_segment};
+pub(crate) use synced_end::LogPosition;
 pub(crate) use writer::Completion;
 
 /// Sizes of the log.
@@ -66,7 +74,7 @@ pub enum WalError {
     Corrupt { path: PathBuf, offset: u64, reason: String },
     /// A segment with entries that no snapshot covers is gone: put the file back, or replace this
     /// manager.
-    #[error("{0} is missing; if you have a copy of this file, put it back and restart the daemon")]
+    #[error("{0} is missing")]
     Missing(PathBuf),
     /// Another version wrote it: run that version.
     #[error("{path} cannot be read by this version: {reason}")]
@@ -95,6 +103,19 @@ pub enum WalError {
 }
 
 impl WalError {
+    /// `true` if the files have lost data, so that trying again won't help.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Corrupt { .. } | Self::Missing(_) | Self::Key(_) | Self::Order { .. } => true,
+            Self::Io { action, source, .. } => *action == "read" && is_bad_block(source),
+            _ => false,
+        }
+    }
+
+    fn newer(path: PathBuf, error: &dyn std::error::Error) -> Self {
+        Self::Newer { path, reason: error.to_string() }
+    }
+
     fn io(action: &'static str, path: PathBuf, source: io::Error) -> Self {
         Self::Io { action, path, source }
     }
@@ -116,6 +137,10 @@ pub(crate) struct Shared {
     pub(crate) latencies: Arc<Latencies>,
     /// Bytes that entries may still take without a further segment.
     pub(crate) free_bytes: AtomicU64,
+    /// Some records are waiting for disk space.
+    is_stalled: AtomicBool,
+    written: Mutex<LogPosition>,
+    synced_end: RecordFile,
 }
 
 impl Shared {
@@ -138,22 +163,10 @@ impl Shared {
 /// The log; clones share it. What was queued is on disk when the last of them is dropped.
 #[derive(Clone)]
 pub(crate) struct Wal {
-    queue: SyncSender<WriteRequest>,
+    queue: mpsc::Sender<Command>,
     shared: Arc<Shared>,
-    _thread: Arc<ThreadGuard>,
-}
-
-/// Joins the writer when the last clone of the log is gone; its queue is closed by then.
-struct ThreadGuard(Option<JoinHandle<()>>);
-
-impl Drop for ThreadGuard {
-    fn drop(&mut self) {
-        if let Some(handle) = self.0.take()
-            && handle.join().is_err()
-        {
-            tracing::error!("log thread panicked");
-        }
-    }
+    /// Comes after the queue, because the thread only ends once that is closed.
+    _thread: Arc<LoopThread>,
 }
 
 impl Wal {
@@ -183,7 +196,8 @@ impl Wal {
                 .map_err(|source| WalError::io("remove", disk.path(&name), source))?;
         }
         let start = start(&disk, options, &mut replayed)?;
-        let ReplayedLog { index, .. } = replayed;
+        let ReplayedLog { mut index, .. } = replayed;
+        index.reset_highest_end();
         let shared = Arc::new(Shared {
             index: Mutex::new(index),
             poisoned: OnceLock::new(),
@@ -192,14 +206,15 @@ impl Wal {
             commits: AtomicU64::new(0),
             latencies: Arc::default(),
             free_bytes: AtomicU64::new(0),
+            is_stalled: AtomicBool::new(false),
+            written: Mutex::default(),
+            synced_end: RecordFile::open(&*disk, synced_end::KIND),
         });
-        let (queue, items) = sync_channel(WRITER_QUEUE_MAX);
+        let (queue, commands) = mpsc::channel(WRITER_QUEUE_MAX);
         let writer = Writer::open(disk, key, options, Arc::clone(&shared), start)?;
-        let thread = std::thread::Builder::new()
-            .name("log".to_owned())
-            .spawn(move || supervision::essential_blocking("raft-log", || writer.run(&items)))
+        let thread = LoopThread::start("raft-log", Box::pin(writer.run(commands)))
             .map_err(WalError::Thread)?;
-        Ok(Self { queue, shared, _thread: Arc::new(ThreadGuard(Some(thread))) })
+        Ok(Self { queue, shared, _thread: Arc::new(thread) })
     }
 
     /// Appends entries. They can be read at once, and are durable when `done` is called.
@@ -222,7 +237,7 @@ impl Wal {
             None => done(Ok(())),
         }
         for item in items {
-            self.send(item).await?;
+            self.send(Command::Write(item)).await?;
         }
         Ok(())
     }
@@ -243,7 +258,46 @@ impl Wal {
     /// Drops the entries up to `to`, which a durable snapshot covers.
     pub(crate) async fn purge(&self, to: u64, id: Bytes) -> Result<(), WalError> {
         self.shared.index().purge(to, id.clone());
-        self.send(WriteRequest { record: Record::Purge { to, id }, ticket: 0, done: None }).await
+        let record = Record::Purge { to, id };
+        self.send(Command::Write(WriteRequest { record, ticket: 0, done: None })).await
+    }
+
+    /// Tries to replace all segments with a new one that has the live entries. It does nothing if
+    /// they don't fit or can't be read, or if the disk is full.
+    pub(crate) async fn rewrite(&self) {
+        let (tried, done) = oneshot::channel();
+        if self.send(Command::Rewrite(tried)).await.is_ok() {
+            drop(done.await);
+        }
+    }
+
+    /// Writes what is queued, and then stops the log for all clones. Afterwards, another log may
+    /// use the directory.
+    pub(crate) async fn close(&self) {
+        let (closed, done) = oneshot::channel();
+        if self.send(Command::Close(closed)).await.is_ok() {
+            drop(done.await);
+        }
+    }
+
+    /// The end of the last commit.
+    pub(crate) fn written(&self) -> LogPosition {
+        *self.shared.written.lock()
+    }
+
+    /// The record of the log's end, which its owner should sync from time to time.
+    pub(crate) fn synced_end(&self) -> &RecordFile {
+        &self.shared.synced_end
+    }
+
+    /// The highest end of [`Self::range`] since the log was opened.
+    pub(crate) fn highest_end(&self) -> u64 {
+        self.shared.index().highest_end()
+    }
+
+    /// `true` if records are waiting for disk space, so that a vote would have to wait too.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.shared.is_stalled.load(Ordering::Relaxed)
     }
 
     /// The vote, when there is one.
@@ -309,24 +363,21 @@ impl Wal {
     }
 
     async fn write_durably(&self, record: Record) -> Result<(), WalError> {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let done: Completion = Box::new(move |result| drop(sender.send(result)));
-        self.send(WriteRequest { record, ticket: 0, done: Some(done) }).await?;
+        self.send(Command::Write(WriteRequest { record, ticket: 0, done: Some(done) })).await?;
         match receiver.await {
             Ok(result) => result.map_err(WalError::Poisoned),
             Err(_) => Err(self.stopped()),
         }
     }
 
-    async fn send(&self, item: WriteRequest) -> Result<(), WalError> {
-        let mut item = item;
-        loop {
-            match self.queue.try_send(item) {
-                Ok(()) => return Ok(()),
-                Err(TrySendError::Full(back)) => item = back,
-                Err(TrySendError::Disconnected(_)) => return Err(self.stopped()),
-            }
-            tokio::time::sleep(QUEUE_PAUSE).await;
+    async fn send(&self, command: Command) -> Result<(), WalError> {
+        // An `await` could yield even if there is room, and split one commit into several.
+        match self.queue.try_send(command) {
+            Ok(()) => Ok(()),
+            Err(TrySendError::Full(it)) => self.queue.send(it).await.map_err(|_| self.stopped()),
+            Err(TrySendError::Closed(_)) => Err(self.stopped()),
         }
     }
 
@@ -348,38 +399,50 @@ fn start(
     let vote = index.vote.clone();
     let purged = index.purged.clone();
     let older = std::mem::take(&mut replayed.segments);
-    let (first, end) = index.range();
-    let frames = (end - first) as usize * 64 + index.live_bytes();
-    if (frames as u64) < options.segment_bytes / 2 {
-        let mut entries = Vec::new();
-        for number in first..end {
-            entries.extend(index.read(number)?.map(|bytes| (number, bytes)));
-        }
+    if let Some(entries) = index.read_for_rewrite(index.range().1, options)? {
         return Ok(Start { vote, purged, older, previous: Previous::None, entries });
     }
     if let Some((newest, _)) = older.last()
         && let Some(segment) = index.segments.get(newest)
     {
-        let path = || disk.path(&segment.name);
-        segment
-            .file
-            .set_len(replayed.valid_to)
-            .and_then(|()| segment.file.sync())
-            .map_err(|source| WalError::io("cut", path(), source))?;
+        let synced = replayed.synced.map(|it| it.position).filter(|end| end.segment == *newest);
+        seal(segment, synced.map_or(DATA_OFFSET, |end| end.offset), replayed.valid_to)
+            .map_err(|source| WalError::io("cut", disk.path(&segment.name), source))?;
     }
     let previous = Previous::ValidTo(replayed.valid_to);
     Ok(Start { vote, purged, older, previous, entries: Vec::new() })
+}
+
+/// Makes a segment durable up to `valid_to`, before the next one vouches for that.
+///
+/// Frames after `synced_to` may be in the page cache only. If their sync has failed, Linux counts
+/// those pages as clean, and only writes them again if they are changed.
+fn seal(segment: &Segment, synced_to: u64, valid_to: u64) -> io::Result<()> {
+    let mut unsynced = vec![0; valid_to.saturating_sub(synced_to) as usize];
+    if !unsynced.is_empty() {
+        tasks::reached("unsynced end written again");
+        segment.file.read_exact_at(&mut unsynced, synced_to)?;
+        segment.file.write_all_at(&unsynced, synced_to)?;
+    }
+
+    segment.file.set_len(valid_to)?;
+    segment.file.sync()
+}
+
+/// `true` for the files that hold the log's contents, which excludes the spare.
+pub(crate) fn is_log_file(name: &str) -> bool {
+    sequence_of(name).is_some() || name == synced_end::KIND.name
 }
 
 fn segment_name(sequence: u64) -> String {
     format!("log-{sequence:016x}.wal")
 }
 
-fn sequence_of(name: &str) -> Option<u64> {
+pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".wal")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok()).flatten()
 }
 
-const SPARE: &str = "log-spare.wal";
+/// The file that becomes the next segment. Its contents don't matter.
+pub const SPARE: &str = "log-spare.wal";
 const SPARE_TMP: &str = "log-spare.tmp";
-const QUEUE_PAUSE: std::time::Duration = std::time::Duration::from_millis(1);

@@ -1,7 +1,8 @@
 //! Reads the log back at startup, and tells a torn write from corruption.
 //!
-//! Only the end of the newest segment may be torn, and only if no later commit follows the tear.
-//! Anything else would lose acknowledged entries, and is an error. Replay changes no file.
+//! Only the end of the newest segment may be torn, and only after the recorded end and if no later
+//! commit follows the tear. Anything else would lose acknowledged entries, and is an error. Replay
+//! changes no file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +12,11 @@ use pki::DataKey;
 use crate::disk::{Disk, DiskFile};
 
 use super::format::{
-    Cipher, DATA_OFFSET, FRAME_HEAD_BYTES, FrameError, HEADER_BYTES, Header, HeaderError, Previous,
-    Record, padded,
+    ALIGN, Cipher, DATA_OFFSET, FRAME_HEAD_BYTES, FrameError, FrameHeader, HEADER_BYTES, Header,
+    HeaderError, Previous, Record, RecordError, padded,
 };
 use super::index::{FramePosition, Index, Segment};
+use super::synced_end::{LogPosition, SyncedEnd};
 use super::{WalError, segment_name, sequence_of};
 
 /// Contents of the log's directory, as the replay has found them.
@@ -24,6 +26,7 @@ pub(crate) struct ReplayedLog {
     pub(crate) segments: Vec<(u64, Option<u64>)>,
     /// Up to where the newest segment is valid.
     pub(crate) valid_to: u64,
+    pub(crate) synced: Option<SyncedEnd>,
     /// Files that do not count any more.
     pub(crate) leftovers: Vec<String>,
 }
@@ -34,6 +37,9 @@ pub(crate) fn replay(
     key: &DataKey,
     cache_bytes_max: usize,
 ) -> Result<ReplayedLog, WalError> {
+    // This comes first, so that it isn't ahead of a log that is being written.
+    let synced = SyncedEnd::read(disk);
+
     let mut leftovers = Vec::new();
     let mut headers = BTreeMap::new();
     for name in disk.list().map_err(|source| WalError::io("list", disk.path(""), source))? {
@@ -45,7 +51,7 @@ pub(crate) fn replay(
     }
     let first = first_live_segment(&headers);
     leftovers.extend(headers.range(..first).map(|(sequence, _)| segment_name(*sequence)));
-    let mut state = ReplayedLog { leftovers, ..ReplayedLog::new(cache_bytes_max) };
+    let mut state = ReplayedLog { leftovers, synced, ..ReplayedLog::new(cache_bytes_max) };
     let counted: Vec<_> = headers.split_off(&first).into_iter().collect();
     for (position, (sequence, header)) in counted.iter().enumerate() {
         let bound = match counted.get(position + 1).map(|(_, next)| next.previous) {
@@ -61,6 +67,7 @@ pub(crate) fn replay(
         return Err(WalError::Missing(disk.path(&segment_name(first - 1))));
     }
     state.check_complete(disk)?;
+    state.check_reaches(disk, synced.map(|it| it.position))?;
     Ok(state)
 }
 
@@ -75,7 +82,7 @@ enum SegmentEnd {
 impl ReplayedLog {
     fn new(cache_bytes_max: usize) -> Self {
         let index = Index::new(cache_bytes_max);
-        Self { index, segments: Vec::new(), valid_to: 0, leftovers: Vec::new() }
+        Self { index, segments: Vec::new(), valid_to: 0, synced: None, leftovers: Vec::new() }
     }
 
     fn segment(
@@ -98,8 +105,7 @@ impl ReplayedLog {
             Segment { name: name.clone(), file: Arc::clone(&file), cipher: Arc::clone(&cipher) };
         self.index.segments.insert(sequence, segment);
         self.segments.push((sequence, None));
-        let mut walk =
-            FrameReader { cipher: &cipher, bytes: &bytes, offset: DATA_OFFSET, batch: 1 };
+        let mut walk = FrameReader::new(&cipher, &bytes);
         loop {
             let at = walk.offset;
             if matches!(bound, SegmentEnd::Exactly(end) if at >= end) {
@@ -107,10 +113,7 @@ impl ReplayedLog {
             }
             match walk.next() {
                 Ok((record, sealed)) => {
-                    let record = record.map_err(|error| WalError::Newer {
-                        path: disk.path(&name),
-                        reason: error.to_string(),
-                    })?;
+                    let record = record.map_err(|it| WalError::newer(disk.path(&name), &it))?;
                     self.record(record, FramePosition { segment: sequence, offset: at, sealed })?;
                 }
                 Err(FrameError::Key) => return Err(WalError::Key(disk.path(&name))),
@@ -119,20 +122,12 @@ impl ReplayedLog {
                     // be torn.
                     SegmentEnd::Torn if at > DATA_OFFSET && !walk.has_later_commit() => break,
                     SegmentEnd::Torn | SegmentEnd::Exactly(_) => {
-                        return Err(WalError::corrupt(
-                            disk.path(&name),
-                            at,
-                            "a committed record is damaged",
-                        ));
+                        return Err(WalError::corrupt(disk.path(&name), at, COMMIT_DAMAGED));
                     }
                 },
             }
         }
         self.valid_to = walk.offset;
-        if matches!(bound, SegmentEnd::Torn) {
-            // It may be in the page cache only, of a process that was killed before its sync.
-            file.sync().map_err(io("sync"))?;
-        }
         Ok(())
     }
 
@@ -172,6 +167,9 @@ impl ReplayedLog {
         }
 
         // The live segments have no entry whose index could reveal the gap.
+        if self.synced.is_some_and(|it| it.position == self.end() && it.entries_end > end) {
+            return Ok(false);
+        }
         for (sequence, header) in older {
             let mut leftover = Self::new(0);
             leftover.segment(disk, key, *sequence, header, SegmentEnd::Torn)?;
@@ -191,19 +189,47 @@ impl ReplayedLog {
         }
         Ok(())
     }
+
+    fn end(&self) -> LogPosition {
+        let segment = self.segments.last().map_or(0, |(sequence, _)| *sequence);
+        LogPosition { segment, offset: self.valid_to }
+    }
+
+    pub(crate) fn check_reaches(
+        &self,
+        disk: &dyn Disk,
+        synced: Option<LogPosition>,
+    ) -> Result<(), WalError> {
+        let found = self.end();
+        let Some(synced) = synced.filter(|synced| found < *synced) else { return Ok(()) };
+
+        crate::tasks::reached("lost end noticed");
+        let path = disk.path(&segment_name(synced.segment));
+        match found.segment == synced.segment {
+            true => Err(WalError::corrupt(path, self.valid_to, COMMIT_DAMAGED)),
+            false => Err(WalError::Missing(path)),
+        }
+    }
 }
 
-struct FrameReader<'a> {
+const COMMIT_DAMAGED: &str = "a committed record is damaged";
+
+#[derive(Clone)]
+pub(super) struct FrameReader<'a> {
     cipher: &'a Cipher,
     bytes: &'a [u8],
-    offset: u64,
+    pub(super) offset: u64,
     /// The commit that the next frame belongs to, or a later one.
     batch: u32,
 }
 
-impl FrameReader<'_> {
+impl<'a> FrameReader<'a> {
+    pub(super) fn new(cipher: &'a Cipher, bytes: &'a [u8]) -> Self {
+        Self { cipher, bytes, offset: DATA_OFFSET, batch: 1 }
+    }
+
     #[allow(clippy::type_complexity)]
-    fn next(&mut self) -> Result<(Result<Record, super::format::RecordError>, usize), FrameError> {
+    pub(super) fn next(&mut self) -> Result<(Result<Record, RecordError>, usize), FrameError> {
         let rest = self.bytes.get(self.offset as usize..).ok_or(FrameError::Invalid)?;
         let (plain, head) = self.cipher.take_frame(rest, self.offset)?;
         self.offset += padded(FRAME_HEAD_BYTES + head.sealed) as u64;
@@ -211,19 +237,31 @@ impl FrameReader<'_> {
         Ok((Record::decode(plain), head.sealed))
     }
 
+    /// Moves to the next valid frame, and returns its header.
+    pub(super) fn skip_damage(&mut self) -> Option<FrameHeader> {
+        // Most of a new segment is zeros, in which no frame begins.
+        const ZEROS: [u8; 512] = [0; 512];
+        loop {
+            let rest = self.bytes.get(self.offset as usize..).filter(|rest| !rest.is_empty())?;
+            if rest.starts_with(&ZEROS) {
+                self.offset += ZEROS.len() as u64;
+            } else if let Some(head) = self.cipher.check_frame(rest, self.offset) {
+                return Some(head);
+            } else {
+                self.offset += ALIGN;
+            }
+        }
+    }
+
     /// `true` if a later commit follows the broken frame. Each commit is synced before the next is
     /// written, so the broken one must have been acknowledged.
     fn has_later_commit(&self) -> bool {
-        let mut offset = self.offset as usize;
-        while let Some(rest) = self.bytes.get(offset..) {
-            if rest.len() < FRAME_HEAD_BYTES {
-                break;
+        let mut ahead = self.clone();
+        while let Some(head) = ahead.skip_damage() {
+            if head.batch > self.batch {
+                return true;
             }
-            offset += match self.cipher.check_frame(rest, offset as u64) {
-                Some(head) if head.batch > self.batch => return true,
-                Some(head) => padded(FRAME_HEAD_BYTES + head.sealed),
-                None => super::format::ALIGN as usize,
-            };
+            ahead.offset += padded(FRAME_HEAD_BYTES + head.sealed) as u64;
         }
         false
     }
@@ -244,13 +282,13 @@ fn first_live_segment(headers: &BTreeMap<u64, Header>) -> u64 {
     first.unwrap_or(0)
 }
 
-fn read_header(disk: &dyn Disk, name: &str, sequence: u64) -> Result<Header, WalError> {
+pub(super) fn read_header(disk: &dyn Disk, name: &str, sequence: u64) -> Result<Header, WalError> {
     let path = || disk.path(name);
     let file = disk.open(name).map_err(|source| WalError::io("open", path(), source))?;
     let mut bytes = [0; HEADER_BYTES];
     file.read_exact_at(&mut bytes, 0).map_err(|source| WalError::io("read", path(), source))?;
     let header = Header::decode(&bytes).map_err(|error| match error {
-        HeaderError::Format(_) => WalError::Newer { path: path(), reason: error.to_string() },
+        HeaderError::Format(_) => WalError::newer(path(), &error),
         HeaderError::Magic | HeaderError::Checksum => {
             WalError::corrupt(path(), 0, &error.to_string())
         }
@@ -261,7 +299,7 @@ fn read_header(disk: &dyn Disk, name: &str, sequence: u64) -> Result<Header, Wal
     Ok(header)
 }
 
-fn read_all(file: &dyn DiskFile) -> std::io::Result<Vec<u8>> {
+pub(super) fn read_all(file: &dyn DiskFile) -> std::io::Result<Vec<u8>> {
     let mut bytes = vec![0; file.len()? as usize];
     file.read_exact_at(&mut bytes, 0)?;
     Ok(bytes)

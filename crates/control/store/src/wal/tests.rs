@@ -54,6 +54,10 @@ async fn append(wal: &Wal, entries: Vec<(u64, Bytes)>) -> Result<(), Arc<str>> {
     receiver.await.unwrap_or_else(|_| Err("dropped".into()))
 }
 
+fn is_segment(name: &str) -> bool {
+    super::sequence_of(name).is_some()
+}
+
 fn entry(index: u64, len: usize) -> (u64, Bytes) {
     (index, Bytes::from(vec![(index % 251) as u8; len]))
 }
@@ -96,7 +100,11 @@ async fn purged_segments_are_used_again_and_restarts_leave_few_files() {
     for _ in 0..20 {
         drop(open(&disk).unwrap());
     }
-    assert!(disk.list().unwrap().len() <= 4, "{:?}", disk.list());
+    assert!(
+        disk.list().unwrap().iter().filter(|it| it.ends_with(".wal")).count() <= 4,
+        "{:?}",
+        disk.list()
+    );
     assert!(disk.used() <= 4 * SMALL.segment_bytes, "{}", disk.used());
 }
 
@@ -122,7 +130,7 @@ async fn a_failed_sync_stops_the_log_and_is_never_tried_again() {
     fill(&wal, 0, 3, 10).await;
     disk.fail_syncs();
     let first = append(&wal, vec![entry(3, 10)]).await.unwrap_err();
-    assert!(first.contains("sync failed"), "{first}");
+    assert!(first.contains("Input/output error"), "{first}");
     let commits = wal.commits();
     let second = append(&wal, vec![entry(4, 10)]).await.unwrap_err();
     assert_eq!(first, second);
@@ -137,7 +145,7 @@ async fn damage_before_the_last_commit_is_reported_with_its_offset() {
     let wal = open(&disk).unwrap();
     fill(&wal, 0, 8, 300).await;
     drop(wal);
-    let name = disk.list().unwrap().into_iter().find(|name| name != super::SPARE).unwrap();
+    let name = disk.list().unwrap().into_iter().find(|name| is_segment(name)).unwrap();
     for offset in [520, 900, 2_000] {
         disk.damage(&name, offset);
         match open(&disk).err() {
@@ -150,6 +158,38 @@ async fn damage_before_the_last_commit_is_reported_with_its_offset() {
 }
 
 #[tokio::test]
+async fn a_lost_end_or_newest_segment_is_detected() {
+    let disk = FaultyDisk::new();
+    let wal = open(&disk).unwrap();
+    fill(&wal, 0, 20, 1_000).await;
+    drop(wal);
+    let newest = disk.list().unwrap().into_iter().rfind(|name| is_segment(name)).unwrap();
+
+    let zeroed = disk.restart();
+    zeroed.zero(&newest, 2_048..SMALL.segment_bytes as usize);
+    assert!(matches!(open(&zeroed).err(), Some(WalError::Corrupt { .. })));
+
+    disk.lose(&newest);
+    assert!(matches!(open(&disk).err(), Some(WalError::Missing(path)) if path.ends_with(&newest)));
+}
+
+#[tokio::test]
+async fn entries_whose_sync_has_failed_are_written_again_at_the_next_start() {
+    let disk = FaultyDisk::new();
+    let wal = open(&disk).unwrap();
+    fill(&wal, 0, 10, 1_000).await;
+    disk.fail_syncs();
+    append(&wal, vec![entry(10, 1_000)]).await.unwrap_err();
+    drop(wal);
+
+    // The restarted daemon finds the entry in the page cache, and may confirm it.
+    disk.heal();
+    let found = state(&open(&disk).unwrap());
+    assert_eq!(found.entries.len(), 11);
+    assert_eq!(state(&open(&disk.crash(&mut IdGenerator::new(1))).unwrap()), found);
+}
+
+#[tokio::test]
 async fn a_deleted_segment_is_detected() {
     let disk = FaultyDisk::new();
     let wal = open(&disk).unwrap();
@@ -158,10 +198,42 @@ async fn a_deleted_segment_is_detected() {
     fill(&wal, 10, 60, 1_000).await;
     drop(wal);
     let segments: Vec<_> =
-        disk.list().unwrap().into_iter().filter(|name| name != super::SPARE).collect();
+        disk.list().unwrap().into_iter().filter(|name| is_segment(name)).collect();
     assert!(segments.len() >= 3, "{segments:?}");
     disk.remove(&segments[0]).unwrap();
     assert!(matches!(open(&disk).err(), Some(WalError::Missing(_))));
+}
+
+#[tokio::test]
+async fn a_deleted_segment_is_detected_although_the_next_has_no_entries() {
+    let disk = FaultyDisk::new();
+    let wal = open(&disk).unwrap();
+    fill(&wal, 0, 10, 1_000).await;
+    wal.purge(0, Bytes::new()).await.unwrap();
+    wal.close().await;
+    open(&disk).unwrap().close().await;
+
+    disk.lose(&super::segment_name(1));
+    assert!(matches!(open(&disk).err(), Some(WalError::Missing(_))));
+}
+
+#[tokio::test]
+async fn a_rewrite_saves_a_log_whose_files_are_gone() {
+    let disk = FaultyDisk::new();
+    let wal = open(&disk).unwrap();
+    fill(&wal, 0, 40, 1_000).await;
+    wal.purge(34, Bytes::new()).await.unwrap();
+    wal.save_vote(Bytes::from_static(b"vote")).await.unwrap();
+    let expected = state(&wal);
+
+    disk.list().unwrap().iter().filter(|it| !it.contains("spare")).for_each(|it| disk.lose(it));
+    assert!(wal.synced_end().restore(&disk));
+    wal.rewrite().await;
+    assert_eq!(state(&wal), expected);
+    wal.close().await;
+
+    assert!(super::synced_end::SyncedEnd::read(&disk).is_some());
+    assert_eq!(state(&open(&disk).unwrap()), expected);
 }
 
 #[tokio::test]
@@ -179,7 +251,7 @@ async fn a_missing_segment_is_named_and_the_others_stay() {
         // A restart begins a segment without entries.
         (0..restarts).for_each(|_| drop(open(&disk).unwrap()));
 
-        let segments = disk.list().unwrap().into_iter().filter(|name| name != super::SPARE);
+        let segments = disk.list().unwrap().into_iter().filter(|name| is_segment(name));
         let segments: Vec<String> = segments.collect();
         for name in &segments[1..segments.len() - 1] {
             disk.rename(name, "aside").unwrap();
@@ -195,7 +267,7 @@ async fn a_missing_segment_is_named_and_the_others_stay() {
 }
 
 #[tokio::test]
-async fn a_full_disk_delays_entries_but_not_votes_and_recovers() {
+async fn a_full_disk_delays_entries_and_later_votes_and_recovers() {
     let disk = FaultyDisk::new();
     let wal = open(&disk).unwrap();
     fill(&wal, 0, 2, 100).await;
@@ -205,10 +277,14 @@ async fn a_full_disk_delays_entries_but_not_votes_and_recovers() {
         let wal = wal.clone();
         tokio::spawn(async move { append(&wal, (2..100).map(|i| entry(i, 700)).collect()).await })
     };
-    wait(|| wal.spare_missing()).await;
-    wal.save_vote(Bytes::from_static(b"still")).await.unwrap();
-    assert!(!appending.is_finished());
+    wait(|| wal.is_stalled()).await;
+
+    // A vote that overtook the entries would make openraft count them as stored.
+    let mut voting = Box::pin(wal.save_vote(Bytes::from_static(b"later")));
+    assert!(tokio::time::timeout(Duration::from_millis(200), &mut voting).await.is_err());
+    assert!(wal.spare_missing() && !appending.is_finished());
     disk.set_capacity(None);
+    voting.await.unwrap();
     appending.await.unwrap().unwrap();
     wait(|| !wal.spare_missing()).await;
     let before = state(&wal);

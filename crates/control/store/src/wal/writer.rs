@@ -9,23 +9,34 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
-use std::thread::JoinHandle;
-use std::time::Instant;
 
 use bytes::Bytes;
 use pki::DataKey;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
 
 use crate::disk::{Disk, DiskFile, is_full};
-use crate::encryption;
 use crate::limits::{COMMIT_BYTES_MAX, SLOW_COMMIT, SPACE_RETRY};
+use crate::tasks::{self, Job};
 
-use super::format::{Cipher, DATA_OFFSET, FRAME_HEAD_BYTES, Header, Previous, Record};
+use super::format::{DATA_OFFSET, Previous, Record};
 use super::index::{FramePosition, Segment};
-use super::{SPARE, SPARE_TMP, Shared, WalError, WalOptions, segment_name};
+use super::segment::{
+    ActiveSegment, begin_segment, open_spare, prepare_spare, reserve_segment, sealed_bytes,
+};
+use super::synced_end::{LogPosition, SyncedEnd};
+use super::{SPARE, Shared, WalError, WalOptions, segment_name};
 
 /// Called when an operation is durable, or has failed.
 pub(crate) type Completion = Box<dyn FnOnce(Result<(), Arc<str>>) + Send>;
+
+pub(crate) enum Command {
+    Write(WriteRequest),
+    /// Replaces all segments with one. The sender is dropped once that has been tried.
+    Rewrite(oneshot::Sender<()>),
+    /// Ends the writer. The sender is dropped once the files are no longer touched.
+    Close(oneshot::Sender<()>),
+}
 
 /// One thing to write.
 pub(crate) struct WriteRequest {
@@ -33,16 +44,6 @@ pub(crate) struct WriteRequest {
     /// For an entry, its ticket from the index.
     pub(crate) ticket: u64,
     pub(crate) done: Option<Completion>,
-}
-
-/// The segment that is written to.
-pub(crate) struct ActiveSegment {
-    sequence: u64,
-    file: Arc<dyn DiskFile>,
-    cipher: Arc<Cipher>,
-    offset: u64,
-    batch: u32,
-    highest: Option<u64>,
 }
 
 /// The writer; [`Writer::run`] is its thread.
@@ -56,8 +57,10 @@ pub(crate) struct Writer {
     older: VecDeque<(u64, Option<u64>)>,
     vote: Option<Bytes>,
     purged: Option<(u64, Bytes)>,
+    /// The index after the last entry on disk.
+    entries_end: u64,
     spare: Option<Arc<dyn DiskFile>>,
-    preparing: Option<JoinHandle<io::Result<Arc<dyn DiskFile>>>>,
+    preparing: Option<Job<Arc<dyn DiskFile>>>,
     /// When to try to prepare a spare again after a failure.
     retry_at: Instant,
     /// Records that wait for disk space, in order.
@@ -85,33 +88,11 @@ impl Writer {
         start: Start,
     ) -> Result<Self, WalError> {
         let sequence = start.older.last().map_or(1, |(sequence, _)| sequence + 1);
-        let spare = match open_spare(&*disk, options.segment_bytes) {
-            Some(file) => file,
-            None => prepare_spare(&*disk, options.segment_bytes).map_err(|source| {
-                if is_full(&source) {
-                    let path = disk.path(SPARE);
-                    let missing_bytes = options.segment_bytes;
-                    return WalError::NoSpace { path, missing_bytes };
-                }
-                WalError::io("prepare", disk.path(SPARE), source)
-            })?,
-        };
-        let state = Record::State { vote: start.vote.clone(), purged: start.purged.clone() };
-        let mut records = vec![state];
-        let entries = start.entries.iter();
-        records.extend(
-            entries.map(|(index, bytes)| Record::Entry { index: *index, bytes: bytes.clone() }),
-        );
-        let (mut current, places) =
+        let spare = reserve_segment(&*disk, options)?;
+        let records = first_commit(start.vote.clone(), start.purged.clone(), &start.entries);
+        let (current, places) =
             begin_segment(&*disk, &key, spare, sequence, start.previous, &records)?;
-        current.highest = start.entries.last().map(|(index, _)| *index);
-        {
-            let mut index = shared.index.lock();
-            index.segments.insert(sequence, current.as_segment());
-            for ((entry, _), place) in start.entries.iter().zip(places.into_iter().skip(1)) {
-                index.replace_position(*entry, place);
-            }
-        }
+        let (_, entries_end) = shared.index().range();
         let mut writer = Self {
             disk,
             key,
@@ -121,76 +102,111 @@ impl Writer {
             older: start.older.into(),
             vote: start.vote,
             purged: start.purged,
+            entries_end,
             spare: None,
             preparing: None,
             retry_at: Instant::now(),
             stalled: VecDeque::new(),
         };
-        if start.previous == Previous::None {
-            writer.drop_older(u64::MAX);
-        }
-        writer.request_spare();
+        writer.finish_switch(start.previous, &start.entries, places);
         writer.publish_free_bytes();
         Ok(writer)
     }
 
     fn publish_free_bytes(&self) {
-        let entries_end = self.options.segment_bytes - self.options.reserve_bytes;
-        let spare = if self.spare.is_some() { entries_end.saturating_sub(DATA_OFFSET) } else { 0 };
-        let room = entries_end.saturating_sub(self.current.offset) + spare;
+        let limit = self.options.segment_bytes - self.options.reserve_bytes;
+        let spare = if self.spare.is_some() { limit.saturating_sub(DATA_OFFSET) } else { 0 };
+        let room = limit.saturating_sub(self.current.offset) + spare;
         self.shared.free_bytes.store(room, Ordering::Relaxed);
+        self.shared.is_stalled.store(!self.stalled.is_empty(), Ordering::Relaxed);
     }
 
-    /// Writes until the other end of `queue` is dropped and everything is on disk.
-    pub(crate) fn run(mut self, queue: &Receiver<WriteRequest>) {
+    fn record_end(&self) {
+        let position = LogPosition { segment: self.current.sequence, offset: self.current.offset };
+        *self.shared.written.lock() = position;
+        SyncedEnd { position, entries_end: self.entries_end }.write(&self.shared.synced_end);
+    }
+
+    /// Writes until it is closed, or until the other end of `queue` is dropped.
+    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Command>) {
         let progress = supervision::LoopProgress::new("raft-log");
-        loop {
+        let mut closing = None;
+        self.request_spare();
+        while closing.is_none() {
             // While disk space is short, wake up periodically to retry even if nothing is queued.
-            let waiting = !self.stalled.is_empty() || self.lacks_spare();
-            let first = match waiting {
-                false => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                true => queue.recv_timeout(SPACE_RETRY),
+            let is_waiting = !self.stalled.is_empty() || self.lacks_spare();
+            let received = match is_waiting {
+                false => Some(queue.recv().await),
+                true => timeout(SPACE_RETRY, queue.recv()).await.ok(),
             };
+            if let Some(None) = received {
+                break;
+            }
+            tasks::disk_delay().await;
+
             let mut items: VecDeque<WriteRequest> = std::mem::take(&mut self.stalled);
             let had_stalled = !items.is_empty();
-            match first {
-                Ok(item) => items.push_back(item),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
+            let mut next = received.flatten();
             let mut bytes: usize = 0;
+            let mut rewrites = Vec::new();
             // Group commit: everything that queued up during the last sync shares the next one.
-            while bytes < COMMIT_BYTES_MAX {
-                match queue.try_recv() {
-                    Ok(item) => {
+            while let Some(command) = next {
+                match command {
+                    Command::Write(item) => {
                         bytes += item.record.frame_bytes();
                         items.push_back(item);
                     }
-                    Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
+                    Command::Rewrite(tried) => rewrites.push(tried),
+                    Command::Close(closed) => closing = Some(closed),
                 }
+                next = if bytes < COMMIT_BYTES_MAX { queue.try_recv().ok() } else { None };
             }
 
             // Records wait for space between turns, so a full disk doesn't look like a hang.
             let _turn = progress.begin_turn();
             supervision::faults::point("raft-log");
-            self.collect_spare(had_stalled);
-            self.write(items);
+            self.collect_spare(had_stalled).await;
+            self.write(items).await;
+            if !rewrites.is_empty() {
+                self.rewrite().await;
+            }
             self.publish_free_bytes();
         }
-        self.finish();
+        self.finish().await;
     }
 
-    fn finish(mut self) {
-        if let Some(handle) = self.preparing.take() {
-            drop(handle.join());
+    async fn rewrite(&mut self) {
+        let Some(file) = self.take_spare().await else { return };
+        let Some(entries) = self.written_entries() else {
+            self.spare = Some(file);
+            return;
+        };
+
+        tasks::reached("damaged log rewritten");
+        self.switch_to(file, Previous::None, &entries);
+    }
+
+    /// The index is ahead of the queue. This returns `None` while they differ by a truncation or a
+    /// purge, because the queued records would not continue a segment with the index's entries.
+    fn written_entries(&self) -> Option<Vec<(u64, Bytes)>> {
+        let index = self.shared.index();
+        let entries = index.read_for_rewrite(self.entries_end, self.options).ok().flatten();
+        entries.filter(|_| index.purged == self.purged)
+    }
+
+    async fn finish(mut self) {
+        if let Some(job) = self.preparing.take() {
+            drop(job.await);
         }
+        self.shared.synced_end.close();
+
         let reason: Arc<str> = "the log is closed".into();
         for item in self.stalled.drain(..) {
             complete(item.done, Err(Arc::clone(&reason)));
         }
     }
 
-    fn write(&mut self, items: VecDeque<WriteRequest>) {
+    async fn write(&mut self, items: VecDeque<WriteRequest>) {
         let mut commit = Vec::new();
         let mut bytes: u64 = 0;
         for item in items {
@@ -206,7 +222,8 @@ impl Writer {
             if self.current.offset + bytes + size > self.limit(&item.record) {
                 self.commit(std::mem::take(&mut commit));
                 bytes = 0;
-                if !self.roll() {
+                if !self.roll().await {
+                    tasks::reached("log waits for disk space");
                     self.stalled.push_back(item);
                     continue;
                 }
@@ -220,19 +237,17 @@ impl Writer {
         self.commit(commit);
     }
 
-    /// `true` if a record may be written before those that wait for space. A vote touches no entry,
-    /// and a purge below all that wait only makes room.
+    /// `true` if a record may be written before those that wait for space. A purge below all of
+    /// them only makes room. A vote must wait, because openraft takes its completion to mean that
+    /// all earlier entries are on disk.
     fn may_overtake(&self, record: &Record) -> bool {
         let waits_above = |to: u64| {
             let mut waiting = self.stalled.iter().map(|item| &item.record);
             waiting.all(|record| matches!(record, Record::Entry { index, .. } if *index > to))
         };
         match record {
-            Record::Vote(_) => true,
             Record::Purge { to, .. } => waits_above(*to),
-            Record::Entry { .. } | Record::Truncate { .. } | Record::State { .. } => {
-                self.stalled.is_empty()
-            }
+            _ => self.stalled.is_empty(),
         }
     }
 
@@ -301,17 +316,21 @@ impl Writer {
                 Record::Entry { index: number, .. } => {
                     index.set_position(*number, item.ticket, *place);
                     self.current.highest = self.current.highest.max(Some(*number));
+                    self.entries_end = number + 1;
                 }
                 Record::Vote(vote) => self.vote = Some(vote.clone()),
                 Record::Purge { to, id } => {
                     self.purged = Some((*to, id.clone()));
                     purge = Some(*to);
                 }
-                Record::Truncate { .. } | Record::State { .. } => {}
+                Record::Truncate { from } => self.entries_end = self.entries_end.min(*from),
+                Record::State { .. } => {}
             }
         }
         index.evict();
         drop(index);
+
+        self.record_end();
         self.shared.commits.fetch_add(1, Ordering::Relaxed);
         items.into_iter().for_each(|item| complete(item.done, Ok(())));
         if let Some(to) = purge {
@@ -321,30 +340,61 @@ impl Writer {
 
     /// Continues in a new segment. Returns `false` if there is no space for one. A stopped log also
     /// returns `true`, so that its writes fail with the reason.
-    fn roll(&mut self) -> bool {
-        if self.shared.poisoned().is_some() {
-            return true;
-        }
-        self.collect_spare(true);
-        let Some(file) = self.spare.take() else { return self.shared.poisoned().is_some() };
-        let sequence = self.current.sequence + 1;
-        let state = Record::State { vote: self.vote.clone(), purged: self.purged.clone() };
+    async fn roll(&mut self) -> bool {
+        let Some(file) = self.take_spare().await else { return self.shared.poisoned().is_some() };
+
         // Recording where the old segment ends lets replay tell damage there from a torn write.
-        let previous = Previous::ValidTo(self.current.offset);
-        let started = begin_segment(&*self.disk, &self.key, file, sequence, previous, &[state]);
-        match started {
-            Ok((current, _)) => {
+        self.switch_to(file, Previous::ValidTo(self.current.offset), &[]);
+        true
+    }
+
+    /// Returns `None` if the disk is full or the log has stopped.
+    async fn take_spare(&mut self) -> Option<Arc<dyn DiskFile>> {
+        if self.shared.poisoned().is_some() {
+            return None;
+        }
+
+        // The spare is renamed by its name, and someone may have deleted or replaced that file.
+        self.collect_spare(true).await;
+        self.spare = self.spare.take().and_then(|_| open_spare(&*self.disk, self.options));
+        self.collect_spare(true).await;
+        self.spare.take()
+    }
+
+    fn switch_to(&mut self, file: Arc<dyn DiskFile>, previous: Previous, entries: &[(u64, Bytes)]) {
+        let sequence = self.current.sequence + 1;
+        let records = first_commit(self.vote.clone(), self.purged.clone(), entries);
+        match begin_segment(&*self.disk, &self.key, file, sequence, previous, &records) {
+            Ok((current, places)) => {
                 let before = std::mem::replace(&mut self.current, current);
                 self.older.push_back((before.sequence, before.highest));
-                let mut index = self.shared.index.lock();
-                index.segments.insert(sequence, self.current.as_segment());
+                self.finish_switch(previous, entries, places);
             }
-            Err(error) => {
-                self.shared.poison(base::chain(&error).to_string());
-            }
+            Err(error) => drop(self.shared.poison(base::chain(&error).to_string())),
         }
         self.request_spare();
-        true
+    }
+
+    /// Publishes a new current segment, which begins with these entries.
+    fn finish_switch(
+        &mut self,
+        previous: Previous,
+        entries: &[(u64, Bytes)],
+        places: Vec<FramePosition>,
+    ) {
+        self.current.highest = entries.last().map(|(index, _)| *index);
+        self.record_end();
+
+        let mut index = self.shared.index();
+        index.segments.insert(self.current.sequence, self.current.as_segment());
+        for ((entry, _), place) in entries.iter().zip(places.into_iter().skip(1)) {
+            index.replace_position(*entry, place);
+        }
+        drop(index);
+
+        if previous == Previous::None {
+            self.drop_older(u64::MAX);
+        }
     }
 
     /// Removes older segments that hold no entry above `to`; one of them becomes the spare.
@@ -396,23 +446,17 @@ impl Writer {
     }
 
     /// Takes the spare that was prepared, waiting for it when `needed`; asks for one otherwise.
-    fn collect_spare(&mut self, needed: bool) {
-        if self.spare.is_none() && self.preparing.is_none() {
-            self.request_spare();
-        }
-        let finished = self.preparing.as_ref().is_some_and(|handle| needed || handle.is_finished());
-        let Some(handle) = self.preparing.take_if(|_| finished) else { return };
-        match handle.join() {
-            Ok(Ok(file)) => self.spare = Some(file),
-            Ok(Err(error)) => {
+    async fn collect_spare(&mut self, needed: bool) {
+        self.request_spare();
+        let Some(job) = self.preparing.take_if(|job| needed || job.is_finished()) else { return };
+        match job.await {
+            Ok(file) => self.spare = Some(file),
+            Err(error) => {
                 self.retry_at = Instant::now() + SPACE_RETRY;
                 tracing::warn!(%error, "no spare log segment");
                 if needed && !is_full(&error) {
                     self.shared.poison(format!("no log segment could be prepared: {error}"));
                 }
-            }
-            Err(_) => {
-                self.shared.poison("the thread that prepares log segments panicked".to_owned());
             }
         }
         self.shared.spare_missing.store(self.spare.is_none(), Ordering::Relaxed);
@@ -424,85 +468,17 @@ impl Writer {
         }
         let disk = Arc::clone(&self.disk);
         let bytes = self.options.segment_bytes;
-        let prepare = move || prepare_spare(&*disk, bytes);
-        match std::thread::Builder::new().name("log-spare".to_owned()).spawn(prepare) {
-            Ok(handle) => self.preparing = Some(handle),
-            Err(error) => {
-                tracing::warn!(%error, "cannot start the thread that prepares log segments")
-            }
-        }
+        self.preparing = Some(tasks::blocking(move || prepare_spare(&*disk, bytes)));
     }
 }
 
-impl ActiveSegment {
-    fn as_segment(&self) -> Segment {
-        Segment {
-            name: segment_name(self.sequence),
-            file: Arc::clone(&self.file),
-            cipher: Arc::clone(&self.cipher),
-        }
-    }
-}
-
-/// Turns the spare into segment `sequence`, durable with `records` in it before it has its name.
-fn begin_segment(
-    disk: &dyn Disk,
-    key: &DataKey,
-    file: Arc<dyn DiskFile>,
-    sequence: u64,
-    previous: Previous,
-    records: &[Record],
-) -> Result<(ActiveSegment, Vec<FramePosition>), WalError> {
-    let salt = encryption::salt().ok_or(WalError::Entropy)?;
-    let cipher = Arc::new(Cipher::new(key, &salt));
-    let header = Header { sequence, previous, salt };
-    let mut buffer = vec![0; DATA_OFFSET as usize];
-    buffer[..header.encode().len()].copy_from_slice(&header.encode());
-    let mut places = Vec::new();
-    for (position, record) in records.iter().enumerate() {
-        let before = buffer.len();
-        let last = position + 1 == records.len();
-        cipher.put_frame(&mut buffer, before as u64, 1, last, record);
-        let sealed = sealed_bytes(&buffer[before..]);
-        places.push(FramePosition { segment: sequence, offset: before as u64, sealed });
-    }
-    let name = segment_name(sequence);
-    file.write_all_at(&buffer, 0)
-        .and_then(|()| file.sync())
-        .and_then(|()| disk.rename(SPARE, &name))
-        .and_then(|()| disk.sync_dir())
-        .map_err(|source| WalError::io("begin", disk.path(&name), source))?;
-    let offset = buffer.len() as u64;
-    Ok((ActiveSegment { sequence, file, cipher, offset, batch: 1, highest: None }, places))
-}
-
-/// The spare left by an earlier run, when it has the right size.
-fn open_spare(disk: &dyn Disk, bytes: u64) -> Option<Arc<dyn DiskFile>> {
-    let file = disk.open(SPARE).ok()?;
-    (file.len().ok()? == bytes).then_some(file)
-}
-
-/// A file of zeroes with all its space taken. A partial one is removed again.
-fn prepare_spare(disk: &dyn Disk, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
-    let fill = || -> io::Result<Arc<dyn DiskFile>> {
-        let file = disk.create(SPARE_TMP)?;
-        let zeroes = vec![0; ZERO_BYTES.min(bytes as usize)];
-        let mut offset = 0;
-        while offset < bytes {
-            let part = zeroes.len().min((bytes - offset) as usize);
-            file.write_all_at(&zeroes[..part], offset)?;
-            offset += part as u64;
-        }
-        file.sync()?;
-        disk.rename(SPARE_TMP, SPARE)?;
-        disk.sync_dir()?;
-        Ok(file)
-    };
-    let filled = fill();
-    if filled.is_err() {
-        drop(disk.remove(SPARE_TMP));
-    }
-    filled
+fn first_commit(
+    vote: Option<Bytes>,
+    purged: Option<(u64, Bytes)>,
+    entries: &[(u64, Bytes)],
+) -> Vec<Record> {
+    let entries = entries.iter().cloned().map(|(index, bytes)| Record::Entry { index, bytes });
+    [Record::State { vote, purged }].into_iter().chain(entries).collect()
 }
 
 fn complete(done: Option<Completion>, result: Result<(), Arc<str>>) {
@@ -510,12 +486,3 @@ fn complete(done: Option<Completion>, result: Result<(), Arc<str>>) {
         done(result);
     }
 }
-
-fn sealed_bytes(frame: &[u8]) -> usize {
-    let len: [u8; 4] = frame[..4].try_into().expect("a frame begins with its length");
-    let sealed = u32::from_le_bytes(len) as usize;
-    assert!(FRAME_HEAD_BYTES + sealed <= frame.len(), "the frame is whole");
-    sealed
-}
-
-const ZERO_BYTES: usize = 1024 * 1024;

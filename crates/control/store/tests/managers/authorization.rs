@@ -58,7 +58,7 @@ async fn only_the_expected_manager_is_accepted() {
     let target = leader(&nodes).await;
     let own = nodes[target].number;
     let other = nodes[1 - target].number;
-    let route = |from, to| Some(pb::Route { from, to });
+    let route = |from, to| Some(pb::Route { from, to, ..Default::default() });
     let worker = cluster.tls(other, CertificateRole::Worker);
     let stranger = cluster.tls(77, CertificateRole::Manager);
     let manager = cluster.tls(other, CertificateRole::Manager);
@@ -90,7 +90,7 @@ async fn without_certificate_or_with_one_of_another_cluster_nothing_is_answered(
     let foreign = Cluster::new(small_floor()).tls(1, CertificateRole::Manager);
     let pinned = pki::PinnedConnector::new(cluster.root.digest()).unwrap();
     for name in CALLS {
-        let route = Some(pb::Route { from: 2, to: 1 });
+        let route = Some(pb::Route { from: 2, to: 1, ..Default::default() });
         let mut client = connect(connector(&foreign), &nodes[0]);
         assert!(call(&mut client, name, route).await.is_err(), "{name}");
         // Without certificate it is not Raft's protocol either: no such service there.
@@ -109,7 +109,7 @@ async fn damaged_messages_are_refused_and_change_nothing() {
     let target = leader(&nodes).await;
     let own = nodes[target].number;
     let other = nodes[1 - target].number;
-    let route = Some(pb::Route { from: other, to: own });
+    let route = Some(pb::Route { from: other, to: own, ..Default::default() });
     let manager = cluster.tls(other, CertificateRole::Manager);
     let mut client = connect(connector(&manager), &nodes[target]);
     let entries = vec![vec![9u8; 40].into()];
@@ -134,7 +134,7 @@ async fn a_store_that_has_stopped_rejects_every_call() {
     halted.wait_for(Option::is_some).await.unwrap();
 
     let own = nodes[0].number;
-    let route = Some(pb::Route { from: own, to: own });
+    let route = Some(pb::Route { from: own, to: own, ..Default::default() });
     let mut client = connect(connector(&cluster.tls(own, CertificateRole::Manager)), &nodes[0]);
     for name in CALLS {
         let status = call(&mut client, name, route).await.unwrap_err();

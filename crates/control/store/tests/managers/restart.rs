@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use store::{ApplyHalt, Machine, ProposeError, RaftStore, SpaceNeeded, StoreOptions};
+use store::{ApplyHalt, Machine, ProposeError, RaftStore, Recovered, SpaceNeeded, StoreOptions};
 
 use crate::support::{Cluster, Map, leader, propose, small_floor, value, wait};
 
@@ -132,14 +132,10 @@ async fn force_new_cluster_keeps_every_entry() {
     let left = &nodes[1];
     let mut options = cluster.options(2, left.addr, left.dir.path(), left.tls.clone());
     options.raft_id = 12;
-    let begin = |view: &Map, index| {
-        let mut view = Map { index, ..view.clone() };
-        std::sync::Arc::make_mut(&mut view.values).insert("begun".into(), "anew".into());
-        view
-    };
-    store::force_new_cluster(options, begin).await.unwrap();
-    let mut options = cluster.options(2, left.addr, left.dir.path(), left.tls.clone());
-    options.raft_id = 12;
+    let recovered = store::recover(&options.dir, &options.key, Map::default());
+    let Recovered { mut view, index, .. } = recovered.unwrap();
+    std::sync::Arc::make_mut(&mut view.values).insert("begun".into(), "again".into());
+    store::seed_store(&options, &view, index).unwrap();
     let alone = RaftStore::open(options).await.unwrap();
     let mut leadership = alone.leadership();
     leadership.wait_for(|now| now.ready).await.unwrap();

@@ -1,0 +1,181 @@
+//! The `Check` call, with which a manager reports its state to another.
+//!
+//! [`crate::compare`] and [`crate::repair`] draw the conclusions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base::Id;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{RaftMetrics, ServerState};
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+use wire::raft_v1 as pb;
+
+use crate::health::DamageKind;
+use crate::history::History;
+use crate::leadership::has_quorum;
+use crate::limits::{CHECK_LIMIT, REPAIR_TURN_TIME};
+use crate::machine::Machine;
+use crate::raft_types::{LogId, Membership, Peer, SnapshotMeta, Types};
+use crate::store::Core;
+use crate::transport::Dialer;
+use crate::{codec, convert, scrub};
+
+/// Another manager's response.
+#[derive(Clone)]
+pub(crate) struct Report {
+    pub(crate) address: String,
+    pub(crate) raft_id: u64,
+    pub(crate) is_leader: bool,
+    /// The last entry of its log, committed or not.
+    pub(crate) last_entry: Option<LogId>,
+    pub(crate) membership: Membership,
+    pub(crate) history: History,
+    pub(crate) checkpoint: Option<pb::Checkpoint>,
+    pub(crate) is_sound: bool,
+    pub(crate) may_repair: bool,
+}
+
+pub(crate) async fn request(
+    dialer: &dyn Dialer,
+    peer: &Peer,
+    request: pb::CheckRequest,
+) -> Result<Report, Status> {
+    let response = timeout(CHECK_LIMIT, dialer.connect(peer)?.check(request)).await;
+    let response = response.map_err(|_| Status::deadline_exceeded("the check timed out"))??;
+    let meta = codec::decode_meta(response.meta).map_err(|it| Status::internal(it.to_string()))?;
+
+    Ok(Report {
+        address: peer.address.clone(),
+        raft_id: response.raft_id,
+        is_leader: response.is_leader,
+        last_entry: meta.last_log_id,
+        membership: meta.last_membership.membership().clone(),
+        history: response.history.into_iter().map(convert::to_log_id).collect(),
+        checkpoint: response.checkpoint,
+        is_sound: response.damage.is_empty(),
+        may_repair: response.may_repair,
+    })
+}
+
+/// Asks all these managers at once.
+pub(crate) async fn request_all(
+    dialer: &dyn Dialer,
+    peers: &[Peer],
+    check: pb::CheckRequest,
+) -> Vec<Result<Report, Status>> {
+    futures::future::join_all(peers.iter().map(|peer| request(dialer, peer, check))).await
+}
+
+/// `true` if these members are a majority of the voters. During a change, they must be a majority
+/// of both the old and the new voters.
+pub(crate) fn is_quorum(membership: &Membership, members: &BTreeSet<u64>) -> bool {
+    let configs = membership.get_joint_config();
+    let has_majority =
+        |voters: &BTreeSet<u64>| voters.intersection(members).count() > voters.len() / 2;
+    !configs.is_empty() && configs.iter().all(has_majority)
+}
+
+/// Builds this manager's response to `caller`.
+pub(crate) async fn prepare<M: Machine>(
+    core: &Core<M>,
+    caller: Id,
+    is_member: bool,
+    request: pb::CheckRequest,
+) -> pb::CheckResponse {
+    let patience = core.tuning.timing.election_max() * 4;
+
+    // A caller that this manager doesn't know may look, but may not cause any work.
+    let is_renewed = request.renew
+        && is_member
+        && leads(core)
+        && timeout(patience, core.raft.write_blank()).await.is_ok_and(|written| written.is_ok());
+    let checkpoint = match is_renewed || is_member && request.checkpoint_min > 0 {
+        true => digest_from(core, request.checkpoint_min, patience).await,
+        false => None,
+    };
+    let unverified = match request.verify && is_member {
+        true => scrub::verify(core).await.err().map(|error| base::chain(&error).to_string()),
+        false => None,
+    };
+
+    let last_entry = core.raft.data_metrics().borrow_watched().last_log;
+    let is_leader = leads(core);
+    let metrics = core.raft.metrics().borrow_watched().clone();
+    let membership = (*metrics.membership_config).clone();
+    pb::CheckResponse {
+        raft_id: core.raft_id,
+        is_leader,
+        meta: codec::encode_meta(&SnapshotMeta {
+            last_log_id: last_entry,
+            last_membership: membership,
+        }),
+        history: core.history.lock().ids().map(convert::log_id).collect(),
+        checkpoint,
+        damage: unverified.or_else(|| known_damage(core, last_entry)).unwrap_or_default(),
+        may_repair: request.claim_repair && is_leader && claim_turn(core, &metrics, caller),
+    }
+}
+
+pub(crate) fn leads<M: Machine>(core: &Core<M>) -> bool {
+    let metrics = core.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    core.halt.reason().is_none()
+        && metrics.state == ServerState::Leader
+        && has_quorum(&metrics, core.tuning.timing.election_max() * 2)
+}
+
+/// A follower applies a checkpoint a moment after the leader.
+async fn digest_from<M: Machine>(
+    core: &Core<M>,
+    index: u64,
+    patience: Duration,
+) -> Option<pb::Checkpoint> {
+    let mut latest = core.checkpoints.watch();
+    let reached = latest.wait_for(|it| it.as_ref().is_some_and(|it| it.entry.index >= index));
+    drop(timeout(patience, reached).await);
+    core.checkpoints.latest()?.digest().await
+}
+
+fn known_damage<M: Machine>(core: &Core<M>, last_entry: Option<LogId>) -> Option<String> {
+    let health = core.health.get().clone();
+    // A reverted manager that has fetched its entries again can be trusted like any other.
+    let has_caught_up = core.reversion.is_covered_by(last_entry);
+    let damage = health.damage.filter(|it| it.kind != DamageKind::Reverted || !has_caught_up);
+
+    let halted = core.halt.reason().map(|reason| reason.to_string());
+    damage.map(|damage| damage.reason).or(health.file_damage).or(halted)
+}
+
+/// The manager that the leader has last allowed to rejoin.
+pub(crate) struct RepairTurn {
+    node: Id,
+    /// Its Raft IDs at that time. The repair is over once they have been removed.
+    raft_ids: Vec<u64>,
+    since: Instant,
+}
+
+fn claim_turn<M: Machine>(core: &Core<M>, metrics: &RaftMetrics<Types>, caller: Id) -> bool {
+    let membership = metrics.membership_config.membership();
+    let ids_of = |node: Id| -> Vec<u64> {
+        let own = membership.nodes().filter(|(_, peer)| peer.node == node.as_u128());
+        own.map(|(id, _)| *id).collect()
+    };
+    let own_ids = ids_of(caller);
+
+    let mut turn = core.repair_turn.lock();
+    let is_taken = turn.as_ref().is_some_and(|turn| {
+        turn.node != caller
+            && turn.since.elapsed() < REPAIR_TURN_TIME
+            && ids_of(turn.node).iter().any(|id| turn.raft_ids.contains(id))
+    });
+    // A turn that an earlier leader gave only shows as a member that is still catching up.
+    let is_joining = |id: u64| !own_ids.contains(&id) && core.is_reachable(metrics, id);
+    if is_taken || membership.non_write_voter_ids().any(is_joining) {
+        return false;
+    }
+
+    *turn = Some(RepairTurn { node: caller, raft_ids: own_ids, since: Instant::now() });
+    true
+}

@@ -1,0 +1,118 @@
+//! A deterministic simulation of one to five real stores, on one thread with a paused clock.
+//!
+//! openraft, the log, the snapshots, the checks and the recovery commands are the real ones. Only
+//! the disk, the network and the scheduler are replaced, and a seed decides every delay and fault.
+//! [`invariants`] lists what must hold.
+//!
+//! `SHOAL_STORE_SEEDS=FIRST..END` chooses other seeds. With `SHOAL_STORE_TRACE=1`, a run prints its
+//! events and the stores' logs.
+
+mod chain;
+mod daemon;
+mod faults;
+mod invariants;
+mod network;
+mod operator;
+mod scheduler;
+mod world;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+pub(crate) use scheduler::Process;
+
+/// The default run takes these seeds, and then further ones until it has reached every rare path.
+const SEEDS: Range<u64> = 0..50;
+/// So many seeds must reach every rare path.
+const COVERING_SEEDS: u64 = 500;
+const FAILURES_MAX: usize = 10;
+
+/// The paths that the seeds must reach, or else they would prove less than they seem to.
+const RARE_PATHS: &[&str] = &[
+    "contradicting leader",
+    "contradicting snapshot",
+    "crashed copy restarted",
+    "damaged file rewritten",
+    "damaged log rewritten",
+    "digest outvoted",
+    "digests agree",
+    "digests disputed",
+    "late snapshot discarded",
+    "log waits for disk space",
+    "loss accepted",
+    "lost end noticed",
+    "manager repaired",
+    "new cluster started",
+    "older image noticed",
+    "older snapshot used",
+    "recovery interrupted",
+    "repair waits for its turn",
+    "snapshot installed",
+    "snapshot retried",
+    "start refused",
+    "unreadable snapshot in a transfer",
+    "unsynced end written again",
+    "vote on a full disk",
+];
+
+thread_local! {
+    static COUNTS: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
+}
+
+pub(crate) fn count(path: &'static str) {
+    assert!(RARE_PATHS.contains(&path), "`{path}` is missing from the list of rare paths");
+    COUNTS.with_borrow_mut(|counts| *counts.entry(path).or_default() += 1);
+}
+
+/// Returns a hash of everything that has happened, or the invariant that was violated.
+fn simulate(seed: u64) -> Result<u64, String> {
+    scheduler::run(seed, world::run)
+}
+
+fn chosen_seeds() -> Option<Range<u64>> {
+    let text = std::env::var("SHOAL_STORE_SEEDS").ok()?;
+    let (first, end) = text.split_once("..").expect("SHOAL_STORE_SEEDS must be FIRST..END");
+    Some(first.parse().unwrap()..end.parse().unwrap())
+}
+
+#[test]
+fn the_invariants_hold() {
+    if scheduler::is_traced() {
+        let logs = tracing_subscriber::fmt().without_time().with_ansi(false);
+        logs.with_env_filter(std::env::var("RUST_LOG").unwrap_or("store=info".into())).init();
+    }
+
+    let is_covered = || COUNTS.with_borrow(|counts| counts.len() == RARE_PATHS.len());
+    let chosen = chosen_seeds();
+    let seeds = chosen.clone().unwrap_or(SEEDS.start..SEEDS.start + COVERING_SEEDS);
+    let mut failures = 0;
+    for seed in seeds.clone() {
+        if chosen.is_none() && seed >= SEEDS.end && is_covered() || failures == FAILURES_MAX {
+            break;
+        }
+        if let Err(violation) = simulate(seed) {
+            failures += 1;
+            println!("seed {seed}: {violation}");
+        }
+    }
+
+    let counts = COUNTS.take();
+    println!("{counts:#?}");
+    assert_eq!(failures, 0, "some seeds have failed");
+    if seeds.end - seeds.start >= COVERING_SEEDS {
+        let missed: Vec<_> = RARE_PATHS.iter().filter(|it| !counts.contains_key(*it)).collect();
+        assert!(missed.is_empty(), "no seed has reached {missed:?}");
+    }
+}
+
+#[test]
+fn a_seed_replays_exactly() {
+    let mut traces = Vec::new();
+    for seed in chosen_seeds().unwrap_or(0..6) {
+        let trace = simulate(seed);
+        assert_eq!(simulate(seed), trace, "seed {seed}");
+        assert!(!traces.contains(&trace), "seed {seed} has changed nothing");
+        traces.push(trace);
+    }
+}

@@ -1,0 +1,235 @@
+//! Carries the calls between simulated managers, with delays, one-way cuts and broken streams.
+//!
+//! It also records what each manager confirms, which its disk must then never lose.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use wire::raft_v1::{self as pb, append_response::Outcome, snapshot_part::Part};
+
+use super::invariants::Confirmed;
+use super::scheduler::{Process, millis, one_in};
+use super::world::{SharedWorld, host_at, node_of};
+use crate::errors::OpenError;
+use crate::raft_types::Peer;
+use crate::transport::{Acceptor, Caller, Dialer, Listener, Messages, Rpcs};
+use crate::{codec, convert};
+
+/// How long keep-alive pings take to notice a cut.
+const CUT_NOTICED_AFTER: Duration = Duration::from_secs(1);
+
+/// One host's access to the network.
+#[derive(Clone)]
+pub(super) struct Interface {
+    pub(super) world: SharedWorld,
+    pub(super) host: usize,
+}
+
+impl Listener for Interface {
+    fn serve(self: Box<Self>, accept: Acceptor) -> Result<(), OpenError> {
+        self.world.lock().hosts[self.host].acceptor = Some(accept);
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl Dialer for Interface {
+    fn connect(&self, peer: &Peer) -> Result<Arc<dyn Rpcs>, Status> {
+        let world = Arc::clone(&self.world);
+        Ok(Arc::new(Link { world, from: self.host, to: host_at(&peer.address) }))
+    }
+
+    async fn is_port_closed(&self, address: &str) -> bool {
+        let link = Link { world: Arc::clone(&self.world), from: self.host, to: host_at(address) };
+        link.transit().await.is_ok() && link.accept().is_err()
+    }
+}
+
+#[derive(Clone)]
+struct Link {
+    world: SharedWorld,
+    from: usize,
+    to: usize,
+}
+
+/// The receiving end of a call.
+struct Callee {
+    process: Process,
+    rpcs: Box<dyn Rpcs>,
+    confirmed: Arc<Mutex<Confirmed>>,
+}
+
+impl Link {
+    fn reversed(&self) -> Self {
+        Self { world: Arc::clone(&self.world), from: self.to, to: self.from }
+    }
+
+    async fn transit(&self) -> Result<(), Status> {
+        let is_lossy = self.world.lock().lossy_until > Instant::now();
+        sleep(if is_lossy && one_in(4) { millis(5..300) } else { millis(0..3) }).await;
+
+        let cut_until = self.world.lock().cuts.get(&(self.from, self.to)).copied();
+        if cut_until.is_some_and(|until| until > Instant::now()) {
+            sleep(CUT_NOTICED_AFTER).await;
+            return Err(Status::unavailable("no route"));
+        }
+        match is_lossy && one_in(10) {
+            true => Err(Status::aborted("the connection was reset")),
+            false => Ok(()),
+        }
+    }
+
+    fn accept(&self) -> Result<Callee, Status> {
+        let world = self.world.lock();
+        let host = &world.hosts[self.to];
+        let (Some(process), Some(accept)) = (&host.process, &host.acceptor) else {
+            return Err(Status::unavailable("connection refused"));
+        };
+
+        let connection = Process::current().unwrap().life();
+        let rpcs = accept(Caller { node: node_of(self.from), connection });
+        Ok(Callee { process: process.clone(), rpcs, confirmed: Arc::clone(&host.confirmed) })
+    }
+
+    /// Runs the handler in the callee's process, and cancels it if the caller gives up.
+    async fn call<T: Send + 'static>(
+        &self,
+        handler: impl FnOnce(Callee) -> BoxFuture<'static, Result<T, Status>> + Send + 'static,
+    ) -> Result<T, Status> {
+        self.transit().await?;
+        let callee = self.accept()?;
+
+        let (mut respond, response) = oneshot::channel();
+        callee.process.clone().spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = respond.closed() => {}
+                result = handler(callee) => drop(respond.send(result)),
+            }
+        }));
+
+        let response = response.await.map_err(|_| Status::unavailable("connection closed"))?;
+        self.reversed().transit().await.and(response)
+    }
+
+    /// Sends a stream from the current process. The result ends with an error if the link breaks.
+    fn send<T: Send + 'static>(&self, mut messages: Messages<T>) -> Messages<T> {
+        let (sender, received) = mpsc::channel(8);
+        let link = self.clone();
+        Process::current().unwrap().spawn(Box::pin(async move {
+            let forward = async {
+                while let Some(message) = messages.next().await {
+                    let message = link.transit().await.and(message);
+                    let is_broken = message.is_err();
+                    if sender.send(message).await.is_err() || is_broken {
+                        return;
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                () = forward => {}
+            }
+        }));
+        ReceiverStream::new(received).boxed()
+    }
+}
+
+#[tonic::async_trait]
+impl Rpcs for Link {
+    async fn append(
+        &self,
+        requests: Messages<pb::AppendRequest>,
+    ) -> Result<Messages<pb::AppendResponse>, Status> {
+        let requests = self.send(requests);
+        let back = self.reversed();
+        let handler = move |callee| observe_appends(callee, requests, back).boxed();
+        self.call(handler).await
+    }
+
+    async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
+        self.call(|callee| async move { callee.rpcs.heartbeat(request).await }.boxed()).await
+    }
+
+    async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
+        let handler = move |callee: Callee| async move {
+            let response = callee.rpcs.vote(request).await?;
+            if response.granted && !request.pre {
+                callee.confirmed.lock().note_vote(request.ballot);
+            }
+            Ok(response)
+        };
+        self.call(move |callee| handler(callee).boxed()).await
+    }
+
+    async fn snapshot(
+        &self,
+        parts: Messages<pb::SnapshotPart>,
+    ) -> Result<pb::SnapshotResponse, Status> {
+        let parts = self.send(parts);
+        self.call(|callee| observe_snapshot(callee, parts).boxed()).await
+    }
+
+    async fn transfer(&self, request: pb::TransferRequest) -> Result<pb::TransferResponse, Status> {
+        self.call(move |callee| async move { callee.rpcs.transfer(request).await }.boxed()).await
+    }
+
+    async fn check(&self, request: pb::CheckRequest) -> Result<pb::CheckResponse, Status> {
+        self.call(move |callee| async move { callee.rpcs.check(request).await }.boxed()).await
+    }
+}
+
+async fn observe_appends(
+    callee: Callee,
+    requests: Messages<pb::AppendRequest>,
+    back: Link,
+) -> Result<Messages<pb::AppendResponse>, Status> {
+    let unanswered: Arc<Mutex<VecDeque<pb::AppendRequest>>> = Arc::default();
+    let received = Arc::clone(&unanswered);
+    let confirmed = Arc::clone(&callee.confirmed);
+    let requests = requests.inspect_ok(move |request| {
+        confirmed.lock().note_leader(request.ballot);
+        received.lock().push_back(request.clone());
+    });
+
+    let responses = callee.rpcs.append(requests.boxed()).await?;
+    let responses = responses.inspect_ok(move |response| {
+        let request = unanswered.lock().pop_front().unwrap();
+        // A heartbeat has no entries, and confirms nothing about the disk.
+        if let Some(Outcome::Stored(pb::Stored { last: Some(last) })) = response.outcome
+            && !request.entries.is_empty()
+        {
+            let committed = request.committed.map(|id| id.index);
+            callee.confirmed.lock().note_stored(request.ballot, last.index, committed);
+        }
+    });
+    Ok(back.send(responses.boxed()))
+}
+
+async fn observe_snapshot(
+    callee: Callee,
+    mut parts: Messages<pb::SnapshotPart>,
+) -> Result<pb::SnapshotResponse, Status> {
+    let first = parts.try_next().await?.ok_or_else(|| Status::aborted("no snapshot"))?;
+    let Some(Part::Head(head)) = first.part.clone() else { panic!("a snapshot has no head") };
+    callee.confirmed.lock().note_leader(head.ballot);
+
+    let parts = futures::stream::iter([Ok(first)]).chain(parts).boxed();
+    let response = callee.rpcs.snapshot(parts).await?;
+    if let Some(last) = codec::decode_meta(head.meta).unwrap().last_log_id
+        && convert::required_ballot(response.ballot).ok()
+            == convert::required_ballot(head.ballot).ok()
+    {
+        callee.confirmed.lock().note_stored(head.ballot, last.index, Some(last.index));
+    }
+    Ok(response)
+}
