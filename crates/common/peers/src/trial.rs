@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use types::{ErrorCode, Fault, FaultCause};
@@ -24,7 +24,7 @@ pub async fn listen(
     secret: u128,
     time: Duration,
 ) -> io::Result<JoinHandle<()>> {
-    let listener = TcpListener::bind(address).await?;
+    let listener = pki::listen(address).await?;
     let serve = async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let received = timeout(DIAL_TIME / 4, stream.read_u128()).await;

@@ -168,8 +168,8 @@ pub(crate) async fn read(
     let mut found =
         resolve(self::listen(listen, &interfaces)?, &advertise, data_path, &interfaces)?;
     found.advertise_name = advertise_name;
-    if data_path.is_empty() && found.is_forwarded(&interfaces) {
-        found.path = behind_router(found.advertise, &interfaces)?;
+    if data_path.is_empty() && !has(&interfaces, found.advertise.ip()) {
+        found.path = behind_router(found.advertise, &interfaces).unwrap_or(found.path);
     }
     Ok(found)
 }
@@ -209,27 +209,17 @@ fn route_source(peer: SocketAddr) -> std::io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-impl Addresses {
-    fn is_forwarded(&self, interfaces: &[Interface]) -> bool {
-        is_routers(self.advertise, self.advertise_name.is_some(), interfaces)
-    }
-}
-
-/// A private address that the host lacks is more likely a mistake than a router's.
-fn is_routers(advertised: SocketAddr, is_named: bool, interfaces: &[Interface]) -> bool {
-    (is_named || !types::site::is_private(advertised.ip())) && !has(interfaces, advertised.ip())
-}
-
 /// Returns `true` if the advertised address is a router's, which forwards the port to this host.
 pub(crate) fn is_forwarded(settings: &MemberSettings) -> bool {
-    !settings.data_path.is_at(settings.advertise.ip())
-        && is_routers(settings.advertise, settings.advertise_name.is_some(), &interfaces())
+    !settings.data_path.is_at(settings.advertise.ip()) && !is_local(settings.advertise.ip())
 }
 
-/// Returns the host's own address on the way to its router.
-fn behind_router(router: SocketAddr, interfaces: &[Interface]) -> Result<DataPathAddress, Fault> {
-    let address = route_source(router).or_else(|_| only_address(interfaces))?;
-    Ok(DataPathAddress { named: String::new(), address })
+/// Returns the host's own address on the way to its router. A mistyped address may have no route,
+/// and any address of the host will do until it is corrected.
+fn behind_router(router: SocketAddr, interfaces: &[Interface]) -> Option<DataPathAddress> {
+    let routed = route_source(router).ok().filter(|source| has(interfaces, *source));
+    let any = || usable(interfaces).map(|it| it.address).min_by_key(IpAddr::is_ipv6);
+    Some(DataPathAddress { named: String::new(), address: routed.or_else(any)? })
 }
 
 fn unspecified(family: SocketAddr) -> IpAddr {
@@ -312,9 +302,9 @@ pub(crate) fn change(
         && known.data_path.is_automatic()
         && !known.data_path.is_at(old.ip());
     let is_forwarded =
-        new.is_forwarded(interfaces) && (was_forwarded || new.advertise_name.is_some());
+        !has(interfaces, new.advertise.ip()) && (was_forwarded || new.advertise_name.is_some());
     if data_path.is_empty() && is_forwarded {
-        new.path = behind_router(new.advertise, interfaces)?;
+        new.path = behind_router(new.advertise, interfaces).unwrap_or(new.path);
     }
     let advertised = (!is_forwarded).then_some(("ADDRESS", new.advertise.ip()));
     for (field, address) in advertised.into_iter().chain([("--data-path-addr", new.path.address)]) {
@@ -387,14 +377,25 @@ fn invalid_address(field: &str, text: &str) -> Fault {
         .hint("use a value such as 192.168.1.10, 192.168.1.10:2377 or eth0")
 }
 
-fn only_address(interfaces: &[Interface]) -> Result<IpAddr, Fault> {
-    let usable = |interface: &&Interface| {
+/// The addresses at which other hosts may reach this one.
+fn usable(interfaces: &[Interface]) -> impl Iterator<Item = &Interface> {
+    interfaces.iter().filter(|interface| {
         !interface.address.is_loopback()
             && !is_link_local(interface.address)
             && !datapath::is_own_link(&interface.name)
             && !interface.name.starts_with("docker")
-    };
-    let all: Vec<&Interface> = interfaces.iter().filter(usable).collect();
+    })
+}
+
+/// Lists the addresses that this host could advertise, for a message.
+pub(crate) fn describe_host() -> String {
+    let all: Vec<String> =
+        usable(&interfaces()).map(|it| format!("{} on {}", it.address, it.name)).collect();
+    if all.is_empty() { "none".to_owned() } else { all.join(", ") }
+}
+
+fn only_address(interfaces: &[Interface]) -> Result<IpAddr, Fault> {
+    let all: Vec<&Interface> = usable(interfaces).collect();
     let v4: Vec<&Interface> = all.iter().copied().filter(|i| i.address.is_ipv4()).collect();
     let candidates = if v4.is_empty() { all } else { v4 };
     match candidates.as_slice() {

@@ -1,6 +1,7 @@
 //! The checks before a membership change, with Docker's error messages. They change nothing.
 
 use std::net::Ipv6Addr;
+use std::time::Duration;
 
 use types::last_copy::{self, Deletion, DeletionPermit};
 use types::{ErrorCode, Fault};
@@ -8,6 +9,9 @@ use types::{ErrorCode, Fault};
 use super::{Active, Member};
 use crate::swarm_dir::SwarmDir;
 use crate::{address, udp_ports};
+
+/// Longer than an election.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 const CLUSTER_EXISTS: &str = "This node is already part of a swarm. Use \"shoal swarm leave\" to \
                               leave this swarm and join another one.";
@@ -30,7 +34,7 @@ pub(super) async fn check_joined_ports(ports: &[u16]) -> Result<(), Fault> {
     }
 }
 
-pub(super) fn check_leave(member: &Member, force: bool) -> Result<(), Fault> {
+pub(super) async fn check_leave(member: &Member, force: bool) -> Result<(), Fault> {
     let (Some(manager), false) = (&member.manager, force) else { return Ok(()) };
     let voters = manager.store().raft().members().iter().filter(|member| member.voter).count();
     let rest = match voters {
@@ -43,6 +47,12 @@ pub(super) fn check_leave(member: &Member, force: bool) -> Result<(), Fault> {
              this message.",
             all - 1
         ),
+        // Two managers only have a leader while both are up.
+        2 if manager.wait_until_ready(QUORUM_TIMEOUT).await => {
+            "Removing this node leaves 1 manager out of 2, which keeps the swarm running. Demote \
+             this node first, or use `--force` to demote it and leave in one step."
+                .to_owned()
+        }
         all => format!(
             "Removing this node leaves {} managers out of {all}. Without a Raft quorum your swarm \
              will be inaccessible. The only way to restore a swarm that has lost consensus is to \
@@ -70,21 +80,6 @@ pub(super) fn check_log(dir: &SwarmDir, is_forced: bool) -> Result<DeletionPermi
         Fault::new(ErrorCode::FailedPrecondition, message)
             .hint("`shoal info` shows why the manager is not running")
     })
-}
-
-/// Adds recovery instructions to the error of a manager whose log or snapshot is damaged.
-pub(super) fn explain_failed_start(dir: &SwarmDir, error: &anyhow::Error) -> String {
-    let text = format!("{error:#}");
-    let is_damaged = error.downcast_ref().is_some_and(store::OpenError::is_damage);
-    if !dir.has_log() || !is_damaged {
-        return text;
-    }
-    format!(
-        "{text}. If the other managers have a quorum, stop this daemon, move {} out of the way and \
-         start it again to fetch the log from them. Otherwise restore the cluster with `shoal \
-         swarm restore`",
-        dir.raft().display()
-    )
 }
 
 pub(super) fn add_default_ports(remotes: &[String]) -> Result<Vec<String>, Fault> {

@@ -39,7 +39,7 @@ impl Membership {
     /// Returns the address of this manager's original, if that answers. A copy must find out before
     /// it starts Raft, because it has the same vote.
     pub(super) async fn find_original(&self, settings: &MemberSettings) -> Option<String> {
-        let tls = self.own_tls().ok()?;
+        let tls = self.dir.tls().ok()?;
         let identity = tls.identity();
         if identity.role != pki::CertificateRole::Manager
             || address::is_local(settings.advertise.ip())
@@ -78,7 +78,7 @@ impl Membership {
     /// Tells the leader that this copy is still running, so that the original keeps warning of it.
     pub(super) async fn report_copy(&self) {
         let (Some(_), Ok(Some(settings))) = (self.dir.original(), self.dir.load()) else { return };
-        let Ok(tls): anyhow::Result<Arc<NodeTls>> = self.own_tls() else { return };
+        let Ok(tls): anyhow::Result<Arc<NodeTls>> = self.dir.tls() else { return };
         let mut managers = settings.remotes;
         if tls.identity().role == pki::CertificateRole::Manager {
             managers.insert(0, settings.advertise.to_string());

@@ -47,7 +47,10 @@ impl Membership {
         let site = if settings.data_path.is_at(settings.advertise.ip()) {
             SiteOrigin::Unknown
         } else if settings.data_path.is_automatic() && crate::address::is_forwarded(settings) {
-            SiteOrigin::Remote
+            // `Remote` is permanent, and a private address may be a typo that is soon corrected.
+            let may_be_typo = settings.advertise_name.is_none()
+                && types::site::is_private(settings.advertise.ip());
+            if may_be_typo { SiteOrigin::Unconfirmed } else { SiteOrigin::Remote }
         } else {
             SiteOrigin::Local
         };

@@ -1,17 +1,21 @@
 //! `swarm init --force-new-cluster`: makes this manager the only one after the quorum is lost.
 //!
-//! Containers keep running. A cluster that still has a leader is never split in two.
+//! Containers keep running. A cluster that still has a leader is never split in two, and a refusal
+//! changes no Raft file.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::TaskDb;
-use anyhow::Context as _;
+use interfaces::Clock as _;
 use interfaces::store::Store as _;
 use pki::NodeTls;
+use state::Snapshot;
+use store::{IntactManager, LogEnd, Loss, Recovered, Verdict};
 use types::{ErrorCode, Fault, NodeId};
+use wiring::RunningManager;
 
 use super::{FirstManager, InitOptions, Member, Membership, internal, stop_member, unlock};
+use crate::kept_logs::mebibytes;
 use crate::swarm_dir::MemberSettings;
 use crate::{address, leader_calls};
 
@@ -35,30 +39,48 @@ impl Membership {
         if active.locked {
             return Err(unlock::fault());
         }
-        let tls = self.own_tls().map_err(|error| internal(&error))?;
+        let tls = self.dir.tls().map_err(|error| internal(&error))?;
         if tls.identity().role != pki::CertificateRole::Manager {
             return Err(rejection("this node is a worker").hint("run the command on a manager"));
         }
-        self.check_quorum_lost(active.member.as_ref(), &known, &tls).await?;
+        let others = match &active.member {
+            Some(member) => member.other_managers(),
+            None => known.other_managers(self.stored_managers().map_err(|it| internal(&it))?),
+        };
+        check_quorum_lost(active.member.as_ref(), &known, &tls, &others).await?;
         let settings = addresses(request, &known).await?;
+        let newest = match store::assess_repair(&tls, self.options.raft_timing, others).await {
+            Verdict::NoLeader { newest } => newest,
+            _ => None,
+        };
+        if let Some(manager) = active.member.as_ref().and_then(|member| member.manager.as_ref()) {
+            self.check_can_restart(manager).await?;
+            let own = manager.store().raft().log_end();
+            check_has_commits(own, newest.as_ref(), request.accept_loss)?;
+        }
+
         active.mark_starting();
         if let Some(member) = active.member.take() {
             stop_member(member).await;
         }
-        let raft_id = store::new_raft_id(self.parts.ids.generate().as_u128() as u64);
-        let parts = self.manager_parts(&settings, &tls, raft_id);
-        let reformed = wiring::reform(parts).await;
+        let reformed = self.reform(&settings, &tls, newest, request.accept_loss).await;
         let settings = if reformed.is_ok() { settings } else { known };
-        let saved = self.dir.save(&settings).and_then(|()| self.dir.set_original(None));
-        let started = match saved {
-            Ok(()) => self.start_member(settings.clone()).await,
-            Err(error) => Err(error),
+        let started = async {
+            if reformed.is_err() {
+                return self.resume_member(settings.clone()).await;
+            }
+            self.dir.save(&settings)?;
+            self.dir.set_original(None)?;
+            self.start_member(settings.clone()).await
         };
+        let started = started.await;
         active.error = started.as_ref().err().map(|error| format!("{error:#}"));
         active.member = started.ok();
-        reformed.map_err(|error| internal(&error))?;
-        if let Some(error) = &active.error {
-            return Err(Fault::new(ErrorCode::Internal, error.clone()));
+
+        let warning = reformed?;
+        let damaged = active.member.as_ref().and_then(|member| member.damaged.as_ref());
+        if let Some(error) = active.error.clone().or_else(|| damaged.map(|it| it.describe())) {
+            return Err(Fault::new(ErrorCode::Internal, error));
         }
         active.wait_until_ready().await?;
         tracing::info!("this node is now the cluster's only manager");
@@ -68,52 +90,129 @@ impl Membership {
             node: NodeId(tls.identity().node),
             worker_token: view.cluster().map(|c| c.worker_token.clone()).unwrap_or_default(),
             address: settings.advertise.to_string(),
+            warning,
         })
     }
 
-    /// Forcing a new cluster while there is a leader would create two clusters. This manager's own
-    /// view isn't enough, because it may have failed to start, or be cut off from the leader alone.
-    async fn check_quorum_lost(
-        &self,
-        member: Option<&Member>,
-        known: &MemberSettings,
+    /// A running manager's memory may be the last good copy, so it isn't stopped for a command that
+    /// would fail.
+    async fn check_can_restart(&self, manager: &RunningManager) -> Result<(), Fault> {
+        let store = manager.store().raft();
+        let metrics = store.metrics();
+        let needed = 2 * store::limits::SEGMENT_BYTES + metrics.snapshot_bytes + metrics.log_bytes;
+        let dir = self.dir.raft();
+        if runtime::DiskUsage::of(&dir).is_ok_and(|disk| disk.free_bytes < needed) {
+            let message = format!("{} needs {} of free space", dir.display(), mebibytes(needed));
+            return Err(rejection(&message).hint("free some space, and try again"));
+        }
+
+        manager.heal_data_key();
+        let has_halted = store.halted().borrow().is_some();
+        match store.verify().await.err().and_then(|error| error.damage()) {
+            Some(damage) if !has_halted => Err(rejection(&damage.reason).hint(
+                "this manager is writing it again from memory, so try again in a few seconds",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Replaces the Raft files. Returns a warning if that has lost something.
+    async fn reform(
+        self: &Arc<Self>,
+        settings: &MemberSettings,
         tls: &Arc<NodeTls>,
-    ) -> Result<(), Fault> {
-        let manager = member.and_then(|member| member.manager.as_ref());
-        if let Some(manager) = manager.filter(|manager| manager.store().members().len() != 1) {
-            let leader = manager.cluster.leader();
-            if tokio::time::timeout(LEADER_TIMEOUT, leader.is_confirmed()).await == Ok(true) {
-                return Err(has_leader().hint("to remove managers, use `shoal node demote`"));
+        newest: Option<IntactManager>,
+        accepts_loss: bool,
+    ) -> Result<Option<String>, Fault> {
+        // This only reads, so a refusal can say what the flag would keep.
+        let recovered = self.dir.raft_files().recover().await;
+        let Recovered { view, index, last, loss } = recovered.map_err(|error| {
+            rejection(&format!("{error:#}"))
+                .hint("run the command on another manager, or restore a backup on a new host")
+        })?;
+
+        let mut warning = None;
+        if let Some(loss) = loss {
+            let effect = describe_loss(&loss, last, &view);
+            if let Some(intact) = newest.filter(|intact| intact.last >= last) {
+                return Err(rejection(&loss.reason).hint(format!(
+                    "run the command on the manager at {}, which is intact and has the log up to \
+                     entry {}. Check first that no other damaged manager can keep more",
+                    intact.address, intact.last.index
+                )));
             }
+            if !accepts_loss {
+                return Err(rejection(&loss.reason).hint(format!(
+                    "if you have a copy of the file, put it back. Otherwise, add --accept-loss, \
+                     which keeps {effect}"
+                )));
+            }
+
+            let kept = self.dir.keep_copy_of_log(self.clock.now()).map_err(|it| internal(&it))?;
+            let text = format!("kept {effect}. The damaged files are in {}.", kept.display());
+            tracing::warn!(loss.reason, "the new cluster has {text}");
+            warning = Some(format!("WARNING: The new cluster has {text}"));
+        } else if let Some(text) = check_has_commits(Some(last), newest.as_ref(), accepts_loss)? {
+            warning = Some(format!("WARNING: {text}."));
         }
 
-        // The settings lack the managers that joined after this node.
-        let mut managers = match member {
-            Some(member) => member.agent.directives.borrow().managers.clone(),
-            None => TaskDb::open(&self.dir.tasks())
-                .and_then(|db| db.managers())
-                .map_err(|error| internal(&error.into()))?,
-        };
-        managers.extend(known.remotes.iter().cloned());
+        let raft_id = store::new_raft_id(self.parts.ids.generate().as_u128() as u64);
+        let parts = self.manager_parts(settings, tls, raft_id);
+        wiring::reform(parts, view, index).await.map_err(|error| internal(&error))?;
+        Ok(warning)
+    }
+}
 
-        // A manager keeps naming its last leader for a few seconds. That must not count for this
-        // node's own answer, or if the leader was this node.
-        let own = known.advertise.to_string();
-        managers.retain(|address| *address != own);
-        let leaders = leader_calls::named_leaders(tls, &managers).await;
-        match leaders.into_iter().find(|leader| *leader != own) {
-            Some(leader) => Err(has_leader().hint(format!(
-                "another manager follows the leader at {leader}; if that leader has just stopped, \
-                 try again in a few seconds"
-            ))),
-            None => Ok(()),
+/// Forcing a new cluster while there is a leader would create two clusters. This manager's own view
+/// isn't enough, because it may have failed to start, or be cut off from the leader alone.
+async fn check_quorum_lost(
+    member: Option<&Member>,
+    known: &MemberSettings,
+    tls: &Arc<NodeTls>,
+    others: &[String],
+) -> Result<(), Fault> {
+    let manager = member.and_then(|member| member.manager.as_ref());
+    if let Some(manager) = manager.filter(|manager| manager.store().members().len() != 1) {
+        let leader = manager.cluster.leader();
+        if tokio::time::timeout(LEADER_TIMEOUT, leader.is_confirmed()).await == Ok(true) {
+            return Err(has_leader().hint("to remove managers, use `shoal node demote`"));
         }
     }
 
-    pub(super) fn own_tls(&self) -> anyhow::Result<Arc<NodeTls>> {
-        let stored = self.dir.identity().load()?.context("this node's certificate is missing")?;
-        Ok(NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?)
+    // A manager keeps naming its last leader for a few seconds. That must not count if the leader
+    // was this node.
+    let own = known.advertise.to_string();
+    let leaders = leader_calls::named_leaders(tls, others).await;
+    match leaders.into_iter().find(|leader| *leader != own) {
+        Some(leader) => Err(has_leader().hint(format!(
+            "another manager follows the leader at {leader}; if that leader has just stopped, try \
+             again in a few seconds"
+        ))),
+        None => Ok(()),
     }
+}
+
+/// A manager that was down or cut off lacks changes that the others have acknowledged. Returns a
+/// warning if the user accepts that.
+fn check_has_commits(
+    own: Option<LogEnd>,
+    newest: Option<&IntactManager>,
+    accepts_loss: bool,
+) -> Result<Option<String>, Fault> {
+    let Some(newer) = newest.filter(|other| other.committed > own) else { return Ok(None) };
+    let text = format!("the manager at {} has changes that this one lacks", newer.address);
+    match accepts_loss {
+        true => Ok(Some(text)),
+        false => Err(rejection(&text).hint("run the command there, or add --accept-loss")),
+    }
+}
+
+fn describe_loss(loss: &Loss, last: LogEnd, kept: &Snapshot) -> String {
+    let lost = match loss.had - last.index {
+        0 => "any later entries are lost".to_owned(),
+        count => format!("at least {count} later entries are lost"),
+    };
+    format!("the changes up to {} (log entry {}); {lost}", kept.time(), last.index)
 }
 
 fn has_leader() -> Fault {

@@ -15,7 +15,6 @@ use crate::{Membership, address, advertised_name, copies};
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// The addresses are checked this often even if no interface has changed, to repeat a failed step.
 const ADDRESS_CHECK_PERIOD: Duration = Duration::from_secs(20);
-const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
 impl Membership {
     /// Runs until it is dropped.
@@ -31,9 +30,7 @@ impl Membership {
                     known.is_none() || known != before || checked.elapsed() > ADDRESS_CHECK_PERIOD;
                 if may_have_moved {
                     checked = Instant::now();
-                }
-                if may_have_moved && self.check_address().await {
-                    self.restart_until_running().await;
+                    self.check_address().await;
                 }
                 self.check_host(may_have_moved).await;
             }
@@ -49,19 +46,10 @@ impl Membership {
             let mut has_failed = false;
             loop {
                 clock::next_tick(advertised_name::RESOLVE_PERIOD).await;
-                if self.check_name(&mut has_failed).await {
-                    self.restart_until_running().await;
-                }
+                self.check_name(&mut has_failed).await;
             }
         };
-        tokio::join!(checks, notices, names);
-    }
-
-    async fn restart_until_running(self: &Arc<Self>) {
-        sleep(RETRY_PERIOD).await;
-        while self.retry_restart().await {
-            sleep(RETRY_PERIOD).await;
-        }
+        tokio::join!(checks, notices, names, self.retry_failed_starts());
     }
 
     /// Returns this member's addresses and the host's interfaces, if those have all of them.
@@ -79,11 +67,22 @@ impl Membership {
         if let Some(original) = &orders.original {
             return self.withdraw_copy(original).await;
         }
+        // A removed node gets no more updates, so it would serve with the cluster's keys for ever.
+        if orders.removed && !orders.connected {
+            self.network().web().stop().await;
+        }
         self.check_disk_space(member.manager.is_some());
 
         let failing = supervision::describe_failing_loops()
             .map(|message| NodeCondition::new(ConditionCode::LoopFailing, message));
         self.set_condition(ConditionCode::LoopFailing, failing);
+
+        let behind = orders.is_ahead.then(|| {
+            let message = "it has seen changes that the managers have lost, so it ignores their \
+                           assignments";
+            NodeCondition::new(ConditionCode::ManagersBehind, message)
+        });
+        self.set_condition(ConditionCode::ManagersBehind, behind);
 
         let copy = copies::running_copy(&orders).map(|address| {
             let message = format!("a copy of this node is running at {address}");

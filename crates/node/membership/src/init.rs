@@ -20,6 +20,7 @@ use types::{ManagerStatus, NetworkSpec, NodeRole, NodeSpec, NodeState, NodeStatu
 use wiring::RunningManager;
 
 use crate::checks::check_not_member;
+use crate::enter::add_how_to_cancel;
 use crate::swarm_dir::MemberSettings;
 use crate::{
     FirstManager, InitOptions, JOIN_TIMEOUT, Member, Membership, address, internal, udp_ports,
@@ -129,6 +130,10 @@ impl Membership {
         request: InitOptions,
     ) -> BoxFuture<'_, Result<FirstManager, Fault>> {
         Box::pin(async move {
+            if request.accept_loss && !request.force_new_cluster {
+                return Err(Fault::invalid("--accept-loss", "requires --force-new-cluster"));
+            }
+
             // Outside a cluster there is no state to keep, so create a new cluster, as Docker does.
             let has_cluster = || self.dir.load().map(|known| known.is_some() || self.dir.has_log());
             if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
@@ -143,21 +148,14 @@ impl Membership {
             let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;
             let settings = MemberSettings::new(addresses, vec![advertise.to_string()]);
             plan.check_ports().await?;
-            self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
-            active.mark_starting();
-            match self.create_cluster(&plan, settings).await {
-                Ok(member) => active.member = Some(member),
-                Err(error) => {
-                    let _ = self.dir.abandon();
-                    return Err(internal(&error));
-                }
-            }
-            active.error = None;
-            active.wait_until_ready().await?;
+
+            self.enter_cluster(&mut active, self.create_cluster(&plan, settings)).await?;
+            active.wait_until_ready().await.map_err(add_how_to_cancel)?;
             Ok(FirstManager {
                 node: plan.node,
                 worker_token: plan.cluster.worker_token.clone(),
                 address: advertise.to_string(),
+                warning: None,
             })
         })
     }
@@ -181,13 +179,13 @@ impl Membership {
                 .await
                 .context("this manager did not become the leader")??;
             self.write_initial_state(&manager, plan, &settings, &tls).await?;
-            self.dir.keys().lock_with(&plan.cluster.unlock_key)
+            self.dir.keys().lock_with(&plan.cluster.unlock_key)?;
+            self.dir.save(&settings)
         };
         if let Err(error) = started.await {
             manager.stop().await;
             return Err(error);
         }
-        self.dir.save(&settings)?;
         self.start_agent(settings, tls, Some(manager)).await
     }
 

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use futures::future::BoxFuture;
-use interfaces::Clock as _;
 use pki::files::StoredIdentity;
 use pki::{JoinToken, NodeKey, NodeTls};
-use types::{ErrorCode, Fault, NodeRole};
-use wire::v1;
+use types::{Fault, NodeRole};
 
 use crate::checks::{add_default_ports, check_joined_ports, check_not_member};
+use crate::enter::add_how_to_cancel;
 use crate::leader_calls::JoinTrial;
+use crate::leave::DEMOTION_TIMEOUT;
+use crate::readdress::forwarding_warning;
 use crate::swarm_dir::MemberSettings;
 use crate::{
     JoinOptions, JoinedNode, Member, Membership, address, internal, leader_calls, udp_ports,
@@ -29,25 +30,18 @@ impl Membership {
         Box::pin(async move {
             let mut active = self.change().await;
             check_not_member(&active)?;
-            if request.token.trim().is_empty() {
-                let message = "a valid join token is necessary to join this cluster";
-                let fault = Fault::invalid("--token", message);
-                return Err(
-                    fault.hint("to get one, run this on a manager: shoal swarm join-token worker")
-                );
-            }
-            let token: JoinToken = request
-                .token
-                .parse()
-                .map_err(|error: pki::TokenError| Fault::invalid("--token", error.to_string()))?;
-            let remotes = add_default_ports(&request.remotes)?;
+            let token = parse_token(&request.token)?;
+            let mut remotes = add_default_ports(&request.remotes)?;
             let listen = &request.listen_addr;
             let advertise = &request.advertise_addr;
             let addresses =
                 address::read_for_join(listen, advertise, &request.data_path_addr, &remotes)
                     .await?;
+
+            let reached = leader_calls::find_manager(&token, &remotes).await?;
+            remotes.sort_by_key(|remote| *remote != reached);
             check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
-            self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
+
             let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
             let issued = leader_calls::issue(
                 &token,
@@ -71,21 +65,28 @@ impl Membership {
                     .iter()
                     .cloned()
                     .chain(udp_ports::sites_warning(settings.listen.port()))
+                    .chain(forwarding_warning(&settings))
                     .collect(),
             };
-            active.mark_starting();
-            match self.start_joined(settings, key, issued).await {
-                Ok(member) => active.member = Some(member),
-                Err(error) => {
-                    let _ = self.dir.abandon();
-                    let refusal = error
-                        .downcast_ref::<Fault>()
-                        .filter(|it| it.code == ErrorCode::FailedPrecondition);
-                    return Err(refusal.cloned().unwrap_or_else(|| internal(&error)));
-                }
+
+            let stored =
+                StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
+            let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)
+                .map_err(|error| internal(&error.into()))?;
+            let start = self.start_joined(settings, &stored, Arc::clone(&tls));
+            if let Err(fault) = self.enter_cluster(&mut active, start).await {
+                // The cluster must not keep a manager that will never start.
+                leader_calls::leave(&tls, &[reached], DEMOTION_TIMEOUT).await;
+                return Err(fault);
             }
-            active.error = None;
-            active.wait_until_ready().await?;
+
+            active.wait_until_ready().await.map_err(add_how_to_cancel)?;
+
+            // Later calls go to the leader's advertised address. From behind the same router, they
+            // may only get there through the address that has just worked.
+            if !issued.managers.contains(&reached) {
+                leader_calls::find_leader(&tls, &[reached]).await;
+            }
             Ok(joined)
         })
     }
@@ -103,15 +104,16 @@ impl Membership {
         };
         let managers: Vec<String> = leader.into_iter().chain(settings.remotes.clone()).collect();
         let secret = self.parts.ids.fork().generate().as_u128();
-        // If the port can't be opened, starting the manager reports why.
-        let trial = peers::trial::listen(settings.listen, secret, TRIAL_TIME).await.ok();
+        let trial = peers::trial::listen(settings.listen, secret, TRIAL_TIME)
+            .await
+            .with_context(|| format!("--listen-addr {}: cannot listen", settings.listen))?;
+
         let address = settings.advertise.to_string();
-        let offer = JoinTrial { secret: trial.as_ref().map(|_| secret), misses_leader };
+        let offer = JoinTrial { secret: Some(secret), misses_leader };
         let raft_id = leader_calls::join_managers(tls, &managers, &address, offer).await;
-        if let Some(trial) = trial {
-            trial.abort();
-            let _ = trial.await;
-        }
+        trial.abort();
+        let _ = trial.await;
+
         self.open_manager(settings, tls, raft_id.context("the managers did not accept this node")?)
             .await
     }
@@ -119,20 +121,33 @@ impl Membership {
     async fn start_joined(
         self: &Arc<Self>,
         settings: MemberSettings,
-        key: NodeKey,
-        issued: v1::IssueResponse,
+        stored: &StoredIdentity,
+        tls: Arc<NodeTls>,
     ) -> Result<Member> {
-        let stored = StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
-        self.dir.identity().save(&stored)?;
-        let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
+        self.dir.identity().save(stored)?;
         let manager = match tls.identity().role {
             pki::CertificateRole::Manager => Some(self.join_as_manager(&settings, &tls).await?),
             pki::CertificateRole::Worker => None,
         };
-        self.dir.save(&settings)?;
+        if let Err(error) = self.dir.save(&settings) {
+            if let Some(manager) = manager {
+                manager.stop().await;
+            }
+            return Err(error);
+        }
+
         self.start_data_path(&settings).await;
         self.start_agent(settings, tls, manager).await
     }
+}
+
+fn parse_token(text: &str) -> Result<JoinToken, Fault> {
+    if text.trim().is_empty() {
+        let fault =
+            Fault::invalid("--token", "a valid join token is necessary to join this cluster");
+        return Err(fault.hint("to get one, run this on a manager: shoal swarm join-token worker"));
+    }
+    text.parse().map_err(|error: pki::TokenError| Fault::invalid("--token", error.to_string()))
 }
 
 /// A leader that has just failed is still named for a moment, so only one that stays counts.

@@ -23,6 +23,10 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 /// The timeout for one call to one manager.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a joining node repeats a failed connection, in case the manager is just starting.
+const FIRST_CONTACT_RETRY: Duration = Duration::from_secs(2);
+/// Also covers a host that accepts the connection and then stays silent.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Calls each manager in turn until the leader responds.
 pub(crate) async fn call_leader<T, F>(
@@ -75,6 +79,52 @@ fn unreachable(address: &str, fault: &Fault) -> Fault {
 fn is_transient(fault: &Fault) -> bool {
     let lost = fault.cause == FaultCause::ConnectionLost;
     lost || matches!(fault.code, ErrorCode::Unavailable | ErrorCode::NoQuorum | ErrorCode::TimedOut)
+}
+
+/// Returns the first of these addresses at which a manager of the token's cluster responds. Unlike
+/// a call, it doesn't wait out an election, so a wrong address or token fails within seconds.
+pub(crate) async fn find_manager(token: &JoinToken, remotes: &[String]) -> Result<String, Fault> {
+    let attempts = remotes.iter().map(|address| {
+        Box::pin(async move {
+            let checked =
+                tokio::time::timeout(FIRST_CONTACT_TIMEOUT, check_manager(token, address));
+            checked.await.map_err(|_| cannot_connect(address, "it is not responding"))??;
+            Ok::<_, Fault>(address.clone())
+        })
+    });
+    futures::future::select_ok(attempts).await.map(|(address, _)| address)
+}
+
+async fn check_manager(token: &JoinToken, address: &str) -> Result<(), Fault> {
+    let pinned = PinnedConnector::new(token.digest).map_err(|error| internal(error.to_string()))?;
+    let deadline = Instant::now() + FIRST_CONTACT_RETRY;
+    loop {
+        let Err(error) = pinned.connector().open(address).await else { return Ok(()) };
+        if let Err(pki::PinError::Refused(mismatch)) = pinned.root_pem() {
+            return Err(untrusted_manager(&mismatch));
+        }
+
+        if Instant::now() >= deadline {
+            return Err(cannot_connect(address, &error.to_string()));
+        }
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+fn cannot_connect(address: &str, reason: &str) -> Fault {
+    Fault::new(ErrorCode::Unavailable, format!("cannot connect to manager {address}: {reason}"))
+        .hint("check the address, that a manager runs there, and that its TCP port is open")
+}
+
+fn untrusted_manager(mismatch: &pki::PeerMismatch) -> Fault {
+    match mismatch {
+        pki::PeerMismatch::Clock(_) => {
+            Fault::new(ErrorCode::FailedPrecondition, mismatch.to_string())
+                .hint("check the clocks of this host and the manager")
+        }
+        _ => Fault::invalid("--token", mismatch.to_string())
+            .hint("get a token from a manager of the right cluster: shoal swarm join-token worker"),
+    }
 }
 
 /// Requests a certificate for a new node with a join token. The response has all CAs that
@@ -141,15 +191,7 @@ where
     .await;
     match (result, pinned.root_pem()) {
         (Ok(response), Ok(_)) => Ok(response),
-        (Err(_), Err(pki::PinError::Refused(clock @ pki::PeerMismatch::Clock(_)))) => {
-            let fault = Fault::new(ErrorCode::FailedPrecondition, clock.to_string());
-            Err(fault.hint("check the clocks of this host and the manager"))
-        }
-        (Err(_), Err(pki::PinError::Refused(mismatch))) => {
-            Err(Fault::invalid("--token", mismatch.to_string()).hint(
-                "get a token from a manager of the right cluster: shoal swarm join-token worker",
-            ))
-        }
+        (Err(_), Err(pki::PinError::Refused(mismatch))) => Err(untrusted_manager(&mismatch)),
         (Err(fault), _) => Err(fault),
         (Ok(_), Err(error)) => Err(internal(error.to_string())),
     }
@@ -252,13 +294,18 @@ pub(crate) async fn join_managers(
     .map(|joined| joined.raft_id)
 }
 
-/// Leaves the managers, and returns once they have removed this node from Raft.
-pub(crate) async fn leave_managers(tls: &Arc<NodeTls>, managers: &[String]) -> Result<(), Fault> {
-    call_as_member(tls, managers, |channel| async move {
+/// Has the leader remove this node from Raft or, if it is a worker, mark it as down. This is best
+/// effort, because a node must be able to leave while the managers are down.
+pub(crate) async fn leave(tls: &Arc<NodeTls>, managers: &[String], limit: Duration) {
+    if managers.is_empty() {
+        return;
+    }
+
+    let call = call_as_member(tls, managers, |channel| async move {
         MembershipClient::new(channel).leave(v1::MembershipLeaveRequest {}).await
-    })
-    .await
-    .map(drop)
+    });
+    let outcome = tokio::time::timeout(limit, call).await;
+    tracing::debug!(?outcome, "reported to the leader that this node is leaving");
 }
 
 /// Asks the leader to change this manager's address.

@@ -12,13 +12,34 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use interfaces::network::NodeNetworking as _;
 use interfaces::runtime::ContainerBackend as _;
+use pki::NodeTls;
 use types::{ErrorCode, Fault, NetworkMapUpdate};
 
 use crate::checks::{self, check_leave};
-use crate::{Membership, internal, leader_calls, stop_member, unlock};
+use crate::{Member, Membership, internal, leader_calls, stop_member, unlock};
 
 /// The number of containers that are stopped concurrently. Most nodes have fewer.
 const CONCURRENT_STOPS_MAX: usize = 1_000;
+/// Long enough for a leader to hand over, and for its successor to change the Raft members.
+pub(super) const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Without the report, the leader only takes longer to notice that this node is gone.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The way to the leader, which outlives the membership.
+struct LeaderContact {
+    tls: Arc<NodeTls>,
+    managers: Vec<String>,
+}
+
+impl LeaderContact {
+    /// Returns `None` without a session, because this host could then be a copy of a running node.
+    fn of(member: &Member) -> Option<Self> {
+        let orders = member.agent.directives.borrow().clone();
+        let mut managers = [vec![orders.leader], orders.managers].concat();
+        managers.retain(|address| *address != member.settings.advertise.to_string());
+        orders.connected.then(|| Self { tls: Arc::clone(&member.tls), managers })
+    }
+}
 
 impl Membership {
     /// Leaves the cluster, which stops the tasks and deletes all cluster state.
@@ -31,18 +52,21 @@ impl Membership {
             if active.locked && !force {
                 return Err(Fault::new(ErrorCode::FailedPrecondition, unlock::LEAVES_LOCKED));
             }
-            active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
+            if let Some(member) = &active.member {
+                check_leave(member, force).await?;
+            }
             let permit = checks::check_log(&self.dir, force)?;
+
+            let contact = active.member.as_ref().and_then(LeaderContact::of);
             if let Some(member) = &mut active.member {
                 self.parts.volumes.sync_volumes_before_stop().await;
                 member.background.abort();
                 self.parts.networks.release_external_endpoints().await;
                 if member.manager.is_some() {
-                    // This is best effort, because a forced leave usually means that the other
-                    // managers are down.
-                    let others = member.settings.remotes.clone();
-                    let leaving = leader_calls::leave_managers(&member.tls, &others);
-                    let _ = tokio::time::timeout(Duration::from_secs(5), leaving).await;
+                    // This manager knows who leads, while any other may be down.
+                    let own = member.settings.advertise.to_string();
+                    let managers = [vec![own], member.other_managers()].concat();
+                    leader_calls::leave(&member.tls, &managers, DEMOTION_TIMEOUT).await;
                 }
             }
             if let Some(member) = active.member.take() {
@@ -52,12 +76,18 @@ impl Membership {
             active.error = None;
             active.locked = false;
             self.set_condition(types::ConditionCode::ShuttingDown, None);
+            self.set_condition(types::ConditionCode::StoreDamaged, None);
             self.parts.image_sharing.forget_cluster();
             let graces = self.stop_graces();
             // Remove the membership file first.
             self.dir.clear(permit).map_err(|error| internal(&error))?;
             active.publish();
             self.remove_tasks(&graces).await;
+
+            // This comes last, because the leader then replaces the tasks at once.
+            if let Some(LeaderContact { tls, managers }) = contact {
+                leader_calls::leave(&tls, &managers, REPORT_TIMEOUT).await;
+            }
             Ok(())
         })
     }

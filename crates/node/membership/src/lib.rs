@@ -12,19 +12,24 @@ mod cluster_link;
 mod copies;
 mod data_path;
 mod disk_space;
+mod enter;
 mod excluded_manager;
 mod force_new_cluster;
 mod host_checks;
 mod incoming_calls;
 mod init;
 mod join;
+mod kept_logs;
 mod leader_calls;
 mod leave;
 mod readdress;
 mod remote_unlock;
 mod renewal;
+mod repair;
+mod repair_advice;
 mod requests;
 mod restore;
+mod resume;
 mod role_change;
 #[cfg(test)]
 mod rpc_access;
@@ -42,7 +47,6 @@ use std::time::Duration;
 use agent::{AgentHandle, GrpcDialer, TaskDb};
 use anyhow::{Context, Result};
 use clock::SystemClock;
-use futures::future::BoxFuture;
 use image_sharing::ImageSharing;
 use interfaces::SharedIds;
 use node_network::{NetworkAttacher, NodeNetwork};
@@ -61,11 +65,12 @@ pub use incoming_calls::{CallHandler, Connection};
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
 pub use restore::{RestoreMode, RestoreOutcome};
 pub use status::{MembershipStatus, StatusWatch};
-pub use swarm_dir::SwarmDir;
+pub use swarm_dir::{SwarmDir, Verification};
 
 use incoming_calls::Handlers;
 use readdress::ManagerBinding;
 use renewal::run_renewal;
+use repair::DamagedManager;
 use swarm_dir::MemberSettings;
 
 /// How long init and join wait for the managers to agree.
@@ -142,6 +147,8 @@ struct Member {
     binding: ManagerBinding,
     tls: Arc<NodeTls>,
     manager: Option<RunningManager>,
+    /// Set instead of `manager` while its Raft store needs a repair.
+    damaged: Option<DamagedManager>,
     agent: AgentHandle,
     background: TaskGroup,
     agent_task: TaskGroup,
@@ -173,65 +180,35 @@ impl Membership {
         self.parts.networks.network()
     }
 
-    /// Starts the membership that is stored on disk, if there is one.
-    pub fn resume(self: &Arc<Self>) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let mut active = self.change().await;
-            active.mark_starting();
-            active.locked = false;
-            let started = match self.dir.load() {
-                // Outside a cluster, no cluster state needs to be kept.
-                Ok(None) => return self.forget_networks().await,
-                Ok(Some(settings)) => self.resume_member(settings).await,
-                Err(error) => Err(error),
-            };
-            match started {
-                Ok(member) => active.member = Some(member),
-                Err(error) if unlock::is_locked(&error) => {
-                    tracing::warn!("this manager is locked: run `shoal swarm unlock`");
-                    active.locked = true;
-                }
-                Err(error) => {
-                    tracing::error!(
-                        error = format!("{error:#}"),
-                        "cannot resume this node's swarm membership"
-                    );
-                    active.error = Some(checks::explain_failed_start(&self.dir, &error));
-                }
-            }
-        })
-    }
-
-    async fn resume_member(self: &Arc<Self>, settings: MemberSettings) -> Result<Member> {
-        if let Some(original) = self.dir.original() {
-            anyhow::bail!(copies::rejection(&original));
-        }
-        // A locked manager can't check for its original, so it must not take a new address yet.
-        self.own_tls()?;
-        if let Some(original) = self.find_original(&settings).await {
-            anyhow::bail!(self.record_rejection(&original));
-        }
-        self.start_member(self.follow_host(settings)?).await
-    }
-
     async fn start_member(self: &Arc<Self>, mut settings: MemberSettings) -> Result<Member> {
-        let stored = self.dir.identity().load()?.context("this node's certificate is missing")?;
-        let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
-        let manager = match tls.identity().role {
-            pki::CertificateRole::Manager => {
-                if store::stored_raft_id(&self.dir.raft())?.is_none() {
-                    // The settings lack the managers that joined after this node.
-                    let mut managers = TaskDb::open(&self.dir.tasks())?.managers()?;
-                    settings.remotes.retain(|address| !managers.contains(address));
-                    managers.append(&mut settings.remotes);
-                    settings.remotes = managers;
-                }
-                Some(self.start_manager(&settings, &tls).await?)
+        let tls = self.dir.tls()?;
+        let mut manager = None;
+        let mut damaged = None;
+        if tls.identity().role == pki::CertificateRole::Manager {
+            if !self.dir.has_log() {
+                settings.remotes = settings.other_managers(self.stored_managers()?);
             }
-            pki::CertificateRole::Worker => None,
-        };
+            match self.start_manager(&settings, &tls).await {
+                Ok(started) => manager = Some(started),
+                // It has been demoted meanwhile, and its agent will get a worker's certificate.
+                Err(error) if is_denied(&error) => tracing::warn!("{error:#}"),
+                // The agent still runs, so that the node keeps its tasks and reports the damage.
+                Err(error) => {
+                    let damage = wiring::damage_of(&error).ok_or(error)?;
+                    let is_alone = settings.other_managers(self.stored_managers()?).is_empty();
+                    let found = damaged.insert(DamagedManager::new(damage, !is_alone));
+                    tracing::error!("{}", found.describe());
+                }
+            }
+        }
+
         self.start_data_path(&settings).await;
-        self.start_agent(settings, tls, manager).await
+        Ok(Member { damaged, ..self.start_agent(settings, tls, manager).await? })
+    }
+
+    /// The managers that the agent last knew. It must not be running.
+    fn stored_managers(&self) -> Result<Vec<String>> {
+        Ok(TaskDb::open(&self.dir.tasks())?.managers()?)
     }
 
     /// Starts this node's manager, with its existing Raft ID or a new one from the leader.
@@ -242,6 +219,9 @@ impl Membership {
     ) -> Result<RunningManager> {
         let raft_id = match store::stored_raft_id(&self.dir.raft())? {
             Some(raft_id) => raft_id,
+            None if settings.other_managers(Vec::new()).is_empty() => {
+                anyhow::bail!("this manager knows of no other managers")
+            }
             None => {
                 let address = settings.advertise.to_string();
                 leader_calls::join_managers(tls, &settings.remotes, &address, Default::default())
@@ -259,11 +239,12 @@ impl Membership {
         raft_id: u64,
     ) -> Result<RunningManager> {
         let mut parts = self.manager_parts(settings, tls, raft_id);
-        // A new manager with a wrong address must fail, but one that has lost it keeps working.
-        if self.dir.has_log() || address::is_forwarded(settings) {
-            let binding = ManagerBinding::of(settings);
+        let binding = ManagerBinding::of(settings);
+        binding.detour.inspect(|local| tls.reach_self_at(settings.advertise, *local));
+
+        // A wrong listen address must fail a new manager, but one that has lost it keeps working.
+        if self.dir.has_log() {
             parts.listen = binding.listen;
-            binding.detour.inspect(|local| tls.reach_self_at(settings.advertise, *local));
         }
         RunningManager::start(parts).await
     }
@@ -300,27 +281,17 @@ impl Membership {
     ) -> Result<Member> {
         self.report_trusted_cas(&tls);
         let (stop_agent, stopped) = watch::channel(false);
-        let own_port = manager.is_some().then(|| settings.advertise.to_string());
-        let options = wiring::AgentOptions {
-            node: NodeId(tls.identity().node),
-            hostname: self.options.hostname.clone(),
-            runtime: self.parts.runtime.clone(),
-            network: self.network().clone(),
-            clock: self.clock,
-            dialer: GrpcDialer::new(Arc::clone(&tls)),
-            db: Arc::new(TaskDb::open(&self.dir.tasks())?),
-            ids: self.parts.ids.fork(),
-            managers: settings.remotes.clone(),
-            stable_managers: own_port.into_iter().chain(settings.named_remotes()).collect(),
-            declines_web: self.network().web().is_disabled(),
-            description: self.description.subscribe(),
-            conditions: self.parts.conditions.subscribe(),
-            paths: self.network().path_links(),
-            calls: self.handlers.spawn_call_handler(&tls, self.peer_handler())?,
-            images: Some(self.parts.image_sharing.agent_links()),
-            csi: Some(Arc::clone(&self.parts.csi)),
+        let options = self.agent_options(&settings, &tls, manager.is_some());
+        let (agent, handle) = match options.and_then(|it| wiring::agent(it, stopped)) {
+            Ok(built) => built,
+            Err(error) => {
+                // The next attempt opens the same Raft files.
+                if let Some(manager) = manager {
+                    manager.stop().await;
+                }
+                return Err(error);
+            }
         };
-        let (agent, handle) = wiring::agent(options, stopped)?;
         handle.halt.send_replace(self.has_condition(ConditionCode::ShuttingDown));
         let managers = handle.directives.borrow().managers.clone();
         self.block_manager_ports(&settings, &managers).await;
@@ -329,8 +300,45 @@ impl Membership {
         agent_task.spawn("agent", agent);
         let background = self.start_background(&settings, &tls, &handle);
         let binding = ManagerBinding::of(&settings);
-        let agent = handle;
-        Ok(Member { settings, binding, tls, manager, agent, agent_task, stop_agent, background })
+        Ok(Member {
+            settings,
+            binding,
+            tls,
+            manager,
+            damaged: None,
+            agent: handle,
+            agent_task,
+            stop_agent,
+            background,
+        })
+    }
+
+    fn agent_options(
+        self: &Arc<Self>,
+        settings: &MemberSettings,
+        tls: &Arc<NodeTls>,
+        is_manager: bool,
+    ) -> Result<wiring::AgentOptions> {
+        let own_port = is_manager.then(|| settings.advertise.to_string());
+        Ok(wiring::AgentOptions {
+            node: NodeId(tls.identity().node),
+            hostname: self.options.hostname.clone(),
+            runtime: self.parts.runtime.clone(),
+            network: self.network().clone(),
+            clock: self.clock,
+            dialer: GrpcDialer::new(Arc::clone(tls)),
+            db: Arc::new(TaskDb::open(&self.dir.tasks())?),
+            ids: self.parts.ids.fork(),
+            managers: settings.remotes.clone(),
+            stable_managers: own_port.into_iter().chain(settings.named_remotes()).collect(),
+            declines_web: self.network().web().is_disabled(),
+            description: self.description.subscribe(),
+            conditions: self.parts.conditions.subscribe(),
+            paths: self.network().path_links(),
+            calls: self.handlers.spawn_call_handler(tls, self.peer_handler())?,
+            images: Some(self.parts.image_sharing.agent_links()),
+            csi: Some(Arc::clone(&self.parts.csi)),
+        })
     }
 
     fn start_background(
@@ -341,6 +349,8 @@ impl Membership {
     ) -> TaskGroup {
         let mut tasks = TaskGroup::default();
         tasks.spawn("certificate-renewal", run_renewal(Arc::clone(self), agent.directives.clone()));
+        tasks.spawn("role", role_change::run(Arc::clone(self), agent.directives.clone()));
+        tasks.spawn("store-repair", repair::run(Arc::clone(self)));
         let node = NodeId(tls.identity().node);
         tasks.spawn("volumes", self.parts.volumes.run(node, agent.volumes.clone()));
 
@@ -371,7 +381,10 @@ impl Membership {
 
     /// Stops everything that the membership started. Containers keep running.
     pub async fn stop(&self) {
-        if let Some(member) = self.change().await.member.take() {
+        let mut active = self.change().await;
+        // A failed start must not be retried either.
+        active.error = None;
+        if let Some(member) = active.member.take() {
             stop_member(member).await;
         }
     }
@@ -391,6 +404,10 @@ fn join_timed_out() -> Fault {
                    continue in the background. Use the \"shoal info\" command to see the current \
                    swarm status of your node.";
     Fault::new(ErrorCode::TimedOut, message)
+}
+
+fn is_denied(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Fault>().is_some_and(|fault| fault.code == ErrorCode::PermissionDenied)
 }
 
 fn internal(error: &anyhow::Error) -> Fault {

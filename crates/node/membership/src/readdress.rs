@@ -21,8 +21,11 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ManagerBinding {
     pub listen: SocketAddr,
-    /// A local address to use in place of an advertised one that the host doesn't have.
+    /// Where the manager reaches itself, if it doesn't listen on its advertised address. Whatever
+    /// forwards that address for other hosts may not do so for this one.
     pub detour: Option<SocketAddr>,
+    /// The host has both the advertised address and the listen address.
+    has_addresses: bool,
 }
 
 impl ManagerBinding {
@@ -35,8 +38,10 @@ impl ManagerBinding {
         let is_any = wanted.ip().is_unspecified();
         let listen = if is_any || address::is_local(wanted.ip()) { wanted } else { loopback };
         let local = if is_any { loopback } else { listen };
-        let is_direct = address::is_local(settings.advertise.ip()) && listen == wanted;
-        Self { listen, detour: (!is_direct).then_some(local) }
+
+        let has_addresses = address::is_local(settings.advertise.ip()) && listen == wanted;
+        let is_direct = has_addresses && settings.listens_as_advertised();
+        Self { listen, detour: (!is_direct).then_some(local), has_addresses }
     }
 }
 
@@ -77,69 +82,58 @@ impl Membership {
         Ok(moved)
     }
 
-    /// Restarts a running membership if the host's addresses have changed under it. Returns `true`
-    /// if that has left it stopped.
-    pub(super) async fn check_address(self: &Arc<Self>) -> bool {
-        let Some(member) = self.status.member_now() else { return false };
+    /// Restarts a running membership if the host's addresses have changed under it.
+    pub(super) async fn check_address(self: &Arc<Self>) {
+        let Some(member) = self.status.member_now() else { return };
         let binding = ManagerBinding::of(&member.settings);
         // Only a lone manager is of any use without its address.
         let must_rebind = member.manager.is_some_and(|cluster| {
             let managers =
                 cluster.snapshot().managers().filter(|node| node.manager.is_some()).count();
-            binding != member.binding && (managers == 1 || binding.detour.is_none())
+            binding != member.binding && (managers == 1 || binding.has_addresses)
         });
         let interfaces = self.followed_interfaces(&member.settings);
         if !must_rebind && address::follow(&member.settings, &interfaces).is_none() {
-            return false;
+            return;
         }
         let mut active = self.change().await;
         let Some(settings) = active.member.as_ref().map(|member| member.settings.clone()) else {
-            return false;
+            return;
         };
-        self.restart_or_log(&mut active, self.follow_host(settings)).await
+        self.restart_or_log(&mut active, self.follow_host(settings)).await;
     }
 
-    /// Restarts a running membership if its advertised name has a new address. Returns `true` if
-    /// that has left it stopped. `has_failed` keeps a name that stays broken from filling the log.
-    pub(super) async fn check_name(self: &Arc<Self>, has_failed: &mut bool) -> bool {
-        let Some(known) = self.status.member_now().map(|it| it.settings) else { return false };
+    /// Restarts a running membership if its advertised name has a new address. `has_failed` keeps
+    /// a name that stays broken from filling the log.
+    pub(super) async fn check_name(self: &Arc<Self>, has_failed: &mut bool) {
+        let Some(known) = self.status.member_now().map(|it| it.settings) else { return };
         let found = advertised_name::new_address(&known).await;
         if let (false, Err(error)) = (std::mem::replace(has_failed, found.is_err()), &found) {
             let name = known.advertise_name.as_deref();
             tracing::warn!(name, %error, "cannot resolve the advertised name; keeping the address");
         }
-        let Ok(Some(new)) = found else { return false };
+        let Ok(Some(new)) = found else { return };
         let Some(moved) = address::follow_name(&known, new, &address::interfaces()) else {
-            return false;
+            return;
         };
         let mut active = self.change().await;
         if active.member.as_ref().is_none_or(|member| member.settings != known) {
-            return false;
+            return;
         }
 
-        self.restart_or_log(&mut active, self.save_new_address(known.advertise, moved)).await
+        self.restart_or_log(&mut active, self.save_new_address(known.advertise, moved)).await;
     }
 
-    /// Restarts the membership if its settings could be saved. Returns `true` if it is now stopped.
+    /// Restarts the membership if its settings could be saved.
     async fn restart_or_log(
         self: &Arc<Self>,
         active: &mut MembershipChange<'_>,
         saved: Result<MemberSettings>,
-    ) -> bool {
+    ) {
         let restarted = async { self.restart(active, saved?).await };
         if let Err(error) = restarted.await {
             tracing::error!(error = format!("{error:#}"), "cannot change this node's address");
         }
-        active.member.is_none()
-    }
-
-    /// Tries again after a failed restart, unless a command has dealt with it. Returns `true` if
-    /// the membership is still stopped.
-    pub(super) async fn retry_restart(self: &Arc<Self>) -> bool {
-        let mut active = self.change().await;
-        let (None, Ok(Some(settings))) = (&active.member, self.dir.load()) else { return false };
-        let restarted = async { self.restart(&mut active, self.follow_host(settings)?).await };
-        restarted.await.is_err()
     }
 
     async fn restart(
@@ -201,17 +195,9 @@ impl Membership {
         result.map(|()| address)
     }
 
-    /// Returns a warning if this node advertises an address that only a router has.
+    /// Returns a warning if other nodes only reach this one through a forwarded port.
     pub fn forwarding_warning(&self) -> Option<String> {
-        let settings = self.status.member_now()?.settings;
-        address::is_forwarded(&settings).then(|| {
-            format!(
-                "WARNING: this host does not have the address {}. Make sure that a router forwards \
-                 TCP and UDP from there to port {} of this host.",
-                settings.advertise,
-                settings.listen.port()
-            )
-        })
+        forwarding_warning(&self.status.member_now()?.settings)
     }
 
     async fn wait_until_moved(&self) -> Result<(), Fault> {
@@ -245,4 +231,34 @@ impl Membership {
         let managers = [vec![orders.leader], orders.managers].concat();
         leader_calls::set_address(&tls, &managers, raft_id, &address).await
     }
+}
+
+/// Shoal can't tell a forwarded address from a mistyped one, so the warning covers both. It is also
+/// logged, because Docker's CLI doesn't show it.
+pub(crate) fn forwarding_warning(settings: &MemberSettings) -> Option<String> {
+    let MemberSettings { advertise, listen, .. } = settings;
+    let port = listen.port();
+
+    let finding = if !address::is_local(advertise.ip()) {
+        format!(
+            "this host does not have the address {} (it has {}). Make sure that a router forwards \
+             TCP and UDP from {advertise} to port {port} of this host",
+            advertise.ip(),
+            address::describe_host(),
+        )
+    } else if !settings.listens_as_advertised() {
+        format!(
+            "this node advertises {advertise}, but listens on {listen}. Make sure that TCP and UDP \
+             are forwarded there"
+        )
+    } else {
+        return None;
+    };
+
+    let warning = format!(
+        "{finding}. If the address is a mistake, correct it with `shoal swarm set-address \
+         ADDRESS:{port}`."
+    );
+    tracing::warn!("{warning}");
+    Some(warning)
 }

@@ -4,7 +4,7 @@
 //! A renewal that changes nothing is retried only after a backoff.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use agent::NodeDirectives;
 use anyhow::{Context as _, Result};
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use types::{NodeId, NodeRole};
 use wire::v1::IssueResponse;
 
-use crate::excluded_manager::ExclusionTimer;
+use crate::role_change::needs_other_role;
 use crate::{Member, Membership, leader_calls};
 
 impl Membership {
@@ -85,7 +85,7 @@ impl Membership {
         self.follow_role(&managers, was_demoted).await
     }
 
-    async fn certificate(&self) -> Option<pki::NodeIdentity> {
+    pub(super) async fn certificate(&self) -> Option<pki::NodeIdentity> {
         self.active.lock().await.member.as_ref().map(|member| member.tls.identity())
     }
 
@@ -154,7 +154,6 @@ pub(super) async fn run_renewal(
     let mut jitter = move || ids.random_below(1_000_000) as f64 / 1_000_000.0;
     let mut share = jitter();
     let mut guarded = orders.borrow().managers.clone();
-    let mut strayed = ExclusionTimer::default();
     loop {
         let wanted = orders.borrow_and_update().clone();
         if guarded != wanted.managers && node.update_blocked_ports(&wanted.managers).await {
@@ -164,13 +163,9 @@ pub(super) async fn run_renewal(
             tracing::warn!(error = format!("{error:#}"), "cannot change the trusted CAs yet");
         }
         let Some(identity) = node.certificate().await else { return };
-        let role = match identity.role {
-            pki::CertificateRole::Manager => NodeRole::Manager,
-            pki::CertificateRole::Worker => NodeRole::Worker,
-        };
         let due = pki::renew_at(identity.not_before, identity.not_after, share);
         let now = node.clock.now();
-        let role_differs = wanted.role.is_some_and(|wanted| wanted != role);
+        let role_differs = needs_other_role(&wanted, identity.role);
         // A certificate that isn't valid yet was issued while this clock or the managers' clock was
         // ahead.
         let is_due =
@@ -194,17 +189,8 @@ pub(super) async fn run_renewal(
             }
             continue;
         }
-        let left = strayed.left(node.is_excluded(&wanted).await, Instant::now());
-        let must_rejoin = left == Some(Duration::ZERO);
-        if let Err(error) = node.follow_role(&wanted.managers, must_rejoin).await {
-            tracing::warn!(error = format!("{error:#}"), "cannot change role; retrying");
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            continue;
-        }
-        if must_rejoin {
-            strayed = ExclusionTimer::default();
-        }
-        let wait = due.since(now).as_duration().min(left.unwrap_or(POLL_PERIOD).min(POLL_PERIOD));
+
+        let wait = due.since(now).as_duration().min(POLL_PERIOD);
         tokio::select! {
             biased;
             changed = orders.changed() => if changed.is_err() { return },

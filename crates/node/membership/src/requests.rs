@@ -22,6 +22,8 @@ pub struct InitOptions {
     /// Keeps the current cluster, with this node as its only manager. All options except the
     /// addresses are then ignored.
     pub force_new_cluster: bool,
+    /// Lets a forced cluster start from the undamaged part of the Raft log.
+    pub accept_loss: bool,
 }
 
 /// The first manager of a cluster.
@@ -31,6 +33,8 @@ pub struct FirstManager {
     pub worker_token: String,
     /// The address that other nodes use to join.
     pub address: String,
+    /// What a forced cluster has lost.
+    pub warning: Option<String>,
 }
 
 /// Options for joining a cluster.

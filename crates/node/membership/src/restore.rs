@@ -116,16 +116,9 @@ impl Membership {
 
         let mut active = self.change().await;
         check_not_member(&active)?;
-        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
-        active.mark_starting();
         let settings = MemberSettings::new(addresses, vec![own.clone()]);
-        match self.begin_restored(settings, view, &identity, &tls).await {
-            Ok(member) => (active.member, active.error) = (Some(member), None),
-            Err(error) => {
-                let _ = self.dir.abandon();
-                return Err(internal(&error));
-            }
-        }
+        self.enter_cluster(&mut active, self.begin_restored(settings, view, &identity, &tls))
+            .await?;
         active.wait_until_ready().await?;
         tracing::info!("restored the swarm with this node as its only manager");
         let is_address_known = managers.contains(&own);

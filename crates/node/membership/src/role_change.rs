@@ -1,19 +1,94 @@
 //! Starts and stops the manager when this node is promoted or demoted.
 //!
 //! A Raft log is only deleted if its own Raft group has continued without it. After a forced new
-//! cluster or a restore, it may have the only copy of some entries, so it is set aside.
+//! cluster, a restore or a divergence, it may have the only copy of some entries, so it is set
+//! aside.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use agent::NodeDirectives;
 use anyhow::Result;
 use interfaces::Clock as _;
 use interfaces::store::Store as _;
 use pki::CertificateRole;
+use tokio::sync::watch;
 use types::last_copy::{self, Deletion};
+use types::{ErrorCode, Fault, Node, NodeRole};
 
-use crate::{Member, Membership};
+use crate::excluded_manager::ExclusionTimer;
+use crate::kept_logs::Reason;
+use crate::{JOIN_TIMEOUT, Member, Membership};
+
+/// How often the role is checked while the managers' directives stay the same.
+const CHECK_PERIOD: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const VOTE_POLL_PERIOD: Duration = Duration::from_millis(50);
+
+/// Keeps the manager in line with the certificate, and in the Raft group. This is separate from the
+/// renewal, which can fail for days while the certificate is still valid.
+pub(super) async fn run(node: Arc<Membership>, mut orders: watch::Receiver<NodeDirectives>) {
+    let mut exclusion = ExclusionTimer::default();
+    loop {
+        let wanted = orders.borrow_and_update().clone();
+        let Some(identity) = node.certificate().await else { return };
+
+        // A promotion or demotion has to wait for the new certificate.
+        let has_role = !needs_other_role(&wanted, identity.role);
+        let left = exclusion.left(has_role && node.is_excluded(&wanted).await, Instant::now());
+        let must_rejoin = left == Some(Duration::ZERO);
+        if has_role && let Err(error) = node.follow_role(&wanted.managers, must_rejoin).await {
+            tracing::warn!(error = format!("{error:#}"), "cannot change role; retrying");
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
+        }
+        if must_rejoin {
+            exclusion = ExclusionTimer::default();
+        }
+
+        tokio::select! {
+            biased;
+            changed = orders.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(left.unwrap_or(CHECK_PERIOD)) => {}
+        }
+    }
+}
+
+/// Returns `true` if the managers want this node to have another role than its certificate has.
+pub(super) fn needs_other_role(wanted: &NodeDirectives, certified: CertificateRole) -> bool {
+    let role = match certified {
+        CertificateRole::Manager => NodeRole::Manager,
+        CertificateRole::Worker => NodeRole::Worker,
+    };
+    wanted.role.is_some_and(|wanted| wanted != role)
+}
 
 impl Membership {
+    /// Waits on a manager until a node that was just promoted can vote.
+    pub async fn wait_until_promoted(&self, node: &Node) -> Result<(), Fault> {
+        let promoted = async {
+            while !self.has_vote(node).await {
+                tokio::time::sleep(VOTE_POLL_PERIOD).await;
+            }
+        };
+
+        tokio::time::timeout(JOIN_TIMEOUT, promoted).await.map_err(|_| {
+            let message =
+                format!("node {} is being promoted, but cannot vote yet", node.hostname());
+            Fault::new(ErrorCode::TimedOut, message)
+                .hint("it can once `shoal node ls` shows it as Reachable; check its daemon's log")
+        })
+    }
+
+    async fn has_vote(&self, node: &Node) -> bool {
+        let active = self.active.lock().await;
+        let Some(Member { manager: Some(manager), .. }) = &active.member else { return false };
+        let raft = manager.store().raft();
+
+        // The list includes a change that is still in progress, which `is_voter` rules out.
+        raft.members().iter().any(|it| it.node == Some(node.id.0) && it.voter) && raft.is_voter()
+    }
+
     /// Starts or stops the manager to match the certificate's role. A manager that is no longer a
     /// Raft member rejoins, for example after it was demoted and immediately promoted again.
     pub(super) async fn follow_role(
@@ -28,7 +103,8 @@ impl Membership {
             (CertificateRole::Manager, true) if must_rejoin => {
                 self.rejoin_raft(member, managers).await?;
             }
-            (CertificateRole::Manager, false) => {
+            // A damaged log is only given up once the other managers have verified theirs.
+            (CertificateRole::Manager, false) if member.damaged.is_none() => {
                 member.settings.set_remotes(managers);
                 self.dir.save(&member.settings)?;
                 // An interrupted demotion can leave a log behind.
@@ -38,14 +114,16 @@ impl Membership {
                 member.manager = Some(self.discard_log_on_failure(started)?);
                 tracing::info!("this node is now a manager");
             }
-            // A log without a running manager means that a demotion was interrupted.
-            (CertificateRole::Worker, is_running) if is_running || self.dir.has_log() => {
-                self.retire_manager(member).await?;
+            (CertificateRole::Worker, is_running) => {
+                // A log without a running manager means that a demotion was interrupted.
+                if is_running || self.dir.has_log() {
+                    self.retire_manager(member).await?;
+                    tracing::info!("this node is now a worker");
+                }
                 // A worker isn't notified when the unlock key changes.
                 self.dir.keys().lock_with("")?;
-                tracing::info!("this node is now a worker");
             }
-            _ => {}
+            (CertificateRole::Manager, _) => {}
         }
         Ok(())
     }
@@ -54,16 +132,19 @@ impl Membership {
     pub(super) async fn retire_manager(&self, member: &mut Member) -> Result<()> {
         let followed = member.agent.directives.borrow().raft_group;
         let mut is_replaced = !self.dir.has_log();
+        let is_sound = member.has_sound_store();
         if let Some(manager) = member.manager.take() {
             let view = manager.store().snapshot();
-            is_replaced = view.cluster().is_some() && view.raft_group() == followed;
+            is_replaced = is_sound && view.cluster().is_some() && view.raft_group() == followed;
             manager.stop().await;
         }
 
         match last_copy::check(Deletion::RaftLog { is_forced: false, is_replaced }) {
-            Ok(permit) => self.dir.clear_raft(permit),
-            Err(_) => self.dir.set_log_aside(self.clock.now()),
+            Ok(permit) => self.dir.clear_raft(permit)?,
+            Err(_) => self.dir.set_log_aside(self.clock.now(), Reason::Superseded)?,
         }
+        member.damaged = None;
+        Ok(())
     }
 
     /// A new manager that fails to start has received no entry, and the next attempt must not

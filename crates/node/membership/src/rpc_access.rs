@@ -49,6 +49,7 @@ const RPCS: &[(Access, &str, &[&str])] = &[
         "shoal.v1.Dispatcher",
         &[
             "Session",
+            "Heartbeats",
             "Managers",
             "FindNetwork",
             "ConnectTask",
@@ -58,7 +59,8 @@ const RPCS: &[(Access, &str, &[&str])] = &[
             "PublishLogs",
         ],
     ),
-    (Access::Managers, "shoal.v1.Membership", &["Join", "Leave", "SetAddress"]),
+    (Access::Managers, "shoal.v1.Membership", &["Join", "SetAddress"]),
+    (Access::Nodes, "shoal.v1.Membership", &["Leave"]),
     (
         Access::Managers,
         "shoal.v1.Control",
@@ -111,7 +113,11 @@ const RPCS: &[(Access, &str, &[&str])] = &[
             "DisconnectNetwork",
         ],
     ),
-    (Access::Raft, "shoal.raft.v1.Raft", &["Append", "Heartbeat", "Vote", "Snapshot", "Transfer"]),
+    (
+        Access::Raft,
+        "shoal.raft.v1.Raft",
+        &["Append", "Heartbeat", "Vote", "Snapshot", "Transfer", "Check"],
+    ),
 ];
 
 /// Kind of client that makes a call, by its role and certificate.
@@ -362,7 +368,8 @@ impl TestManager {
         if client.ready().await.is_err() {
             return Outcome::NoConnection;
         }
-        let body = if path.contains(".Raft/") { self.route(path) } else { Bytes::new() };
+        let has_route = path.contains(".Raft/") && !path.ends_with("/Check");
+        let body = if has_route { self.route(path) } else { Bytes::new() };
         let request = tonic::Request::new(futures::stream::iter([body]));
         let path = http::uri::PathAndQuery::try_from(path).unwrap();
         let response = client.streaming(request, path, Raw);

@@ -19,6 +19,7 @@ use types::csi::CsiOrders;
 use types::{ClusterId, ClusterPlugin, ErrorCode, Fault, NodeId};
 
 use super::{Active, Member, Membership, copies, unlock};
+use crate::repair::DamagedManager;
 use crate::swarm_dir::MemberSettings;
 
 /// How long a reader waits for a membership that is starting. A manager's store took 7 s to open on
@@ -98,7 +99,8 @@ impl PublishedStatus {
             halt: member.agent.halt.clone(),
         };
         let member = active.member.as_ref().map(member);
-        let error = active.error.clone();
+        let damaged = active.member.as_ref().and_then(|member| member.damaged.as_ref());
+        let error = active.error.clone().or_else(|| damaged.map(DamagedManager::describe));
         Self { is_starting: false, member, error, locked: active.locked }
     }
 
@@ -110,7 +112,7 @@ impl PublishedStatus {
             Some(PublishedMember { manager: Some(cluster), .. }) => {
                 MembershipStatus::Manager(Box::new(cluster))
             }
-            Some(_) => MembershipStatus::Worker,
+            Some(_) => self.error.map_or(MembershipStatus::Worker, MembershipStatus::Failed),
         }
     }
 }
@@ -245,6 +247,12 @@ impl StatusWatch {
             }
             let _ = published.changed().await;
         }
+    }
+
+    /// Waits until the membership has failed to start.
+    pub(super) async fn wait_for_failed_start(&self) {
+        let mut published = self.published.subscribe();
+        drop(published.wait_for(|now| now.member.is_none() && now.error.is_some()).await);
     }
 
     /// Waits until this node no longer runs the given manager.

@@ -6,19 +6,21 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use pki::{DiskLock, IdentityFiles};
+use pki::{CertificateRole, DiskLock, IdentityFiles, NodeTls};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::last_copy::{self, Deletion, DeletionPermit};
-use wiring::ManagerKeys;
+use wiring::{ManagerKeys, RaftFiles};
 
 use crate::address::{Addresses, DataPathAddress};
 
 const FORMAT: u32 = 1;
 const COPY_MARK: &str = "copy-of";
 const INTERFACE_FILE: &str = "interface";
+const ORPHANED_PREFIX: &str = "swarm.orphaned-";
 const NAMES_FILE: &str = "names.json";
 
 /// Addresses of a member.
@@ -71,6 +73,12 @@ impl MemberSettings {
         }
     }
 
+    /// `true` if the listen address covers the advertised address and port.
+    pub(crate) fn listens_as_advertised(&self) -> bool {
+        let is_any = self.listen.ip().is_unspecified();
+        self.listen == self.advertise || is_any && self.listen.port() == self.advertise.port()
+    }
+
     /// The host names and translated addresses of managers, which stay valid when the list changes.
     pub(crate) fn named_remotes(&self) -> impl Iterator<Item = String> {
         let is_stable =
@@ -78,11 +86,33 @@ impl MemberSettings {
         self.remotes.iter().filter(is_stable).cloned()
     }
 
+    /// Adds the remotes to the `current` managers, which include those that joined after this node.
+    /// The result lacks this node itself.
+    pub(crate) fn other_managers(&self, mut current: Vec<String>) -> Vec<String> {
+        let remotes: Vec<&String> =
+            self.remotes.iter().filter(|it| !current.contains(it)).collect();
+        current.extend(remotes.into_iter().cloned());
+        current.retain(|address| *address != self.advertise.to_string());
+        current
+    }
+
     /// Replaces the managers' addresses, and keeps their names.
     pub(crate) fn set_remotes(&mut self, managers: &[String]) {
         let names = self.named_remotes().filter(|name| !managers.contains(name));
         self.remotes = managers.iter().cloned().chain(names).collect();
     }
+}
+
+/// The result of [`SwarmDir::verify_log`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verification {
+    NoLog,
+    Intact,
+    /// Only the daemon has the unlock key.
+    Locked,
+    Damaged(String),
+    /// The files could not be read, which says nothing about their contents.
+    Failed(String),
 }
 
 /// The directory of a node's membership.
@@ -98,6 +128,14 @@ impl SwarmDir {
         Self { path: data_dir.join("swarm"), lock: DiskLock::default() }
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
     pub(crate) fn certificates(&self) -> PathBuf {
         self.path.join("certificates")
     }
@@ -108,6 +146,38 @@ impl SwarmDir {
 
     pub(crate) fn raft(&self) -> PathBuf {
         self.path.join("raft")
+    }
+
+    pub(crate) fn raft_files(&self) -> RaftFiles {
+        RaftFiles { dir: self.raft(), keys: self.keys() }
+    }
+
+    pub(crate) fn tls(&self) -> Result<Arc<NodeTls>> {
+        let stored = self.identity().load()?.context("this node's certificate is missing")?;
+        Ok(NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?)
+    }
+
+    pub(crate) fn missing_log(&self) -> String {
+        format!("the Raft files are missing from {}", self.raft().display())
+    }
+
+    /// Verifies the Raft files, whether or not a daemon is using them. It blocks.
+    #[must_use]
+    pub fn verify_log(&self) -> Verification {
+        if !self.has_log() {
+            return match self.tls().map(|tls| tls.identity().role) {
+                Ok(CertificateRole::Manager) => Verification::Damaged(self.missing_log()),
+                _ => Verification::NoLog,
+            };
+        }
+        match self.raft_files().verify() {
+            Ok(()) => Verification::Intact,
+            Err(error) if crate::unlock::is_locked(&error) => Verification::Locked,
+            Err(error) => match wiring::damage_of(&error) {
+                Some(damage) => Verification::Damaged(damage.reason),
+                None => Verification::Failed(format!("{error:#}")),
+            },
+        }
     }
 
     /// Returns the manager's keys.
@@ -197,7 +267,8 @@ impl SwarmDir {
     /// `true` if this node has a Raft log, whether or not its manager can start.
     pub(crate) fn has_log(&self) -> bool {
         match fs::read_dir(self.raft()) {
-            Ok(mut entries) => entries.next().is_some(),
+            // The root of a file system has a `lost+found`.
+            Ok(mut entries) => entries.any(|it| !it.is_ok_and(|it| it.path().is_dir())),
             Err(error) => error.kind() != std::io::ErrorKind::NotFound,
         }
     }
@@ -214,40 +285,27 @@ impl SwarmDir {
         self.abandon()
     }
 
-    /// Moves the Raft log out of this membership, together with its key. With autolock, that key
-    /// stays encrypted with the unlock key of this moment.
-    pub(crate) fn set_log_aside(&self, now: base::Timestamp) -> Result<()> {
-        let aside = self.orphaned(now);
-        let key = self.keys().data;
-        let failed = || format!("cannot move the Raft log to {}", aside.path.display());
+    /// Undoes the [`Self::begin`] of that time, and whatever has been written since.
+    pub(crate) fn roll_back(&self, began: base::Timestamp) -> Result<()> {
+        self.abandon()?;
 
-        // The key is durable in its new place first, so that a crash never separates the two.
-        pki::create_private_dir(&aside.path)?;
-        pki::create_private_dir(&aside.certificates())?;
-        let has_key = key.exists();
-        if has_key {
-            pki::write_atomic(&aside.keys().data, &fs::read(&key).with_context(failed)?, 0o600)?;
+        let aside = self.orphaned(began).path;
+        if aside.exists() {
+            fs::rename(&aside, &self.path)
+                .with_context(|| format!("cannot move {} back", aside.display()))?;
         }
-
-        fs::rename(self.raft(), aside.raft()).with_context(failed)?;
-        for dir in [&aside.path, &self.path, &self.path.join("..")] {
-            fs::File::open(dir).and_then(|dir| dir.sync_all()).with_context(failed)?;
-        }
-        if has_key {
-            fs::remove_file(&key).with_context(failed)?;
-        }
-
-        tracing::warn!(
-            path = %aside.path.display(),
-            "kept this node's Raft log, because the current managers may lack some of its changes"
-        );
         Ok(())
     }
 
     /// The directory for the files of an earlier membership.
-    fn orphaned(&self, now: base::Timestamp) -> Self {
-        let path = self.path.with_added_extension(format!("orphaned-{}", now.0));
+    pub(crate) fn orphaned(&self, now: base::Timestamp) -> Self {
+        let path = self.path.with_file_name(format!("{ORPHANED_PREFIX}{}", now.0));
         Self { path, lock: DiskLock::default() }
+    }
+
+    /// The time in the name of such a directory.
+    pub(crate) fn orphaned_at(name: &str) -> Option<base::Timestamp> {
+        name.strip_prefix(ORPHANED_PREFIX)?.parse().ok().map(base::Timestamp)
     }
 
     /// Removes what a failed or interrupted `init`, `join` or `restore` has left.
@@ -256,7 +314,14 @@ impl SwarmDir {
     }
 
     /// Removes the membership with its Raft log.
-    pub(crate) fn clear(&self, _: DeletionPermit) -> Result<()> {
+    pub(crate) fn clear(&self, permit: DeletionPermit) -> Result<()> {
+        self.remove(permit)?;
+        self.lock.reset();
+        Ok(pki::create_private_dir(&self.path)?)
+    }
+
+    /// Removes this directory.
+    pub(crate) fn remove(&self, _: DeletionPermit) -> Result<()> {
         let removed = |result: std::io::Result<()>, path: &Path| match result {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("cannot remove {}", path.display()))
@@ -265,9 +330,7 @@ impl SwarmDir {
         };
         removed(fs::remove_file(self.settings()), &self.settings())?;
         #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-        removed(fs::remove_dir_all(&self.path), &self.path)?;
-        self.lock.reset();
-        Ok(pki::create_private_dir(&self.path)?)
+        removed(fs::remove_dir_all(&self.path), &self.path)
     }
 
     /// Deletes the Raft log after this node has stopped being a manager.

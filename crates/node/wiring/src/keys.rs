@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use pki::{DataKey, DiskLock, UnlockKey};
+use pki::{DataKey, DataKeyError, DiskLock, UnlockKey};
 
 /// The manager's key files and the autolock that they share.
 #[derive(Clone, Debug)]
@@ -20,16 +20,28 @@ impl ManagerKeys {
         [self.identity.clone(), self.data.clone()]
     }
 
-    /// Returns the Raft log's key, if it exists yet.
-    pub(crate) fn load_data(&self) -> Result<Option<DataKey>> {
-        Ok(DataKey::load(&self.data, &self.lock)?)
+    /// Returns the key of an existing Raft log. A new key would only hide that it is missing.
+    pub(crate) fn require_data(&self) -> Result<DataKey> {
+        let key = DataKey::load(&self.data, &self.lock)?;
+        Ok(key.ok_or_else(|| store::OpenError::MissingKey(self.data.clone()))?)
     }
 
-    /// Generates the key for the Raft log.
-    pub(crate) fn generate_data(&self) -> Result<DataKey> {
-        let key = DataKey::generate()?;
+    /// Saves `key` if the file is missing or damaged, and returns `true` if it has done so.
+    pub(crate) fn replace_lost_data(&self, key: &DataKey) -> Result<bool> {
+        match DataKey::load(&self.data, &self.lock) {
+            Ok(Some(_)) => return Ok(false),
+            Ok(None) => {}
+            Err(DataKeyError::Damaged(_)) => std::fs::remove_file(&self.data)?,
+            Err(error) => return Err(error.into()),
+        }
         key.save_new(&self.data, &self.lock)?;
-        Ok(key)
+        Ok(true)
+    }
+
+    /// Returns the key for a new Raft log, which is generated unless an earlier log has left one.
+    pub(crate) fn data_for_new_log(&self) -> Result<DataKey> {
+        self.replace_lost_data(&DataKey::generate()?)?;
+        self.require_data()
     }
 
     /// Tries the cluster's unlock key, and returns `true` if it decrypts the keys.

@@ -1,13 +1,14 @@
 //! Starts a manager's Raft store, port and control loops in order, and stops them together.
 
 mod conditions;
+mod stalls;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use base::IdGenerator;
 use clock::SystemClock;
 use futures::Stream;
@@ -18,12 +19,11 @@ use manager::{
     ManagerTiming, SetAsideObjects,
 };
 use pki::{DataKey, NodeTls, ProtocolDivert, TlsConn};
-use state::Snapshot;
-use store::{Machine, OnApply, ReplicatedStore, StateMachine, StoreOptions, StoreTuning};
+use store::{Machine, OnApply, ReplicatedStore, StoreOptions, StoreTuning};
 use supervision::TaskGroup;
 use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
-use types::{ManagerStatus, NodeCondition, NodeId};
+use types::{NodeCondition, NodeId};
 
 use crate::ManagerKeys;
 
@@ -32,6 +32,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The keep-alive interval for idle connections, and its timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// Twice a stream's window, so that a session's unread reports can't block its heartbeats.
+const CONNECTION_WINDOW: u32 = 2 * 1024 * 1024;
 /// The limit on queued connections for each protocol.
 const DIVERTED_MAX: usize = 64;
 /// The polling interval for a manager that has just started.
@@ -41,6 +43,8 @@ const ANSWER_POLL: Duration = Duration::from_millis(20);
 pub struct RunningManager {
     pub cluster: ClusterApi,
     store: ReplicatedStore,
+    keys: ManagerKeys,
+    data_key: DataKey,
     tasks: TaskGroup,
     stop: watch::Sender<bool>,
 }
@@ -82,7 +86,9 @@ impl RunningManager {
         let listener = pki::listen(parts.listen)
             .await
             .with_context(|| format!("--listen-addr {}: cannot listen", parts.listen))?;
-        let replicated = open_store(&parts).await?.with_guard(Arc::new(SetAsideObjects::default()));
+        let data_key = data_key(&parts)?;
+        let replicated = open_store(&parts, data_key.clone()).await?;
+        let replicated = replicated.with_guard(Arc::new(SetAsideObjects::default()));
         let store = replicated.erased();
         let clock = AnyClock::new(SystemClock::new());
         let (stop, stopped) = watch::channel(false);
@@ -134,22 +140,34 @@ impl RunningManager {
         );
         tasks.spawn("raft-members", members);
         tasks.spawn("dispatcher", dispatcher.run(stopped.clone()));
-        follow_settings(&mut tasks, &replicated, parts.keys.clone(), timing, &stopped);
+        follow_settings(&mut tasks, &replicated, &parts.keys, &parts.conditions, timing, &stopped);
         let data_dir = parts.data_dir.clone();
         let reported = parts.conditions.clone();
-        tasks.spawn(
-            "manager-conditions",
-            conditions::run(replicated.clone(), data_dir, reported, stopped.clone()),
-        );
+        let conditions = conditions::run(replicated.clone(), data_dir, reported, stopped.clone());
+        tasks.spawn("manager-conditions", conditions);
+        let stalls = stalls::run(replicated.clone(), cluster.clone());
+        tasks.spawn("store-stalls", run_until_stopped(stopped.clone(), stalls));
         tasks.spawn("cluster-events", cluster.events().clone().run(store.clone(), stopped.clone()));
         tasks.spawn("alerts", run_until_stopped(stopped.clone(), cluster.clone().run_alerts()));
         open_port(&mut tasks, listener, &parts.tls, managers, replicated.raft().divert(), stopped)?;
-        Ok(Self { cluster, store: replicated, stop, tasks })
+        Ok(Self { cluster, store: replicated, keys: parts.keys, data_key, stop, tasks })
     }
 
     #[must_use]
     pub fn store(&self) -> &ReplicatedStore {
         &self.store
+    }
+
+    /// Writes the Raft log's key again from memory if its file is missing or damaged.
+    pub fn heal_data_key(&self) {
+        match self.keys.replace_lost_data(&self.data_key) {
+            Ok(false) => {}
+            Ok(true) => self.store.raft().announce(format!(
+                "{} was missing or damaged, and has been written again from memory",
+                self.keys.data.display()
+            )),
+            Err(error) => tracing::warn!(error = format!("{error:#}"), "cannot check the data key"),
+        }
     }
 
     /// Stops the manager. Its state stays on disk.
@@ -168,7 +186,11 @@ impl RunningManager {
         if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
             self.tasks.abort();
         }
-        self.store().raft().shutdown().await;
+
+        // The state in memory may be the last good copy, even if there are other managers.
+        self.heal_data_key();
+        self.store.raft().heal().await;
+        self.store.raft().shutdown().await;
     }
 
     /// Waits until this manager can serve a request and can vote. Without the vote, losing another
@@ -214,10 +236,8 @@ fn open_port(
     let (detoured, detours) = mpsc::channel(DIVERTED_MAX);
     let detoured = ProtocolDivert::new(pki::detour::PROTOCOL, detoured);
     let detours = pki::divert::diverted_stream_for_anyone(detours, tls, pki::detour::PROTOCOL)?;
-    tasks.spawn(
-        "site-detours",
-        run_until_stopped(stopped.clone(), manager::passage::serve_detours(api.clone(), detours)),
-    );
+    let detours = manager::passage::serve_detours(api.clone(), Arc::clone(tls), detours);
+    tasks.spawn("site-detours", run_until_stopped(stopped.clone(), detours));
     let (bridged, bridges) = diverted(tls, peers::datagrams::PROTOCOL)?;
     let bridges =
         manager::passage::serve_datagrams(api.clone(), bridges, listener.local_addr()?.port());
@@ -233,6 +253,7 @@ async fn serve(services: Routes, incoming: pki::TlsIncoming, mut stopped: watch:
     let serving = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .max_concurrent_streams(pki::limits::STREAMS_PER_CONNECTION_MAX)
         .add_routes(services);
     let ended = async move { drop(stopped.wait_for(|stop| *stop).await) };
@@ -260,40 +281,7 @@ async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future
     }
 }
 
-/// Makes this manager the only Raft member of the cluster in its store. No manager may be running
-/// on that store.
-///
-/// # Errors
-/// Fails if the store or its key cannot be used.
-pub fn reform(parts: ManagerOptions) -> BoxFuture<'static, Result<()>> {
-    Box::pin(reform_with(parts))
-}
-
-/// Creates the store for a single manager that starts from this state.
-///
-/// # Errors
-/// Fails if the store or its key cannot be written.
-pub fn seed(parts: ManagerOptions, view: Snapshot) -> BoxFuture<'static, Result<()>> {
-    Box::pin(async move {
-        let options =
-            options(&parts, parts.keys.generate_data()?, StateMachine::default(), Box::new(|_| {}));
-        let status = ManagerStatus { raft_id: parts.raft_id, address: parts.advertise.to_string() };
-        let alone = view.with_one_manager(view.index(), parts.node, &status);
-        store::seed_store(options, alone, view.index())
-            .await
-            .context("cannot create the Raft store")
-    })
-}
-
-async fn reform_with(parts: ManagerOptions) -> Result<()> {
-    let key = parts.keys.load_data()?.context("this manager's data key is missing")?;
-    let status = ManagerStatus { raft_id: parts.raft_id, address: parts.advertise.to_string() };
-    let options = options(&parts, key, StateMachine::default(), Box::new(|_| {}));
-    let begin = |view: &Snapshot, index| view.with_one_manager(index, parts.node, &status);
-    store::force_new_cluster(options, begin).await.context("cannot use the Raft store")
-}
-
-fn options<M: Machine>(
+pub(crate) fn store_options<M: Machine>(
     parts: &ManagerOptions,
     key: DataKey,
     machine: M,
@@ -317,7 +305,8 @@ fn options<M: Machine>(
 fn follow_settings(
     tasks: &mut TaskGroup,
     store: &ReplicatedStore,
-    keys: ManagerKeys,
+    keys: &ManagerKeys,
+    reported: &watch::Sender<Vec<NodeCondition>>,
     timing: ManagerTiming,
     stopped: &watch::Receiver<bool>,
 ) {
@@ -329,6 +318,8 @@ fn follow_settings(
         manager::may_lead::run(store.erased(), stand, stopped.clone()),
     );
     let raft = store.raft().clone();
+    let keys = keys.clone();
+    let reported = reported.clone();
     let tell = move |cluster: &types::Cluster| {
         raft.set_snapshot_entries(cluster.spec.snapshot_interval);
         raft.keep_snapshots(cluster.spec.snapshots_kept);
@@ -339,6 +330,7 @@ fn follow_settings(
                 "cannot apply the autolock setting to this manager's keys"
             );
         }
+        conditions::report_unlock_key(&reported, locked.is_ok());
         locked.is_ok()
     };
     tasks.spawn(
@@ -347,15 +339,16 @@ fn follow_settings(
     );
 }
 
-async fn open_store(parts: &ManagerOptions) -> Result<ReplicatedStore> {
-    let key = match parts.keys.load_data()? {
-        Some(key) => key,
-        None if store::stored_raft_id(&parts.raft_dir)?.is_some() => {
-            bail!("{} is missing, so the Raft log cannot be read", parts.keys.data.display())
-        }
-        None => parts.keys.generate_data()?,
-    };
+fn data_key(parts: &ManagerOptions) -> Result<DataKey> {
+    match store::stored_raft_id(&parts.raft_dir)? {
+        Some(_) => parts.keys.require_data(),
+        None => parts.keys.data_for_new_log(),
+    }
+}
+
+async fn open_store(parts: &ManagerOptions, key: DataKey) -> Result<ReplicatedStore> {
     let store =
-        ReplicatedStore::open(|machine, on_apply| options(parts, key, machine, on_apply)).await;
+        ReplicatedStore::open(|machine, on_apply| store_options(parts, key, machine, on_apply))
+            .await;
     store.context("cannot open the Raft store")
 }

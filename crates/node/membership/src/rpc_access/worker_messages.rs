@@ -44,6 +44,7 @@ const MESSAGES: &[(&str, Attack)] = &[
     ("ImageReport.pruning", |scene| pruning(scene).boxed_local()),
     ("ImageReport.unneeded", |scene| unneeded(scene).boxed_local()),
     ("Renew", |scene| renew(scene).boxed_local()),
+    ("Heartbeats", |scene| heartbeats(scene).boxed_local()),
     ("Managers", |scene| managers(scene).boxed_local()),
     ("FindNetwork", |scene| find_network(scene).boxed_local()),
     ("ConnectTask", |scene| connect_task(scene).boxed_local()),
@@ -51,6 +52,7 @@ const MESSAGES: &[(&str, Attack)] = &[
     ("SetGuest", |scene| set_guest(scene).boxed_local()),
     ("PublishLogs", |scene| publish_logs(scene).boxed_local()),
     ("PeerRequest", |scene| peer_request(scene).boxed_local()),
+    ("Leave", |scene| leave(scene).boxed_local()),
 ];
 
 #[test]
@@ -107,6 +109,19 @@ async fn heartbeat(scene: &mut Scene) {
         ..v1::Heartbeat::default()
     };
     scene.attacker.send(FromNode::Heartbeat(beat)).await;
+}
+
+/// Of all session numbers, only the caller's own gets a reply.
+async fn heartbeats(scene: &mut Scene) {
+    let mut replies = 0;
+    for session in 0..8_u64 {
+        let beat = v1::NodeMessage { message: Some(FromNode::Heartbeat(Default::default())) };
+        let mut request = tonic::Request::new(futures::stream::iter([beat]));
+        request.metadata_mut().insert(wire::SESSION_HEADER, session.into());
+        let mut stream = scene.attacker.client().heartbeats(request).await.unwrap().into_inner();
+        replies += usize::from(stream.message().await.unwrap().is_some());
+    }
+    assert_eq!(replies, 1);
 }
 
 async fn report(scene: &mut Scene) {
@@ -257,6 +272,11 @@ async fn renew(scene: &mut Scene) {
     let issued = issued.unwrap().into_inner();
     let identity = pki::NodeTls::new(&key, &issued.certificate, &issued.root).unwrap().identity();
     assert_eq!((identity.node, identity.role), (WORKER.0, pki::CertificateRole::Worker));
+}
+
+async fn leave(scene: &mut Scene) {
+    let mut client = v1::membership_client::MembershipClient::new(scene.attacker.channel.clone());
+    client.leave(v1::MembershipLeaveRequest::default()).await.unwrap();
 }
 
 async fn managers(scene: &mut Scene) {

@@ -1,4 +1,4 @@
-//! Reports a manager's full disk or halted store as node conditions.
+//! Reports a manager's full disk, halted store or outdated unlock key as node conditions.
 //!
 //! The messages go through the Raft log, so they contain nothing that changes from moment to
 //! moment.
@@ -38,6 +38,14 @@ pub(super) async fn run(
         }
     }
     reported.send_if_modified(|known| set_conditions(known, MANAGER_CONDITIONS, Vec::new()));
+    report_unlock_key(&reported, true);
+}
+
+pub(super) fn report_unlock_key(reported: &watch::Sender<Vec<NodeCondition>>, is_current: bool) {
+    let code = ConditionCode::UnlockKeyStale;
+    let message = "it cannot store the current unlock key, so a restart needs the previous one";
+    let found = Vec::from_iter((!is_current).then(|| NodeCondition::new(code, message)));
+    reported.send_if_modified(|known| set_conditions(known, &[code], found));
 }
 
 fn current_conditions(

@@ -18,6 +18,8 @@ async fn next_heartbeat_ms(node: &mut TestNode, beat: v1::Heartbeat) -> u64 {
 async fn a_node_is_idle_only_until_it_is_given_a_task() {
     let manager = TestManager::start_with(None).await;
     let mut node = TestNode::connect(&manager, WORKER, "worker").await;
+    // A reply renews leases, so there is none before the leader has accepted the session.
+    node.receive(|message| matches!(message, FromManager::Welcome(_)).then_some(())).await;
     let healthy = || v1::Heartbeat { clock_ahead_ms: Some(0), ..v1::Heartbeat::default() };
     let busy = 1..=BEAT_PERIOD_MAX.0;
     let without_clock = v1::Heartbeat::default();
