@@ -3,6 +3,8 @@
 //!
 //! Handshakes run concurrently, and idle clients can't lock others out: when all slots are taken,
 //! the oldest unfinished handshake is evicted. The same goes for clients without a certificate.
+//! No handshake is evicted while nodes are completing theirs, because the listener is then only
+//! busy, and would have to do the same work again.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -25,11 +27,13 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
+use crate::admission::HandshakeQueue;
 use crate::deadline::{AnonymousSlots, ConnectionDeadline};
 use crate::divert::ProtocolDivert;
 use crate::identity::NodeIdentity;
 use crate::limits::{
-    ACCEPT_PAUSE, CONNECTIONS_PER_NODE_MAX, HANDSHAKE_EVICT_AGE, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX,
+    ACCEPT_PAUSE, CONNECTIONS_PER_NODE_MAX, EVICTION_PAUSE, EVICTIONS_PER_BATCH,
+    HANDSHAKE_EVICT_AGE, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX,
 };
 use crate::shares::{Share, Shares};
 use crate::tls::{NodeTls, PROTOCOL_HTTP, TlsError};
@@ -44,6 +48,9 @@ pub fn accept_stream(listener: TcpListener, tls: &Arc<NodeTls>) -> Result<TlsInc
         slots: VecDeque::new(),
         anonymous: AnonymousSlots::default(),
         nodes: Shares::default(),
+        last_admission: Instant::now(),
+        queue: HandshakeQueue::new(),
+        evictions: 0,
         timer: None,
     })
 }
@@ -76,6 +83,11 @@ pub struct TlsIncoming {
     /// Connections of clients without a certificate.
     anonymous: AnonymousSlots,
     nodes: Shares<Id>,
+    /// When a node last completed its handshake.
+    last_admission: Instant,
+    queue: HandshakeQueue,
+    /// The evictions in the current batch.
+    evictions: usize,
     /// Wakes the stream when the oldest may be evicted, or when `accept` may be tried again.
     timer: Option<Pin<Box<Sleep>>>,
 }
@@ -97,7 +109,9 @@ impl TlsIncoming {
                     let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
                     let config = Arc::clone(&self.config);
                     let diverts = self.diverts.clone();
-                    let handle = self.handshakes.spawn(handshake(config, diverts, tcp, addr));
+                    let queue = self.queue.clone();
+                    let handle =
+                        self.handshakes.spawn(handshake(config, diverts, queue, tcp, addr));
                     self.slots.push_back((Instant::now(), handle));
                 }
                 Poll::Ready(Err(error)) => {
@@ -132,13 +146,16 @@ impl TlsIncoming {
             self.slots.pop_front();
         }
         let Some((started, handle)) = self.slots.front() else { return false };
-        if started.elapsed() >= HANDSHAKE_EVICT_AGE {
+        let evict_at = self.last_admission.max(*started) + HANDSHAKE_EVICT_AGE;
+        if evict_at <= Instant::now() {
             handle.abort();
             self.slots.pop_front();
             tracing::debug!("too many pending TLS handshakes; dropped the oldest");
+            self.evictions = (self.evictions + 1) % EVICTIONS_PER_BATCH;
+            self.timer = (self.evictions == 0).then(|| Box::pin(sleep(EVICTION_PAUSE)));
             return true;
         }
-        let mut timer = Box::pin(tokio::time::sleep_until(*started + HANDSHAKE_EVICT_AGE));
+        let mut timer = Box::pin(tokio::time::sleep_until(evict_at));
         if timer.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }
@@ -152,12 +169,21 @@ impl Stream for TlsIncoming {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            self.accept(cx);
-            match ready_or_empty(self.handshakes.poll_join_next(cx)) {
+            // Finished handshakes free their slots first, so that none is evicted needlessly.
+            let mut finished = ready_or_empty(self.handshakes.poll_join_next(cx));
+            if finished.is_pending() {
+                self.accept(cx);
+                finished = ready_or_empty(self.handshakes.poll_join_next(cx));
+            }
+
+            match finished {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(mut connection)) => {
                     if connection.peer.identity.is_none() {
                         connection.deadline.hold(self.anonymous.acquire());
+                    } else {
+                        self.last_admission = Instant::now();
+                        self.timer = None;
                     }
                     if let Some(admitted) = connection.admit(&self.nodes, CONNECTIONS_PER_NODE_MAX)
                     {
@@ -183,6 +209,7 @@ fn ready_or_empty<E>(joined: Poll<Option<Result<Option<TlsConn>, E>>>) -> Poll<O
 async fn handshake(
     config: Arc<ServerConfig>,
     diverts: Vec<ProtocolDivert>,
+    queue: HandshakeQueue,
     tcp: TcpStream,
     addr: SocketAddr,
 ) -> Option<TlsConn> {
@@ -190,10 +217,13 @@ async fn handshake(
         tracing::debug!(%addr, %error, "cannot set a socket option");
     }
     let shake = async {
-        let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
+        let mut start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
         match diverts.iter().find(|divert| divert.wants(&start)) {
             Some(divert) => divert.hand_over(start, addr).map(|()| None),
-            None => start.into_stream(config).await.map(Some),
+            None => {
+                queue.wait(&mut start.io).await?;
+                start.into_stream(config).await.map(Some)
+            }
         }
     };
     finish(timeout(HANDSHAKE_TIMEOUT, shake).await, addr)

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
@@ -20,7 +21,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::detour::{self, Detours};
+use crate::admission::is_busy;
+use crate::detour::{self, DetourReply, Detours};
 use crate::identity::CertificateRole;
 use crate::limits::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, KEEP_ALIVE_PERIOD, KEEP_ALIVE_TIMEOUT};
 use crate::tls::{NodeTls, PROTOCOL_HTTP, TlsError};
@@ -40,7 +42,7 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 
 /// This manager's advertised address, and the local one that leads to the same port. It is only set
-/// while the host doesn't have the advertised address.
+/// if the manager doesn't listen on the advertised address.
 pub(crate) type OwnRoute = Arc<OnceLock<(String, SocketAddr)>>;
 
 impl TlsDialer {
@@ -76,6 +78,14 @@ pub fn connector_for(
 /// # Errors
 /// When `address` is not `host:port`.
 pub fn channel(address: &str, connector: TlsDialer) -> Result<Channel, AddressError> {
+    Ok(endpoint(address)?.connect_with_connector_lazy(connector))
+}
+
+/// The settings of a [`channel`], for a caller that wants to connect at once.
+///
+/// # Errors
+/// When `address` is not `host:port`.
+pub fn endpoint(address: &str) -> Result<Endpoint, AddressError> {
     let wrong = || AddressError(address.to_owned());
     if address.rsplit_once(':').is_none_or(|(host, _)| host.is_empty()) {
         return Err(wrong());
@@ -88,7 +98,7 @@ pub fn channel(address: &str, connector: TlsDialer) -> Result<Channel, AddressEr
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
-    Ok(endpoint.connect_with_connector_lazy(connector))
+    Ok(endpoint)
 }
 
 /// The text is not a `host:port` address.
@@ -121,14 +131,21 @@ impl TlsDialer {
             let tcp: Box<dyn Transport> = Box::new(connect(address).await?);
             return handshake(Arc::clone(&self.config), tcp, address).await;
         };
+        let is_connected = AtomicBool::new(false);
         let direct = async {
             let tcp: Box<dyn Transport> = Box::new(connect(address).await?);
+            is_connected.store(true, Ordering::Relaxed);
             // In another site, the leader's private address may be somebody else's.
             Ok((handshake(Arc::clone(&self.config), tcp, address).await?, false))
         };
         let has_failed = tokio::sync::Notify::new();
         let detour = async {
-            let _ = timeout(head_start, has_failed.notified()).await;
+            let is_slow = timeout(head_start, has_failed.notified()).await.is_err();
+            // A leader that accepts connections is probably just busy, and a detour would give it
+            // a second handshake to do.
+            if is_slow && is_connected.load(Ordering::Relaxed) {
+                let _ = timeout(head_start * BUSY_HEAD_STARTS, has_failed.notified()).await;
+            }
             let passed = self.pass_through(&via, address).await?;
             Ok((handshake(Arc::clone(&self.config), passed, address).await?, true))
         };
@@ -137,6 +154,7 @@ impl TlsDialer {
         let (stream, was_needed) = tokio::select! {
             biased;
             result = &mut direct => match result {
+                Err(error) if is_busy(&error) => return Err(error),
                 Err::<_, io::Error>(error) => {
                     has_failed.notify_one();
                     detour.await.map_err(|_: io::Error| error)?
@@ -156,8 +174,10 @@ impl TlsDialer {
         let mut config = ClientConfig::clone(&self.config);
         config.alpn_protocols = vec![detour::PROTOCOL.to_vec()];
         let mut stream = handshake(Arc::new(config), connect(via).await?, via).await?;
-        timeout(CONNECT_TIMEOUT, detour::request(&mut stream, target)).await??;
-        Ok(Box::new(stream))
+        match timeout(CONNECT_TIMEOUT, detour::request(&mut stream, target)).await?? {
+            DetourReply::Connected => Ok(Box::new(stream)),
+            DetourReply::IsTarget => Ok(Box::new(connect(via).await?)),
+        }
     }
 
     fn route(&self, address: &str) -> String {
@@ -248,6 +268,8 @@ async fn handshake<S: Transport>(
         .map_err(|_| late("no TLS handshake with", address))?
 }
 
+/// Outlasts the queues of a busy listener.
+const BUSY_HEAD_STARTS: u32 = 6;
 /// Large enough for one big log entry in flight, so that round trips don't stall a stream.
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;

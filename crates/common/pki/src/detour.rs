@@ -17,6 +17,15 @@ const HEAD_START: Duration = Duration::from_secs(1);
 const HEAD_START_AGAIN: Duration = Duration::from_millis(50);
 const DETOURS_MAX: usize = 64;
 const CONNECTED: u8 = 1;
+/// Earlier releases read this as a failure.
+const IS_TARGET: u8 = 2;
+
+/// A manager's response to a request for a detour.
+pub(crate) enum DetourReply {
+    Connected,
+    /// The manager is the target itself, so the caller needs no detour.
+    IsTarget,
+}
 
 #[derive(Clone, Debug)]
 struct Detour {
@@ -61,12 +70,13 @@ impl Detours {
 pub(crate) async fn request(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     target: &str,
-) -> io::Result<()> {
+) -> io::Result<DetourReply> {
     stream.write_u8(target.len().try_into().map_err(io::Error::other)?).await?;
     stream.write_all(target.as_bytes()).await?;
     stream.flush().await?;
     match stream.read_u8().await? {
-        CONNECTED => Ok(()),
+        CONNECTED => Ok(DetourReply::Connected),
+        IS_TARGET => Ok(DetourReply::IsTarget),
         _ => Err(io::ErrorKind::HostUnreachable.into()),
     }
 }
@@ -87,5 +97,14 @@ pub async fn read_target(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<St
 /// Fails if the stream does.
 pub async fn confirm(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     stream.write_u8(CONNECTED).await?;
+    stream.flush().await
+}
+
+/// Reports that this manager is the target, so that the caller connects to it directly.
+///
+/// # Errors
+/// Fails if the stream does.
+pub async fn refer_to_self(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    stream.write_u8(IS_TARGET).await?;
     stream.flush().await
 }

@@ -4,6 +4,7 @@
 //! token secrets never appear in `Debug` output, logs or errors.
 
 pub mod accept;
+mod admission;
 pub mod authorize;
 pub mod autolock;
 pub mod base36;
@@ -42,7 +43,7 @@ pub use client_tls::{
     ClientAcceptor, ClientConnector, ClientSubject, ClientTlsError, ClientTlsFiles,
 };
 pub use connect::{
-    ExpectedPeer, TlsDialer, channel, connector, connector_for, is_unknown_protocol,
+    ExpectedPeer, TlsDialer, channel, connector, connector_for, endpoint, is_unknown_protocol,
 };
 pub use data_key::{DataKey, DataKeyError};
 pub use divert::{DivertedConnection, ProtocolDivert, diverted_stream};

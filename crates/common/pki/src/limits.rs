@@ -43,6 +43,15 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 256;
 pub const DIVERTED_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// When all slots are taken, a handshake older than this is evicted.
 pub const HANDSHAKE_EVICT_AGE: Duration = Duration::from_millis(500);
+/// Evictions come in batches with this pause, which a busy runtime prolongs. Evicting all at once
+/// would discard handshakes that have only been waiting for the CPU.
+pub const EVICTION_PAUSE: Duration = Duration::from_millis(1);
+pub const EVICTIONS_PER_BATCH: usize = 8;
+/// How many handshakes may begin before the runtime's other tasks get their turn.
+pub const HANDSHAKES_PER_PASS: usize = 16;
+/// The wait for a turn. A client may have waited as long in the kernel's queue, and must have time
+/// left for the handshake.
+pub const HANDSHAKE_QUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// From accept or dial to a finished handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// From the end of the handshake to the HTTP/2 preface, which clients send at once.

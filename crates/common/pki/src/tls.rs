@@ -57,9 +57,15 @@ impl NodeTls {
     }
 
     /// Makes this node's dialers connect to `local` instead of `advertised`, so that a manager
-    /// reaches itself at an address that its host doesn't have. Only the first call has an effect.
+    /// reaches itself at an address that it doesn't listen on. Only the first call has an effect.
     pub fn reach_self_at(&self, advertised: std::net::SocketAddr, local: std::net::SocketAddr) {
         let _ = self.own_route.set((advertised.to_string(), local));
+    }
+
+    /// `true` if `address` is the advertised one that was passed to [`Self::reach_self_at`].
+    #[must_use]
+    pub fn is_forwarded_to_self(&self, address: &str) -> bool {
+        self.own_route.get().is_some_and(|(advertised, _)| advertised == address)
     }
 
     /// The managers through which this node's dialers may reach the leader.

@@ -41,6 +41,7 @@ mod start;
 mod supervise;
 mod sys;
 mod volumes;
+mod watchdog;
 
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;

@@ -16,7 +16,7 @@ use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tonic::{Request, Response, Status};
 use types::{
     Availability, ErrorCode, Fault, FaultCause, ManagerStatus, Node, NodeDescription, NodeId,
-    NodeRole, NodeSpec, NodeStatus,
+    NodeRole, NodeSpec, NodeState, NodeStatus,
 };
 use wire::fault_to_status;
 use wire::v1::bootstrap_server::Bootstrap;
@@ -277,23 +277,46 @@ impl CertificateApi {
         })
     }
 
-    async fn leave_managers(&self, node: NodeId) -> Result<(), Fault> {
+    /// A manager calls this to leave Raft, and every node calls it once its tasks have stopped.
+    async fn leave_cluster(&self, node: NodeId) -> Result<(), Fault> {
         self.check_leads()?;
         let view = self.store.snapshot();
         let known = view.node(node).ok_or_else(|| removed_error(node))?;
+        if known.spec.role == NodeRole::Manager || known.manager.is_some() {
+            return self.leave_managers(&view, known).await;
+        }
+
+        // Otherwise the node would get new tasks until its heartbeats time out.
+        let status = NodeStatus {
+            state: NodeState::Down,
+            message: "left the swarm".to_owned(),
+            ..known.status.clone()
+        };
+        self.write(ChangeAuthor::Dispatch, Change::SetNodeStatus { id: node, status }).await
+    }
+
+    async fn leave_managers(&self, view: &Snapshot, known: &Node) -> Result<(), Fault> {
+        let node = known.id;
         if known.spec.role == NodeRole::Manager {
-            cluster::check_demotion(&view, known, &self.store.members())?;
+            cluster::check_demotion(view, known, &self.store.members())?;
             let spec = NodeSpec { role: NodeRole::Worker, ..known.spec.clone() };
             let change = Change::UpdateNode { id: node, expect: known.meta.spec_version, spec };
             self.write(ChangeAuthor::Api, change).await?;
         }
-        if wait_until_demoted(&self.store, &self.clock, node).await {
-            return Ok(());
+
+        if !wait_until_demoted(&self.store, &self.clock, node).await {
+            let message = "this node has not been removed from the Raft members yet";
+            return Err(Fault::new(ErrorCode::TimedOut, message));
         }
-        Err(Fault::new(
-            ErrorCode::TimedOut,
-            "this node has not been removed from the Raft members yet",
-        ))
+        // A leader that leaves has only handed over so far. Its successor may need its vote to
+        // remove it, so the caller must wait for the successor's response.
+        self.check_leads()?;
+
+        // A node whose join has failed never had a session, and will join again under a new ID.
+        if known.status.address.is_empty() {
+            self.write(ChangeAuthor::Api, Change::RemoveNode(node)).await?;
+        }
+        Ok(())
     }
 }
 
@@ -390,7 +413,7 @@ impl Membership for CertificateApi {
         &self,
         request: Request<v1::MembershipLeaveRequest>,
     ) -> Result<Response<v1::MembershipLeaveResponse>, Status> {
-        let node = authorize_node(&self.store, &request, AllowedRoles::Manager, self.clock.now())?;
-        to_response(self.leave_managers(node).await.map(|()| v1::MembershipLeaveResponse {}))
+        let node = authorize_node(&self.store, &request, AllowedRoles::AnyNode, self.clock.now())?;
+        to_response(self.leave_cluster(node).await.map(|()| v1::MembershipLeaveResponse {}))
     }
 }

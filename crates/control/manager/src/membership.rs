@@ -96,8 +96,8 @@ fn expired_node(
     dispatcher: &DispatcherHandle,
 ) -> Option<MembershipStep> {
     let after = view.cluster()?.spec.remove_down_nodes_after()?;
-    let leads_since = dispatcher.volumes.borrow().leads_since;
-    let has_waited = clock.monotonic().0 >= leads_since.0 + after.min(RECONNECT_WAIT_MAX).0;
+    let elected_at = *dispatcher.elected_at.borrow();
+    let has_waited = clock.monotonic().0 >= elected_at.0 + after.min(RECONNECT_WAIT_MAX).0;
     cluster::decide_node_removal(view, clock.now()).filter(|_| has_waited)
 }
 

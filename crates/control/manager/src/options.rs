@@ -42,7 +42,7 @@ pub const REPORTS_PER_PROPOSAL_MAX: usize = 10_000;
 pub const REPORT_BYTES_PER_PROPOSAL_MAX: usize = 1024 * 1024;
 /// Messages waiting for the dispatcher's loop.
 pub const INBOX_MAX: usize = 4_096;
-/// Messages waiting for one session; a node that takes longer is disconnected.
+/// Messages waiting for one session. Its updates are held back long before the queue is full.
 pub const OUTBOX_MAX: usize = 256;
 /// Bytes of one message with assignments, or with a part of a network map. With the largest single
 /// part on top it is half of what the protocol takes.

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::{PeerInfo, TlsConn, detour};
+use pki::{NodeTls, PeerInfo, TlsConn, detour};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -90,9 +90,14 @@ async fn serve<F>(
 }
 
 /// Connects callers to other managers, and to nothing else.
-pub async fn serve_detours(api: ClusterApi, incoming: impl Stream<Item = io::Result<TlsConn>>) {
+pub async fn serve_detours(
+    api: ClusterApi,
+    tls: Arc<NodeTls>,
+    incoming: impl Stream<Item = io::Result<TlsConn>>,
+) {
     let handle = |caller, mut connection: TlsConn| {
         let api = api.clone();
+        let tls = Arc::clone(&tls);
         async move {
             let target = timeout(SETUP_TIMEOUT, detour::read_target(&mut connection)).await??;
             if !api
@@ -103,6 +108,13 @@ pub async fn serve_detours(api: ClusterApi, incoming: impl Stream<Item = io::Res
             {
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
+
+            // The router may not forward this host's connections, and passing the caller on over
+            // loopback would hide its address.
+            if tls.is_forwarded_to_self(&target) {
+                return detour::refer_to_self(&mut connection).await;
+            }
+
             let mut manager = timeout(SETUP_TIMEOUT, TcpStream::connect(&target)).await??;
             manager.set_nodelay(true)?;
             detour::confirm(&mut connection).await?;

@@ -34,7 +34,7 @@ use wire::v1::{self, ManagerMessage, NodeMessage};
 use crate::api::LogBroker;
 use crate::authorize::{authorize_manager, authorize_node};
 use crate::certificates::CertificateApi;
-use crate::dispatcher::{DispatcherHandle, NodeLink};
+use crate::dispatcher::DispatcherHandle;
 use crate::dispatcher_addresses;
 use crate::network_connect::NetworkConnector;
 use crate::options::OUTBOX_MAX;
@@ -195,6 +195,7 @@ type Out = Pin<Box<dyn Stream<Item = Result<ManagerMessage, Status>> + Send>>;
 #[tonic::async_trait]
 impl Dispatcher for DispatcherService {
     type SessionStream = Out;
+    type HeartbeatsStream = Out;
 
     async fn session(
         &self,
@@ -209,12 +210,35 @@ impl Dispatcher for DispatcherService {
         }
         let (tx, outbox) = mpsc::channel(OUTBOX_MAX);
         let rx = Box::pin(request.into_inner().map_while(Result::ok));
-        self.managers.dispatcher.attach_stream(node, address, NodeLink { tx, rx }).await;
+        let session = self.managers.dispatcher.attach_stream(node, address, tx, rx).await;
 
         let gate = Arc::clone(&self.managers.dispatcher.bulk_gate);
         let messages =
             ReceiverStream::new(outbox).then(move |message| Arc::clone(&gate).pass(message));
-        Ok(Response::new(Box::pin(messages.map(Ok))))
+        let mut response = Response::<Out>::new(Box::pin(messages.map(Ok)));
+        // A follower only redirects the node, which then needs no second stream.
+        if self.managers.store.leadership().borrow().is_leader {
+            response.metadata_mut().insert(wire::SESSION_HEADER, session.into());
+        }
+        Ok(response)
+    }
+
+    async fn heartbeats(
+        &self,
+        request: Request<Streaming<NodeMessage>>,
+    ) -> Result<Response<Out>, Status> {
+        let node = self.caller(&request)?;
+        let header = request.metadata().get(wire::SESSION_HEADER);
+        let Some(session) = header.and_then(|value| value.to_str().ok()?.parse().ok()) else {
+            return to_response(Err(Fault::invalid(wire::SESSION_HEADER, "must name a session")));
+        };
+
+        let dispatcher = self.managers.dispatcher.clone();
+        let beats = futures::StreamExt::take_until(request.into_inner(), dispatcher.stopped());
+        let replies = beats
+            .map_while(Result::ok)
+            .filter_map(move |beat| dispatcher.answer_heartbeat(node, session, beat));
+        Ok(Response::new(Box::pin(replies.map(Ok))))
     }
 
     async fn managers(

@@ -36,6 +36,9 @@ pub fn why_node_is_kept(view: &Snapshot, node: &Node) -> Option<String> {
     if node.spec.role == NodeRole::Manager || node.manager.is_some() {
         return Some("it is a manager".to_owned());
     }
+    if node.is_awaited() && view.usage(node.id).tasks > 0 {
+        return Some("the leader is waiting for it to return".to_owned());
+    }
     if let Some(volume) = view.csi_volume_on(node.id) {
         return Some(format!("it may be using cluster volume {}", volume.name()));
     }

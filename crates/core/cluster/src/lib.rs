@@ -58,6 +58,8 @@ pub fn decide_membership(
                     node: node.id,
                     address: manager.address.clone(),
                 }),
+                // Until its agent has connected, a join can still fail and take its vote with it.
+                Some(_) if node.status.state == types::NodeState::Unknown => None,
                 Some(member) if !member.voter && member.caught_up => {
                     Some(MembershipStep::Promote { raft_id: member.raft_id })
                 }
@@ -121,8 +123,9 @@ fn decide_orphaned_members(
 ) -> Option<MembershipStep> {
     let claimed: BTreeSet<u64> =
         view.managers().filter_map(|node| node.manager.as_ref().map(|m| m.raft_id)).collect();
-    let stranger = members.iter().find(|member| !claimed.contains(&member.raft_id))?;
-    remove(view, stranger, members, leader)
+    // One that is down may have to go first, before the quorum can spare one that is up.
+    let mut strangers = members.iter().filter(|member| !claimed.contains(&member.raft_id));
+    strangers.find_map(|stranger| remove(view, stranger, members, leader))
 }
 
 fn remove(
@@ -294,6 +297,17 @@ mod tests {
     }
 
     #[test]
+    fn a_manager_gets_no_vote_before_its_first_session() {
+        let mut view = view(&[("a", Manager, Manager, Some(1)), ("b", Manager, Manager, Some(2))]);
+        let change = Change::SetNodeStatus { id: node_id("b"), status: Default::default() };
+        let sets = vec![ChangeSet::one(ChangeAuthor::Dispatch, change)];
+        view.apply_proposal(2, &state::Proposal::new(view.time(), sets), &mut Vec::new());
+
+        let members = [member(1, true, true), member(2, false, true)];
+        assert_eq!(decide_membership(&view, &members, 1), None);
+    }
+
+    #[test]
     fn a_demoted_manager_leaves_raft_before_its_role_changes() {
         let nodes = |raft| {
             [
@@ -334,6 +348,14 @@ mod tests {
         assert_eq!(decide_membership(&view, &members, 1), None);
         let fault = check_demotion(&view, view.node(node_id("c")).unwrap(), &members).unwrap_err();
         assert!(fault.message.contains("loss of quorum"));
+    }
+
+    #[test]
+    fn a_member_that_cannot_be_spared_does_not_block_the_removal_of_another() {
+        let view = view(&[("a", Manager, Manager, Some(1))]);
+        let members = [member(1, true, true), member(2, true, true), member(3, true, false)];
+        let step = decide_membership(&view, &members, 1);
+        assert_eq!(step, Some(MembershipStep::Remove { raft_id: 3 }));
     }
 
     #[test]

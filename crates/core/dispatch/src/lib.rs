@@ -7,12 +7,14 @@
 //! A node is sent every task that is assigned to it, until the task is deleted.
 
 mod assignments;
+mod brake;
 mod clock_skew;
 mod csi;
 mod draining;
 mod image_names;
 mod images;
 mod key_rotation;
+mod listening;
 mod liveness;
 mod load;
 mod lost;
@@ -24,6 +26,7 @@ mod secrets;
 mod unknown_tasks;
 
 pub use assignments::{AssignmentChanges, SentAssignments};
+pub use brake::ReplacementBrake;
 pub use clock_skew::{ClockReading, ClockReadings, ClockVerdict};
 pub use csi::csi_orders;
 pub use draining::{DrainingTasks, ReleasedStop};
@@ -32,7 +35,8 @@ pub use image_names::{
 };
 pub use images::{ImageSource, ImageTransfers, decide_images, may_fetch};
 pub use key_rotation::{KeyLag, KeyRotationProgress, key_rotation_progress};
-pub use liveness::HeartbeatTracker;
+pub use listening::ListeningClock;
+pub use liveness::{HeartbeatTracker, may_renew_leases};
 pub use load::{LiveLoad, LoadMonitor};
 pub use lost::lost_tasks;
 pub use network_check::{

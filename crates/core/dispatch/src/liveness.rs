@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
-use types::NodeId;
+use state::Snapshot;
+use types::{NodeId, Task, TaskState};
 
-/// The heartbeat deadline of each node, in monotonic time.
+/// The heartbeat deadline of each node, by the [`ListeningClock`](crate::ListeningClock).
 #[derive(Debug, Default)]
 pub struct HeartbeatTracker {
     deadlines: BTreeMap<NodeId, Millis>,
@@ -51,17 +52,32 @@ impl HeartbeatTracker {
         }
         down
     }
+}
 
-    /// When to call `expire` next.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Millis> {
-        self.order.first().map(|(deadline, _)| *deadline)
-    }
+/// `false` while the store says that the node is down, or still has a replacement that was prepared
+/// meanwhile for a task with an isolation timeout.
+#[must_use]
+pub fn may_renew_leases(view: &Snapshot, node: NodeId) -> bool {
+    let Some(node) = view.node(node).filter(|node| !node.is_lost()) else { return false };
+    let is_fenced = |task: &Task| {
+        let revision = view.revision(task.service, task.revision);
+        revision.is_some_and(|it| it.spec.container.isolation_stop().is_some())
+    };
+    let has_replacement = |task: &Task| {
+        view.tasks_of_service(task.service).any(|other| {
+            other.desired == TaskState::Ready
+                && other.slot_key() == task.slot_key()
+                && other.meta.created <= node.status.since
+        })
+    };
+
+    let mut running = view.tasks_on_node(node.id).filter(|it| it.desired == TaskState::Running);
+    !running.any(|task| task.is_active() && is_fenced(task) && has_replacement(task))
 }
 
 #[cfg(test)]
 mod tests {
-    use testkit::node_id;
+    use testkit::{fixture, node_id};
 
     use super::*;
 
@@ -71,11 +87,29 @@ mod tests {
         live.record_heartbeat(node_id("a"), Millis(0), Millis(100));
         live.record_heartbeat(node_id("b"), Millis(0), Millis(100));
         live.record_heartbeat(node_id("a"), Millis(50), Millis(100));
-        assert_eq!(live.next_deadline(), Some(Millis(100)));
+        assert_eq!(live.expire(Millis(99)), vec![]);
         assert_eq!(live.expire(Millis(100)), vec![node_id("b")]);
         assert_eq!(live.expire(Millis(149)), vec![]);
         assert_eq!(live.expire(Millis(150)), vec![node_id("a")]);
-        assert_eq!(live.next_deadline(), None);
+        assert_eq!(live.expire(Millis::MAX), vec![]);
+    }
+
+    #[test]
+    fn a_returning_node_is_renewed_only_after_the_replacement_is_cancelled() {
+        let may_renew = |state: &str, replacement: &str| {
+            let text = format!(
+                "now 12:00:00
+                 node a {state} since=1s
+                 node b ready
+                 service web replicas=1 isolation-stop=60s
+                 task web.1 @a running age=3600s
+                 task web.1 @b ready desired={replacement} age=20s"
+            );
+            may_renew_leases(&fixture(&text).view, node_id("a"))
+        };
+        assert!(!may_renew("down", "shutdown"));
+        assert!(!may_renew("ready", "ready"));
+        assert!(may_renew("ready", "shutdown"));
     }
 
     #[test]

@@ -52,6 +52,8 @@ pub struct NetworkMap {
     lost: BTreeSet<NodeId>,
     /// Services whose ports in the routing mesh may have changed since `take_changed_ports`.
     changed_ports: BTreeSet<ServiceId>,
+    /// The spec version of each service in the routing mesh when its tasks were last refreshed.
+    mesh_specs: BTreeMap<ServiceId, u64>,
     /// The key generation that nodes should have, which is sent in each node's own part.
     generation: u32,
     /// Networks that have changed since the last `take_dirty`.
@@ -348,12 +350,31 @@ impl NetworkMap {
             true => self.services.remove(&id),
             false => self.services.insert(id, wanted),
         };
+        self.refresh_target_ports(view, id);
+    }
+
+    /// A task's target ports depend on its service's spec, and on the ports that are published.
+    fn refresh_target_ports(&mut self, view: &Snapshot, id: ServiceId) {
+        let Some(service) = view.service(id).filter(|it| it.spec.needs_ingress()) else {
+            self.mesh_specs.remove(&id);
+            return;
+        };
+
+        let version = service.meta.spec_version;
+        if self.mesh_specs.insert(id, version) != Some(version) {
+            for task in view.tasks_of_service(id) {
+                if self.tasks.contains_key(&task.id) {
+                    self.refresh_task(view, task.id);
+                }
+            }
+        }
     }
 
     fn set_service(&mut self, network: NetworkId, id: ServiceId, part: Option<ServicePart>) {
         let has_changed = self.record(network, |journal, at| journal.set_service(id, part, at));
         if has_changed && self.ingress == Some(network) {
             self.changed_ports.insert(id);
+            self.mesh_specs.remove(&id);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Derives the cluster's current problems, and decides when they become alerts.
 //!
 //! [`find_problems`] defines what is wrong. `shoal status`, the dashboard, the
-//! metrics and the alerts all use it. Only `shoal status` also uses [`find_disconnected`].
+//! metrics and the alerts all use it.
 
 mod certificates;
 mod csi;
@@ -31,7 +31,6 @@ use types::floating_ip::FloatingOutage;
 use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
 
 pub use delivery::{hold_failure, paused_hold_hint};
-pub use nodes::find_disconnected;
 pub use notify::ProblemTimeline;
 pub use stacks::{expiry_obstacle, runs_pre_deploy};
 
@@ -43,6 +42,7 @@ const DELIVERY_PATIENCE: Millis = Millis::from_secs(60);
 pub enum ProblemKind {
     NoLeader,
     Rehearsal,
+    ReplacementDelayed,
     NodeDown,
     QuorumAtRisk,
     SetAside,
@@ -77,9 +77,10 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::NoLeader,
         Self::Rehearsal,
+        Self::ReplacementDelayed,
         Self::NodeDown,
         Self::QuorumAtRisk,
         Self::SetAside,
@@ -119,6 +120,7 @@ impl ProblemKind {
         match self {
             Self::NoLeader => "no-leader",
             Self::Rehearsal => "rehearsal",
+            Self::ReplacementDelayed => "replacement-delayed",
             Self::NodeDown => "node-down",
             Self::QuorumAtRisk => "quorum-at-risk",
             Self::SetAside => "set-aside",
@@ -195,6 +197,12 @@ impl Problem {
         Self { kind, subject, message, hint, own_cause: cause.clone(), cause }
     }
 
+    /// `true` for a node that has no session, but isn't down yet. Every daemon restart causes that.
+    #[must_use]
+    pub fn is_disconnection(&self) -> bool {
+        self.kind == ProblemKind::NodeDown && self.own_cause.ends_with(nodes::SESSION_TOPIC)
+    }
+
     /// Groups the problem with the others of the same subject and topic.
     fn about(self, topic: &str) -> Self {
         let cause = format!("{}/{}/{topic}", self.subject.kind, self.subject.id);
@@ -217,6 +225,12 @@ pub struct LiveFacts {
     pub is_leaderless: bool,
     /// Voting managers that don't respond to the leader.
     pub unreachable_managers: BTreeSet<NodeId>,
+    /// The leader, if its entries have been waiting too long to be stored.
+    pub stalled_leader: Option<NodeId>,
+    /// Nodes that count as ready, although they have no session with the leader.
+    pub disconnected_nodes: BTreeSet<NodeId>,
+    /// Nodes whose grace period has passed, but which the leader doesn't mark as down yet.
+    pub overdue_nodes: BTreeSet<NodeId>,
     /// The age of each standby's copy.
     pub copy_ages: BTreeMap<VolumeId, Millis>,
     pub volume_conditions: BTreeMap<VolumeId, VolumeCondition>,

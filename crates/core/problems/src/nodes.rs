@@ -3,7 +3,7 @@
 use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::site::DEFAULT_SITE;
-use types::{ConditionCode, Node, NodeCondition, NodeId, NodeState};
+use types::{ConditionCode, Node, NodeCondition};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
@@ -12,9 +12,12 @@ use crate::{LiveFacts, Problem, ProblemKind, Subject};
 const CERTIFICATE_SHARE: u64 = 10;
 const CERTIFICATE_WARNING_MAX: Millis = Millis::from_secs(7 * 86_400);
 const CA_WARNING: Millis = Millis::from_secs(90 * 86_400);
+pub(crate) const SESSION_TOPIC: &str = "session";
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
     let mut found = Vec::from_iter(quorum(view, facts));
+    found.extend(delayed_replacement(view, facts));
+    found.extend(facts.stalled_leader.and_then(|id| view.node(id)).map(|node| stalled(node)));
     let has_sites = view.nodes().any(|node| node.site() != Some(DEFAULT_SITE));
     for node in view.nodes() {
         view.isolate("problems", node.id, || {
@@ -24,6 +27,9 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
             } else if !node.is_lost() {
                 found
                     .extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
+                found.extend(
+                    facts.disconnected_nodes.contains(&node.id).then(|| disconnected(node)),
+                );
                 found.extend(certificate(view, facts, node, now));
                 found.extend(has_sites.then(|| lacks_sites(node)).flatten());
             } else if !node.is_drained() {
@@ -63,17 +69,45 @@ fn signing_failure(view: &Snapshot, reason: &str, now: Timestamp) -> Problem {
     .about("external-ca")
 }
 
-/// Returns the nodes that still count as ready, although they have no session with the leader.
-#[must_use]
-pub fn find_disconnected(view: &Snapshot, is_connected: impl Fn(NodeId) -> bool) -> Vec<Problem> {
-    let ready = view.nodes().filter(|it| it.status.state == NodeState::Ready && !it.is_drained());
-    let problems = ready.filter(|node| !is_connected(node.id)).map(|node| {
-        let name = node.hostname();
-        let message = format!("node {name} is not connected, so its tasks may not be running");
-        let hint = "check that the host and its daemon are up; they may still be starting".into();
-        Problem::new(ProblemKind::NodeDown, subject(node), message, hint).caused_by(Some(node.id))
-    });
-    problems.collect()
+/// After a power cut, the store shows ready nodes and running tasks until the grace period ends.
+fn disconnected(node: &Node) -> Problem {
+    let name = node.hostname();
+    let message = format!("node {name} is not connected, so its tasks may not be running");
+    let hint = "check that the host and its daemon are up; they may still be starting".into();
+    Problem::new(ProblemKind::NodeDown, subject(node), message, hint)
+        .about(SESSION_TOPIC)
+        .caused_by(Some(node.id))
+}
+
+fn stalled(leader: &Node) -> Problem {
+    let name = leader.hostname();
+    let message = format!("the leader, {name}, is not storing changes: a manager's disk may hang");
+    let hint = format!(
+        "check the managers' disks; if only {name} is affected, stop its daemon so that another \
+         manager can lead"
+    );
+    Problem::new(ProblemKind::NodeUnhealthy, subject(leader), message, hint).about("stalled")
+}
+
+fn delayed_replacement(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
+    let awaited = view.nodes().filter(|it| it.is_awaited() || facts.overdue_nodes.contains(&it.id));
+    let nodes = match awaited.filter(|node| view.usage(node.id).tasks > 0).count() {
+        0 => return None,
+        1 => "1 silent node".to_owned(),
+        count => format!("{count} silent nodes"),
+    };
+
+    Some(Problem::new(
+        ProblemKind::ReplacementDelayed,
+        Subject::cluster(),
+        format!(
+            "the leader is waiting before it replaces the tasks of {nodes}, because it is new, \
+             was paused, or has lost most nodes at once"
+        ),
+        "check the network; if the hosts are really lost, run `shoal swarm replace-tasks` to end \
+         the wait"
+            .to_owned(),
+    ))
 }
 
 fn subject(node: &Node) -> Subject {
@@ -114,7 +148,10 @@ fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
             ProblemKind::NoLeader,
             Subject::cluster(),
             "this manager cannot reach a leader, so everything else may be out of date".to_owned(),
-            "make sure that more than half of the managers are up and can reach each other".into(),
+            "make sure that more than half of the managers are up and can reach each other; if \
+             they are lost, run `shoal swarm init --force-new-cluster`, but if they are damaged, \
+             first compare what `shoal info` says on them"
+                .into(),
         ));
     }
     let managers = || view.nodes().filter(|node| node.manager.is_some());
@@ -147,7 +184,10 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
     let (kind, hint) = match condition.code {
         // The services whose ports are taken report that, and a shutdown is deliberate.
         ConditionCode::PortTaken | ConditionCode::ShuttingDown => return None,
+        // One problem covers all awaited nodes.
+        ConditionCode::Awaited => return None,
         ConditionCode::DiskLow if node.status.has(ConditionCode::DiskFull) => return None,
+        ConditionCode::StoreStopped if node.status.has(ConditionCode::StoreDamaged) => return None,
         ConditionCode::DiskLow | ConditionCode::DiskFull => {
             let hint = "see what uses the space with `shoal system df --cluster`".to_owned();
             let problem = Problem::new(ProblemKind::DiskNearlyFull, subject(node), message, hint);
@@ -167,6 +207,26 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
         ConditionCode::HostFindings => (
             ProblemKind::NodeUnhealthy,
             "run `shoal doctor` on that node for the fix, or set its `accepted_findings`".into(),
+        ),
+        ConditionCode::StoreDamaged => (
+            ProblemKind::NodeUnhealthy,
+            "check that host's disk; if a repair is still needed, that node's log says what it is \
+             waiting for"
+                .to_owned(),
+        ),
+        ConditionCode::LogSetAside => (
+            ProblemKind::NodeUnhealthy,
+            "once you know that nothing is missing, delete that directory".to_owned(),
+        ),
+        ConditionCode::ManagersBehind => (
+            ProblemKind::NodeUnhealthy,
+            "to continue with the managers' older state, demote all but one of them, and run \
+             `shoal swarm init --force-new-cluster` on it"
+                .to_owned(),
+        ),
+        ConditionCode::UnlockKeyStale => (
+            ProblemKind::NodeUnhealthy,
+            "keep the previous key, and free some disk space on that node".to_owned(),
         ),
         ConditionCode::PeerPath => (ProblemKind::NodeUnhealthy, "run `shoal network check`".into()),
         _ => (ProblemKind::NodeUnhealthy, explain()),

@@ -52,7 +52,8 @@ impl ProblemTimeline {
         self.now = now;
         self.leads_since = is_leader.then(|| self.leads_since.unwrap_or(monotonic));
         let mut before = std::mem::take(&mut self.sightings);
-        for problem in problems {
+        // The alert comes when the node is down, and can then list everything that it took with it.
+        for problem in problems.into_iter().filter(|it| !it.is_disconnection()) {
             let sighting = self.sightings.entry(problem.own_cause.clone()).or_insert_with(|| {
                 let known = before.remove(&problem.own_cause).filter(|it| it.gone_since.is_none());
                 let (first_seen, since) =
@@ -116,11 +117,14 @@ impl ProblemTimeline {
     }
 
     /// A manager is unreachable before it counts as down. Its message waits for that, so that it
-    /// can list everything that the node took with it.
+    /// can list everything that the node took with it. A new leader always delays replacements for
+    /// a few seconds, which needs no message.
     fn is_due(&self, group: &Group<'_>, alert: &Alert) -> bool {
         let delay = alert.target.period;
         group.iter().any(|(problem, sighting)| match problem.kind {
-            ProblemKind::QuorumAtRisk => self.has_lasted(sighting.first_seen, delay.max(DOWN_WAIT)),
+            ProblemKind::QuorumAtRisk | ProblemKind::ReplacementDelayed => {
+                self.has_lasted(sighting.first_seen, delay.max(DOWN_WAIT))
+            }
             _ => self.has_lasted(sighting.first_seen, delay),
         })
     }

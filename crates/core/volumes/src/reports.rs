@@ -4,7 +4,7 @@
 //! Every age is a sum of durations that were each measured on one host, so the clocks of two hosts
 //! are never compared.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 use types::limits::SUSPICION_PERIOD;
@@ -56,6 +56,25 @@ impl<'a> VolumeInput<'a> {
         self.silence(node) >= LEASE_PROMISE
             && self.since(self.facts.leads_since).0
                 >= LEASE_PROMISE.0 + CONFIRMATION_MAX.0 * 21 / 20
+    }
+
+    /// The nodes that a volume could fail over from, or end a move to, once they are down.
+    #[must_use]
+    pub fn failover_sources(self) -> BTreeSet<NodeId> {
+        // A standby that still hears the primary wouldn't take over.
+        let replicated = self.view.volumes().filter(|volume| {
+            let copy = self.replica(volume, volume.standby);
+            copy.is_some_and(|it| it.primary_silence.is_none_or(|time| time >= SUSPICION_PERIOD))
+        });
+        let attached = self.view.csi_volumes().flat_map(|volume| {
+            volume.attachments.keys().filter(|node| volume.failover_delay(**node).is_some())
+        });
+        let destinations = self.view.volumes().filter_map(|volume| {
+            volume.target.or(volume.primary.filter(|_| volume.phase == VolumePhase::Opening))
+        });
+
+        let primaries = replicated.filter_map(|volume| volume.primary);
+        primaries.chain(attached.copied()).chain(destinations).collect()
     }
 
     pub(crate) fn is_lost(self, node: NodeId) -> bool {

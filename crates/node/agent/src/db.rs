@@ -10,6 +10,7 @@ pub use localdb::DbError;
 use parking_lot::Mutex;
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use types::{TaskId, TaskSpec};
 use wire::agent_v1::{StoredNode, StoredTask};
 
@@ -185,7 +186,7 @@ impl TaskDb {
     pub(crate) fn write(&self, batch: &Batch) -> Result<(), DbError> {
         let OpenFile { db, late } = &mut *self.open.lock();
         late.add(batch);
-        match opened(db, &self.path).and_then(|db| commit(db, late)) {
+        match wait_for_disk(|| opened(db, &self.path).and_then(|db| commit(db, late))) {
             Ok(()) => *late = Batch::default(),
             Err(error) if is_full(&error) => {
                 tracing::warn!(
@@ -202,6 +203,15 @@ impl TaskDb {
     /// Returns `true` while a batch is waiting for disk space.
     pub(crate) fn is_behind(&self) -> bool {
         !self.open.lock().late.is_empty()
+    }
+}
+
+/// Moves this thread's other tasks to another thread first, so that a slow disk doesn't hold up
+/// heartbeats. Only tests have a runtime that can't do that.
+fn wait_for_disk<T>(write: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(write),
+        _ => write(),
     }
 }
 

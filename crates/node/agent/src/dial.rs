@@ -4,17 +4,19 @@
 
 use std::sync::Arc;
 
-use interfaces::{DialError, SessionDialer, SessionLink};
+use interfaces::{DialError, DialledSession, SessionDialer, SessionLink};
 use pki::NodeTls;
-use pki::detour::Detours;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
+use tonic::{Request, Streaming};
 use wire::v1::dispatcher_client::DispatcherClient;
 use wire::v1::manager_message::Message;
 use wire::v1::{LogsPublish, ManagerMessage, ManagersRequest, NodeMessage};
 
+use crate::connections::SpareConnections;
+use crate::heartbeats;
 use crate::logs::LogUplink;
 
 /// Capacity of the message queue in each direction.
@@ -24,26 +26,31 @@ const QUEUE_MAX: usize = 256;
 #[derive(Clone)]
 pub struct GrpcDialer {
     tls: Arc<NodeTls>,
+    spares: SpareConnections,
 }
 
 impl GrpcDialer {
     #[must_use]
     pub fn new(tls: Arc<NodeTls>) -> Self {
-        Self { tls }
+        Self { tls, spares: SpareConnections::default() }
     }
 
-    fn client(&self, address: &str) -> Result<DispatcherClient<Channel>, DialError> {
-        let unreachable = |problem: String| {
-            let address = address.to_owned();
-            DialError::Unreachable { address, problem }
-        };
-        let connector = pki::connector(&self.tls, pki::ExpectedPeer::default())
-            .map_err(|error| unreachable(error.to_string()))?;
-        let channel =
-            pki::channel(address, connector).map_err(|error| unreachable(error.to_string()))?;
-        Ok(DispatcherClient::new(channel)
-            .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(wire::MESSAGE_BYTES_MAX))
+    fn connect(&self, address: &str) -> impl Future<Output = Result<Channel, String>> + use<> {
+        let tls = Arc::clone(&self.tls);
+        let endpoint = pki::endpoint(address).map_err(|error| error.to_string());
+        async move {
+            let connector = pki::connector(&tls, pki::ExpectedPeer::default())
+                .map_err(|error| error.to_string())?;
+            let channel = endpoint?.connect_with_connector(connector).await;
+            channel.map_err(|error| base::chain(&error).to_string())
+        }
+    }
+
+    async fn spare_client(&self, address: &str) -> Result<DispatcherClient<Channel>, DialError> {
+        let channel = self.spares.get(address, self.connect(address)).await;
+        channel
+            .map(client)
+            .map_err(|problem| DialError::Unreachable { address: address.to_owned(), problem })
     }
 }
 
@@ -51,11 +58,12 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
     async fn dial(
         &self,
         address: &str,
-    ) -> Result<SessionLink<NodeMessage, ManagerMessage>, DialError> {
-        let mut client = self.client(address)?;
-        let (near, far) = SessionLink::pair(QUEUE_MAX);
-        let outgoing = ReceiverStream::new(far.rx);
-        let stream = client.session(outgoing).await.map_err(|status| {
+    ) -> Result<DialledSession<NodeMessage, ManagerMessage>, DialError> {
+        let mut client = self.spare_client(address).await?;
+        let (link, far) = SessionLink::pair(QUEUE_MAX);
+        let response = client.session(ReceiverStream::new(far.rx)).await;
+        self.spares.release(address);
+        let response = response.map_err(|status| {
             let address = address.to_owned();
             let problem = base::chain(&status).to_string();
             match status.code() {
@@ -66,28 +74,62 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
                 _ => DialError::Unreachable { address, problem },
             }
         })?;
-        tokio::spawn(pump(
-            stream.into_inner(),
-            far.tx,
-            self.tls.detours().clone(),
-            address.to_owned(),
-        ));
-        Ok(near)
+
+        let session = response.metadata().get(wire::SESSION_HEADER).cloned();
+        let heartbeats = session.map(|session| open_heartbeats(client, session));
+
+        let detours = self.tls.detours().clone();
+        let address = address.to_owned();
+        tokio::spawn(pump(response.into_inner(), far.tx, move |message| {
+            if let Some(Message::Redirect(redirect)) = &message.message {
+                detours.add(&redirect.leader, &address);
+            }
+        }));
+        Ok(DialledSession { link, heartbeats })
     }
 
     async fn find_leader(&self, manager: &str) -> Option<String> {
-        let response = self.client(manager).ok()?.managers(ManagersRequest::default()).await;
+        let mut client = self.spare_client(manager).await.ok()?;
+        let response = client.managers(ManagersRequest::default()).await;
         let leader = response.ok()?.into_inner().leader;
         self.tls.detours().add(&leader, manager);
         Some(leader).filter(|leader| !leader.is_empty())
     }
 }
 
+fn client(channel: Channel) -> DispatcherClient<Channel> {
+    DispatcherClient::new(channel)
+        .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(wire::MESSAGE_BYTES_MAX)
+}
+
+/// Opens a second stream on the session's connection. If that fails, the link closes.
+fn open_heartbeats(
+    mut client: DispatcherClient<Channel>,
+    session: AsciiMetadataValue,
+) -> SessionLink<NodeMessage, ManagerMessage> {
+    let (link, SessionLink { tx, rx }) = SessionLink::pair(heartbeats::QUEUE_MAX);
+    let mut request = Request::new(ReceiverStream::new(rx));
+    request.metadata_mut().insert(wire::SESSION_HEADER, session);
+
+    tokio::spawn(async move {
+        let response = tokio::select! {
+            biased;
+            () = tx.closed() => return,
+            response = client.heartbeats(request) => response,
+        };
+        match response {
+            Ok(response) => pump(response.into_inner(), tx, |_| {}).await,
+            Err(status) => tracing::debug!(%status, "cannot open the stream for heartbeats"),
+        }
+    });
+    link
+}
+
 async fn pump(
     mut stream: Streaming<ManagerMessage>,
     tx: mpsc::Sender<ManagerMessage>,
-    detours: Detours,
-    address: String,
+    inspect: impl Fn(&ManagerMessage),
 ) {
     loop {
         tokio::select! {
@@ -95,9 +137,7 @@ async fn pump(
             () = tx.closed() => return,
             message = stream.message() => match message {
                 Ok(Some(message)) => {
-                    if let Some(Message::Redirect(redirect)) = &message.message {
-                        detours.add(&redirect.leader, &address);
-                    }
+                    inspect(&message);
                     if tx.send(message).await.is_err() {
                         return;
                     }
@@ -110,7 +150,7 @@ async fn pump(
 
 impl LogUplink for GrpcDialer {
     async fn publish(&self, address: &str, stream: mpsc::Receiver<LogsPublish>) {
-        let Ok(mut client) = self.client(address) else { return };
+        let Ok(mut client) = self.connect(address).await.map(client) else { return };
         if let Err(status) = client.publish_logs(ReceiverStream::new(stream)).await {
             tracing::debug!(%status, "log upload ended");
         }

@@ -4,10 +4,12 @@
 //! Assignments are stored before they are acted on. A daemon that was killed continues where it
 //! stopped, even while no manager is reachable.
 
+mod connections;
 mod container;
 mod db;
 mod dial;
 mod heartbeat_schedule;
+mod heartbeats;
 mod images;
 mod logs;
 mod manager_choice;

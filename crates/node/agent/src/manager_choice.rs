@@ -24,6 +24,8 @@ pub struct ManagerChoice {
     hint: Option<String>,
     /// The manager whose session just ended. The others are tried first.
     lost: Option<String>,
+    /// The current attempt follows a hint.
+    is_hinted: bool,
     next: usize,
     failures: u32,
 }
@@ -31,7 +33,15 @@ pub struct ManagerChoice {
 impl ManagerChoice {
     #[must_use]
     pub fn new(managers: Vec<String>) -> Self {
-        Self { managers, stable: Vec::new(), hint: None, lost: None, next: 0, failures: 0 }
+        Self {
+            managers,
+            stable: Vec::new(),
+            hint: None,
+            lost: None,
+            is_hinted: false,
+            next: 0,
+            failures: 0,
+        }
     }
 
     /// Adds addresses that stay valid when the managers' addresses change. One that is not listed
@@ -62,6 +72,7 @@ impl ManagerChoice {
 
     /// Returns the address to dial: the hinted leader first, then each manager in turn.
     pub fn address(&mut self) -> Option<String> {
+        self.is_hinted = self.hint.is_some();
         if let Some(hint) = self.hint.take() {
             return Some(hint);
         }
@@ -113,8 +124,10 @@ impl ManagerChoice {
     /// Returns the delay before the next attempt, with jitter so that nodes do not retry in step.
     pub fn failed(&mut self, ids: &mut IdGenerator) -> Millis {
         self.failures = self.failures.saturating_add(1);
-        // The first round is quick, because one of the managers is probably up.
-        let wait = Backoff::from_millis(BACKOFF_FLOOR, BACKOFF_CAP).millis_after(self.rounds());
+        // The first round is quick, because one of the managers is probably up. So is following a
+        // redirect, unless the managers keep naming each other.
+        let rounds = if self.hint.is_some() && !self.is_hinted { 0 } else { self.rounds() };
+        let wait = Backoff::from_millis(BACKOFF_FLOOR, BACKOFF_CAP).millis_after(rounds);
         Millis(wait.0 / 2 + ids.random_below(wait.0 / 2 + 1))
     }
 }

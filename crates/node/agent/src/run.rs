@@ -28,7 +28,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
-use interfaces::{Clock, DialError, SessionDialer, SessionLink};
+use interfaces::{Clock, DialError, DialledSession, SessionDialer, SessionLink};
 use lifecycle::DesiredTask;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
@@ -42,12 +42,13 @@ use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use self::contact::ManagerContact;
+use self::heartbeat::HeartbeatHandle;
 use self::leader_check::NamedLeader;
 use self::network_check::{CheckResult, Checks};
 use self::network_map::{Queue, apply_queued};
 pub use self::options::{AgentHandle, AgentOptions, ManagerCall, NodeDirectives};
 use crate::db::{Batch, DbError, FORMAT, TaskDb};
-use crate::heartbeat_schedule::HeartbeatSchedule;
+use crate::heartbeats::{Acknowledgement, HeartbeatEvent};
 use crate::logs::LogUplink;
 use crate::manager_choice::ManagerChoice;
 use crate::secrets::{self, SecretsAndConfigs};
@@ -79,16 +80,13 @@ enum Connection {
     Up(Box<Session>),
 }
 
-type DialResult = Result<SessionLink<NodeMessage, ManagerMessage>, DialError>;
+type DialResult = Result<DialledSession<NodeMessage, ManagerMessage>, DialError>;
 
 struct Session {
     address: String,
     link: SessionLink<NodeMessage, ManagerMessage>,
-    heartbeat: Millis,
-    schedule: HeartbeatSchedule,
+    heartbeats: HeartbeatHandle,
     last_received: Millis,
-    /// Shortest lease among this node's tasks, as of the last heartbeat.
-    lease: Option<Millis>,
     /// While the node is idle, the manager's silence only counts from this time on.
     idle_until: Millis,
     /// Send time of the oldest unanswered heartbeat.
@@ -97,8 +95,8 @@ struct Session {
     leader_checks: u32,
     /// The address by which the other managers know this one.
     advertised: Option<String>,
-    /// How far this node's clock is ahead of the manager's, and the error bound.
-    clock_offset: Option<(i64, u64)>,
+    /// The longest recent wait for a reply. It decays with each faster one.
+    slowest_reply: Millis,
     /// The first report of a session lists all tasks.
     inventory_due: bool,
     /// Parts received so far of a full assignment set.
@@ -108,17 +106,12 @@ struct Session {
 }
 
 impl Session {
-    /// A long configured period is capped, because a failed node must be suspected long before its
-    /// tasks are replaced.
-    fn next_heartbeat(&self) -> Millis {
-        self.schedule.due(self.heartbeat.min(types::limits::BEAT_PERIOD_MAX), self.lease.is_some())
-    }
-
     /// Returns when to give up on a silent manager. That leaves two thirds of a lease to find the
     /// next leader before tasks are stopped.
     fn deadline(&self) -> Millis {
-        let share = self.lease.map_or(u64::MAX, |lease| lease.0 / 3);
-        Millis(self.last_received.0 + share.min(self.heartbeat.0 * 3))
+        let settings = self.heartbeats.settings.borrow();
+        let share = settings.lease.map_or(u64::MAX, |lease| lease.0 / 3);
+        Millis(self.last_received.0 + share.min(settings.period.0 * 3))
     }
 }
 
@@ -134,8 +127,7 @@ pub struct Agent<R, N, C, D> {
     description: watch::Receiver<NodeDescription>,
     conditions: watch::Receiver<Vec<NodeCondition>>,
     contact: ManagerContact,
-    /// Send time of the last heartbeat that a manager acknowledged.
-    last_acknowledged: watch::Sender<Option<Millis>>,
+    last_acknowledged: watch::Sender<Option<Acknowledgement>>,
     orders: watch::Sender<NodeDirectives>,
     updates: mpsc::Receiver<TaskUpdate>,
     tasks: BTreeMap<TaskId, LocalTask>,
@@ -168,7 +160,7 @@ enum Wakeup {
     Dialled(DialResult),
     Message(Option<Box<ManagerMessage>>),
     Described,
-    Conditions,
+    Heartbeat(HeartbeatEvent),
     Load,
     Use,
     Uploaded,
@@ -270,9 +262,6 @@ where
                 updates = take_updates(&mut self.updates) => Wakeup::Updates(updates),
                 cause = next_event(&mut self.connection) => cause,
                 Ok(()) = self.description.changed() => Wakeup::Described,
-                Ok(()) = self.conditions.changed() => Wakeup::Conditions,
-                Ok(()) = self.contact.links.bad.changed() => Wakeup::Conditions,
-                Ok(()) = self.contact.links.floating.reports.changed() => Wakeup::Conditions,
                 Ok(()) = self.contact.links.load.uses.changed() => Wakeup::Use,
                 Ok(()) = self.contact.links.load.reports.changed() => Wakeup::Load,
                 Ok(()) = self.halt.changed() => Wakeup::Halt,
@@ -289,7 +278,7 @@ where
                 Wakeup::Message(Some(message)) => self.handle_message(*message)?,
                 Wakeup::Message(None) => self.close_session("closed by the manager"),
                 Wakeup::Described => self.send_description(),
-                Wakeup::Conditions => self.send_heartbeat(),
+                Wakeup::Heartbeat(event) => self.follow_heartbeats(event),
                 Wakeup::Load => self.send_load(),
                 Wakeup::Use => self.send_use(),
                 Wakeup::Volumes | Wakeup::Halt => {}
@@ -309,9 +298,7 @@ where
     fn next_timer(&self) -> Millis {
         let session = match &self.connection {
             Connection::Waiting { until } | Connection::Dialling { until, .. } => *until,
-            Connection::Up(session) => {
-                session.next_heartbeat().min(session.deadline()).min(session.next_leader_check())
-            }
+            Connection::Up(session) => session.deadline().min(session.next_leader_check()),
         };
         session.min(self.contact.deadline())
     }
@@ -325,15 +312,10 @@ where
             Connection::Dialling { until, .. } if *until <= now => {
                 self.close_session("no response")
             }
-            Connection::Up(session) => {
-                if session.deadline() <= now {
-                    return self.close_session("the manager stopped responding");
-                }
-                if session.next_heartbeat() <= now {
-                    self.send_heartbeat();
-                }
+            Connection::Up(session) if session.deadline() <= now => {
+                self.close_session("the manager stopped responding")
             }
-            Connection::Waiting { .. } | Connection::Dialling { .. } => {}
+            Connection::Waiting { .. } | Connection::Dialling { .. } | Connection::Up(_) => {}
         }
     }
 
@@ -353,21 +335,19 @@ where
         let Connection::Dialling { address, .. } = &self.connection else { return };
         let address = address.clone();
         match dialled {
-            Ok(link) => {
+            Ok(mut dialled) => {
                 let now = self.node.clock.monotonic();
-                let heartbeat = types::limits::HEARTBEAT_DEFAULT;
+                let heartbeats = self.start_heartbeats(&mut dialled);
                 self.connection = Connection::Up(Box::new(Session {
                     address,
-                    link,
-                    heartbeat,
-                    schedule: HeartbeatSchedule::new(now),
+                    link: dialled.link,
+                    heartbeats,
                     last_received: now,
-                    lease: None,
                     idle_until: Millis::ZERO,
                     heartbeat_sent: None,
                     leader_checks: 0,
                     advertised: None,
-                    clock_offset: None,
+                    slowest_reply: Millis::ZERO,
                     inventory_due: true,
                     partial: Vec::new(),
                     network_map: None,
@@ -422,6 +402,13 @@ where
         }
     }
 
+    /// `true` if the manager is slow to read. Reports then wait and are merged, because a full
+    /// queue would end the session, and the next one would cost the manager even more.
+    fn is_congested(&self) -> bool {
+        let Connection::Up(session) = &self.connection else { return false };
+        session.link.tx.capacity() < session.link.tx.max_capacity() / 2
+    }
+
     fn close_session(&mut self, why: &str) {
         if let Connection::Up(session) = &mut self.connection {
             self.managers.lost(std::mem::take(&mut session.address));
@@ -468,10 +455,7 @@ where
                 let upload = Id::from_bytes(&end.id).and_then(|id| self.uploads.remove(&id));
                 upload.inspect(AbortHandle::abort);
             }
-            Some(In::Heartbeat(response)) => {
-                self.handle_heartbeat_ack(now, &response);
-                self.volumes.take_leases(&response);
-            }
+            Some(In::Heartbeat(_)) => self.forward_heartbeat_reply(message),
             Some(In::HeartbeatRequest(_)) => self.send_heartbeat(),
             Some(In::Probe(probe)) => self.send(Out::Probe(probe)),
             Some(In::Duplicate(duplicate)) => self.note_duplicate(duplicate),
@@ -529,6 +513,9 @@ where
 
     /// Sends any statuses that this session has not received.
     fn report(&mut self) {
+        if self.is_congested() {
+            return;
+        }
         let Connection::Up(session) = &mut self.connection else { return };
         let complete = std::mem::take(&mut session.inventory_due);
         if self.unreported.is_empty() && !complete {
@@ -564,6 +551,14 @@ async fn next_event(connection: &mut Connection) -> Wakeup {
     match connection {
         Connection::Waiting { .. } => std::future::pending().await,
         Connection::Dialling { dial, .. } => Wakeup::Dialled(dial.await),
-        Connection::Up(session) => Wakeup::Message(session.link.rx.recv().await.map(Box::new)),
+        Connection::Up(session) => tokio::select! {
+            biased;
+            event = session.heartbeats.events.recv() => match event {
+                Some(event) => Wakeup::Heartbeat(event),
+                // The session ends with its heartbeats, but its last message may name the leader.
+                None => Wakeup::Message(session.link.rx.try_recv().ok().map(Box::new)),
+            },
+            message = session.link.rx.recv() => Wakeup::Message(message.map(Box::new)),
+        },
     }
 }

@@ -25,6 +25,7 @@ use types::{
 
 pub(crate) use self::bind_sources::BindRules;
 use crate::container::{TaskIdentity, TaskNetworking, container_config};
+use crate::heartbeats::Acknowledgement;
 use crate::readiness::PortReadiness;
 use crate::secrets::{self, SecretsAndConfigs};
 
@@ -82,8 +83,7 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub given: Vec<u64>,
     /// Holds the values from secret drivers until the container starts.
     pub fetched: Option<secrets::TaskSources>,
-    /// Send time of the last heartbeat that a manager acknowledged.
-    pub last_acknowledged: watch::Receiver<Option<Millis>>,
+    pub last_acknowledged: watch::Receiver<Option<Acknowledgement>>,
     /// Named resources reserved for the task.
     pub claims: ResourceClaims,
     pub bind_rules: watch::Receiver<BindRules>,
@@ -411,8 +411,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let mut responded = self.last_acknowledged.clone();
         let mut wanted = self.wanted.clone();
         let clock = self.node.clock.clone();
-        let is_fresh =
-            |at: &Option<Millis>| at.is_some_and(|at| clock.monotonic().0 <= at.0 + isolated.0 / 2);
+        let is_fresh = |ack: &Option<Acknowledgement>| {
+            let ack = ack.filter(|it| it.follows_assignments);
+            ack.is_some_and(|it| clock.monotonic().0 <= it.sent_at.0 + isolated.0 / 2)
+        };
         tokio::select! {
             biased;
             _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => false,
@@ -422,7 +424,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
     /// Extends the lease, counted from the last heartbeat that a manager has acknowledged.
     async fn extend_lease(&self, isolated: Millis) {
-        let Some(at) = *self.last_acknowledged.borrow() else { return };
+        let Some(at) = self.last_acknowledged.borrow().map(|it| it.sent_at) else { return };
         self.node.runtime.extend_isolation_deadline(&self.id(), Millis(at.0 + isolated.0)).await;
     }
 

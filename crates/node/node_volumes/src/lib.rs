@@ -56,6 +56,8 @@ struct VolumeHost {
     commits: group_commit::GroupCommits,
     /// The last measured size of each local volume.
     sizes: Mutex<BTreeMap<String, u64>>,
+    /// Held while the disk is read for a report, so async code must never take it.
+    publishing: Mutex<()>,
     health: Mutex<report::DirectoryHealth>,
 }
 
@@ -90,6 +92,7 @@ async fn run(
         volumes: Mutex::default(),
         commits: Mutex::default(),
         sizes: Mutex::default(),
+        publishing: Mutex::default(),
         health: Mutex::default(),
     });
     let mut loops =

@@ -75,7 +75,8 @@ impl VolumeHost {
     /// Reads the disk and updates the whole report. Blocks.
     pub(crate) fn publish_all(&self) -> std::io::Result<()> {
         // Hold the lock until the end, so that an older list can't overwrite a newer one.
-        let sizes = self.sizes.lock();
+        let _publishing = self.publishing.lock();
+        let sizes = self.sizes.lock().clone();
         let mut health = self.check_directories();
         // Check before and after listing, because a volume may be re-created or removed in between.
         let mut removed = BTreeSet::from_iter(self.runtime.volumes().tombstones());

@@ -130,7 +130,8 @@ async fn layers_are_shared_hidden_and_collected() {
     std::fs::create_dir_all(host.data_dir().join("ingest/half")).unwrap();
     host.reopen().await;
     assert!(!host.data_dir().join("layers/unknown").exists());
-    assert_eq!(std::fs::read_dir(host.data_dir().join("ingest")).unwrap().count(), 0);
+    assert!(!host.data_dir().join("ingest/half").exists());
+    host.wait_for_empty_ingest().await;
     let image = host.runtime.find_image(IMAGE).await.unwrap();
     assert!(image.is_some());
     assert_eq!(host.run(&shell("b", "echo still")).await.1, "still\n");
@@ -231,6 +232,5 @@ async fn bad_archives_are_refused() {
         assert_eq!(host.runtime.list_images().await.unwrap().len(), 1, "{name}");
     }
     assert!(host.load(archive).await.is_ok());
-    let ingest = std::fs::read_dir(host.data_dir().join("ingest")).unwrap().count();
-    assert_eq!(ingest, 0, "nothing half-done stays");
+    host.wait_for_empty_ingest().await;
 }

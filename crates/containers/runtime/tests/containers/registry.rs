@@ -16,8 +16,8 @@ use interfaces::runtime::{
 use reqwest::{Method, Response, Url};
 
 use crate::support::{
-    TestHost, append, base_layer, block_on, collect_images, config_json, digest, eventually, shell,
-    timeout, with,
+    TestHost, append, base_layer, block_on, collect_images, config_json, digest, shell, timeout,
+    with,
 };
 use crate::transfer::{check_app, load_app, remove_outlines};
 
@@ -388,10 +388,7 @@ async fn a_changed_layer_is_refused(registry: Registry) {
     let error = pull(&host, &registry.name("c:1")).await.unwrap_err();
     assert!(error.to_string().contains("sha256:"), "{error}");
     assert_eq!(host.runtime.list_images().await.unwrap().len(), 1);
-    eventually("nothing half-done stays", async || {
-        std::fs::read_dir(host.data_dir().join("ingest")).unwrap().count() == 0
-    })
-    .await;
+    host.wait_for_empty_ingest().await;
 }
 
 async fn a_private_registry_requires_a_password(registry: Registry) {

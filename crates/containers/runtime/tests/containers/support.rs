@@ -55,6 +55,14 @@ impl TestHost {
         };
     }
 
+    /// Scratch directories are deleted in the background, including the one that every start uses
+    /// to probe user namespaces.
+    pub(crate) async fn wait_for_empty_ingest(&self) {
+        let ingest = self.data_dir().join("ingest");
+        let is_empty = async || ingest.read_dir().unwrap().next().is_none();
+        eventually("nothing half-done stays", is_empty).await;
+    }
+
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }

@@ -8,7 +8,6 @@
 mod bundle;
 mod command;
 mod console;
-mod watchdog;
 
 use std::fs::{self, File};
 use std::io;
@@ -29,7 +28,7 @@ use crate::cgroup::Cgroups;
 use crate::executor::{NOT_STARTED, SpawnError, SpawnRequest, SpawnedProcess};
 use crate::launch::LaunchRecord;
 use crate::oci::OciConfig;
-use crate::{files, process, secrets};
+use crate::{files, process, secrets, watchdog};
 
 /// The daemon waits 50 seconds for a start, and 15 for a shim to exit.
 const START_TIMEOUT: Duration = Duration::from_secs(40);
@@ -91,7 +90,7 @@ impl ExternalRuntime {
         let created = self.run_detached(create, job, deadline)?;
 
         self.check_placement(created.pid, &job.config, cgroups)?;
-        watchdog::start(created.pid, launch, cgroups)
+        watchdog::start(created.pid, None, launch, cgroups)
             .map_err(SpawnError::at("cannot tie the process to the container's shim"))?;
         self.run_to_end(self.command("start").arg(&self.id), deadline)?;
         Ok(created)

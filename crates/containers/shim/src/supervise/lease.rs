@@ -42,6 +42,12 @@ impl Lease {
         instant_of(self.until)
     }
 
+    /// When the container must be gone, in milliseconds of `CLOCK_BOOTTIME`.
+    pub(super) fn kill_at(&self) -> u64 {
+        let grace = if self.is_signalled { 0 } else { self.plan.grace_ms.max(GRACE_MIN_MS) };
+        self.until.saturating_add(grace)
+    }
+
     /// Returns the signal that has to be sent now, if any.
     pub(super) fn due_signal(&mut self) -> Option<i32> {
         if !self.has_expired() {

@@ -43,6 +43,7 @@ use crate::secrets::SecretReceiver;
 use crate::start::{self, RunningProcess, StartFailure, set_nonblocking};
 use crate::sys::prctl;
 use crate::userns::UserNamespace;
+use crate::watchdog::LeaseWatchdog;
 use crate::{InheritedFiles, READERS_VARIABLE, volumes};
 
 /// Runs the container in `dir` until it exits, and returns the shim's own exit code.
@@ -76,6 +77,7 @@ struct Shim {
     lease: Option<Lease>,
     /// When the lease of its volumes expires, in milliseconds of `CLOCK_BOOTTIME`.
     kill_at: Option<u64>,
+    watchdog: LeaseWatchdog,
     write_limit: WriteLimit,
     /// How many clients must still attach before output is read, and their deadline.
     expected_readers: u32,
@@ -144,6 +146,7 @@ impl Shim {
             runtime: None,
             lease: None,
             kill_at: lease::deadline_from_env(crate::KILL_AT_VARIABLE).filter(|at| *at > 0),
+            watchdog: LeaseWatchdog::default(),
             write_limit: WriteLimit::default(),
             expected_readers,
             readers_deadline: Instant::now(),
@@ -246,6 +249,7 @@ impl Shim {
         // later daemon, which asks the shim if it is missing.
         let started = InitProcess::observe(running.pid);
         self.broadcast(started.report());
+        self.arm_watchdog(running.pid);
         self.record_start(&started);
         self.move_at = Some(Instant::now() + MOVE_DELAY);
         self.readers_deadline = Instant::now() + ATTACH_TIMEOUT;
@@ -258,6 +262,7 @@ impl Shim {
         crate::sys::release_code_pages();
         let status = loop {
             self.poll_once(&mut streams, checks.as_mut(), PollTimeout::NONE);
+            self.arm_watchdog(pid);
             if let Some(status) = self.reap(pid, checks.as_mut()) {
                 break status;
             }

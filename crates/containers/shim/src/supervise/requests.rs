@@ -93,6 +93,14 @@ impl Shim {
         }
     }
 
+    /// Passes the current deadline on. `pid` must not have been reaped yet.
+    pub(super) fn arm_watchdog(&mut self, pid: i32) {
+        let deadline = self.lease.iter().map(Lease::kill_at).chain(self.kill_at).min();
+        if let Err(error) = self.watchdog.set(deadline, pid, &self.launch, &self.cgroups) {
+            eprintln!("shoal shim: cannot set the watchdog for the container's lease: {error}");
+        }
+    }
+
     pub(super) fn handle_deadlines(&mut self) {
         self.clients
             .iter_mut()

@@ -125,6 +125,9 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             view.begin_rehearsal();
             Scene { view, facts: LiveFacts::default() }
         }
+        ProblemKind::ReplacementDelayed => {
+            nodes_and(WEB).knowing(|facts| facts.overdue_nodes.extend([node_id("a")]))
+        }
         ProblemKind::NodeDown => nodes_and("node d down"),
         ProblemKind::QuorumAtRisk => {
             healthy().knowing(|facts| facts.unreachable_managers.extend([node_id("b")]))

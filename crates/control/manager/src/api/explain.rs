@@ -9,7 +9,7 @@ use base::{Millis, Timestamp};
 use docker_api::object::DrainStatus;
 use futures::StreamExt;
 use interfaces::Clock;
-use state::{SetAsideReasons, Snapshot};
+use state::{ChangeAuthor, SetAsideReasons, Snapshot};
 use types::{
     Availability, ConditionCode, Constraint, Node, Service, ServiceMode, ServiceReason, Task,
     TaskState, UpdateState,
@@ -186,7 +186,8 @@ fn service_lines(
             lines.push(format!("its next run is at {next}"));
         }
     }
-    for reason in service.reasons.iter().chain(&more) {
+    let no_node = global_without_node(view, service, now);
+    for reason in service.reasons.iter().chain(&more).chain(&no_node) {
         lines.push(reason.message.clone());
         if reason.code == "no-suitable-node" {
             lines.extend(unsatisfiable_constraints(view, service));
@@ -227,6 +228,28 @@ fn service_lines(
         waits.take(TASKS_SHOWN).flat_map(|task| task_lines(view, task).into_iter().take(1)),
     );
     lines
+}
+
+/// A global service gets no task unless a node suits it, so the scheduler has stored no reason.
+fn global_without_node(
+    view: &Snapshot,
+    service: &Service,
+    now: Timestamp,
+) -> Option<ServiceReason> {
+    let spec = &service.spec;
+    let is_done = !spec.is_scheduled() && service.run.as_ref().is_some_and(|run| run.has_ended());
+    let has_task = || view.tasks_of_service(service.id).any(|task| task.is_active());
+    if !spec.mode.is_global() || spec.is_stopped() || is_done || has_task() {
+        return None;
+    }
+
+    Some(ServiceReason {
+        decider: ChangeAuthor::Scheduler.name().to_owned(),
+        code: "no-suitable-node".to_owned(),
+        message: scheduler::why_no_node_fits(view, view.revision(service.id, service.revision)?)?,
+        count: 0,
+        since: now,
+    })
 }
 
 fn suitable_down_nodes(view: &Snapshot, service: &Service) -> Vec<String> {
@@ -358,6 +381,24 @@ mod tests {
     use testkit::fixture;
 
     use super::*;
+
+    #[test]
+    fn a_global_service_without_a_suitable_node_says_why() {
+        let explain = |node: &str, service: &str| {
+            let found = fixture(&format!("node a {node}\nservice web {service}"));
+            let service = found.view.service_by_name("web").unwrap();
+            service_lines(&found.view, service, Vec::new(), found.now).join("\n")
+        };
+
+        for mode in ["global", "global-job"] {
+            let text = explain("ready", &format!("{mode} constraint=node.labels.disk==ssd"));
+            assert!(text.contains("no node matches node.labels.disk==ssd"), "{text}");
+        }
+        assert!(explain("ready", "global platform=arm64").contains("unsupported platform"));
+        assert!(explain("ready drain", "global").contains("1 node not available"));
+        assert!(explain("down", "global").contains("node a meets its constraints, but is down"));
+        assert!(!explain("ready", "global").contains("no suitable node"));
+    }
 
     #[test]
     fn the_constraint_that_no_node_fits_is_named() {

@@ -22,7 +22,7 @@ impl ClusterApi {
             found.iter().filter(|it| it.is_host_finding()).map(problem_key).collect();
         let problems = found
             .into_iter()
-            .filter(|it| it.kind != ProblemKind::MaintenanceUnfinished)
+            .filter(|it| it.kind != ProblemKind::MaintenanceUnfinished && !it.is_disconnection())
             .map(|it| (problem_key(&it), it.message))
             .collect();
         let copy_ages = self.with_volumes(|input| {

@@ -58,6 +58,10 @@ impl ClusterRequest {
         }
 
         check_routes(&self.view, &spec)?;
+        // A repeated request must still learn that the name is taken.
+        if !self.view.networks().any(|other| other.spec.name.eq_ignore_ascii_case(&spec.name)) {
+            allocator::check_new_network(&self.view, &spec)?;
+        }
         let id = self.api.new_id();
         let change = Change::CreateNetwork { id: NetworkId(id), spec: Arc::new(spec) };
         Ok(NetworkId(self.write(vec![change]).await?.unwrap_or(id)))

@@ -3,6 +3,8 @@
 //! A change that would lose the quorum is rejected before anything is stored. The membership loop
 //! carries out role changes.
 
+use std::time::Duration;
+
 use base::Timestamp;
 use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
@@ -15,6 +17,9 @@ use crate::membership::wait_until_demoted;
 
 /// The first format level whose managers repeat a write that was redirected.
 const REDIRECTED_WRITES_LEVEL: u32 = 4;
+/// How long the dispatcher may take to store that it has given up on some nodes.
+const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(20);
+const GIVE_UP_POLL: Duration = Duration::from_millis(50);
 
 impl ClusterRequest {
     /// Replaces a node's spec; `expect` is the version that the user has seen.
@@ -79,6 +84,30 @@ impl ClusterRequest {
         }
     }
 
+    /// Ends the leader's wait for silent nodes, so that their tasks are replaced. Returns their
+    /// host names once that is stored.
+    pub async fn give_up_awaited_nodes(&self) -> Result<Vec<String>, Fault> {
+        let dispatcher = &self.api.dispatcher;
+        let Some(nodes) = dispatcher.give_up_awaited_nodes().await else {
+            return Err(self.api.leader.redirection().await);
+        };
+
+        let stored = async {
+            loop {
+                let view = self.api.snapshot();
+                let sessions = dispatcher.greetings();
+                let absent = nodes.iter().filter(|id| !sessions.contains_key(id));
+                let absent: Vec<_> = absent.filter_map(|id| view.node(*id)).collect();
+                if absent.iter().all(|node| node.is_lost() && !node.is_awaited()) {
+                    return absent.iter().map(|node| node.hostname().to_owned()).collect();
+                }
+                tokio::time::sleep(GIVE_UP_POLL).await;
+            }
+        };
+        let stored = tokio::time::timeout(GIVE_UP_TIMEOUT, stored).await;
+        stored.map_err(|_| crate::proposal_fault(&ProposeError::TimedOut))
+    }
+
     pub async fn remove_node(&self, node: &Node, force: bool) -> Result<(), Fault> {
         cluster::check_removal(node, force)?;
         if let Some(volume) = self.view.csi_volume_on(node.id).filter(|_| !force) {
@@ -138,10 +167,16 @@ pub struct NodeFacts {
 
 impl NodeFacts {
     /// The conditions that `node ls` appends to the status. A node whose disk is only nearly full,
-    /// or whose host has findings, still gets tasks, and scripts expect it to be plain `Ready`.
+    /// whose host has findings or that keeps an old log still works, and scripts expect it to be
+    /// plain `Ready`. Likewise, an awaited node is plain `Down`.
     #[must_use]
     pub fn status_conditions(&self) -> Vec<String> {
-        let hidden = [ConditionCode::DiskLow, ConditionCode::HostFindings];
+        let hidden = [
+            ConditionCode::DiskLow,
+            ConditionCode::HostFindings,
+            ConditionCode::LogSetAside,
+            ConditionCode::Awaited,
+        ];
         let shown = self.conditions.iter().filter(|item| !hidden.contains(&item.code));
         shown.map(|condition| condition.message.clone()).collect()
     }

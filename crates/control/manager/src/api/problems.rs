@@ -1,35 +1,52 @@
 //! Gathers what this manager knows beyond the store, and derives the cluster's problems from both.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use base::Millis;
+use interfaces::Clock;
 use interfaces::store::Store;
-use problems::{LiveFacts, Problem, find_disconnected, find_problems};
+use problems::{LiveFacts, Problem, find_problems};
 use state::{Snapshot, StoredObject};
+use types::{NodeId, NodeState};
 
 use super::ClusterApi;
 use crate::ca::SigningCa;
 
 /// Enough for a running node to reconnect after a quick change of leader.
-const RECONNECT_TIME: Duration = Duration::from_secs(2);
+const RECONNECT_TIME: Millis = Millis::from_secs(2);
+const RECONNECT_POLL: Duration = Duration::from_millis(25);
 
 impl ClusterApi {
-    /// Like [`Self::problems`], but the result is only empty if every node is connected. After a
-    /// power cut, the store shows ready nodes and running tasks until the grace period has passed.
-    pub async fn verified_problems(&self, view: &Snapshot) -> Vec<Problem> {
-        let found = self.problems(view, !self.is_leader());
-        if !found.is_empty() || self.disconnected_nodes(view).is_empty() {
-            return found;
+    /// Gives the nodes a moment to connect if this leader has only just started.
+    pub async fn wait_for_sessions(&self) {
+        let deadline = Millis(self.dispatcher.volumes.borrow().leads_since.0 + RECONNECT_TIME.0);
+        while self.clock.monotonic() < deadline
+            && self.is_leader()
+            && !self.disconnected_nodes(&self.snapshot()).is_empty()
+        {
+            tokio::time::sleep(RECONNECT_POLL).await;
         }
-
-        tokio::time::sleep(RECONNECT_TIME).await;
-        let view = self.store.snapshot();
-        let found = self.problems(&view, !self.is_leader());
-        if found.is_empty() { self.disconnected_nodes(&view) } else { found }
     }
 
-    fn disconnected_nodes(&self, view: &Snapshot) -> Vec<Problem> {
+    /// This can't be a node condition, because those have to be stored.
+    pub fn set_store_stalled(&self, is_stalled: bool) {
+        self.is_store_stalled.send_replace(is_stalled);
+    }
+
+    fn stalled_leader(&self, view: &Snapshot) -> Option<NodeId> {
+        let raft_id = self.store.raft_id();
+        let mut managers = view.managers();
+        let own =
+            managers.find(|node| node.manager.as_ref().is_some_and(|it| it.raft_id == raft_id));
+        own.map(|node| node.id).filter(|_| *self.is_store_stalled.borrow())
+    }
+
+    fn disconnected_nodes(&self, view: &Snapshot) -> BTreeSet<NodeId> {
         let sessions = self.dispatcher.greetings();
-        find_disconnected(view, |node| sessions.contains_key(&node))
+        let ready =
+            view.nodes().filter(|it| it.status.state == NodeState::Ready && !it.is_drained());
+        ready.map(|node| node.id).filter(|id| !sessions.contains_key(id)).collect()
     }
 
     /// Returns the problems in `view`. A follower only finds those that the store shows.
@@ -62,6 +79,9 @@ impl ClusterApi {
                 node.manager.as_ref().is_some_and(|manager| is_silent(manager.raft_id))
             });
             facts.unreachable_managers = silent.map(|node| node.id).collect();
+            facts.disconnected_nodes = self.disconnected_nodes(view);
+            facts.stalled_leader = self.stalled_leader(view);
+            facts.overdue_nodes = self.dispatcher.overdue_nodes.borrow().clone();
             facts.floating_outages = self.floating_outages();
             self.with_volumes(|input| {
                 for volume in input.view.volumes() {

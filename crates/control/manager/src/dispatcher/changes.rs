@@ -2,12 +2,13 @@
 //!
 //! The cost of a change depends on the nodes that it concerns, not on the size of the cluster.
 
+use interfaces::ChangeBatch;
 use interfaces::store::Store;
-use interfaces::{ChangeBatch, Clock};
 use state::{Snapshot, StateEvent, StoredObject};
 use types::{NodeId, NodeRole};
 
-use super::event_loop::{Dispatcher, down_grace};
+use super::event_loop::Dispatcher;
+use super::liveness::down_grace;
 use super::messages::manager_addresses;
 use super::session::Session;
 
@@ -141,8 +142,9 @@ impl Dispatcher {
             // Now its silence counts, however many others are silent.
             self.suspect_down_node(id);
         } else {
-            self.liveness.watch(id, self.clock.monotonic(), down_grace(&self.view));
-            self.silence.watch(id, self.clock.monotonic());
+            let now = self.listened();
+            self.liveness.deadlines.watch(id, now, down_grace(&self.view));
+            self.silence.watch(id, now);
             self.follow_shutdown(&node);
         }
     }

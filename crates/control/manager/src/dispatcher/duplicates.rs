@@ -37,7 +37,7 @@ impl Dispatcher {
         if self.sessions.get(&node).is_none_or(|known| known.format_level < MONITORING_LEVEL) {
             return self.open_session(node, address, link);
         }
-        let probe = self.next_session_number();
+        let probe = self.handle.next_number();
         let since = self.contenders.get(&node).map_or(self.clock.monotonic(), |known| known.since);
         self.contenders.insert(node, Contender { address, link, probe, since });
         self.send(node, Out::Probe(v1::Probe { id: probe }));
@@ -54,19 +54,19 @@ impl Dispatcher {
         Millis((silent_since.0 + silence.0).min(contender.since.0 + PROBE_TIMEOUT.0))
     }
 
-    pub(super) fn next_takeover(&self) -> Option<Millis> {
-        self.contenders.iter().map(|(node, it)| self.takeover_time(*node, it)).min()
-    }
-
     /// Opens the sessions whose predecessors have ended or stayed silent.
     pub(super) fn admit_contenders(&mut self) {
         let now = self.clock.monotonic();
         let due = self.contenders.iter().filter(|(node, it)| self.takeover_time(**node, it) <= now);
         for node in due.map(|(node, _)| *node).collect::<Vec<NodeId>>() {
-            let contender = self.contenders.remove(&node);
-            if let Some(contender) = contender.filter(|_| self.view.node(node).is_some()) {
-                self.open_session(node, contender.address, contender.link);
-            }
+            self.admit_contender(node);
+        }
+    }
+
+    pub(super) fn admit_contender(&mut self, node: NodeId) {
+        let contender = self.contenders.remove(&node);
+        if let Some(contender) = contender.filter(|_| self.view.node(node).is_some()) {
+            self.open_session(node, contender.address, contender.link);
         }
     }
 

@@ -1,14 +1,15 @@
 //! The dispatcher's event loop, which owns the sessions and the reports waiting to be stored. It
-//! never waits for a node.
+//! never waits for a node or for the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use base::Millis;
-use dispatch::{ClockReadings, HeartbeatTracker, LoadMonitor};
+use dispatch::{ClockReadings, LoadMonitor};
 use futures::future::BoxFuture;
 use interfaces::store::Store;
-use interfaces::{AnyClock, AnyStore, ChangeBatch, ChangeCursor, Clock};
+use interfaces::{AnyClock, AnyStore, ChangeBatch, ChangeCursor, Clock, Leadership, ProposeError};
 use plugin_client::PluginRegistry;
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use supervision::LoopProgress;
@@ -16,19 +17,20 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use types::DataPath;
 use types::site::SiteOrigin;
-use types::{ConditionCode, NodeDescription, NodeId, NodeState, RaftGroupId, TaskId};
+use types::{NodeDescription, NodeId, NodeState, RaftGroupId, TaskId};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
 use wire::v1::{self, NodeMessage};
 
 use super::duplicates::Contender;
-use super::flush::FlushTimer;
+use super::flush::{FlushTimer, ReportWriter};
+use super::liveness::Liveness;
 use super::network_check::PendingChecks;
 use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
 use super::secret_calls::CallLimits;
 use super::secret_trials::SecretTrial;
-use super::session::Session;
+use super::session::{Session, has_room};
 use super::session_info::SessionPublisher;
 use super::session_reader::read_session;
 use super::suspicion::SuspicionTracker;
@@ -44,15 +46,16 @@ pub struct Dispatcher {
     pub(super) handle: DispatcherHandle,
     changes: ChangeCursor,
     pub(super) led_term: Option<u64>,
+    /// While this is `false`, the sessions of `led_term` are kept, but nothing is decided.
+    pub(super) has_quorum: bool,
     /// The state after the last batch of changes.
     pub(super) view: Snapshot,
     /// Nodes whose clocks count, of `view`.
     pub(super) managers: BTreeSet<NodeId>,
     pub(super) sessions: BTreeMap<NodeId, Session>,
     pub(super) contenders: BTreeMap<NodeId, Contender>,
-    next_session: u64,
     readers: JoinSet<()>,
-    pub(super) liveness: HeartbeatTracker,
+    pub(super) liveness: Liveness,
     pub(super) clocks: ClockReadings,
     /// Nodes that may need an update.
     pub(super) dirty: BTreeSet<NodeId>,
@@ -69,8 +72,9 @@ pub struct Dispatcher {
     pub(super) images_are_due: bool,
     /// The addresses that the nodes were last sent.
     pub(super) manager_addresses: Vec<String>,
-    /// Nodes whose lost tasks are waiting to be stored.
-    pub(super) storing_inventories: BTreeSet<NodeId>,
+    /// Each node's lost tasks, while they are waiting to be stored.
+    pub(super) storing_inventories: BTreeMap<NodeId, Vec<TaskId>>,
+    pub(super) writer: ReportWriter,
     pub(super) flush: FlushTimer,
     pub(super) secret_call_limits: CallLimits,
     pub(super) secret_trials: BTreeMap<TaskId, SecretTrial>,
@@ -81,6 +85,8 @@ enum WakeCause {
     Leadership,
     Message(DispatcherCommand),
     Changes(ChangeBatch),
+    Stored(Result<(), ProposeError>),
+    Heartbeats,
     Timer,
 }
 
@@ -100,7 +106,8 @@ impl Dispatcher {
         timing: ManagerTiming,
         plugins: PluginRegistry,
     ) -> (Self, DispatcherHandle) {
-        let (handle, DispatcherChannels { inbox, published }) = DispatcherHandle::new();
+        let (handle, DispatcherChannels { inbox, published }) =
+            DispatcherHandle::new(store.clone(), clock.clone());
         let handle = DispatcherHandle { plugins, ..handle };
         let changes = store.watch();
         let dispatcher = Self {
@@ -111,13 +118,13 @@ impl Dispatcher {
             handle: handle.clone(),
             changes,
             led_term: None,
+            has_quorum: false,
             view: Snapshot::default(),
             managers: BTreeSet::new(),
             sessions: BTreeMap::new(),
             contenders: BTreeMap::new(),
-            next_session: 1,
             readers: JoinSet::new(),
-            liveness: HeartbeatTracker::default(),
+            liveness: Liveness::default(),
             clocks: ClockReadings::default(),
             dirty: BTreeSet::new(),
             batch: ReportBatch::default(),
@@ -130,7 +137,8 @@ impl Dispatcher {
             images_are_due: false,
             volumes: super::volumes::VolumeDriverState::default(),
             manager_addresses: Vec::new(),
-            storing_inventories: BTreeSet::new(),
+            storing_inventories: BTreeMap::new(),
+            writer: ReportWriter::default(),
             flush: FlushTimer::default(),
             secret_call_limits: CallLimits::default(),
             secret_trials: BTreeMap::new(),
@@ -145,10 +153,7 @@ impl Dispatcher {
             let progress = LoopProgress::new("dispatcher");
             loop {
                 let now_leads = leadership.borrow_and_update().clone();
-                self.set_leading(
-                    now_leads.led_term(),
-                    now_leads.leader.map(|(_, address)| address),
-                );
+                self.follow_leadership(now_leads);
                 let at = self.next_timer();
                 let clock = self.clock.clone();
                 let inbox = &mut self.inbox;
@@ -158,8 +163,10 @@ impl Dispatcher {
                     _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
                     Ok(()) = leadership.changed() => WakeCause::Leadership,
                     batch = changes.next() => WakeCause::Changes(batch),
+                    result = self.writer.finished() => WakeCause::Stored(result),
                     () = sleep_unless_due(&clock, at) => WakeCause::Timer,
                     Some(message) = inbox.recv() => WakeCause::Message(message),
+                    () = self.handle.responder.arrivals.notified() => WakeCause::Heartbeats,
                 };
 
                 let _turn = progress.begin_turn();
@@ -168,30 +175,30 @@ impl Dispatcher {
                     WakeCause::Leadership => {}
                     WakeCause::Message(message) => self.receive(message),
                     WakeCause::Changes(batch) => self.mark(&batch),
-                    WakeCause::Timer => self.on_timer().await,
+                    WakeCause::Stored(result) => self.finish_write(result),
+                    WakeCause::Heartbeats => self.read_heartbeats(),
+                    WakeCause::Timer => self.on_timer(),
                 }
-                self.admit_contenders();
                 while self.readers.try_join_next().is_some() {}
             }
         })
     }
 
     fn next_timer(&self) -> Millis {
-        let deadline = self.liveness.next_deadline();
-        let silence = self.silence.next_deadline();
-        let departure = self.networks.draining.next_deadline();
-        [
-            self.flush.due_at(),
-            self.volumes.next_poll,
-            deadline,
-            silence,
-            departure,
-            self.next_takeover(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
-        .unwrap_or(Millis::MAX)
+        let volumes = self.volumes.next_poll.filter(|_| self.can_write());
+        let timers = [self.flush.due_at(), self.networks.draining.next_deadline(), volumes];
+        timers.into_iter().flatten().min().unwrap_or(Millis::MAX)
+    }
+
+    /// Sessions outlast a short gap in the quorum, because every new one needs a full network map.
+    fn follow_leadership(&mut self, now: Leadership) {
+        if !std::mem::replace(&mut self.has_quorum, now.is_leader) && now.is_leader {
+            self.flush_soon();
+        }
+        let is_same_term = self.led_term == Some(now.term) && now.leader.is_none();
+        if !(is_same_term && self.liveness.can_wait_for_quorum()) {
+            self.set_leading(now.led_term(), now.leader.map(|(_, address)| address));
+        }
     }
 
     pub(super) fn set_leading(&mut self, term: Option<u64>, leader: Option<String>) {
@@ -206,7 +213,11 @@ impl Dispatcher {
             }
         }
 
-        self.liveness = HeartbeatTracker::default();
+        self.handle.responder.reset(term);
+        self.handle.elected_at.send_replace(self.clock.monotonic());
+        self.handle.overdue_nodes.send_modify(BTreeSet::clear);
+        self.liveness = Liveness::default();
+        self.writer = ReportWriter::default();
         self.clocks = ClockReadings::default();
         self.rescan();
         self.batch = ReportBatch::default();
@@ -223,23 +234,7 @@ impl Dispatcher {
         self.reported_unknown_tasks.clear();
         if term.is_some() {
             self.rebuild_network_map();
-            let now = self.clock.monotonic();
-            let grace = down_grace(&self.view);
-            for node in self.view.nodes() {
-                self.silence.set_leaving(node.id, node.status.has(ConditionCode::ShuttingDown));
-                if node.is_lost() {
-                    self.silence.mark_silent(node.id);
-                } else {
-                    self.silence.watch(node.id, now);
-                    let is_awaited = self.view.awaited_workers().contains(&node.id);
-                    self.liveness.watch(
-                        node.id,
-                        now,
-                        if is_awaited { grace.max(types::limits::REJOIN_GRACE) } else { grace },
-                    );
-                }
-            }
-            self.update_suspects();
+            self.start_listening();
         }
         for mut session in std::mem::take(&mut self.sessions).into_values() {
             let leader = leader.clone().unwrap_or_default();
@@ -250,6 +245,7 @@ impl Dispatcher {
     /// Ends a session, and forgets what its node reported.
     pub(super) fn end_session(&mut self, node: NodeId) {
         self.sessions.remove(&node);
+        self.handle.responder.close(node);
         self.cancel_checks(node);
         self.published.forget(node);
         self.handle.load.monitor.lock().forget_node(node);
@@ -274,7 +270,12 @@ impl Dispatcher {
             DispatcherCommand::Detached { node, session } => {
                 if self.sessions.get(&node).is_some_and(|known| known.number == session) {
                     self.end_session(node);
+                    self.admit_contender(node);
                 }
+            }
+            DispatcherCommand::Tick(_done) => self.on_tick(),
+            DispatcherCommand::GiveUpAwaitedNodes(reply) => {
+                let _ = reply.send(self.give_up_awaited_nodes());
             }
             DispatcherCommand::Subscribe { wanted, tasks, reached } => {
                 let _ = reached.send(self.subscribe(&wanted, &tasks));
@@ -293,7 +294,7 @@ impl Dispatcher {
 
     fn attach(&mut self, node: NodeId, address: String, link: NodeLink) {
         let view = self.store.snapshot();
-        if self.led_term.is_none() {
+        if !self.has_quorum {
             let leader = self.store.leadership().borrow().leader.clone();
             let leader = leader.map(|(_, address)| address).unwrap_or_default();
             let out = super::messages::message(Out::Redirect(v1::Redirect { leader }));
@@ -312,20 +313,26 @@ impl Dispatcher {
         self.admit(node, address, link);
     }
 
-    pub(super) fn next_session_number(&mut self) -> u64 {
-        self.next_session += 1;
-        self.next_session - 1
-    }
-
     /// Replaces the node's session.
     pub(super) fn open_session(&mut self, node: NodeId, address: String, link: NodeLink) {
-        let number = self.next_session_number();
+        let number = link.session;
         self.clocks.forget(node);
         self.cancel_checks(node);
         self.mark_volume_report_stale(node);
         self.handle.load.monitor.lock().forget_node(node);
+        self.handle.responder.open(node, number);
+
+        // A strong sender would keep the session open after the loop has ended it.
+        let replies = link.tx.downgrade();
+        let responder = Arc::clone(&self.handle.responder);
+        let answer = move |beat: v1::Heartbeat| {
+            let reply = responder.answer(node, number, beat);
+            if let Some((reply, tx)) = reply.zip(replies.upgrade().filter(has_room)) {
+                let _ = tx.try_send(reply);
+            }
+        };
         self.sessions.insert(node, Session::new(number, address, link.tx));
-        self.readers.spawn(read_session(node, number, link.rx, self.handle.inbox.clone()));
+        self.readers.spawn(read_session(node, number, link.rx, self.handle.inbox.clone(), answer));
     }
 
     fn handle_node_message(&mut self, node: NodeId, message: NodeMessage) {
@@ -336,7 +343,8 @@ impl Dispatcher {
         }
         match message.message {
             Some(In::Hello(hello)) => self.handle_hello(node, hello),
-            Some(In::Heartbeat(beat)) => self.handle_heartbeat(node, beat),
+            // The reader has passed it to the responder.
+            Some(In::Heartbeat(_)) => {}
             Some(In::Report(report)) => self.handle_report(node, report),
             Some(In::Description(description)) => self.handle_description(node, description),
             Some(In::Programmed(done)) => self.handle_programmed(node, done),
@@ -356,7 +364,6 @@ impl Dispatcher {
         let heartbeat_ms = self.view.cluster().map_or(0, |c| c.spec.heartbeat().0);
         let protocol = wire::PROTOCOL_VERSION;
         let RaftGroupId { epoch, incarnation } = self.view.raft_group();
-        self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms, epoch, incarnation }));
         if let Some(description) = hello.description {
             self.handle_description(node, description);
         }
@@ -370,6 +377,10 @@ impl Dispatcher {
             session.sent_network_map.declines_web = hello.declines_web;
             self.handle.add_floating_node(node, hello.declines_web);
         }
+
+        // The node may respond to the welcome with a heartbeat, which should get a reply.
+        self.record_session(node);
+        self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms, epoch, incarnation }));
         self.dirty.insert(node);
         self.flush_soon();
     }
@@ -391,7 +402,8 @@ impl Dispatcher {
                 "ignoring a network key that belongs to another node"
             );
         }
-        if self.view.node(node).is_some_and(|known| known.description != description) {
+        let differs = self.view.node(node).is_some_and(|known| known.description != description);
+        if differs || self.batch.has_description_of(node) {
             self.batch.describe(node, description);
             self.flush_soon();
         }
@@ -422,22 +434,15 @@ impl Dispatcher {
         self.end_session(node);
     }
 
-    async fn on_timer(&mut self) {
-        // If this loop was busy, the heartbeats that it is about to miss may be waiting here.
+    fn on_timer(&mut self) {
+        // Timers come first in the loop, so they could otherwise starve the inbox.
         for _ in 0..self.inbox.len() {
             let Ok(message) = self.inbox.try_recv() else { break };
             self.receive(message);
         }
-        let now = self.clock.monotonic();
-        for node in self.liveness.expire(now) {
-            tracing::warn!(node.id = %node, "node is down: no heartbeat within the grace period");
-            self.end_session(node);
-            self.set_status(node, NodeState::Down, "heartbeat failure");
-        }
-        self.suspect_silent_nodes(now);
-        let overdue = self.networks.draining.next_deadline().is_some_and(|at| at <= now);
-        if overdue || self.volumes.is_due(now) || self.flush.due_at().is_some_and(|at| at <= now) {
-            self.flush().await;
+        self.read_heartbeats();
+        if self.next_timer() <= self.clock.monotonic() {
+            self.flush();
         }
     }
 }
@@ -468,10 +473,4 @@ async fn sleep_unless_due(clock: &AnyClock, at: Millis) {
 
 pub(super) fn dispatch_change_set(change: Change) -> ChangeSet {
     ChangeSet::one(ChangeAuthor::Dispatch, change)
-}
-
-/// From the last heartbeat until a node is down: never less than two heartbeats.
-pub(super) fn down_grace(view: &Snapshot) -> Millis {
-    let spec = view.cluster().map(|cluster| cluster.spec.clone()).unwrap_or_default();
-    spec.down_grace.max(Millis(spec.heartbeat().0.saturating_mul(2)))
 }

@@ -2,9 +2,10 @@
 //!
 //! A change in a quiet cluster is sent at once. Each flush is followed by a pause that grows with
 //! the number of nodes that it reached and with the time that it took, so that a busy cluster sends
-//! fewer and larger messages.
+//! fewer and larger messages. One proposal is under way at a time, in the background.
 
 use base::Millis;
+use futures::future::BoxFuture;
 use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
 use state::{Change, ChangeSet, Proposal, Snapshot, StoredObject};
@@ -20,6 +21,7 @@ use crate::proposals::{dry_run, propose_in_parts};
 /// Without this delay, an update that keeps panicking would make the loop spin.
 const RESEND_DELAY: Millis = Millis::from_secs(1);
 const CONGESTION_DELAY: Millis = Millis(100);
+const STORE_RETRY_DELAY: Millis = Millis(250);
 /// A quiet cluster skips this much of its pauses. One new task takes two flushes to all of its
 /// network's nodes: one for its address, and one when it runs.
 const PAUSE_CREDIT: Millis = Millis(400);
@@ -49,9 +51,41 @@ impl FlushTimer {
             Millis(self.rested_at.0.saturating_sub(PAUSE_CREDIT.0).max(now.0 + least.0));
     }
 
+    fn prolong(&mut self, now: Millis, extra: Millis) {
+        let left = Millis(self.not_before.0.saturating_sub(now.0));
+        self.pause(now, extra, left);
+    }
+
     /// Shortens the pause, so that it ends at `latest` or earlier.
     pub(super) fn hurry(&mut self, latest: Millis) {
         self.not_before = self.not_before.min(latest);
+    }
+}
+
+/// The dispatcher's current proposal.
+#[derive(Default)]
+pub(super) struct ReportWriter {
+    write: Option<Write>,
+    /// A flush has left its reports for the next proposal.
+    has_backlog: bool,
+    is_failing: bool,
+}
+
+struct Write {
+    result: BoxFuture<'static, Result<(), ProposeError>>,
+    /// When its flush began, how many nodes that reached, and the pause that followed.
+    started: Millis,
+    reached: u64,
+    pause: Millis,
+}
+
+impl ReportWriter {
+    /// Never returns if no proposal is under way. Cancelling this doesn't cancel the proposal.
+    pub(super) async fn finished(&mut self) -> Result<(), ProposeError> {
+        match &mut self.write {
+            Some(write) => (&mut write.result).await,
+            None => std::future::pending().await,
+        }
     }
 }
 
@@ -60,23 +94,31 @@ impl Dispatcher {
         self.flush.is_requested = true;
     }
 
-    pub(super) async fn flush(&mut self) {
+    pub(super) fn can_write(&self) -> bool {
+        self.has_quorum && self.writer.write.is_none()
+    }
+
+    pub(super) fn flush(&mut self) {
         self.flush.is_requested = false;
         self.flush.resend_at = None;
         let started = self.clock.monotonic();
         let reached = self.flush_sessions();
-        let view = self.store.snapshot();
-        let change_sets = self.take_reports(&view);
+        self.writer.has_backlog = !self.can_write();
+        let change_sets =
+            if self.can_write() { self.take_reports(&self.store.snapshot()) } else { Vec::new() };
         if reached == 0 && change_sets.is_empty() {
             return;
         }
-        self.store_reports(change_sets).await;
 
-        // Don't pause while reports are still queued.
-        let reached = if self.batch.has_reports() { 0 } else { reached as u64 };
+        // Don't pause if the reports didn't fit into one proposal.
+        let reached = if self.can_write() && self.batch.has_reports() { 0 } else { reached as u64 };
         let now = self.clock.monotonic();
         let pause = pause_after(reached, Millis(now.0 - started.0));
         self.flush.pause(now, pause, self.timing.coalesce_period);
+        if !change_sets.is_empty() {
+            let result = self.store_reports(change_sets);
+            self.writer.write = Some(Write { result, started, reached, pause });
+        }
     }
 
     /// Sends networks first, since tasks refer to them. Returns how many nodes were sent anything.
@@ -112,6 +154,12 @@ impl Dispatcher {
                 continue;
             }
 
+            if session.is_congested() {
+                self.dirty.insert(node);
+                self.flush.resend_at = Some(Millis(now.0 + CONGESTION_DELAY.0));
+                continue;
+            }
+
             let before = session.sent_messages;
             let keeps_up = self.networks.send_updates(node, session, outdated, &mut shared, now);
             reached += usize::from(session.sent_messages > before);
@@ -127,34 +175,68 @@ impl Dispatcher {
     }
 
     /// Stores the reports. A rejected one was about an object that is gone.
-    async fn store_reports(&mut self, change_sets: Vec<ChangeSet>) {
-        if change_sets.is_empty() || self.led_term.is_none() {
-            return;
-        }
-        match propose_in_parts(&self.store, self.led_term, self.clock.now(), change_sets).await {
-            Ok(_) => {
-                self.volumes.undecided.clear();
-                self.settle_inventories();
+    fn store_reports(
+        &self,
+        change_sets: Vec<ChangeSet>,
+    ) -> BoxFuture<'static, Result<(), ProposeError>> {
+        let store = self.store.clone();
+        let clock = self.clock.clone();
+        let term = self.led_term;
+        Box::pin(async move {
+            let result = propose_in_parts(&store, term, clock.now(), change_sets).await;
+            if result.is_err() {
+                clock.sleep_until(Millis(clock.monotonic().0 + STORE_RETRY_DELAY.0)).await;
             }
-            // Treat this as lost leadership even if it is regained before the loop notices, because
-            // nodes only repeat the dropped reports in new sessions.
-            Err(ProposeError::NotLeader { leader }) => self.set_leading(None, leader),
-            Err(error) => {
-                // The nodes repeat the lost reports when their sessions restart.
-                tracing::warn!(%error, "cannot store node reports; restarting the sessions");
-                self.sessions.clear();
-                self.images_are_due = true;
+            result.map(drop)
+        })
+    }
+
+    pub(super) fn finish_write(&mut self, result: Result<(), ProposeError>) {
+        let Some(write) = self.writer.write.take() else { return };
+        let was_failing = std::mem::replace(&mut self.writer.is_failing, result.is_err());
+        if let Err(error) = result {
+            if !was_failing {
+                tracing::warn!(%error, "cannot store node reports; retrying");
             }
+            if matches!(error, ProposeError::NoSpace { .. }) {
+                self.batch.mark_rejected();
+            }
+            return self.retry_write();
         }
+
+        // Later reports are compared with this snapshot, now that the batch forgets its copies.
+        self.view = self.store.snapshot();
+        self.batch.confirm();
+        self.handle.responder.settle_volumes();
+        self.settle_inventories();
+
+        // A slow commit shows that the leader is still busy with the messages of that flush.
+        let now = self.clock.monotonic();
+        let pause = pause_after(write.reached, Millis(now.0 - write.started.0));
+        self.flush.prolong(now, Millis(pause.0 - write.pause.0));
+        if self.writer.has_backlog {
+            self.flush_soon();
+        }
+    }
+
+    fn retry_write(&mut self) {
+        self.batch.retry();
+        self.images_are_due = true;
+        for node in &self.reported_unknown_tasks {
+            self.sessions.entry(*node).and_modify(|session| session.is_unsettled = true);
+        }
+        self.schedule_volume_decision();
+        self.flush_soon();
     }
 
     /// Settles the inventories of nodes whose lost tasks are now stored, so that they can be sent
     /// their assignments.
     fn settle_inventories(&mut self) {
-        if self.batch.has_reports() {
-            return; // the rest comes with the next proposal
-        }
-        for node in std::mem::take(&mut self.storing_inventories) {
+        for (node, lost) in std::mem::take(&mut self.storing_inventories) {
+            if lost.iter().any(|task| self.batch.has_report_on(*task)) {
+                self.storing_inventories.insert(node, lost);
+                continue;
+            }
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             if session.inventory == Inventory::Storing {
                 session.inventory = Inventory::Settled;

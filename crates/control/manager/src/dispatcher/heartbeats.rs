@@ -10,16 +10,30 @@ use interfaces::Clock;
 use types::limits::{BEHIND_AFTER, CONDITION_PORTS_MAX};
 use types::{ConditionCode, NodeCondition, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
 use wire::v1;
-use wire::v1::manager_message::Message as Out;
 
 use super::event_loop::Dispatcher;
 use crate::options::CONDITION_BYTES_MAX;
 
 impl Dispatcher {
-    pub(super) fn handle_heartbeat(&mut self, node: NodeId, beat: v1::Heartbeat) {
-        // A node that has a problem, or hasn't compared its clock yet, has more to report soon.
-        let may_idle =
-            beat.clock_ahead_ms.is_some() && beat.conditions.is_empty() && beat.paths.is_empty();
+    /// Catches up on the heartbeats that the responder has received.
+    pub(super) fn read_heartbeats(&mut self) {
+        for (node, unread) in self.handle.responder.take_unread() {
+            let session = self.sessions.get_mut(&node);
+            if let Some(session) = session.filter(|it| it.number == unread.session && it.has_hello)
+            {
+                session.record_heartbeat(unread.period, self.clock.monotonic());
+                let view = self.view.clone();
+                view.isolate("heartbeat", node, || self.handle_heartbeat(node, unread.beat));
+            }
+
+            // Even if its session has ended since, the reply has renewed the node's leases.
+            if self.view.node(node).is_some() {
+                self.record_contact(node);
+            }
+        }
+    }
+
+    fn handle_heartbeat(&mut self, node: NodeId, beat: v1::Heartbeat) {
         if let Some(ahead) = beat.clock_ahead_ms {
             self.clocks.record(node, ClockReading::new(ahead, beat.clock_error_ms));
         }
@@ -36,29 +50,30 @@ impl Dispatcher {
                 self.set_status(other, NodeState::Ready, "");
             }
         }
-        let time = self.clock.now().0;
-        let asked_ms = beat.asked_ms;
-        let leases = self.leases_of(node);
-        let next_ms = self.next_heartbeat_in(node, may_idle).0;
-        self.send(node, Out::Heartbeat(v1::HeartbeatAck { time, asked_ms, leases, next_ms }));
+        self.wake_if_needed(node);
     }
 
     pub(super) fn set_status(&mut self, node: NodeId, state: NodeState, message: &str) {
         let Some(known) = self.view.node(node).cloned() else { return };
         let known = &known.status;
         let address = self.sessions.get(&node).map(|session| session.address.clone());
+        let mut conditions = self.conditions_of(node, known);
+        if state == NodeState::Down && self.liveness.brake.awaits(node) {
+            conditions.push(NodeCondition::new(ConditionCode::Awaited, AWAITED_MESSAGE));
+        }
+        conditions.retain(|condition| condition.code.is_known_at(self.view.format_level()));
+        conditions.sort();
+
         let status = NodeStatus {
             state,
             message: message.to_owned(),
             address: address.unwrap_or_else(|| known.address.clone()),
-            conditions: self.conditions_of(node, known),
+            conditions,
             since: known.since,
         };
-        let news = (*known != status).then_some(status);
-        if news.is_some() {
+        if self.batch.set_status(node, status, known) {
             self.flush_soon();
         }
-        self.batch.set_status(node, news);
     }
 
     fn connected_managers(&self) -> BTreeSet<NodeId> {
@@ -76,7 +91,9 @@ impl Dispatcher {
         let reported = self.sessions.get(&node).and_then(|session| session.conditions.clone());
         let paths = reported.is_some().then(|| self.path_condition(node)).flatten();
         let mut conditions = reported.unwrap_or_else(|| kept(false).collect());
-        conditions.retain(|condition| condition.code != ConditionCode::DataPathBehind);
+        conditions.retain(|it| {
+            !matches!(it.code, ConditionCode::DataPathBehind | ConditionCode::Awaited)
+        });
         let behind = self.sessions.get(&node).and_then(|s| s.is_behind(self.clock.monotonic()));
         if behind.unwrap_or_else(|| known.has(ConditionCode::DataPathBehind)) {
             conditions.push(data_path_behind());
@@ -88,8 +105,6 @@ impl Dispatcher {
             ClockVerdict::InSync => {}
             ClockVerdict::Skewed(condition) => conditions.push(condition),
         }
-        conditions.retain(|condition| condition.code.is_known_at(self.view.format_level()));
-        conditions.sort();
         conditions
     }
 
@@ -149,12 +164,12 @@ impl Dispatcher {
     fn handle_inventory(&mut self, node: NodeId, named: &BTreeSet<TaskId>) {
         let lost = lost_tasks(&self.view, node, named, self.clock.now());
         let is_whole = lost.is_empty();
+        if !is_whole {
+            self.storing_inventories.insert(node, lost.iter().map(|(task, _)| *task).collect());
+        }
         for (task, status) in lost {
             tracing::warn!(node.id = %node, task.id = %task, "node has lost a task");
             self.batch.report(task, status);
-        }
-        if !is_whole {
-            self.storing_inventories.insert(node);
         }
         if let Some(session) = self.sessions.get_mut(&node) {
             session.inventory = match is_whole {
@@ -175,9 +190,16 @@ fn data_path_behind() -> NodeCondition {
     NodeCondition::new(ConditionCode::DataPathBehind, message)
 }
 
+const AWAITED_MESSAGE: &str =
+    "its tasks are not replaced yet; `shoal swarm replace-tasks` ends the wait";
+
 /// Conditions that the managers determine, not the node.
-const MANAGER_CONDITIONS: [ConditionCode; 3] =
-    [ConditionCode::ClockOff, ConditionCode::DataPathBehind, ConditionCode::PeerPath];
+const MANAGER_CONDITIONS: [ConditionCode; 4] = [
+    ConditionCode::ClockOff,
+    ConditionCode::DataPathBehind,
+    ConditionCode::PeerPath,
+    ConditionCode::Awaited,
+];
 
 /// Reads the conditions that a node reports about itself, bounded in number and length. Those about
 /// its clock, its paths and a data path that is behind are left out: the managers judge them.

@@ -192,7 +192,8 @@ fn network(view: &Snapshot, task: &Task, node_level: u32) -> Option<AssignedNetw
 fn served_tcp_ports(view: &Snapshot, service: &Service, task: &Task, node_level: u32) -> Vec<u32> {
     let stable = view.stable_spec(service).filter(|_| !view.is_new_task(task));
     let spec = stable.as_ref().unwrap_or(&service.spec);
-    let tcp = spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
+    let own = view.ports_of(task).filter(|_| stable.is_none()).unwrap_or(spec.ports());
+    let tcp = own.iter().filter(|port| port.protocol == PortProtocol::Tcp);
     let mut ports: BTreeSet<u16> = tcp.map(|port| port.target).collect();
 
     let dialect = view.label_dialect();

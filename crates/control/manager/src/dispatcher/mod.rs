@@ -1,7 +1,7 @@
 //! The dispatcher: keeps a session with each node, sends it assignments, and stores its reports.
 //!
 //! A session is a pair of channels, so this code runs over gRPC and in the simulation alike. Only
-//! the leader has sessions, and it closes them when it loses leadership.
+//! the leader has sessions, and it closes them when its term ends.
 
 mod bulk_gate;
 mod changes;
@@ -10,6 +10,7 @@ mod event_loop;
 mod floating_ips;
 mod flush;
 mod heartbeats;
+mod liveness;
 mod load;
 mod messages;
 mod network_check;
@@ -17,6 +18,7 @@ mod networks;
 mod pacing;
 mod report_batch;
 mod report_limits;
+mod responder;
 mod secret_calls;
 mod secret_request;
 mod secret_trials;
@@ -28,21 +30,25 @@ mod shared_parts;
 mod subscriptions;
 mod suspicion;
 mod templates;
+#[cfg(test)]
+mod tests;
 mod unknown_tasks;
 pub(crate) mod volume_orders;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use interfaces::SessionLink;
+use interfaces::{AnyClock, AnyStore, SessionLink};
 use pki::TlsConn;
 use plugin_client::PluginRegistry;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use types::{BadPath, NetworkCheck, NodeId, TaskId};
-use wire::v1::{LogSubscription, ManagerMessage, NodeMessage};
+use wire::v1::{LogSubscription, ManagerMessage, NodeMessage, node_message};
 
 use crate::callbacks::PendingCalls;
 use crate::options::INBOX_MAX;
@@ -53,6 +59,7 @@ pub(crate) use messages::manager_addresses as dispatcher_addresses;
 /// The leader's end of a session. The node's messages come straight from its connection, because a
 /// queue for them would take more memory than the rest of the session.
 pub(crate) struct NodeLink {
+    pub session: u64,
     pub tx: mpsc::Sender<ManagerMessage>,
     pub rx: BoxStream<'static, NodeMessage>,
 }
@@ -83,6 +90,9 @@ pub(crate) enum DispatcherCommand {
     Unsubscribe {
         id: base::Id,
     },
+    /// Advances the clock that measures silence. The sender waits until it has been handled.
+    Tick(oneshot::Sender<()>),
+    GiveUpAwaitedNodes(oneshot::Sender<Option<BTreeSet<NodeId>>>),
     Check(network_check::PendingCheck),
     Dismiss(NodeId, TaskId),
     SecretFetched(secret_calls::FetchTarget, secret_calls::FetchResult),
@@ -123,6 +133,12 @@ pub struct DispatcherHandle {
     pub(crate) load: Arc<load::SharedLoad>,
     pub(crate) plugins: PluginRegistry,
     pub(crate) bulk_gate: Arc<bulk_gate::BulkGate>,
+    /// When this leader's term began, on the monotonic clock. A pause doesn't change it.
+    pub(crate) elected_at: watch::Sender<base::Millis>,
+    /// Nodes whose grace period has passed, but which aren't marked as down yet.
+    pub(crate) overdue_nodes: watch::Sender<BTreeSet<NodeId>>,
+    responder: Arc<responder::HeartbeatResponder>,
+    last_number: Arc<AtomicU64>,
     calls: PendingCalls,
 }
 
@@ -150,7 +166,7 @@ pub(crate) type BadPaths = BTreeMap<NodeId, Vec<BadPath>>;
 pub(crate) type ProxyReports = BTreeMap<NodeId, Vec<types::web::FailedRequests>>;
 
 impl DispatcherHandle {
-    pub(crate) fn new() -> (Self, DispatcherChannels) {
+    pub(crate) fn new(store: AnyStore, clock: AnyClock) -> (Self, DispatcherChannels) {
         let (inbox, messages) = mpsc::channel(INBOX_MAX);
         let (published, bad_paths, greetings) = session_info::SessionPublisher::new();
         let ends = DispatcherChannels { inbox: messages, published };
@@ -166,6 +182,10 @@ impl DispatcherHandle {
                 load: Arc::default(),
                 plugins: PluginRegistry::default(),
                 bulk_gate: Arc::default(),
+                elected_at: watch::Sender::default(),
+                overdue_nodes: watch::Sender::default(),
+                responder: Arc::new(responder::HeartbeatResponder::new(store, clock)),
+                last_number: Arc::default(),
                 calls: PendingCalls::default(),
             },
             ends,
@@ -181,20 +201,59 @@ impl DispatcherHandle {
         self.greetings.borrow().iter().map(|(node, item)| (*node, item.level)).collect()
     }
 
-    /// Gives a node's session to the dispatcher; waits while its inbox is full.
+    /// Returns a new number for a session or a probe.
+    fn next_number(&self) -> u64 {
+        self.last_number.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Gives a node's session to the dispatcher, and returns its number. Waits while the inbox is
+    /// full.
     pub async fn attach(
         &self,
         node: NodeId,
         address: String,
         link: SessionLink<ManagerMessage, NodeMessage>,
-    ) {
-        let rx = Box::pin(ReceiverStream::new(link.rx));
-        self.attach_stream(node, address, NodeLink { tx: link.tx, rx }).await;
+    ) -> u64 {
+        self.attach_stream(node, address, link.tx, ReceiverStream::new(link.rx).boxed()).await
     }
 
-    pub(crate) async fn attach_stream(&self, node: NodeId, address: String, link: NodeLink) {
+    pub(crate) async fn attach_stream(
+        &self,
+        node: NodeId,
+        address: String,
+        tx: mpsc::Sender<ManagerMessage>,
+        rx: BoxStream<'static, NodeMessage>,
+    ) -> u64 {
+        let session = self.next_number();
+        let link = NodeLink { session, tx, rx };
         // A dispatcher that has stopped drops the link, which ends the session.
         let _ = self.inbox.send(DispatcherCommand::Attach { node, address, link }).await;
+        session
+    }
+
+    /// Takes a message from a session's stream of heartbeats, and returns the reply, if any.
+    #[must_use]
+    pub fn answer_heartbeat(
+        &self,
+        node: NodeId,
+        session: u64,
+        message: NodeMessage,
+    ) -> Option<ManagerMessage> {
+        let node_message::Message::Heartbeat(beat) = message.message? else { return None };
+        self.responder.answer(node, session, beat)
+    }
+
+    /// Returns once the dispatcher has stopped.
+    pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+        let inbox = self.inbox.clone();
+        async move { inbox.closed().await }
+    }
+
+    /// Stops waiting for silent nodes, and returns them. Returns `None` on a follower.
+    pub(crate) async fn give_up_awaited_nodes(&self) -> Option<BTreeSet<NodeId>> {
+        let (reply, response) = oneshot::channel();
+        let _ = self.inbox.send(DispatcherCommand::GiveUpAwaitedNodes(reply)).await;
+        response.await.ok().flatten()
     }
 
     /// Asks the nodes of `tasks` for their logs; lines come back through `PublishLogs`.

@@ -228,9 +228,13 @@ impl Dispatcher {
     }
 
     /// Nodes that have been silent for too long are suspected.
-    pub(super) fn suspect_silent_nodes(&mut self, now: Millis) {
-        if self.silence.expire(now) {
-            self.flush.hurry(Millis(now.0 + SUSPICION_DELAY_MAX.0));
+    pub(super) fn suspect_silent_nodes(&mut self) {
+        if self.networks.suspects_are_stale {
+            // The last flush may have been too early for another scan.
+            self.flush_soon();
+        }
+        if self.silence.expire(self.listened()) {
+            self.flush.hurry(Millis(self.clock.monotonic().0 + SUSPICION_DELAY_MAX.0));
             self.update_suspects();
         }
     }
@@ -257,7 +261,9 @@ impl Dispatcher {
     }
 
     pub(super) fn refresh_suspects(&mut self) {
-        if std::mem::take(&mut self.networks.suspects_are_stale) {
+        let now = self.clock.monotonic();
+        if self.networks.suspects_are_stale && self.liveness.suspicions.start(&self.view, now) {
+            self.networks.suspects_are_stale = false;
             self.handle.set_silent_nodes(self.silence.silent());
             self.handle.load.monitor.lock().set_silent_nodes(self.silence.silent().clone());
             for (node, suspected) in self.silence.verdicts(&self.view) {

@@ -13,31 +13,23 @@ use types::limits::{BEAT_PERIOD_MAX, HEARTBEAT_DEFAULT, IDLE_BEAT_PERIOD_MAX};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
-use super::event_loop::{Dispatcher, down_grace};
+use super::event_loop::Dispatcher;
+use super::liveness::down_grace;
 
-/// Heartbeats are timed to arrive at multiples of this. Waking up costs the leader more than a
-/// heartbeat does, so it handles many at a time.
-const ARRIVAL_GRID: Millis = Millis(50);
 /// A cluster with more nodes is large.
 const FREQUENT_NODES_MAX: usize = 500;
 /// With this period, a node that has failed is suspected after four seconds at the latest.
 const LARGE_CLUSTER_PERIOD: Millis = Millis::from_secs(2);
 
 impl Dispatcher {
-    /// Returns the time from the heartbeat that has just arrived to the node's next one.
-    pub(super) fn next_heartbeat_in(&mut self, node: NodeId, may_idle: bool) -> Millis {
+    /// Works out how long the node may wait between heartbeats, for the replies from now on.
+    pub(super) fn refresh_heartbeat_period(&self, node: NodeId) -> Millis {
         let configured = self.view.cluster().map_or(HEARTBEAT_DEFAULT, |it| it.spec.heartbeat());
-        let longest = if may_idle { self.longest_period(node) } else { BEAT_PERIOD_MAX };
         // A node that misses one heartbeat must not count as down.
         let tolerated = Millis(down_grace(&self.view).0 / 3).max(BEAT_PERIOD_MAX);
-        let period = configured.min(longest).min(tolerated);
-        let now = self.clock.monotonic();
-        if let Some(session) = self.sessions.get_mut(&node) {
-            let extra = period.0.saturating_sub(BEAT_PERIOD_MAX.0);
-            session.idle_until = (extra > 0).then_some(Millis(now.0 + extra));
-            session.heartbeat_period = period;
-        }
-        Millis(period.0.saturating_sub((now.0 + period.0) % ARRIVAL_GRID.0))
+        let period = configured.min(self.longest_period(node)).min(tolerated);
+        self.handle.responder.set_period(node, period);
+        period
     }
 
     fn longest_period(&self, node: NodeId) -> Millis {
@@ -61,8 +53,9 @@ impl Dispatcher {
 
     /// Asks the node for a heartbeat if it may no longer wait as long as it was told to.
     pub(super) fn wake_if_needed(&mut self, node: NodeId) {
+        let longest = self.refresh_heartbeat_period(node);
         let session = self.sessions.get(&node).filter(|session| session.idle_until.is_some());
-        if session.is_none_or(|session| session.heartbeat_period <= self.longest_period(node)) {
+        if session.is_none_or(|session| session.heartbeat_period <= longest) {
             return;
         }
         let now = self.clock.monotonic();
@@ -76,14 +69,16 @@ impl Dispatcher {
     /// Restarts the timers that measure the node's silence, because it has sent a message.
     pub(super) fn record_contact(&mut self, node: NodeId) {
         let now = self.clock.monotonic();
-        self.liveness.record_heartbeat(node, now, down_grace(&self.view));
+        self.liveness.deadlines.record_heartbeat(node, self.listened(), down_grace(&self.view));
+        self.liveness.overdue.remove(&node);
         let idle_until = self.sessions.get(&node).and_then(|session| session.idle_until);
         self.expect_heartbeat_from(node, now.max(idle_until.unwrap_or_default()));
     }
 
     /// Counts the node's silence from `since`, which for an idle node is in the future.
     fn expect_heartbeat_from(&mut self, node: NodeId, since: Millis) {
-        if self.silence.record_heartbeat(node, since) {
+        let idle = since.0.saturating_sub(self.clock.monotonic().0);
+        if self.silence.record_heartbeat(node, Millis(self.listened().0 + idle)) {
             self.update_suspects();
         }
         self.handle.volumes.send_modify(|facts| _ = facts.last_heard.insert(node, since));

@@ -1,6 +1,7 @@
 //! One node's session: its outgoing queue, and a record of what it has been sent.
 //!
-//! A node that doesn't keep up is disconnected instead of waited for.
+//! A node that is slow to read gets fewer updates. It is only disconnected if its queue overflows
+//! with messages that can't be merged.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use base::Millis;
 use dispatch::{NetworkMap, SentAssignments, SentNetworkMap, SentSecrets};
 use state::Snapshot;
 use tokio::sync::mpsc;
-use types::limits::BEHIND_AFTER;
+use types::limits::{BEAT_PERIOD_MAX, BEHIND_AFTER};
 use types::{BadPath, NodeCondition, NodeId, SecretOrConfigId, Task, TaskId};
 use wire::v1::{Directive, ManagerMessage, manager_message::Message as Out};
 
@@ -128,6 +129,19 @@ impl Session {
     pub(crate) fn is_behind(&self, now: Millis) -> Option<bool> {
         let late = self.pending_update.is_some_and(|(_, since)| since.0 + BEHIND_AFTER.0 <= now.0);
         (late || self.programmed > 0).then_some(late)
+    }
+
+    /// Records a heartbeat, and the period in its reply. Without a reply, the last period holds.
+    pub(crate) fn record_heartbeat(&mut self, period: Option<Millis>, now: Millis) {
+        self.last_received = now;
+        self.heartbeat_period = period.unwrap_or(self.heartbeat_period);
+        let extra = self.heartbeat_period.0.saturating_sub(BEAT_PERIOD_MAX.0);
+        self.idle_until = (extra > 0).then_some(Millis(now.0 + extra));
+    }
+
+    /// `true` if updates should wait, so that they can be merged with later ones.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.tx.capacity() < self.tx.max_capacity() / 4 * 3
     }
 
     /// Queues a message; `false` when the node does not keep up or is gone.
@@ -276,6 +290,11 @@ impl Session {
         }
         messages.into_iter().all(|message| self.send(Out::Assignments(message)))
     }
+}
+
+/// `false` if a reply to a heartbeat could crowd out a message that must not be lost.
+pub(super) fn has_room(tx: &mpsc::Sender<ManagerMessage>) -> bool {
+    tx.capacity() > tx.max_capacity() / 4
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Suspects nodes that have missed heartbeats, long before they count as down.
 //!
 //! If too many are silent at once, the problem is probably this manager's, so only nodes that are
-//! down are suspected. A node that is shutting down is treated as a suspect too.
+//! down are suspected. A node that is shutting down is treated as a suspect too. All times
+//! are read from the listening clock.
 
 use std::collections::BTreeSet;
 
@@ -40,10 +41,6 @@ impl SuspicionTracker {
         let any = !silent.is_empty();
         self.silent.extend(silent);
         any
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<Millis> {
-        self.deadlines.next_deadline()
     }
 
     pub(super) fn forget(&mut self, node: NodeId) {

@@ -1,18 +1,15 @@
-//! Runs the volume decider, sends its orders, and renews volume leases. It is part of the
-//! dispatcher's loop because that loop answers heartbeats.
+//! Runs the volume decider, sends its orders, and tells the responder which leases to renew.
 //!
-//! No lease is renewed between a failover decision and its outcome, or by a leader that a quorum
-//! has not just confirmed.
+//! No lease is renewed between a failover decision and its outcome.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use base::Millis;
-use interfaces::{Clock, Store};
+use interfaces::Clock;
 use state::{Change, ChangeSet, Snapshot, StateEvent, StoredObject};
-use tokio::task::JoinSet;
 use types::volume_policy::LEASE_PROMISE;
 use types::{NodeId, NodeVolumes, RedactedString, Service, VolumeId, limits};
-use volumes::{CONFIRMATION_MAX, NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers};
+use volumes::{NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
@@ -21,7 +18,7 @@ use super::flush::survives_dry_run;
 use super::volume_orders::orders;
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 
-/// How often timeouts and schedules are checked, and leadership is confirmed.
+/// How often timeouts and schedules are checked.
 const POLL_PERIOD: Millis = Millis(500);
 /// Events and reports are gathered this long; a move waits for it several times.
 const GATHER_PERIOD: Millis = Millis(5);
@@ -31,26 +28,12 @@ pub(super) struct VolumeDriverState {
     pub next_poll: Option<Millis>,
     /// The cluster has volumes that the managers look after.
     pub is_in_use: bool,
-    /// Volumes with a new generation that was proposed, and may or may not be stored.
-    pub undecided: BTreeSet<VolumeId>,
     memory: VolumeTimers,
-    /// The names of each primary's replicated volumes.
-    replicated: BTreeMap<NodeId, Vec<String>>,
-    confirming: JoinSet<Option<Millis>>,
-    /// The beginning of the last read that a quorum confirmed.
-    confirmed: Option<Millis>,
 }
 
 impl VolumeDriverState {
     pub(super) fn is_due(&self, now: Millis) -> bool {
         self.next_poll.is_some_and(|at| at <= now)
-    }
-
-    fn confirmed(&mut self) -> Option<Millis> {
-        if let Some(Ok(Some(started))) = self.confirming.try_join_next() {
-            self.confirmed = Some(started);
-        }
-        self.confirmed
     }
 }
 
@@ -127,27 +110,19 @@ impl Dispatcher {
         self.handle.volumes.send_modify(|facts| drop(facts.reports.insert(node, report)));
     }
 
-    pub(super) fn leases_of(&mut self, node: NodeId) -> Vec<v1::VolumeNumber> {
-        let now = self.clock.monotonic();
-        // A deposed leader may not know it yet. If it kept renewing leases, the primary could still
-        // be writing when the new leader fails the volume over.
-        let is_confirmed =
-            self.volumes.confirmed().is_some_and(|at| now.0 <= at.0 + CONFIRMATION_MAX.0);
-        let Some(names) = self.volumes.replicated.get(&node).filter(|_| is_confirmed) else {
-            return Vec::new();
+    fn send_volume_orders(&mut self, node: NodeId, orders: v1::VolumeOrders) {
+        let session = self.sessions.get_mut(&node);
+        let Some(session) = session.filter(|it| it.sent_volumes.as_ref() != Some(&orders)) else {
+            return;
         };
-        // The loop's own copy may lack what it has just proposed.
-        let view = self.store.snapshot();
-        // Once a failover is proposed it may be committed, so its old primary gets no more
-        // renewals.
-        let own = names.iter().filter_map(|name| view.volume(name)).filter(|volume| {
-            volume.primary == Some(node) && !self.volumes.undecided.contains(&volume.id)
-        });
-        own.map(|volume| v1::VolumeNumber {
-            id: wire::id_bytes(volume.id.0),
-            number: volume.generation,
-        })
-        .collect()
+        if session.is_congested() {
+            self.volumes.next_poll = Some(Millis(self.clock.monotonic().0 + POLL_PERIOD.0));
+            return;
+        }
+
+        session.sent_volumes = Some(orders.clone());
+        self.send(node, Out::Volumes(orders));
+        self.wake_if_needed(node);
     }
 
     /// Sends the nodes their orders, and returns the next changes.
@@ -156,12 +131,9 @@ impl Dispatcher {
         if !self.volumes.is_due(monotonic) {
             return Vec::new();
         }
+        // After a pause, this may run before the next tick.
+        self.note_interruption();
         let known = self.handle.volumes.clone();
-        // If this loop was stalled it has heard from no node meanwhile, which must not count as
-        // their silence.
-        if self.volumes.is_due(Millis(monotonic.0.saturating_sub(CONFIRMATION_MAX.0))) {
-            known.send_modify(|facts| facts.leads_since = monotonic);
-        }
         let facts = known.borrow();
         let input = VolumeInput { view, facts: &facts, now: self.clock.now(), monotonic };
         let decide = || volumes::decide(input, &mut self.volumes.memory);
@@ -181,22 +153,13 @@ impl Dispatcher {
             self.dirty.extend(self.sessions.keys());
             self.flush_soon();
         }
-        for (node, orders) in orders {
-            if let Some(session) = self
-                .sessions
-                .get_mut(&node)
-                .filter(|session| session.sent_volumes.as_ref() != Some(&orders))
-            {
-                session.sent_volumes = Some(orders.clone());
-                self.send(node, Out::Volumes(orders));
-                self.wake_if_needed(node);
-            }
-        }
-        self.confirm_leadership(view, monotonic);
+        // A node that gets new orders asks for its leases at once.
+        self.handle.responder.set_replicated_volumes(replicated_volumes(view));
+        orders.into_iter().for_each(|(node, orders)| self.send_volume_orders(node, orders));
         atoms.truncate(CHANGE_SETS_PER_PROPOSAL_MAX);
         atoms.retain(|atom| survives_dry_run(view, atom));
         // Any entry that is stored settles those before it.
-        if atoms.is_empty() && !self.volumes.undecided.is_empty() {
+        if atoms.is_empty() && self.handle.responder.has_undecided_volumes() {
             atoms.push(dispatch_change_set(Change::ReportTasks(Vec::new())));
         }
         for change in atoms.iter().flat_map(|atom| &atom.changes) {
@@ -210,7 +173,7 @@ impl Dispatcher {
                     new.arrival = ?new.handover,
                     "moving a volume"
                 );
-                self.volumes.undecided.insert(new.id);
+                self.handle.responder.mark_undecided(new.id);
             }
         }
         let lacks_key = view.cluster().is_some_and(|cluster| {
@@ -221,28 +184,20 @@ impl Dispatcher {
         }
         atoms
     }
+}
 
-    fn confirm_leadership(&mut self, view: &Snapshot, now: Millis) {
-        let volumes = &mut self.volumes;
-        volumes.replicated.clear();
-        for volume in view.volumes() {
-            // A volume whose policy can't be read may need its lease.
-            let object = StoredObject::Volume(volume.name.clone());
-            if view.isolate("lease", object, || volume.policy().is_replicated) == Some(false) {
-                continue;
-            }
-            volume.primary.into_iter().for_each(|primary| {
-                volumes.replicated.entry(primary).or_default().push(volume.name.clone())
-            });
-        }
-        let is_due = volumes.confirmed().is_none_or(|at| at.0 + POLL_PERIOD.0 <= now.0);
-        if is_due && !volumes.replicated.is_empty() && volumes.confirming.is_empty() {
-            let store = self.store.clone();
-            // The confirmation counts from when the read began, because leadership may have been
-            // lost by the time it returns.
-            volumes.confirming.spawn(async move { store.read_barrier().await.ok().map(|()| now) });
+/// Returns the names of each primary's replicated volumes.
+fn replicated_volumes(view: &Snapshot) -> BTreeMap<NodeId, Vec<String>> {
+    let mut names: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+    for volume in view.volumes() {
+        // A volume whose policy can't be read may need its lease.
+        let object = StoredObject::Volume(volume.name.clone());
+        let is_replicated = view.isolate("lease", object, || volume.policy().is_replicated);
+        if let Some(primary) = volume.primary.filter(|_| is_replicated != Some(false)) {
+            names.entry(primary).or_default().push(volume.name.clone());
         }
     }
+    names
 }
 
 fn follows_volumes(view: &Snapshot, service: &Service) -> bool {

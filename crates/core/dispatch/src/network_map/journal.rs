@@ -44,7 +44,7 @@ pub(crate) struct EndpointEntry {
     /// The node's number. Zero if it has none or is gone, so that nothing routes there.
     pub(crate) number: u32,
     pub(crate) service: Option<ServiceId>,
-    /// The version of an external endpoint, whose names and addresses can change. Zero for a task.
+    /// Changes with an external endpoint's names and addresses, and with a task's own ports.
     pub(crate) version: u64,
     /// The task is running and should keep running.
     pub(crate) running: bool,
@@ -325,6 +325,18 @@ impl Journal {
             .chain(self.members_with_tasks().map(PartKey::Peer))
             .chain(self.services.keys().copied().map(PartKey::Service))
             .chain(self.endpoints.keys().copied().map(PartKey::Endpoint))
+    }
+
+    /// Appends the peers by which the receiver's view differs from the other view.
+    pub(crate) fn append_view_change(&self, receiver: Receiver, update: &mut NetworkMapUpdate) {
+        let Some(network) = &self.network else { return };
+        for (peer, kept) in self.peers.iter().filter(|(peer, _)| Some(**peer) != receiver.node) {
+            if !receiver.is_sparse {
+                update.peers.extend(kept.part.clone());
+            } else if self.tasks_on(*peer) == 0 {
+                update.removed_peers.push((network.part.id, *peer));
+            }
+        }
     }
 
     /// Appends the changes after `reported` to the update, or everything if that is `None`.

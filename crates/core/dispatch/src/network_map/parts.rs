@@ -186,7 +186,7 @@ pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
         node,
         number,
         service: Some(task.service),
-        version: 0,
+        version: ports_version(view, task),
         running: runs && number != 0 && view.takes_traffic(task),
         is_abandoned: is_abandoned(view, task),
         networks: networks.collect(),
@@ -213,6 +213,7 @@ pub(super) fn endpoint(
             names: endpoint.names.iter().chain(&connection.aliases).cloned().collect(),
             serving,
             is_abandoned: false,
+            own_ports: Vec::new(),
         });
     }
     let task = view.task(id)?;
@@ -235,7 +236,30 @@ pub(super) fn endpoint(
         names,
         serving,
         is_abandoned: is_abandoned(view, task),
+        own_ports: if is_ingress { own_ports(view, task) } else { Vec::new() },
     })
+}
+
+/// Returns the task's mesh ports whose target differs from the one that is published now.
+fn own_ports(view: &Snapshot, task: &Task) -> Vec<PortPart> {
+    let endpoint = view.service(task.service).and_then(|service| service.endpoint.as_deref());
+    let published = endpoint.map_or(&[][..], |endpoint| &endpoint.ports);
+    if published.is_empty() {
+        return Vec::new();
+    }
+
+    let own = view.ports_of(task).filter(|own| *own != published).unwrap_or_default();
+
+    let differs = |own: &&PortPart| {
+        published.iter().any(|port| own.is_same_mesh_port(port) && own.target != port.target)
+    };
+    own.iter().filter(differs).cloned().collect()
+}
+
+/// Changes whenever [`own_ports`] may have changed, and is zero while there are none.
+fn ports_version(view: &Snapshot, task: &Task) -> u64 {
+    let service = view.service(task.service).filter(|_| !own_ports(view, task).is_empty());
+    service.map_or(0, |service| service.meta.version)
 }
 
 /// A task on a node that is down stays wanted for as long as the node's return would save it.

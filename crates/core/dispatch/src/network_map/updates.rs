@@ -47,6 +47,11 @@ pub enum SharedKey {
         after: Option<u64>,
         is_sparse: bool,
     },
+    /// The peers that a node gains or loses when its view of the ingress network changes. They may
+    /// include the receiver too.
+    IngressView {
+        is_sparse: bool,
+    },
     Web {
         from: u64,
         to: u64,
@@ -109,6 +114,7 @@ impl NetworkMap {
             }
         }
 
+        self.switch_ingress_view(node, received, &mut update, &mut share);
         for &id in changed {
             let Some(journal) = self.journals.get(&id).filter(|_| wanted.contains(&id)) else {
                 update.removed_networks.extend(received.networks.remove(&id).map(|_| id));
@@ -135,6 +141,32 @@ impl NetworkMap {
             }
         }
         Some(update)
+    }
+
+    /// Adds or removes the idle peers if the node gains its first task on a large ingress network,
+    /// or loses its last.
+    fn switch_ingress_view(
+        &self,
+        node: NodeId,
+        received: &mut SentNetworkMap,
+        update: &mut NetworkMapUpdate,
+        share: &mut Option<SharedSink<'_>>,
+    ) {
+        let Some((id, journal)) = self.ingress.zip(self.ingress_journal()) else { return };
+        let is_sparse = journal.is_sparse_for(node);
+        let was_sparse = std::mem::replace(&mut received.is_sparse, is_sparse);
+        if was_sparse == is_sparse || !received.networks.contains_key(&id) {
+            return;
+        }
+
+        match share {
+            Some(share) => share(SharedKey::IngressView { is_sparse }, &|| {
+                let mut shared = NetworkMapUpdate::default();
+                journal.append_view_change(Receiver { node: None, is_sparse }, &mut shared);
+                shared
+            }),
+            None => journal.append_view_change(Receiver { node: Some(node), is_sparse }, update),
+        }
     }
 
     /// Returns the networks that may have changed for the session, including those it has left.
@@ -174,18 +206,13 @@ impl NetworkMap {
             let known = received.networks.get(id).zip(self.journals.get(id));
             known.is_some_and(|(reported, journal)| *reported < journal.floor())
         };
-        let is_sparse = self.ingress_journal().is_some_and(|journal| journal.is_sparse_for(node));
         // A node ignores the networks that it gets before its number.
         let is_newly_numbered =
             received.own.is_none() && view.node(node).is_some_and(|it| it.number != 0);
-        let full = !received.any
-            || is_newly_numbered
-            || received.is_sparse != is_sparse
-            || changed.iter().any(missed);
+        let full = !received.any || is_newly_numbered || changed.iter().any(missed);
         if full {
             received.reset();
             received.any = true;
-            received.is_sparse = is_sparse;
         }
 
         let mut update = NetworkMapUpdate { full, index: self.index, ..Default::default() };

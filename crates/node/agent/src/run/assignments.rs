@@ -41,8 +41,15 @@ where
         let full = last.full;
         if (epoch, index) < (self.stored.epoch, self.stored.index) {
             tracing::warn!(raft.index = index, "rejected outdated assignments");
+            // Within one epoch, this shows that the managers were started from older files.
+            self.set_ahead(epoch == self.stored.epoch);
             return Ok(());
         }
+        if !full && self.orders.borrow().is_ahead {
+            self.close_session("the assignments that these changes build on were rejected");
+            return Ok(());
+        }
+        self.set_ahead(false);
         self.stored.epoch = epoch;
         self.stored.index = index;
         let mut batch = Batch { node: Some(self.stored.clone()), ..Batch::default() };
@@ -74,7 +81,13 @@ where
         self.confirm_survivors(&named, &mut batch);
         self.db.write(&batch)?;
         self.apply_staged(&batch, &removed);
+        self.configure_heartbeats(|settings| settings.has_assignments = true);
         Ok(())
+    }
+
+    fn set_ahead(&self, is_ahead: bool) {
+        self.orders
+            .send_if_modified(|it| std::mem::replace(&mut it.is_ahead, is_ahead) != is_ahead);
     }
 
     /// Adds one assignment to the batch. It takes effect once the batch is on disk.

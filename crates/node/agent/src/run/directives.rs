@@ -22,19 +22,18 @@ where
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
     pub(super) fn set_heartbeat(&mut self, millis: u64) {
-        if let Connection::Up(session) = &mut self.connection
-            && millis > 0
-            && millis != session.heartbeat.0
-        {
-            session.heartbeat = Millis(millis);
-            // The period that the manager asked for may be longer than the new setting.
-            session.schedule.follow(Millis::ZERO);
+        if millis > 0 {
+            self.configure_heartbeats(|settings| settings.period = Millis(millis));
         }
     }
 
     pub(super) fn apply_welcome(&mut self, welcome: v1::Welcome) {
         self.managers.succeeded();
         self.set_heartbeat(welcome.heartbeat_ms);
+        // A lease has been running out since the last session.
+        if self.shortest_lease().is_some() {
+            self.send_heartbeat();
+        }
         if let Connection::Up(session) = &self.connection {
             self.orders.send_modify(|orders| {
                 orders.connected = true;

@@ -1,21 +1,29 @@
-//! Sends heartbeats with this node's conditions, and compares its clock with the manager's.
-//!
-//! The comparison is accurate to half the round-trip time.
+//! Starts and steers a session's heartbeat task, and follows its events.
 
 use base::Millis;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
-use interfaces::{Clock, SessionDialer};
-use types::limits::BEAT_PERIOD_MAX;
+use interfaces::{Clock, DialledSession, SessionDialer, SessionLink};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use types::limits::{BEAT_PERIOD_MAX, HEARTBEAT_DEFAULT};
 use types::volume_policy::LEASE;
-use wire::v1::node_message::Message as Out;
-use wire::v1::{self, ManagerMessage, NodeMessage};
+use wire::v1::{ManagerMessage, NodeMessage};
 
 use super::{Agent, Connection};
+use crate::heartbeats::{
+    EVENTS_MAX, HeartbeatEvent, HeartbeatSettings, HeartbeatSources, HeartbeatTask, QUEUE_MAX,
+};
 use crate::logs::LogUplink;
 
-/// A larger change of the clock offset between two heartbeats is not drift.
-const CLOCK_JUMP: Millis = Millis(500);
+/// The loop's end of the heartbeat task. Dropping it stops the task.
+pub(super) struct HeartbeatHandle {
+    pub settings: watch::Sender<HeartbeatSettings>,
+    pub events: mpsc::Receiver<HeartbeatEvent>,
+    /// Takes the replies that an older manager sends among its other messages.
+    replies: mpsc::Sender<ManagerMessage>,
+    _task: JoinSet<()>,
+}
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
@@ -24,81 +32,85 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Sends a heartbeat and schedules the next one.
-    pub(super) fn send_heartbeat(&mut self) {
-        let now = self.node.clock.monotonic();
-        let lease = self.shortest_lease();
-        let Connection::Up(session) = &mut self.connection else { return };
-        session.lease = lease;
-        session.idle_until = Millis::ZERO;
-        session.schedule.sent(now);
-        // Replies arrive in order, so the next one belongs to the oldest heartbeat.
-        session.heartbeat_sent.get_or_insert(now);
-        let conditions = self.conditions.borrow_and_update().iter().map(Into::into).collect();
-        let failed_requests =
-            self.contact.links.failed_requests.borrow().iter().map(Into::into).collect();
-        let reports = &mut self.contact.links.floating.reports;
-        let floating_ips = reports.borrow_and_update().iter().map(Into::into).collect();
-        let beat = v1::Heartbeat {
-            asked_ms: now.0,
-            clock_ahead_ms: session.clock_offset.map(|(ahead, _)| ahead),
-            clock_error_ms: session.clock_offset.map_or(0, |(_, error)| error),
-            conditions,
-            failed_requests,
-            floating_ips,
-            paths: self.contact.links.bad.borrow_and_update().iter().map(Into::into).collect(),
+    pub(super) fn start_heartbeats(
+        &self,
+        dialled: &mut DialledSession<NodeMessage, ManagerMessage>,
+    ) -> HeartbeatHandle {
+        let (replies, rx) = mpsc::channel(QUEUE_MAX);
+        let shared_link = SessionLink { tx: dialled.link.tx.clone(), rx };
+        let (events_tx, events) = mpsc::channel(EVENTS_MAX);
+        let initial = HeartbeatSettings {
+            period: HEARTBEAT_DEFAULT,
+            lease: None,
+            has_volume_lease: false,
+            has_assignments: false,
+            requests: 0,
         };
-        self.send(Out::Heartbeat(beat));
+        let settings = watch::Sender::new(initial);
+
+        let links = &self.contact.links;
+        let heartbeats = HeartbeatTask {
+            clock: self.node.clock.clone(),
+            link: dialled.heartbeats.take().unwrap_or(shared_link),
+            sources: HeartbeatSources {
+                conditions: self.conditions.clone(),
+                bad_paths: links.bad.clone(),
+                failed_requests: links.failed_requests.clone(),
+                floating_ips: links.floating.reports.clone(),
+            },
+            settings: settings.subscribe(),
+            events: events_tx,
+            acknowledged: self.last_acknowledged.clone(),
+        };
+
+        let mut task = JoinSet::new();
+        task.spawn(supervision::essential("heartbeats", heartbeats.run(initial)));
+        HeartbeatHandle { settings, events, replies, _task: task }
     }
 
-    fn shortest_lease(&self) -> Option<Millis> {
+    pub(super) fn configure_heartbeats(&self, change: impl FnOnce(&mut HeartbeatSettings)) {
+        let Connection::Up(session) = &self.connection else { return };
+        session.heartbeats.settings.send_if_modified(|settings| {
+            let before = *settings;
+            change(settings);
+            *settings != before
+        });
+    }
+
+    pub(super) fn send_heartbeat(&self) {
+        self.configure_heartbeats(|settings| settings.requests += 1);
+    }
+
+    pub(super) fn forward_heartbeat_reply(&self, reply: ManagerMessage) {
+        if let Connection::Up(session) = &self.connection {
+            let _ = session.heartbeats.replies.try_send(reply);
+        }
+    }
+
+    pub(super) fn shortest_lease(&self) -> Option<Millis> {
         let live = self.tasks.values().filter(|task| !task.status.state.is_terminal());
         let of_volumes = self.volumes.has_lease(self.node_id).then_some(LEASE);
         live.filter_map(|task| task.isolation_stop).chain(of_volumes).min()
     }
 
-    /// Estimates the clock offset from a heartbeat reply, and schedules the next heartbeat for when
-    /// the manager expects it.
-    pub(super) fn handle_heartbeat_ack(&mut self, now: Millis, ack: &v1::HeartbeatAck) {
-        let wall = self.node.clock.now();
+    pub(super) fn follow_heartbeats(&mut self, event: HeartbeatEvent) {
         let Connection::Up(session) = &mut self.connection else { return };
-        let before = session.clock_offset;
-        if let Some(requested) = session.heartbeat_sent.take() {
-            session.clock_offset =
-                Some(clock_offset(wall.0, ack.time, now.0.saturating_sub(requested.0)));
-            self.last_acknowledged.send_replace(Some(requested));
-        }
-        // The next heartbeat reports the new offset, so it must not wait if the clock has jumped.
-        let offsets = before.zip(session.clock_offset);
-        let has_jumped = offsets.is_some_and(|(old, new)| old.0.abs_diff(new.0) > CLOCK_JUMP.0);
-        session.schedule.follow(if has_jumped { Millis::ZERO } else { Millis(ack.next_ms) });
-        session.idle_until = Millis(session.next_heartbeat().0.saturating_sub(BEAT_PERIOD_MAX.0));
-    }
-}
-
-/// Returns how far the local clock is ahead of a remote one, and the error bound. The remote clock
-/// was read at some point within the last `round_ms`.
-fn clock_offset(own_ms: u64, read_ms: u64, round_ms: u64) -> (i64, u64) {
-    let error = round_ms.div_ceil(2);
-    let then = read_ms.saturating_add(error);
-    let distance = i64::try_from(own_ms.abs_diff(then)).unwrap_or(i64::MAX);
-    (if own_ms < then { -distance } else { distance }, error)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_clock_is_compared_at_half_of_the_round_trip() {
-        for (own, read, round, want) in [
-            (1_000, 1_000, 0, (0, 0)),
-            (61_050, 1_000, 100, (60_000, 50)),
-            (1_050, 61_000, 100, (-60_000, 50)),
-            (1_000, 1_000, 3, (-2, 2)),
-            (0, u64::MAX, u64::MAX, (-i64::MAX, u64::MAX / 2 + 1)),
-        ] {
-            assert_eq!(clock_offset(own, read, round), want, "{own} {read} {round}");
+        match event {
+            HeartbeatEvent::Sent { at } => {
+                session.idle_until = Millis::ZERO;
+                session.heartbeat_sent.get_or_insert(at);
+                let lease = self.shortest_lease();
+                self.configure_heartbeats(|settings| {
+                    settings.lease = lease;
+                    settings.has_volume_lease = self.volumes.has_lease(self.node_id);
+                });
+            }
+            HeartbeatEvent::Answered { ack, at, next_due } => {
+                session.record_reply(at);
+                session.idle_until = Millis(next_due.0.saturating_sub(BEAT_PERIOD_MAX.0));
+                self.contact.heard(session.last_received.max(session.idle_until));
+                self.volumes.take_leases(&ack);
+            }
         }
     }
 }

@@ -19,6 +19,8 @@ use crate::logs::LogUplink;
 /// The time without a reply before the first check. It doubles after each, so that a leader that is
 /// only slow doesn't cause a flood of connections to the other managers.
 const FIRST_CHECK: Millis = Millis(1_000);
+/// The same for a leader whose replies have lately been slow.
+const FIRST_CHECK_MAX: Millis = Millis(4_000);
 
 /// The leader's advertised address, and who has named it.
 pub(super) enum NamedLeader {
@@ -27,10 +29,18 @@ pub(super) enum NamedLeader {
 }
 
 impl Session {
+    pub(super) fn record_reply(&mut self, at: Millis) {
+        let delay = self.heartbeat_sent.take().map_or(0, |sent| at.0.saturating_sub(sent.0));
+        self.slowest_reply = Millis(delay.max(self.slowest_reply.0 * 7 / 8));
+        self.last_received = self.last_received.max(at);
+        self.leader_checks = 0;
+    }
+
     pub(super) fn next_leader_check(&self) -> Millis {
         let Some(sent) = self.heartbeat_sent else { return Millis::MAX };
+        let first = self.slowest_reply.saturating_mul(2).clamp(FIRST_CHECK, FIRST_CHECK_MAX);
         let wait =
-            Backoff::from_millis(FIRST_CHECK, Millis::MAX).millis_after(self.leader_checks.min(16));
+            Backoff::from_millis(first, Millis::MAX).millis_after(self.leader_checks.min(16));
         Millis(sent.max(self.last_received).0 + wait.0)
     }
 }

@@ -19,7 +19,9 @@ where
     /// A report isn't repeated in the next session, because its requests could be counted twice.
     pub(super) fn send_load(&mut self) {
         let report = (&*self.contact.links.load.reports.borrow_and_update()).into();
-        self.send(Out::Load(report));
+        if !self.is_congested() {
+            self.send(Out::Load(report));
+        }
     }
 
     pub(super) fn send_use(&mut self) {

@@ -73,6 +73,8 @@ pub struct NodeDirectives {
     pub raft_group: types::RaftGroupId,
     /// The managers have marked this node as ready, and may assign tasks to it.
     pub ready: bool,
+    /// This node has seen a later state than the managers have, so it ignores their assignments.
+    pub is_ahead: bool,
     /// The managers have rejected this node, because the host at this address has its identity.
     pub original: Option<String>,
     /// The address of a rejected copy of this node, and when it was last reported.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use base::{IdGenerator, Timestamp};
 use interfaces::network::PathLinks;
 use interfaces::runtime::{ContainerBackend, ContainerConfig};
-use interfaces::{DialError, SessionDialer, SessionLink};
+use interfaces::{DialError, DialledSession, SessionDialer, SessionLink};
 use parking_lot::Mutex;
 use testkit::fake::{FakeHost, SimClock};
 use testkit::{node_id, service_id};
@@ -29,7 +29,7 @@ struct OneSession(Mutex<Option<SessionLink<NodeMessage, ManagerMessage>>>);
 impl SessionDialer<NodeMessage, ManagerMessage> for OneSession {
     async fn dial(&self, address: &str) -> DialResult {
         let error = DialError::Unreachable { address: address.into(), problem: "gone".into() };
-        self.0.lock().take().ok_or(error)
+        self.0.lock().take().map(|link| DialledSession { link, heartbeats: None }).ok_or(error)
     }
 }
 

@@ -294,7 +294,9 @@ where
         if *self.volumes.standings.borrow() != new {
             self.volumes.standings.send_replace(new);
         }
-        if let Some(report) = self.volumes.unsent_report(self.node.clock.monotonic()) {
+        if !self.is_congested()
+            && let Some(report) = self.volumes.unsent_report(self.node.clock.monotonic())
+        {
             self.send(Out::Volumes(report));
         }
     }

@@ -4,81 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt as _;
-use interfaces::{
-    AppliedProposal, ChangeCursor, ChangeLog, Clock, Latencies, Leadership, ProposeError, Store,
-};
-use state::{FailedStep, PanicGuard, Proposal, RaftMember, Snapshot, StoredObject};
+use interfaces::Clock;
+use state::{FailedStep, PanicGuard, Snapshot, StoredObject};
 use testkit::fake::SimClock;
 use testkit::{fixture, node_id};
-use tokio::sync::{mpsc, watch};
-use types::NodeId;
+use tokio::sync::mpsc;
 use wire::v1::manager_message::Message as Out;
 use wire::v1::{Assignments, ManagerMessage, NetworkMap};
 
 use crate::dispatcher::event_loop::Dispatcher;
 use crate::dispatcher::session::{Inventory, Session};
+use crate::dispatcher::tests::ReadOnlyStore;
 use crate::options::ManagerTiming;
-
-#[derive(Clone)]
-struct ReadOnlyStore(Snapshot);
-
-impl Store for ReadOnlyStore {
-    fn snapshot(&self) -> Snapshot {
-        self.0.clone()
-    }
-
-    fn is_caught_up(&self) -> bool {
-        true
-    }
-
-    async fn propose_in_term(
-        &self,
-        _: Option<u64>,
-        _: Proposal,
-    ) -> Result<AppliedProposal, ProposeError> {
-        Err(ProposeError::NoQuorum)
-    }
-
-    fn leadership(&self) -> watch::Receiver<Leadership> {
-        watch::channel(Leadership::default()).1
-    }
-
-    fn watch(&self) -> ChangeCursor {
-        ChangeLog::default().watch()
-    }
-
-    fn raft_id(&self) -> u64 {
-        1
-    }
-
-    fn latencies(&self) -> Arc<Latencies> {
-        Arc::default()
-    }
-
-    fn members(&self) -> Vec<RaftMember> {
-        Vec::new()
-    }
-
-    async fn read_barrier(&self) -> Result<(), ProposeError> {
-        Err(ProposeError::NoQuorum)
-    }
-
-    async fn add_learner(&self, _: u64, _: NodeId, _: String) -> Result<(), ProposeError> {
-        Err(ProposeError::NoQuorum)
-    }
-
-    async fn promote(&self, _: u64) -> Result<(), ProposeError> {
-        Err(ProposeError::NoQuorum)
-    }
-
-    async fn remove(&self, _: u64) -> Result<(), ProposeError> {
-        Err(ProposeError::NoQuorum)
-    }
-
-    async fn transfer_leadership(&self, _: u64) -> Result<(), ProposeError> {
-        Err(ProposeError::NoQuorum)
-    }
-}
 
 /// Skips the first run of a step, which its caller can't tell from a panic.
 #[derive(Debug)]
@@ -112,7 +49,7 @@ impl Scene {
             task web.1 @a running
             task web.2 @a running";
         let guard = FailsOnce(step, AtomicBool::new(false));
-        let store = ReadOnlyStore(fixture(text).view.with_guard(Some(Arc::new(guard))));
+        let store = ReadOnlyStore::new(fixture(text).view.with_guard(Some(Arc::new(guard))));
         let clock = interfaces::AnyClock::new(SimClock::default());
         let (mut dispatcher, _) =
             Dispatcher::new(interfaces::AnyStore::new(store), clock, ManagerTiming::default());
@@ -128,8 +65,8 @@ impl Scene {
         Self { dispatcher, sent }
     }
 
-    async fn flush(&mut self) -> Option<Assignments> {
-        self.dispatcher.flush().await;
+    fn flush(&mut self) -> Option<Assignments> {
+        self.dispatcher.flush();
         std::iter::from_fn(|| self.sent.try_recv().ok()).find_map(|sent| match sent.message {
             Some(Out::Assignments(assignments)) => Some(assignments),
             _ => None,
@@ -140,12 +77,12 @@ impl Scene {
 #[tokio::test]
 async fn an_owed_full_set_schedules_its_own_flush() {
     let mut scene = Scene::failing_once("assignment");
-    assert!(!scene.flush().await.unwrap().full);
+    assert!(!scene.flush().unwrap().full);
     scene.dispatcher.dirty.insert(node_id("a"));
-    assert!(!scene.flush().await.unwrap().full);
+    assert!(!scene.flush().unwrap().full);
 
     assert!(scene.dispatcher.flush.due_at().is_some());
-    let sent = scene.flush().await.unwrap();
+    let sent = scene.flush().unwrap();
     assert_eq!((sent.full, sent.tasks.len()), (true, 2));
     assert_eq!(scene.dispatcher.flush.due_at(), None);
 }
@@ -154,16 +91,16 @@ async fn an_owed_full_set_schedules_its_own_flush() {
 async fn a_failed_update_is_retried_after_a_delay() {
     let mut scene = Scene::failing_once("node-updates");
     let before = scene.dispatcher.clock.monotonic();
-    assert_eq!(scene.flush().await, None);
+    assert_eq!(scene.flush(), None);
 
     assert!(scene.dispatcher.flush.due_at().unwrap().0 >= before.0 + super::RESEND_DELAY.0);
-    assert!(scene.flush().await.unwrap().full);
+    assert!(scene.flush().unwrap().full);
 }
 
 #[tokio::test]
 async fn a_task_is_never_sent_without_its_revision() {
     let mut scene = Scene::failing_once("assignment");
-    let sent = scene.flush().await.unwrap();
+    let sent = scene.flush().unwrap();
     assert_eq!((sent.revisions.len(), sent.tasks.len()), (1, 1));
 }
 
@@ -171,7 +108,7 @@ async fn a_task_is_never_sent_without_its_revision() {
 async fn a_node_confirms_only_the_network_changes_that_it_was_sent() {
     let mut scene = Scene::failing_once("no step");
     let index = scene.dispatcher.view.index() + 1;
-    scene.flush().await;
+    scene.flush();
     scene.dispatcher.networks.sent_index = index;
     assert!(!scene.dispatcher.has_reached(index));
 
@@ -202,11 +139,11 @@ async fn updates_wait_while_many_sessions_are_sending_large_messages() {
     assert!(large.iter_mut().all(|passing| passing.now_or_never().is_none()));
     assert!(pass(100).now_or_never().is_some());
 
-    assert_eq!(scene.flush().await, None);
+    assert_eq!(scene.flush(), None);
     assert!(scene.dispatcher.flush.due_at().is_some());
 
     futures::future::join_all(large).await;
-    assert_eq!(scene.flush().await.unwrap().tasks.len(), 2);
+    assert_eq!(scene.flush().unwrap().tasks.len(), 2);
 }
 
 #[tokio::test]
@@ -215,11 +152,25 @@ async fn a_suspected_node_gets_the_network_changes_when_it_is_heard_again() {
     scene.dispatcher.dirty.clear();
     scene.dispatcher.silence.mark_silent(node_id("a"));
     scene.dispatcher.suspect_down_node(node_id("a"));
-    scene.dispatcher.flush().await;
+    scene.dispatcher.flush();
     assert!(scene.sent.is_empty());
 
     scene.dispatcher.record_contact(node_id("a"));
     assert!(scene.dispatcher.flush.due_at().is_some());
-    scene.dispatcher.flush().await;
+    scene.dispatcher.flush();
     assert!(matches!(scene.sent.try_recv().unwrap().message, Some(Out::NetworkMap(_))));
+}
+
+#[tokio::test]
+async fn a_node_that_stops_reading_keeps_its_session_and_catches_up() {
+    let mut scene = Scene::failing_once("no step");
+    for _ in 0..1_000 {
+        scene.dispatcher.sessions.get_mut(&node_id("a")).unwrap().forget_sent();
+        scene.dispatcher.dirty.insert(node_id("a"));
+        scene.dispatcher.flush();
+    }
+
+    while scene.sent.try_recv().is_ok() {}
+    assert!(scene.dispatcher.flush.due_at().is_some());
+    assert_eq!(scene.flush().unwrap().tasks.len(), 2);
 }

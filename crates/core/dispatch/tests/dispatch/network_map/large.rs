@@ -64,6 +64,22 @@ fn nodes_without_tasks_know_only_the_nodes_with_tasks() {
 }
 
 #[test]
+fn a_first_or_last_task_does_not_resend_the_whole_map() {
+    let (mut world, ingress) = crowded();
+    join(&mut world, FULL_MESH_NODES_MAX);
+    let mut sent = dispatch::SentNetworkMap::default();
+    let mut is_full = |world: &World| {
+        world.network_map.update(&world.view, node_id("a"), &mut sent).unwrap().full
+    };
+    assert!(is_full(&world));
+
+    let task = start_on_ingress(&mut world, ingress, "a", 1);
+    assert!(!is_full(&world));
+    world.report(task, TaskState::Failed);
+    assert!(!is_full(&world));
+}
+
+#[test]
 fn a_join_concerns_only_the_nodes_with_tasks() {
     let (mut world, ingress) = crowded();
     join(&mut world, FULL_MESH_NODES_MAX);
