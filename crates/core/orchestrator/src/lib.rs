@@ -18,6 +18,7 @@ mod lost_nodes;
 mod parallelism;
 mod reap;
 mod reason;
+mod respread;
 mod restart;
 mod scaling;
 mod secret_drivers;

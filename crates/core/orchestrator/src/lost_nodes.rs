@@ -1,13 +1,14 @@
 //! Handles tasks on unreachable nodes, which may well still be running.
 //!
 //! If the node returns before the replacement runs, the old task is kept. Until then the
-//! replacement is only prepared, so that the two never share a volume. Tasks that must never run
-//! twice are handled in `fence`.
+//! replacement is only prepared, so that the two never share a volume. A task that must never
+//! run twice can only return until its isolation timeout has expired, which `fence` works out.
 
-use types::{Task, TaskState, UpdateOrder};
+use types::{Task, TaskState, UpdateOrder, limits};
 
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::drain_config;
+use crate::fence;
 use crate::scaling::is_displaced;
 use crate::slots::SlotView;
 use crate::update::is_up_to_date;
@@ -22,8 +23,35 @@ pub(crate) fn may_return(decision: &ServiceDecision<'_>, task: &Task) -> bool {
         // During an update, the replacement must get to run, since that is how the update is
         // judged.
         && update.is_none_or(|update| !update.state.is_in_progress())
-        && !decision.is_fenced()
+        && (!decision.is_fenced() || can_prepare_beside_fenced(decision, task))
         && !decision.has_fixed_addresses()
+}
+
+/// A job has one task per slot, and an older leader could start the replacement too early.
+fn can_prepare_beside_fenced(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    fence::stopped_by(decision, task).is_some_and(|until| until > decision.now)
+        && !decision.service.spec.mode.is_job()
+        && decision.view.format_level() >= limits::RETURNING_NODES_LEVEL
+}
+
+/// `true` if the task's node is lost, but it gets no replacement yet. Either the leader awaits
+/// the node, or the replacement would stop the task long before it could start itself.
+pub(crate) fn is_left_alone(decision: &mut ServiceDecision<'_>, task: &Task) -> bool {
+    let node = decision.view.node_of(task).filter(|node| node.is_lost() && !node.is_drained());
+    let Some(node) = node else { return false };
+    let fenced_until = fence::stopped_by(decision, task);
+
+    // A fenced task that hasn't started is cancelled at once. Otherwise its node could return and
+    // start it while the entry that releases its replacement is being committed.
+    if fenced_until.is_some() && task.status.state < TaskState::Running {
+        return false;
+    }
+    if node.is_awaited() {
+        return true;
+    }
+
+    let until = fenced_until.filter(|until| *until > decision.now && !may_return(decision, task));
+    until.inspect(|until| decision.plan.wake(*until)).is_some()
 }
 
 /// `true` if the slot's replacement has a predecessor that may return.
@@ -51,6 +79,10 @@ pub(crate) fn may_overlap(decision: &ServiceDecision<'_>) -> bool {
     let spec = &decision.service.spec;
     let configs = [&spec.update, &spec.rollback].into_iter().flatten();
     configs.chain([&drain_config(decision)]).any(|config| config.order == UpdateOrder::StartFirst)
+}
+
+pub(crate) fn is_on_lost_node(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    decision.view.node_of(task).is_some_and(|node| node.is_lost())
 }
 
 /// `true` if the task was running at its last report.

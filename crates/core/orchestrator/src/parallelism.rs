@@ -133,6 +133,10 @@ fn is_being_replaced(
     };
     let state = current.status.state;
     if state == TaskState::Running {
+        // Its status is out of date, and its own replacement is still to come.
+        if crate::lost_nodes::is_on_lost_node(decision, current) {
+            return matches!(slot.key, types::SlotKey::Replica(_));
+        }
         let steady =
             if config.order == UpdateOrder::StartFirst { STEADY_TIME } else { Millis::ZERO };
         // A running replacement keeps its share of the budget until the update delay has passed.

@@ -20,7 +20,7 @@ const RESTARTS_BEFORE_BACKOFF: u32 = 3;
 const PLACEMENT_WAIT: Millis = Millis::from_secs(5);
 /// How long a replacement waits for its predecessor to stop, beyond the stop grace period. Tasks
 /// that must never run twice wait indefinitely.
-const STOP_WAIT_MAX: Millis = Millis::from_secs(60);
+pub(crate) const STOP_WAIT_MAX: Millis = Millis::from_secs(60);
 
 pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>) {
     let Some(current) = slot.current() else { return };
@@ -39,6 +39,9 @@ pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_
         && is_displaced(decision.view, current.node, revision)
         && !volumes::leaves_with_volume(decision, current)
     {
+        if lost_nodes::is_left_alone(decision, current) {
+            return;
+        }
         let name = &decision.service.spec.name;
         let text = format!("{name} task {} leaves its node", current.id);
         let is_replaced = match lost_nodes::may_return(decision, current) {
@@ -144,7 +147,10 @@ fn decide_exited(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended:
         decision.plan.wake(history.resume_at);
         return;
     }
-    let history = count_restart(policy, history, ended, decision.now);
+    let history = match is_exit_of_older_version(decision, ended) {
+        true => RestartHistory { resume_at: decision.now + policy.delay.as_millis(), ..history },
+        false => count_restart(policy, history, ended, decision.now),
+    };
     let waits = history.resume_at > decision.now
         || lost_nodes::predecessor_may_return(decision, slot)
         || secret_drivers::must_wait(decision, slot, ended);
@@ -153,6 +159,13 @@ fn decide_exited(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended:
         decision.plan.wake(history.resume_at);
         decision.set_restart_history(key, Some(history));
     }
+}
+
+/// `true` if the task was outdated, or had exited before the update. Its replacement is then the
+/// first task of the current version, and not a restart.
+fn is_exit_of_older_version(decision: &ServiceDecision<'_>, ended: &Task) -> bool {
+    // Both numbers are log indexes.
+    ended.meta.version < decision.revision.number || !update::is_up_to_date(decision, ended)
 }
 
 /// `true` for a global slot whose node is down.
@@ -234,6 +247,10 @@ fn backoff(delay: Millis, attempts: u32) -> Millis {
 
 /// Lets a waiting replacement run when its time has come and its predecessor has stopped.
 fn decide_release(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
+    if let Some(until) = fence::until(decision, slot).filter(|until| *until > decision.now) {
+        decision.plan.wake(until);
+        return;
+    }
     if current.status.state < TaskState::Ready && lost_nodes::predecessor_may_return(decision, slot)
     {
         return;
@@ -251,6 +268,11 @@ fn decide_release(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
     {
         return;
     }
+    // A predecessor that has returned, but can't stay, is only told to stop by this plan.
+    let is_live = |task: &Task| task.holds_resources() && still_runs(decision, task);
+    if decision.is_fenced() && slot.surplus().any(|task| is_live(task)) {
+        return;
+    }
     let grace = decision.revision.spec.container.stop_grace();
     let since = current.meta.created.max(secret_drivers::stop_began(decision, slot));
     let deadline = since.max(resume_at) + grace + STOP_WAIT_MAX;
@@ -261,15 +283,11 @@ fn decide_release(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
         }
         return;
     }
-    if let Some(until) = fence::until(decision, slot).filter(|until| *until > decision.now) {
-        decision.plan.wake(until);
-        return;
-    }
     decision.desire(current, TaskState::Running);
 }
 
 /// A task on a lost node won't report that it stopped, so nothing waits for it.
-fn still_runs(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+pub(crate) fn still_runs(decision: &ServiceDecision<'_>, task: &Task) -> bool {
     let node = decision.view.node_of(task);
     node.is_some_and(|node| !node.is_lost())
 }

@@ -1,7 +1,8 @@
 //! Decides which slots a service should have: the replica count, or the eligible nodes of a global
 //! service.
 //!
-//! Scaling down removes tasks from the most crowded nodes first.
+//! Scaling down removes tasks from the most crowded nodes first, and follows the service's
+//! placement preferences.
 
 use std::collections::BTreeMap;
 
@@ -75,27 +76,15 @@ fn scale_down<'a>(
     wanted: usize,
 ) -> KeptSlots<'a> {
     let had = live.len();
-    let mut rank: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
-    // The n-th slot of a node: higher is more crowded. Running ones count first, so they stay.
-    let mut order: Vec<(bool, usize, SlotKey, &'a SlotView<'a>)> = Vec::with_capacity(had);
-    let (running, idle): (KeptSlots<'a>, KeptSlots<'a>) =
-        live.into_iter().partition(|s| s.is_running());
-    for slot in running.into_iter().chain(idle) {
-        let nth = rank.entry(slot.current().and_then(|task| task.node)).or_default();
-        *nth += 1;
-        order.push((!slot.is_running(), *nth, slot.key, slot));
-    }
-    order.sort_by_key(|(idle, nth, key, _)| (*idle, *nth, *key));
+    let mut order = order_by_crowding(decision, live);
     let has_data = decision.view.node_with_data_of(decision.service).and_then(|node| {
-        order
-            .iter()
-            .position(|(.., slot)| slot.current().is_some_and(|task| task.node == Some(node)))
+        order.iter().position(|slot| slot.current().is_some_and(|task| task.node == Some(node)))
     });
     if let Some(at) = has_data {
         order[..=at].rotate_right(1);
     }
     let surplus = order.split_off(wanted);
-    for (_, _, _, slot) in &surplus {
+    for slot in &surplus {
         for task in slot.tasks.iter().filter(|task| task.desired < TaskState::Remove) {
             decision.desire(task, TaskState::Remove);
         }
@@ -103,7 +92,38 @@ fn scale_down<'a>(
     }
     let name = &decision.service.spec.name;
     decision.note("scaled-down", format!("{name} {had} -> {wanted}"));
-    order.into_iter().map(|(_, _, _, slot)| slot).collect()
+    order
+}
+
+/// Orders the slots so that they stay evenly spread, however many are removed from the end.
+fn order_by_crowding<'a>(
+    decision: &ServiceDecision<'_>,
+    mut slots: KeptSlots<'a>,
+) -> KeptSlots<'a> {
+    slots.sort_by_key(|slot| !slot.is_running());
+    interleave(&mut slots, |slot| slot.current().and_then(|task| task.node));
+
+    // The first preference matters most, so it is applied last.
+    let preferences = &decision.revision.spec.placement.spread;
+    for depth in (1..=preferences.len()).rev() {
+        interleave(&mut slots, |slot| {
+            let node = decision.view.node(slot.current()?.node?)?;
+            Some(Vec::from_iter(scheduler::spread_path(node, &preferences[..depth])))
+        });
+    }
+    slots
+}
+
+/// Takes one slot from each group in turn. Slots that don't run stay at the end.
+fn interleave<G: Ord>(slots: &mut KeptSlots<'_>, group_of: impl Fn(&SlotView<'_>) -> G) {
+    let mut sizes: BTreeMap<G, usize> = BTreeMap::new();
+    let mut turns = BTreeMap::new();
+    for slot in slots.iter() {
+        let size = sizes.entry(group_of(slot)).or_default();
+        *size += 1;
+        turns.insert(slot.key, *size);
+    }
+    slots.sort_by_cached_key(|slot| (!slot.is_running(), turns[&slot.key], slot.key));
 }
 
 fn decide_global<'a>(decision: &mut ServiceDecision<'_>, live: KeptSlots<'a>) -> KeptSlots<'a> {

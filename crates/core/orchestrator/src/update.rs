@@ -12,10 +12,10 @@ use types::{
 };
 
 use crate::decision::{KeptSlots, ServiceDecision};
-use crate::lost_nodes;
 use crate::parallelism::{ReplacementBudget, active_config};
 use crate::reason::slot_text;
 use crate::slots::SlotView;
+use crate::{lost_nodes, respread};
 
 pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
     let known = decision.service.update.clone();
@@ -54,6 +54,9 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
         return;
     }
     if dirty.is_empty() {
+        if failures.is_empty() && respread::decide_move(decision, kept, &config) {
+            return;
+        }
         decide_completion(decision, kept, with_waiting_note(status, None), &config, failures.len());
         return;
     }
@@ -120,7 +123,7 @@ fn decide_completion(
     for task in kept.iter().filter_map(|slot| slot.current()) {
         let watched = task.status.at + monitor;
         let is_new = task.meta.created >= status.started;
-        if task.status.state != TaskState::Running {
+        if task.status.state != TaskState::Running || lost_nodes::is_on_lost_node(decision, task) {
             continue;
         }
         if is_new && watched > decision.now {

@@ -1,4 +1,4 @@
-//! Runs the scheduler's filters for one node, without placing anything.
+//! Runs the scheduler's filters without placing anything.
 //!
 //! Standbys and the targets of moves are chosen with this, so that a volume does not end up on a
 //! node where its task cannot run.
@@ -67,6 +67,13 @@ pub fn check_fit(
         amounts.take(revision, 0);
     }
     Ok(())
+}
+
+/// Says why no node can run this revision, however few tasks it has. Returns `None` if one can.
+#[must_use]
+pub fn why_no_node_fits(view: &Snapshot, revision: &Revision) -> Option<String> {
+    let allowed = FilterCache::default().allowed_nodes(view, &NodeTable::new(view), revision, &[]);
+    (allowed.count == 0).then(|| allowed.misses.text())
 }
 
 /// `true` if a node with `own` tasks of the service may not get another.

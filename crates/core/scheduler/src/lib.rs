@@ -12,6 +12,7 @@ mod place;
 mod ports;
 mod prefetch;
 mod reason;
+mod replacements;
 mod secret_drivers;
 mod volumes;
 
@@ -26,9 +27,11 @@ use state::{
 use types::{NodeId, Revision, Service, ServiceId, TaskId};
 
 use filter::{AllowedNodes, FilterCache, FilterMisses};
-pub use fit::{FailedFilter, check_fit};
+pub use fit::{FailedFilter, check_fit, why_no_node_fits};
 use generic_resources::GenericResourceUsage;
 use nodes::NodeTable;
+pub use place::crowding::crowded_task;
+pub use place::spread_path;
 use ports::HostPorts;
 use prefetch::Prefetcher;
 

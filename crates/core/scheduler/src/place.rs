@@ -3,7 +3,10 @@
 //! Nodes are ranked by: no earlier failure of this revision, soft constraints, fewest tasks of the
 //! service, image present, fewest tasks overall. Placement preferences spread tasks over label
 //! values first. The ranking is updated after every placement. A node with a full disk only gets
-//! the tasks that fit nowhere else.
+//! the tasks that fit nowhere else. A task that an update is replacing doesn't count as one of the
+//! service's.
+
+pub(crate) mod crowding;
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -14,6 +17,7 @@ use types::{Labels, NodeId, TaskId, TaskState};
 
 use crate::filter::{AllowedNodes, FilterCache, FilterMisses};
 use crate::nodes::{NodeTable, value_at};
+use crate::replacements::{Replacements, count_by_node};
 use crate::{ScarceResources, TaskGroup};
 
 /// A node's rank, packed so that one integer comparison orders nodes; the lowest wins. From the
@@ -134,23 +138,29 @@ fn spread_over(
     {
         return None;
     }
-    let mut tree = build_tree(view, group, nodes, allowed, &images.has, pairs);
+
+    let planned = just_placed(view, group, pairs);
+    let replacements = Replacements::find(view, group, planned);
+    let mut tree = build_tree(view, group, nodes, allowed, &images.has, &replacements, planned);
+    let first = pairs.len();
     let mut misses = allowed.misses.clone();
-    for (done, task) in group.tasks.iter().enumerate() {
+    for task in group.tasks {
         let fits = |rank: Rank| {
             let taken = (&mut *ports, &mut *amounts);
-            fits(group, nodes, rank, &mut misses)
+            fits(group, nodes, &replacements, rank, &mut misses)
                 && has_scarce_resources(view, group, nodes, taken, rank.node_index(), &mut misses)
         };
-        let Some(at) = tree.place(fits) else {
-            return Some((group.tasks.len() - done, misses));
-        };
+        let Some(at) = tree.place(fits) else { break };
         nodes.place(at, &spec.resources.reservations);
         ports.take(group.revision, at);
         amounts.take(group.revision, at);
         pairs.push((*task, nodes.list[at].node.id));
     }
-    None
+
+    let placed = &mut pairs[first..];
+    replacements.keep_slots_in_place(placed);
+    let left = group.tasks.len() - placed.len();
+    (left > 0).then_some((left, misses))
 }
 
 /// Builds the preference tree from the allowed nodes.
@@ -160,16 +170,19 @@ fn build_tree(
     nodes: &NodeTable<'_>,
     allowed: &AllowedNodes,
     has_image: &[bool],
-    pairs: &[(TaskId, NodeId)],
+    replacements: &Replacements,
+    planned: &[(TaskId, NodeId)],
 ) -> SpreadTree {
     let descriptors = &group.revision.spec.placement.spread;
     let mut placed = view.placed(group.service.id).peekable();
     let has_failed = failed_nodes(view, group);
-    let just_placed = just_placed(view, group, pairs);
+    let just_placed = count_by_node(planned.iter().map(|(_, node)| *node));
+    let vacated = count_by_node(replacements.vacated_nodes());
     let mut tree = SpreadTree::new(descriptors.len(), allowed.count);
     for (at, candidate) in nodes.list.iter().enumerate() {
         let own = value_at(&mut placed, candidate.node.id).unwrap_or(0)
-            + just_placed.get(&candidate.node.id).copied().unwrap_or(0);
+            + just_placed.get(&candidate.node.id).copied().unwrap_or(0)
+            - replacements.superseded_on(candidate.node.id);
         if !allowed.nodes[at] {
             continue;
         }
@@ -177,42 +190,42 @@ fn build_tree(
         let number = u32::try_from(at).unwrap_or(u32::MAX);
         let disliked = allowed.soft_misses[at];
         let rank = Rank::new(has_failed, disliked, own, !has_image[at], candidate.tasks, number);
-        tree.add(path_of(candidate.node, descriptors), rank);
+        let vacated = vacated.get(&candidate.node.id).copied().unwrap_or(0);
+        tree.add(spread_path(candidate.node, descriptors), rank, vacated);
     }
     tree.order();
     tree
 }
 
-/// Counts, for each node, the tasks that this plan has placed of the same service with another
-/// template: they follow one another in the queue.
-fn just_placed(
+/// The tasks of the same service that this plan has placed: they follow one another in the queue.
+fn just_placed<'a>(
     view: &Snapshot,
     group: &TaskGroup<'_>,
-    pairs: &[(TaskId, NodeId)],
-) -> BTreeMap<NodeId, u32> {
+    pairs: &'a [(TaskId, NodeId)],
+) -> &'a [(TaskId, NodeId)] {
     let is_own = |(task, _): &&(TaskId, NodeId)| {
         view.task(*task).is_some_and(|task| task.service == group.service.id)
     };
-    let mut counts = BTreeMap::new();
-    for (_, node) in pairs.iter().rev().take_while(is_own) {
-        *counts.entry(*node).or_default() += 1;
-    }
-    counts
+    &pairs[pairs.len() - pairs.iter().rev().take_while(is_own).count()..]
 }
 
 /// A node that is full is counted under the filter it fails, and not considered again.
 fn fits(
     group: &TaskGroup<'_>,
     nodes: &NodeTable<'_>,
+    replacements: &Replacements,
     rank: Rank,
     misses: &mut FilterMisses,
 ) -> bool {
     let spec = &group.revision.spec;
-    if !nodes.list[rank.node_index()].has_room(&spec.resources.reservations) {
+    let candidate = &nodes.list[rank.node_index()];
+    if !candidate.has_room(&spec.resources.reservations) {
         misses.resources += 1;
         return false;
     }
-    if crate::fit::is_full(group.revision, rank.service_tasks()) {
+
+    let own = rank.service_tasks() + replacements.superseded_on(candidate.node.id);
+    if crate::fit::is_full(group.revision, own) {
         misses.max_replicas += 1;
         return false;
     }
@@ -275,7 +288,7 @@ fn failed_nodes(view: &Snapshot, group: &TaskGroup<'_>) -> BTreeSet<NodeId> {
 }
 
 /// The values of the labels that are spread over, in order.
-fn path_of<'a>(
+pub fn spread_path<'a>(
     node: &'a types::Node,
     descriptors: &'a [String],
 ) -> impl Iterator<Item = &'a str> + 'a {
@@ -306,11 +319,22 @@ struct SpreadTree {
 struct Branch {
     /// Tasks of the service below.
     tasks: u64,
+    /// Slots that were below, and wait for their next node.
+    vacated: u32,
     children: BTreeMap<String, usize>,
     /// The children that still have nodes, the one with the fewest tasks first.
-    by_task_count: BinaryHeap<Reverse<(u64, usize)>>,
+    by_task_count: BinaryHeap<Reverse<BranchRank>>,
     /// A leaf's nodes.
     nodes: BinaryHeap<Reverse<Rank>>,
+}
+
+/// A branch's rank among its siblings; the lowest wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct BranchRank {
+    tasks: u64,
+    /// In a tie, a slot stays in its branch. Leaving could make the nodes in that branch uneven.
+    tasks_before: Reverse<u64>,
+    index: usize,
 }
 
 impl SpreadTree {
@@ -320,7 +344,7 @@ impl SpreadTree {
         Self { depth, branches: vec![root] }
     }
 
-    fn add<'a>(&mut self, path: impl Iterator<Item = &'a str>, rank: Rank) {
+    fn add<'a>(&mut self, path: impl Iterator<Item = &'a str>, rank: Rank, vacated: u32) {
         let mut at = 0;
         for value in path {
             self.branches[at].tasks += u64::from(rank.service_tasks());
@@ -333,6 +357,7 @@ impl SpreadTree {
                     child
                 }
             };
+            self.branches[at].vacated += vacated;
         }
         self.branches[at].tasks += u64::from(rank.service_tasks());
         self.branches[at].nodes.push(Reverse(rank));
@@ -342,7 +367,11 @@ impl SpreadTree {
     fn order(&mut self) {
         for at in 0..self.branches.len() {
             let children = self.branches[at].children.values();
-            let counted = children.map(|child| Reverse((self.branches[*child].tasks, *child)));
+            let counted = children.map(|&index| {
+                let Branch { tasks, vacated, .. } = self.branches[index];
+                let tasks_before = Reverse(tasks + u64::from(vacated));
+                Reverse(BranchRank { tasks, tasks_before, index })
+            });
             self.branches[at].by_task_count = counted.collect();
         }
     }
@@ -362,9 +391,10 @@ impl SpreadTree {
         if level == self.depth {
             return place_on_first(&mut self.branches[at].nodes, fits);
         }
-        while let Some(Reverse((tasks, child))) = self.branches[at].by_task_count.pop() {
-            if let Some(node) = self.place_below(child, level + 1, fits) {
-                self.branches[at].by_task_count.push(Reverse((tasks + 1, child)));
+        while let Some(Reverse(mut child)) = self.branches[at].by_task_count.pop() {
+            if let Some(node) = self.place_below(child.index, level + 1, fits) {
+                child.tasks += 1;
+                self.branches[at].by_task_count.push(Reverse(child));
                 return Some(node);
             }
         }

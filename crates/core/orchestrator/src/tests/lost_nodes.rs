@@ -74,7 +74,6 @@ fn a_lost_task_that_may_not_continue_is_stopped_at_once() {
         ("@a running", "@a starting"),
         ("a down", "a down drain=60s"),
         ("@a running", "@a running rev=old"),
-        ("replicas=1", "replicas=1 isolation-stop=60s"),
     ] {
         let text = match to.contains("rev=old") {
             true => text.replace("task web.1 @a", "change web image=other\ntask web.1 @a"),
@@ -95,4 +94,67 @@ fn a_replacement_that_fails_is_tried_again_after_its_delay() {
     check(&text, again);
     // This also holds for a drained node, where the older task keeps serving meanwhile.
     check(&text.replace("a down", "a ready drain=60s"), again);
+}
+
+fn fenced(text: &str) -> String {
+    text.replace("replicas=1", "replicas=1 isolation-stop=60s")
+}
+
+#[test]
+fn a_fenced_task_may_return_until_its_replacement_is_released() {
+    let prepared = "task web.1 @b ready desired=ready age=20s";
+    assert_eq!(stopped(&fenced(&lost(""))), []);
+    check(&fenced(&lost(prepared)), "wake 12:00:53");
+    assert_eq!(stopped(&fenced(&back(prepared))), [TaskState::Ready]);
+
+    let expired = fenced(&lost(prepared)).replace("since=20s", "since=73s");
+    check(&expired, "running web.1\nshutdown web.1");
+}
+
+#[test]
+fn a_fenced_task_that_returns_to_a_drained_node_stops_before_its_replacement_starts() {
+    let text = fenced(&back("task web.1 @b ready desired=ready age=20s"));
+    let text = text.replace("a ready", "a ready drain=60s");
+    assert_eq!(stopped(&text), [TaskState::Running]);
+    check(&text, "shutdown web.1");
+}
+
+#[test]
+fn a_fenced_task_that_cannot_have_a_prepared_replacement_is_left_alone() {
+    for more in ["level 5", "update web updating since=11:59:30"] {
+        let text = fenced(&lost(more));
+        assert_eq!(stopped(&text), [], "{more}");
+        assert_eq!(stopped(&text.replace("since=20s", "since=73s")), [TaskState::Running]);
+    }
+}
+
+#[test]
+fn the_tasks_of_an_awaited_node_are_replaced_only_if_it_is_drained() {
+    check(&lost("").replace("a down", "a down awaited"), "");
+    let drained = lost("").replace("a down", "a down awaited drain=60s");
+    assert_eq!(stopped(&drained), [TaskState::Running]);
+}
+
+#[test]
+fn an_update_does_not_count_on_a_task_of_an_awaited_node() {
+    let updating = "update web updating since=11:59:30";
+    check(&lost(updating).replace("a down", "a down awaited"), "");
+
+    let halfway = format!(
+        "now 12:00:00
+         node a down awaited
+         node b ready
+         service web replicas=2
+         change web image=other
+         task web.1 @a running age=25s
+         task web.2 @b running rev=old age=3600s
+         {updating}"
+    );
+    let replacements = |text: &str| {
+        let fixture = fixture(text);
+        let sets = plan(&fixture.view, fixture.now).change_sets;
+        sets.iter().flat_map(|it| &it.changes).any(|it| matches!(it, Change::CreateTasks { .. }))
+    };
+    assert!(!replacements(&halfway));
+    assert!(replacements(&halfway.replace("down awaited", "ready")));
 }

@@ -35,12 +35,13 @@ impl Scene {
 
     /// `rest` continues the fixture from the line of `web`.
     pub(super) fn with(rest: &str, labels: &[(&str, &str)]) -> Self {
+        // All replicas are put on `a`. Without the preference, an update would try to spread them.
         let fixture = fixture(&format!(
             "now 12:00:00
              node a ready
              node b ready
              service migrate job=1/1 restart=none
-             service web image=v1 {rest}"
+             service web image=v1 constraint=soft:node.hostname==a {rest}"
         ));
         let ids = IdGenerator::new(7);
         let mut scene = Self {

@@ -1,0 +1,110 @@
+//! Finds the tasks that an update is replacing, so that each slot counts once when a service is
+//! spread.
+//!
+//! Such a task still uses its node's resources and counts toward the limit of replicas per node.
+
+use std::collections::BTreeMap;
+
+use state::Snapshot;
+use types::{NodeId, Slot, Task, TaskId};
+
+use crate::TaskGroup;
+
+#[derive(Default)]
+pub(crate) struct Replacements {
+    /// The number of active tasks on each node whose slot another task is taking over.
+    superseded: BTreeMap<NodeId, u32>,
+    /// The node that the slot of each unplaced task was on.
+    origins: BTreeMap<TaskId, NodeId>,
+}
+
+impl Replacements {
+    /// `planned` has the tasks of the service that this plan has placed so far.
+    pub(crate) fn find(
+        view: &Snapshot,
+        group: &TaskGroup<'_>,
+        planned: &[(TaskId, NodeId)],
+    ) -> Self {
+        let mut found = Self::default();
+        let hold = group.service.hold();
+        let state = group.service.update.as_ref().map(|update| update.state);
+        // Scaling a large service must not pay for reading all of its tasks.
+        if hold.is_none() && !state.is_some_and(|it| it.is_in_progress() || it.is_paused()) {
+            return found;
+        }
+
+        let mut slots: BTreeMap<u32, Vec<&Task>> = BTreeMap::new();
+        for task in view.tasks_of_service(group.service.id) {
+            if let Slot::Replica(number) = task.slot
+                && !task.status.has_failed()
+                && !view.is_pre_deploy(task)
+            {
+                slots.entry(number).or_default().push(task);
+            }
+        }
+
+        let planned: BTreeMap<TaskId, NodeId> = planned.iter().copied().collect();
+        let node_of = |task: &Task| task.node.or_else(|| planned.get(&task.id).copied());
+        // Either set of a held update may be the one that stays, so each is spread as if it were.
+        let is_in_set = |task: &Task| {
+            hold.is_none_or(|it| it.is_stable(task.revision) == it.is_stable(group.revision.number))
+        };
+        for mut tasks in slots.into_values() {
+            tasks.sort_by_key(|it| (it.is_active(), is_in_set(it), it.meta.spec_version, it.id));
+            let Some(successor) = tasks.pop().filter(|task| task.is_active()) else { continue };
+
+            for node in tasks.iter().filter(|it| it.is_active()).filter_map(|it| node_of(it)) {
+                *found.superseded.entry(node).or_default() += 1;
+            }
+            if node_of(successor).is_none()
+                && let Some(origin) = tasks.into_iter().rev().find_map(node_of)
+            {
+                found.origins.insert(successor.id, origin);
+            }
+        }
+        found
+    }
+
+    pub(crate) fn superseded_on(&self, node: NodeId) -> u32 {
+        self.superseded.get(&node).copied().unwrap_or(0)
+    }
+
+    /// The previous node of each slot that waits for a new one.
+    pub(crate) fn vacated_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.origins.values().copied()
+    }
+
+    /// Exchanges the chosen nodes so that as many slots as possible stay where they are. If two
+    /// slots traded nodes and only one new task started, both would be left on the same node.
+    pub(crate) fn keep_slots_in_place(&self, pairs: &mut [(TaskId, NodeId)]) {
+        if self.origins.is_empty() {
+            return;
+        }
+
+        let mut places = count_by_node(pairs.iter().map(|(_, node)| *node));
+        let mut moving = Vec::new();
+        for (task, node) in pairs {
+            if let Some(origin) = self.origins.get(task)
+                && let Some(left) = places.get_mut(origin).filter(|left| **left > 0)
+            {
+                *left -= 1;
+                *node = *origin;
+            } else {
+                moving.push(node);
+            }
+        }
+
+        let left = places.into_iter().flat_map(|(node, count)| (0..count).map(move |_| node));
+        for (node, place) in moving.into_iter().zip(left) {
+            *node = place;
+        }
+    }
+}
+
+pub(crate) fn count_by_node(nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, u32> {
+    let mut counts = BTreeMap::new();
+    for node in nodes {
+        *counts.entry(node).or_default() += 1;
+    }
+    counts
+}
