@@ -8,8 +8,8 @@ use types::{ErrorCode, Fault, Node, NodeId};
 use crate::{ClusterFacts, HostState, Job, LOCK_TIME, Phase, Plan, Run, SkipReason, Upload, drain};
 
 /// The first release that opens each format level.
-pub(crate) const FIRST_RELEASES: [(u32, [u32; 3]); 3] =
-    [(3, [0, 2, 0]), (4, [0, 2, 0]), (5, [0, 3, 0])];
+pub(crate) const FIRST_RELEASES: [(u32, [u32; 3]); 4] =
+    [(3, [0, 2, 0]), (4, [0, 2, 0]), (5, [0, 3, 0]), (6, [0, 4, 0])];
 
 /// The responses of the nodes that were reachable.
 pub type Inventory = BTreeMap<NodeId, HostState>;
@@ -123,7 +123,7 @@ fn check_pending_restarts(facts: &ClusterFacts, hosts: &Inventory, run: &Run) ->
                 ("still running an installer", "run `systemctl stop shoal-upgrade` on it")
             }
             Some(host) if host.is_rebooting && !is_retry => {
-                ("about to reboot", "reboot only that node, or restart its daemon")
+                ("about to reboot", "reboot only that node")
             }
             _ => continue,
         };

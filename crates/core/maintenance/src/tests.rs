@@ -398,10 +398,10 @@ fn a_pending_restart_blocks_later_runs_but_not_its_own() {
 fn an_installed_file_with_a_newer_name_is_not_up_to_date() {
     let facts = cluster(1, "");
     let idle = host("old", AttemptState::NotStarted);
-    let state = HostState { version: "0.3.0".into(), installed: Some("ab".into()), ..idle };
+    let state = HostState { version: "1.0.0".into(), installed: Some("ab".into()), ..idle };
     let hosts: Inventory = facts.view.nodes().map(|it| (it.id, state.clone())).collect();
 
-    for (version, expected) in [("0.3.0", Phase::NotNeeded), ("0.4.0", Phase::Waiting)] {
+    for (version, expected) in [("1.0.0", Phase::NotNeeded), ("1.1.0", Phase::Waiting)] {
         let job = upgrade(&format!("shoal_{version}_amd64.deb"));
         let (run, _) = decide_plan(&facts, &hosts, job, String::new(), "one".into()).unwrap();
         assert_eq!(run.nodes[&node_id("b").to_string()], expected);

@@ -1,8 +1,8 @@
 //! A node's part in rolling upgrades and reboots: it receives a package, installs it, or reboots.
 //!
 //! The daemon that starts an installer is not the one that reports the result, so the state is in
-//! files: `package/DIGEST.EXT`, `attempt/ID` with its `.log`, `.status` and `.retried`, and
-//! `installed`.
+//! files: `package/DIGEST.EXT`, `attempt/ID` with its `.log`, `.status` and `.retried`,
+//! `installed` and `rebooting`.
 
 mod systemd;
 
@@ -51,7 +51,12 @@ pub struct HostMaintenance {
 impl HostMaintenance {
     #[must_use]
     pub fn new(options: HostOptions) -> Self {
-        Self { options, changing: Mutex::default(), rebooting: Mutex::default() }
+        // The record of an earlier boot is that of a reboot that has happened.
+        let record = std::fs::read_to_string(options.dir.join("rebooting")).unwrap_or_default();
+        let pending = record.split_once(' ').filter(|(boot, _)| *boot == options.boot_id.trim());
+        let rebooting = Mutex::new(pending.map(|(_, attempt)| attempt.to_owned()));
+
+        Self { options, changing: Mutex::default(), rebooting }
     }
 
     /// `attempt` may be empty. Checking whether a reboot is required can take seconds.
@@ -154,6 +159,10 @@ impl HostMaintenance {
         if boot_id == self.options.boot_id.trim() && rebooting.as_deref() != Some(attempt) {
             self.unit().await?.reboot().await.map_err(fault)?;
             *rebooting = Some(attempt.to_owned());
+
+            // The host is going down even if its disk is full, so this must not report a failure.
+            let _ = safefs::create_private_dir(&self.options.dir);
+            let _ = fs::write(self.path("rebooting"), format!("{boot_id} {attempt}")).await;
         }
         Ok(())
     }

@@ -14,6 +14,22 @@ const INSTALLER_UNIT: &str = "shoal-upgrade.service";
 /// Less than the time that the leader waits for a node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// Installs the package `$1`, and waits up to 300 s for other installations, as apt-get does.
+///
+/// Without a terminal, rpm doesn't wait for its lock, and only its message tells that failure from
+/// others. rpm 6 requires a signature by default, but releases are verified by their digest.
+const RPM_INSTALLER: &str = r#"tries=0
+while [ $((tries += 1)) -le 300 ]; do
+    LC_ALL=C rpm --upgrade --replacepkgs --replacefiles --oldpackage \
+        --define '_pkgverify_level digest' "$1" >"$0.out" 2>&1
+    status=$?
+    [ "$status" != 0 ] && grep -q "can't create transaction lock" "$0.out" || break
+    sleep 1
+done
+cat "$0.out"
+exit "$status"
+"#;
+
 /// Proof that this process is the host's `shoal.service`. Every action needs it, so a daemon that
 /// was started by hand or by a test never changes its host.
 pub(crate) struct OwnUnit {
@@ -66,7 +82,10 @@ impl OwnUnit {
             let status = run(Command::new("dpkg-query").args(query)).await?;
             command.args(deb_installer(&status).split(' '));
         } else {
-            command.args(["rpm", "--upgrade", "--replacepkgs", "--replacefiles", "--oldpackage"]);
+            // systemd would expand the variables of a script on the command line.
+            let script = wrapper.with_extension("sh");
+            tokio::fs::write(&script, RPM_INSTALLER).await?;
+            command.arg("/bin/sh").arg(script);
         }
         run(command.arg(package)).await.map(drop)
     }
@@ -93,16 +112,24 @@ pub(crate) async fn is_installing() -> io::Result<bool> {
 
 /// Red Hat's distributions have a program for this. Debian's and SUSE's create a file.
 pub(crate) async fn needs_reboot() -> io::Result<bool> {
-    match output(Command::new("needs-restarting").arg("-r")).await {
-        // A check that fails must not leave a host on a vulnerable kernel.
-        Ok(result) => Ok(!result.status.success()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Ok(["/run/reboot-required", "/run/reboot-needed"]
-                .iter()
-                .any(|it| Path::new(it).exists()))
+    // This program is part of the optional yum-utils.
+    let mut standalone = Command::new("needs-restarting");
+    standalone.arg("-r");
+    // dnf 5 would first download the repositories' metadata, which can outlast the timeout.
+    let mut dnf = Command::new("dnf");
+    dnf.args(["needs-restarting", "-r", "--disablerepo=*"]);
+
+    let has_file =
+        ["/run/reboot-required", "/run/reboot-needed"].iter().any(|it| Path::new(it).exists());
+    for mut check in [standalone, dnf] {
+        match output(&mut check).await {
+            // A check that fails must not leave a host on a vulnerable kernel.
+            Ok(result) => return Ok(has_file || !result.status.success()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
         }
-        Err(error) => Err(error),
     }
+    Ok(has_file)
 }
 
 async fn property(unit: &str, name: &str) -> io::Result<String> {
