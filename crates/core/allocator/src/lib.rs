@@ -19,7 +19,7 @@ use state::{
 use types::{NetworkDriver, NetworkId, NodeId, Service, ServiceId};
 
 pub use connect::{ConnectOutcome, allocate_external_endpoint, connect};
-pub use network::resolve_size_requests;
+pub use network::{check_new_network, resolve_size_requests};
 
 /// Node numbers fit 24 bits: they become part of addresses.
 const NODE_NUMBER_MAX: u32 = (1 << 24) - 2;

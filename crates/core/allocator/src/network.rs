@@ -9,8 +9,8 @@ use base::Timestamp;
 use ipnet::{IpNet, Ipv4Net};
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Quarantined, Snapshot};
 use types::{
-    Cluster, Fault, IpFamily, Network, NetworkDriver, NetworkId, NetworkSpec, POOL_DEFAULT,
-    POOL_MASK, Subnet, limits,
+    Cluster, ErrorCode, Fault, IpFamily, Network, NetworkDriver, NetworkId, NetworkSpec,
+    POOL_DEFAULT, POOL_MASK, Subnet, limits,
 };
 
 /// The standard prefix length of a link (RFC 4291, section 2.5.4).
@@ -40,7 +40,7 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: NetworkId) -> Plan {
         if subnets.len() > before {
             continue;
         }
-        match next_free_subnet(view, network, family, &subnets) {
+        match next_free_subnet(view, family, &subnets) {
             Some(subnet) => subnets.push(subnet),
             None => {
                 let text =
@@ -50,7 +50,7 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: NetworkId) -> Plan {
             }
         }
     }
-    let change = Change::AllocateNetwork { id, vni, mtu: mtu(view, network), subnets };
+    let change = Change::AllocateNetwork { id, vni, mtu: mtu(view, &network.spec), subnets };
     plan.change_sets.push(ChangeSet::one(ChangeAuthor::Allocator, change));
     plan
 }
@@ -63,7 +63,7 @@ pub(crate) fn extend(view: &Snapshot, network: &Network, family: IpFamily) -> Op
         return None;
     }
     let mut subnets = network.subnets.clone();
-    subnets.push(next_free_subnet(view, network, family, &[])?);
+    subnets.push(next_free_subnet(view, family, &network.subnets)?);
     let Network { id, vni, mtu, .. } = *network;
     let change = Change::AllocateNetwork { id, vni, mtu, subnets };
     Some(ChangeSet::one(ChangeAuthor::Allocator, change))
@@ -81,32 +81,56 @@ fn free_vni(view: &Snapshot, now: Timestamp, cluster: &Cluster) -> Option<u32> {
     (next..=max).chain(min..next).find(free)
 }
 
-fn mtu(view: &Snapshot, network: &Network) -> u32 {
-    if let Some(requested) = network.spec.mtu() {
+fn mtu(view: &Snapshot, spec: &NetworkSpec) -> u32 {
+    if let Some(requested) = spec.mtu() {
         return requested;
     }
     let known = view.nodes().map(|node| node.description.data_path.mtu).filter(|mtu| *mtu != 0);
     let is_v6 = view
         .nodes()
         .any(|node| node.description.data_path.address.is_some_and(|address| address.is_ipv6()));
-    let overhead = network.spec.overhead(if is_v6 { IpFamily::V6 } else { IpFamily::V4 });
+    let overhead = spec.overhead(if is_v6 { IpFamily::V6 } else { IpFamily::V4 });
     known.min().unwrap_or(MTU_DEFAULT).saturating_sub(overhead)
 }
 
 /// The first subnet in the cluster's pools that no network uses and no node has a route to.
-fn next_free_subnet(
-    view: &Snapshot,
-    network: &Network,
-    family: IpFamily,
-    chosen: &[Subnet],
-) -> Option<Subnet> {
+fn next_free_subnet(view: &Snapshot, family: IpFamily, chosen: &[Subnet]) -> Option<Subnet> {
     let cluster = view.cluster()?;
-    let taken = UsedRanges::of(view, network.subnets.iter().chain(chosen).map(|it| it.net));
+    let taken = UsedRanges::of(view, chosen.iter().map(|it| it.net));
     let net = match family {
         IpFamily::V4 => pools(cluster).find_map(|(pool, length)| taken.free(pool.into(), length)),
         IpFamily::V6 => taken.free(cluster.ula_prefix?.into(), PREFIX_V6),
     };
     net.map(|net| Subnet::new(net, None, None))
+}
+
+/// Rejects a new overlay that couldn't carry traffic, because the cluster has no subnet left for it
+/// or its MTU would be too small for IPv6.
+pub fn check_new_network(view: &Snapshot, spec: &NetworkSpec) -> Result<(), Fault> {
+    if spec.driver != NetworkDriver::Overlay {
+        return Ok(());
+    }
+
+    // The ingress network is dual-stack without being asked, and must exist for IPv4's sake.
+    let mtu = mtu(view, spec);
+    if spec.has_family(IpFamily::V6) && !spec.ingress && mtu < limits::MTU_V6_MIN {
+        let missing = limits::MTU_V6_MIN - mtu;
+        let message = format!(
+            "IPv6 needs an MTU of {}, but the smallest link among the nodes leaves only {mtu}",
+            limits::MTU_V6_MIN
+        );
+        let hint = format!("leave out --ipv6, or raise that link's MTU by {missing}");
+        return Err(Fault::invalid("--ipv6", message).hint(hint));
+    }
+
+    let is_automatic = spec.has_family(IpFamily::V4)
+        && spec.pools_of(IpFamily::V4).all(|pool| pool.subnet.is_none());
+    if is_automatic && next_free_subnet(view, IpFamily::V4, &[]).is_none() {
+        let message = "no IPv4 subnet is left in the cluster's address pools";
+        return Err(Fault::new(ErrorCode::FailedPrecondition, message)
+            .hint("specify one with --subnet, or remove an unused network"));
+    }
+    Ok(())
 }
 
 /// Replaces each subnet such as `0.0.0.0/26` with a free one of that size from the cluster's pools.

@@ -15,6 +15,7 @@ pub mod key_rotation;
 mod local_networks;
 mod lost_endpoints;
 mod mesh;
+mod mtu;
 mod network_map;
 mod node_addresses;
 mod overlay;
@@ -31,10 +32,11 @@ pub use balance::{CLASSES, SlotChange, class_of, rearrange};
 pub use element_keys::ElementBytes;
 pub use ipv4_only::ipv4_route;
 pub use local_networks::{BridgePolicy, UsedSubnets, choose_subnets};
-pub use mesh::{FAR_RETURN_TABLE, MeshSubnets, RETURN_TABLE};
+pub use mesh::{FAR_RETURN_TABLE, HOST_TABLE, MeshSubnets, RETURN_TABLE};
+pub use mtu::{device_mtu, route_mtu};
 pub use node_addresses::{
-    FAR_MARK, GATEWAY_MAC, HOST_MAC, MARK, MARK_MASK, MESH_MAC, RETURN_HOP, RETURN_MAC, far_mac,
-    link_v4, link_v6, mark_of, node_mac, number_of, task_mac, tunnel_v4, vxlan_for,
+    FAR_MARK, GATEWAY_MAC, HOST_MAC, HOST_MARK, MARK, MARK_MASK, MESH_MAC, RETURN_HOP, RETURN_MAC,
+    far_mac, link_v4, link_v6, mark_of, node_mac, number_of, task_mac, tunnel_v4, vxlan_for,
 };
 pub use overlay::MAIN_TABLE;
 pub use planner::{
@@ -107,7 +109,7 @@ pub mod set {
     /// Maps an address and port of the node to a single container.
     pub const HELD4: &str = "held4";
     pub const HELD6: &str = "held6";
-    /// The mesh ports that are published on only some addresses.
+    /// The ports that not every node address serves alike, and the local addresses that have them.
     pub const NARROW: &str = "narrow";
     pub const OPEN4: &str = "open4";
     pub const OPEN6: &str = "open6";

@@ -187,8 +187,12 @@ impl NetworkPlanner {
     /// Blocks containers on bridges from everything that containers on the mesh must not reach.
     pub(crate) fn guard_bridges(&mut self, all: &mut NamespaceChanges) {
         let changes = all.entry(NamespaceId::Host).or_default();
+        let mut peers = self.ingress.iter().flat_map(|table| table.peers.values());
+        let has_ipv6_peers = peers.any(|peer| peer.address.is_ipv6());
         for set in GUARD_SETS {
-            let elements = match self.bridges.is_empty() {
+            // The host also needs these to protect the path MTU between nodes.
+            let is_needed = set == set::NODES6 && has_ipv6_peers;
+            let elements = match self.bridges.is_empty() && !is_needed {
                 true => Elements::new(),
                 false => self.mesh.fabric.desired.elements.get(set).cloned().unwrap_or_default(),
             };

@@ -32,6 +32,7 @@ type Port = (PortProtocol, u16);
 #[derive(Clone, Debug)]
 pub(crate) struct MeshPlan {
     pub(crate) fabric: NetworkPlan,
+    links: MeshSubnets,
     /// Ports published by each service.
     published: BTreeMap<ServiceId, BTreeSet<Port>>,
     /// The node's ports that each lead to a single container.
@@ -44,6 +45,7 @@ impl MeshPlan {
     pub(crate) fn new(links: MeshSubnets) -> Self {
         let mut mesh = Self {
             fabric: NetworkPlan::with_balancing(),
+            links,
             published: BTreeMap::new(),
             host_ports: BTreeSet::new(),
             targets: BTreeMap::new(),
@@ -78,16 +80,41 @@ impl MeshPlan {
     }
 
     /// Sets the routes for replies to traffic from near and from far nodes.
-    pub(crate) fn set_return_routes(&mut self, near: bool, far: bool, changes: &mut StateChanges) {
+    pub(crate) fn set_return_routes(
+        &mut self,
+        ingress: Option<&NetworkTable>,
+        changes: &mut StateChanges,
+    ) {
+        let far = ingress.filter(|it| !it.far.is_empty() && !it.part.encrypted);
+
         let wanted = &mut self.fabric.desired;
-        for (device, table, present) in
-            [(link::VXLAN, RETURN_TABLE, near), (link::FAR_VXLAN, FAR_RETURN_TABLE, far)]
+        for (device, table, network) in
+            [(link::VXLAN, RETURN_TABLE, ingress), (link::FAR_VXLAN, FAR_RETURN_TABLE, far)]
         {
             for net in [DEFAULT_V4, DEFAULT_V6] {
-                let to = present.then(|| RouteTarget::via(device, RETURN_HOP));
+                let mtu = network
+                    .map(|it| if device == link::VXLAN { it.return_mtu(net.addr()) } else { 0 });
+                let to = mtu.map(|mtu| RouteTarget { mtu, ..RouteTarget::via(device, RETURN_HOP) });
                 wanted.set_route(RouteKey { table, net }, to, changes);
             }
-            wanted.set_neighbour(device, RETURN_HOP.into(), present.then_some(RETURN_MAC), changes);
+            wanted.set_neighbour(device, RETURN_HOP.into(), network.map(|_| RETURN_MAC), changes);
+        }
+    }
+
+    /// Sets the routes to outside hosts that use the same addresses as the ingress network.
+    pub(crate) fn set_host_routes(
+        &mut self,
+        subnets: &[(IpNet, IpAddr)],
+        present: bool,
+        changes: &mut StateChanges,
+    ) {
+        for (net, _) in subnets {
+            let to = match net {
+                IpNet::V4(_) => RouteTarget::via(link::UP, self.links.host_v4()),
+                IpNet::V6(_) => RouteTarget::via(link::UP, self.links.host_v6()),
+            };
+            let key = RouteKey { table: HOST_TABLE, net: net.trunc() };
+            self.fabric.desired.set_route(key, present.then_some(to), changes);
         }
     }
 
@@ -118,8 +145,11 @@ impl MeshPlan {
         let mut now = BTreeSet::new();
         for port in published_by(table, service) {
             now.insert(number_of_port(port));
-            let backends =
-                |v6| serving(table, service, v6).map(|address| (address, port.target)).collect();
+            let backends = |v6| {
+                serving(table, service, v6)
+                    .map(|(task, address)| (address, task.target_of(port)))
+                    .collect()
+            };
             self.forward_if_free(number_of_port(port), backends, changes);
         }
         if !now.is_empty() {
@@ -169,6 +199,8 @@ impl MeshPlan {
             .flat_map(|part: &EndpointPart| addresses(part.v4, part.v6))
             .flat_map(|address| {
                 let ports = service.into_iter().flat_map(|service| &service.ports);
+                // Older nodes forward to the service's target, whichever version the task has.
+                let ports = ports.chain(part.into_iter().flat_map(|part| &part.own_ports));
                 let targets = ports.filter(|port| port.mode == PublishMode::Ingress);
                 targets.map(move |port| (address, port.protocol, port.target))
             })
@@ -239,8 +271,7 @@ impl MeshPlan {
         self.fabric.desired.sync(set::HELD6, v6, &mut changes.edits);
     }
 
-    /// Sets the mesh ports that are published on only some of a node's addresses, so that
-    /// containers find them there.
+    /// Sets the ports that containers find only at these addresses, and not at every node's.
     pub(crate) fn set_bound_ports(
         &mut self,
         bound: &BTreeSet<PortBinding>,
@@ -529,3 +560,5 @@ const DEFAULT_V6: IpNet = IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 0
 /// The routing table for replies to other nodes.
 pub const RETURN_TABLE: u32 = 100;
 pub const FAR_RETURN_TABLE: u32 = 101;
+/// The routing table for outside addresses that lie in the ingress network's subnets.
+pub const HOST_TABLE: u32 = 102;

@@ -17,6 +17,8 @@ use crate::probes::PeerTransport;
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkTable {
     pub(crate) part: NetworkPart,
+    /// The MTU of this node's own link, or zero if it is unknown.
+    pub(crate) underlay_mtu: u32,
     pub(crate) peers: BTreeMap<NodeId, PeerPart>,
     pub(crate) services: BTreeMap<ServiceId, ServicePart>,
     pub(crate) endpoints: BTreeMap<TaskId, EndpointPart>,
@@ -35,6 +37,7 @@ impl NetworkTable {
     pub(crate) fn new(part: NetworkPart) -> Self {
         Self {
             part,
+            underlay_mtu: 0,
             peers: BTreeMap::new(),
             services: BTreeMap::new(),
             endpoints: BTreeMap::new(),

@@ -84,6 +84,8 @@ pub fn task_mac(v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) -> MacAddress {
 pub const MARK: u32 = 0x0100_0000;
 /// The same for connections that came from another site.
 pub const FAR_MARK: u32 = 0x0200_0000;
+/// The same for packets that leave the mesh through the host, whatever their destination is.
+pub const HOST_MARK: u32 = 0x0300_0000;
 pub const MARK_MASK: u32 = 0xff00_0000;
 
 /// The MAC address of the node's end of every link to a container. Each container sees only its own

@@ -12,6 +12,7 @@ use types::{EndpointMode, EndpointPart, NetworkPart, PortProtocol, ServiceId, Se
 
 use crate::balance::{CLASSES, SlotChange, class_of, rearrange};
 use crate::element_keys::{ElementBytes, KeyBuilder};
+use crate::mtu::mtu_for;
 use crate::network_map::NetworkTable;
 use crate::node_addresses::{LINK_NET, far_mac, link_v4, link_v6, node_mac, vxlan_for};
 use crate::state::{
@@ -218,7 +219,9 @@ impl NetworkPlan {
         self.set_node_addresses(own, true, changes);
         self.route_to_nodes(true, changes);
         for (net, gateway) in &part.subnets {
-            self.desired.set_address(link::LOOPBACK, host_net(*gateway), true, changes);
+            // The mesh couldn't serve a client that has one of its own addresses, and tasks only
+            // need the gateway as a next hop.
+            self.desired.set_address(link::LOOPBACK, host_net(*gateway), !part.ingress, changes);
             let key = RouteKey { table: MAIN_TABLE, net: net.trunc() };
             self.desired.set_route(key, Some(RouteTarget::UNREACHABLE), changes);
         }
@@ -328,6 +331,8 @@ impl NetworkPlan {
     /// `mtu` is zero if the peer supports the network's.
     pub(crate) fn add_peer(&mut self, peer: &Membership, mtu: u32, changes: &mut StateChanges) {
         let is_far = peer.uses_far_device();
+        let underlay = self.desired.forwarding.get(&node_mac(peer.number));
+        let has_new_address = underlay.is_some_and(|at| *at != peer.destination());
         self.set_peer_entries(peer.number, is_far, Some(peer.destination()), changes);
         self.set_peer_entries(peer.number, !is_far, None, changes);
         let has_moved = if is_far {
@@ -339,7 +344,7 @@ impl NetworkPlan {
             0 => self.mtus.remove(&peer.number),
             mtu => self.mtus.insert(peer.number, mtu),
         };
-        if has_moved || before.unwrap_or_default() != mtu {
+        if has_moved || before.unwrap_or_default() != mtu || (mtu != 0 && has_new_address) {
             self.update_routes_to(peer.number, changes);
         }
     }
@@ -418,6 +423,12 @@ impl NetworkPlan {
         self.desired.delete(pairs, key, &mut changes.edits);
     }
 
+    fn mtu_of_route(&self, address: IpAddr, peer: u32) -> u32 {
+        let Some(limit) = self.mtus.get(&peer) else { return 0 };
+        let underlay = self.desired.forwarding.get(&node_mac(peer));
+        mtu_for(address, *limit, underlay.is_none_or(IpAddr::is_ipv4))
+    }
+
     /// Updates the route to one address.
     fn update_route(&mut self, address: IpAddr, changes: &mut StateChanges) {
         let key = RouteKey { table: MAIN_TABLE, net: host_net(address) };
@@ -426,7 +437,7 @@ impl NetworkPlan {
         let to = match (self.local.get(&address), self.remote.get(&address)) {
             (Some(end), _) => Some(RouteTarget::link(&end.link)),
             (None, Some(number)) if Some(*number) != self.number => Some(RouteTarget {
-                mtu: self.mtus.get(number).copied().unwrap_or_default(),
+                mtu: self.mtu_of_route(address, *number),
                 ..RouteTarget::via(device(number), link_v6(*number))
             }),
             _ => None,
@@ -457,8 +468,9 @@ impl NetworkPlan {
     ) -> BTreeSet<IpAddr> {
         let now = vips_of(table, service);
         for address in &now {
-            let backends =
-                serving(table, service, address.is_ipv6()).map(|address| (address, 0)).collect();
+            let backends = serving(table, service, address.is_ipv6())
+                .map(|(_, address)| (address, 0))
+                .collect();
             let frontend = Frontend::Virtual(*address);
             self.balancers.set_backends(frontend, &backends, &mut self.desired, changes);
         }
@@ -466,18 +478,18 @@ impl NetworkPlan {
     }
 }
 
-/// Returns the addresses of a service's tasks that take new connections. Tasks on suspected nodes
-/// count only if there are no others.
+/// Returns a service's tasks that take new connections, with their addresses. Tasks on suspected
+/// nodes count only if there are no others.
 pub(crate) fn serving(
     table: &NetworkTable,
     service: ServiceId,
     v6: bool,
-) -> impl Iterator<Item = IpAddr> + '_ {
+) -> impl Iterator<Item = (&EndpointPart, IpAddr)> {
     let all = table.ignores_suspicion(service);
     let serves = move |part: &&EndpointPart| part.serving && (all || !table.is_suspected(part));
     table.endpoints_of(service).filter(serves).filter_map(move |part| match v6 {
-        false => part.v4.map(IpAddr::V4),
-        true => part.v6.map(IpAddr::V6),
+        false => Some((part, IpAddr::V4(part.v4?))),
+        true => Some((part, IpAddr::V6(part.v6?))),
     })
 }
 

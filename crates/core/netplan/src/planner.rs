@@ -127,7 +127,7 @@ impl LocalContainer {
     }
 
     /// Returns the ports that the mesh forwards from all of the host's addresses.
-    fn wildcard_mesh_ports(&self) -> impl Iterator<Item = &HostPortPlan> {
+    pub(crate) fn wildcard_mesh_ports(&self) -> impl Iterator<Item = &HostPortPlan> {
         let is_bridged = self.port_link().is_some();
         self.host_ports.iter().filter(move |port| !is_bridged && port.is_on_all_addresses())
     }
@@ -185,6 +185,7 @@ pub struct NetworkPlanner {
     pub(crate) containers: BTreeMap<String, LocalContainer>,
     /// The addresses of the host's interfaces.
     pub(crate) node_addresses: BTreeMap<String, Vec<IpAddr>>,
+    pub(crate) underlay_mtu: u32,
     pub(crate) unavailable: BTreeSet<PortBinding>,
     /// Local networks, by bridge name.
     pub(crate) bridges: BTreeMap<String, BridgePolicy>,
@@ -214,6 +215,7 @@ impl NetworkPlanner {
             managers: BTreeSet::new(),
             containers: BTreeMap::new(),
             node_addresses: BTreeMap::new(),
+            underlay_mtu: 0,
             unavailable: BTreeSet::new(),
             bridges: BTreeMap::new(),
             suspected: BTreeSet::new(),

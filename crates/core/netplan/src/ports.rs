@@ -136,6 +136,30 @@ impl NetworkPlanner {
         }
     }
 
+    /// Returns the ports that local containers may only find at some of this node's addresses. At
+    /// another node's address, the same port number may lead elsewhere.
+    fn ports_on_own_addresses(&self) -> BTreeSet<PortBinding> {
+        let own = &self.node_addresses;
+        let published = self.ingress.iter().flat_map(mesh_ports);
+        let mut bindings: BTreeSet<PortBinding> = published
+            .filter(|port| !is_all_addresses(&port.host))
+            .flat_map(|port| bindings_of(port.protocol, port.published, &port.host, own))
+            .collect();
+
+        let is_routed = |address: &&IpAddr| match address {
+            IpAddr::V4(v4) => !v4.is_loopback(),
+            IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+        };
+        for port in self.containers.values().flat_map(LocalContainer::wildcard_mesh_ports) {
+            bindings.extend(own.values().flatten().filter(is_routed).map(|address| PortBinding {
+                protocol: port.protocol,
+                port: port.published,
+                address: Some(*address),
+            }));
+        }
+        bindings
+    }
+
     /// Updates the state that depends on the ports and addresses of all containers and services.
     pub(crate) fn update_ports(&mut self, all: &mut NamespaceChanges) {
         let mut bindings = BTreeSet::new();
@@ -143,13 +167,7 @@ impl NetworkPlanner {
         for port in self.ingress.iter().flat_map(mesh_ports) {
             bindings.extend(bindings_of(port.protocol, port.published, &port.host, own));
         }
-        let narrow: BTreeSet<PortBinding> = self
-            .ingress
-            .iter()
-            .flat_map(mesh_ports)
-            .filter(|port| !is_all_addresses(&port.host))
-            .flat_map(|port| bindings_of(port.protocol, port.published, &port.host, own))
-            .collect();
+        let narrow = self.ports_on_own_addresses();
         let mut held = BTreeMap::new();
         let mut bridged = BTreeMap::new();
         for container in self.containers.values() {

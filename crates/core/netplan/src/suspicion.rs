@@ -90,7 +90,7 @@ impl NetworkPlanner {
                 let membership = Membership::of(table, part);
                 ProbePeer {
                     node: part.node,
-                    mtu: match membership.mtu(table.part.mtu, part) {
+                    mtu: match table.mtu_towards(part) {
                         0 => table.part.mtu,
                         mtu => mtu.min(table.part.mtu),
                     },

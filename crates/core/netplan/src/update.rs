@@ -78,6 +78,10 @@ impl NetworkPlanner {
         for peer in &update.peers {
             self.put_peer(peer, &mut all);
         }
+        if !(update.peers.is_empty() && update.removed_peers.is_empty()) {
+            let changes = all.entry(NamespaceId::Mesh).or_default();
+            self.mesh.set_return_routes(self.ingress.as_ref(), changes);
+        }
         PendingUpdate { update, renumbered, all }
     }
 
@@ -159,9 +163,10 @@ impl NetworkPlanner {
             self.mesh.fabric.remove_peer(peer.number, changes);
         }
         self.mesh.fabric.remove_subnets(&table.part.subnets, changes);
+        self.mesh.set_host_routes(&table.part.subnets, false, changes);
         self.mesh.fabric.leave(changes);
         self.mesh.fabric.set_far_device(None, changes);
-        self.mesh.set_return_routes(false, false, changes);
+        self.mesh.set_return_routes(None, changes);
     }
 
     pub(crate) fn put_network(&mut self, part: &NetworkPart, all: &mut NamespaceChanges) {
@@ -182,11 +187,13 @@ impl NetworkPlanner {
             self.reattach_containers(part.id, all);
         }
         let suspected = self.suspected.clone();
+        let underlay_mtu = self.underlay_mtu;
         let far = self.far_numbers();
         let has_far_device = !far.is_empty() && !part.encrypted;
         let Some((scope, table, plan)) = self.network_mut(part.id) else { return };
         table.suspected = suspected;
         table.far = far;
+        table.underlay_mtu = underlay_mtu;
         let earlier = memberships(table);
         let before = std::mem::replace(&mut table.part, part.clone());
         let peers = memberships(table);
@@ -201,10 +208,12 @@ impl NetworkPlanner {
         plan.add_base(part, own, changes);
         plan.set_far_device(has_far_device.then_some(own), changes);
         for (peer, to) in table.peers.values().zip(&peers) {
-            plan.add_peer(to, to.mtu(part.mtu, peer), changes);
+            plan.add_peer(to, table.mtu_towards(peer), changes);
         }
         if scope == NamespaceId::Mesh {
-            self.mesh.set_return_routes(true, has_far_device, changes);
+            self.mesh.set_host_routes(&gone, false, changes);
+            self.mesh.set_host_routes(&part.subnets, true, changes);
+            self.mesh.set_return_routes(self.ingress.as_ref(), changes);
         }
         if (before.vni, before.encrypted) != (part.vni, part.encrypted) {
             for peer in &earlier {
@@ -244,7 +253,7 @@ impl NetworkPlanner {
             plan.remove_peer(before.number, changes);
         }
         let membership = Membership::of(table, peer);
-        plan.add_peer(&membership, membership.mtu(table.part.mtu, peer), changes);
+        plan.add_peer(&membership, table.mtu_towards(peer), changes);
         let before = before.map(|before| Membership::of(table, &before));
         if let Some(before) = before.filter(|before| !is_shared(table, before)) {
             self.disallow_peer(&before, all);

@@ -35,6 +35,7 @@ mod sleep;
 mod snapshot;
 mod stacks;
 mod task_counts;
+mod task_ports;
 mod task_table;
 mod verify;
 mod volumes;

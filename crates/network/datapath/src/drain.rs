@@ -42,6 +42,8 @@ pub(crate) struct DrainingContainer {
 struct ScanRequests {
     to_count: Vec<(DrainingContainer, oneshot::Sender<usize>)>,
     to_flush: TrackedAddresses,
+    /// The part of `to_flush` whose containers are gone, so that their own flows are removed too.
+    exited: TrackedAddresses,
     told: Vec<oneshot::Sender<()>>,
 }
 
@@ -74,6 +76,16 @@ impl DataPath {
     pub(crate) fn flush_flows_soon(&self, addresses: TrackedAddresses) {
         if !addresses.is_empty() {
             self.request_scan(|requests| merge(&mut requests.to_flush, addresses));
+        }
+    }
+
+    /// Like [`Self::flush_flows_soon`], but also removes the flows from these addresses.
+    pub(crate) fn flush_flows_of_exited(&self, addresses: TrackedAddresses) {
+        if !addresses.is_empty() {
+            self.request_scan(|requests| {
+                merge(&mut requests.to_flush, addresses.clone());
+                merge(&mut requests.exited, addresses);
+            });
         }
     }
 
@@ -127,9 +139,10 @@ impl DataPath {
         for scope in scopes {
             let counted = counted.remove(&scope);
             let forgotten = requests.to_flush.get(&scope);
+            let exited = requests.exited.get(&scope).cloned().unwrap_or_default();
             let namespace = self.inner.node().namespace_of(scope);
             let looked = namespace.and_then(|found| match found {
-                Some(found) => scan(&found, counted, forgotten.cloned()),
+                Some(found) => scan(&found, counted, forgotten.cloned(), &exited),
                 None => Ok(BTreeMap::new()),
             });
             match looked {
@@ -216,6 +229,7 @@ fn scan(
     namespace: &OwnedFd,
     counted: Option<BTreeSet<IpAddr>>,
     forgotten: Option<BTreeSet<IpAddr>>,
+    exited: &BTreeSet<IpAddr>,
 ) -> io::Result<BTreeMap<IpAddr, usize>> {
     enter(namespace, move || {
         let mut socket = NetlinkSocket::open(libc::NETLINK_NETFILTER)?;
@@ -224,7 +238,7 @@ fn scan(
             return Ok(open);
         }
         if let Some(addresses) = forgotten {
-            conntrack::delete_udp_flows(&mut socket, &addresses)?;
+            conntrack::delete_udp_flows(&mut socket, &addresses, exited)?;
         }
         if let Some(addresses) = counted {
             for connection in conntrack::tcp_to(&mut socket, &addresses)? {

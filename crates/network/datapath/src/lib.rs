@@ -338,12 +338,12 @@ impl NodeNetworking for DataPath {
         check_id(id)?;
         let id = id.to_owned();
         let detach = move |node: &mut DataPathState| {
-            let flows = node.host_port_flows(&id);
+            let flows = node.published_port_flows(&id);
             node.detach(&id).map(|()| flows)
         };
 
         let flows = self.with_node("cannot detach the task from the network", detach).await?;
-        self.flush_flows_soon(flows);
+        self.flush_flows_of_exited(flows);
         Ok(())
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod activate;
 pub(crate) mod attach;
 pub(crate) mod container;
 pub(crate) mod dns_redirect;
+mod failures;
 pub(crate) mod handle;
 pub(crate) mod inside;
 pub(crate) mod pool;

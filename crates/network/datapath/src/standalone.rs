@@ -67,6 +67,7 @@ impl DataPath {
                 Ok(plan) => plan,
                 Err(fault) => return Ok(Err(fault)),
             };
+            node.check_networks(&wanted.id, plan.links.iter().filter_map(|end| end.network))?;
             let stale = node.flows_to_former_link(&wanted.id, &plan);
             node.reset_namespace(&wanted.id, wanted.reset)?;
             node.apply_standalone(&wanted.id, &plan, created)?;
@@ -117,7 +118,7 @@ impl DataPath {
         let name = id.clone();
         blocking(step, move || namespaces.remove(&name)).await?;
         let flows = self.with_node(step, move |node| node.remove_standalone(&id, &container)).await;
-        self.flush_flows_soon(flows?);
+        self.flush_flows_of_exited(flows?);
         Ok(())
     }
 }

@@ -11,7 +11,6 @@ use std::os::fd::OwnedFd;
 
 use ipnet::{IpNet, Ipv4Net};
 use linux_net::netns::{NamespaceDir, enter};
-use linux_net::nft::evaluate::Link;
 use linux_net::route::{V4, V6};
 use linux_net::sysctl;
 use netplan::probes::{AllPeers, PeerTransport};
@@ -31,7 +30,7 @@ use crate::namespace::inside::InsidePlan;
 use crate::namespace::pool::NamespacePool;
 use crate::namespace::record::AttachmentRecords;
 use crate::tunnel::controller::EncryptionState;
-use crate::uplink::{Uplink, find_link_with_address, find_uplink};
+use crate::uplink::HostInfo;
 
 /// The plan, the namespaces, and what is known about the host.
 #[derive(Debug)]
@@ -47,6 +46,8 @@ pub(crate) struct DataPathState {
     pub(crate) planner: NetworkPlanner,
     pub(crate) host: NamespaceHandle,
     pub(crate) handles: BTreeMap<NamespaceId, NamespaceHandle>,
+    /// The networks that have no VXLAN device, with the reason.
+    pub(crate) failed_networks: BTreeMap<NetworkId, String>,
     pub(crate) host_info: HostInfo,
     pub(crate) kernel: KernelFeatures,
     /// `true` once the managers have sent a full network map: from then on, anything that they do
@@ -66,24 +67,9 @@ pub(crate) struct DataPathState {
     pub(crate) encryption: EncryptionState,
     pub(crate) pool: NamespacePool,
     /// A service has published a UDP port at some time, so the mesh may have flows to its tasks.
-    has_published_udp: bool,
+    pub(crate) has_published_udp: bool,
     /// The forwarded UDP ports when flows were last flushed, and whether each led to a container.
     pub(crate) udp_ports: BTreeMap<PortBinding, bool>,
-}
-
-/// The state of the host, apart from Shoal's own links and tables.
-#[derive(Debug, Default)]
-pub(crate) struct HostInfo {
-    /// The source address of this node's VXLAN packets.
-    pub(crate) address: Option<IpAddr>,
-    /// The link that has this address.
-    pub(crate) address_link: Option<Link>,
-    /// The link of the default route, if there is one.
-    pub(crate) uplink: Option<Uplink>,
-    /// The node has outbound IPv6.
-    pub(crate) has_v6_route: bool,
-    /// Other firewalls' tables that rejected Shoal's rules at the last attempt.
-    pub(crate) closed_tables: BTreeSet<String>,
 }
 
 /// Features that not every kernel has.
@@ -143,6 +129,7 @@ impl DataPathState {
             planner,
             host,
             handles: BTreeMap::new(),
+            failed_networks: BTreeMap::new(),
             host_info: HostInfo { address, ..HostInfo::default() },
             kernel: KernelFeatures { timeouts: true, egress_hook: egress::has_hook() },
             has_full_map: false,
@@ -165,6 +152,7 @@ impl DataPathState {
         node.local_devices().protect_existing_links()?;
         node.remove_unwanted_forwarding_filter()?;
         node.repair_scope(NamespaceId::Mesh)?;
+        node.load_routed_sources()?;
         node.probe_host()?;
         node.refresh_host_info()?;
         node.open_firewalls()?;
@@ -196,34 +184,6 @@ impl DataPathState {
             self.repair_scope(NamespaceId::Host)?;
         }
         Ok(())
-    }
-
-    /// Reads the host's own addresses and routes again. Returns `true` if the plan has changed.
-    pub(crate) fn refresh_host_info(&mut self) -> io::Result<bool> {
-        let links = self.host.refresh_links()?;
-        let all = self.host.route.addresses()?;
-        self.host_info.address_link = find_link_with_address(&links, &all, self.host_info.address);
-        let mut routes = self.host.route.routes(V4)?;
-        routes.extend(self.host.route.routes(V6)?);
-        self.host_info.uplink = find_uplink(&links, &routes, &self.names.gateway);
-        let names: BTreeMap<u32, String> =
-            links.into_iter().map(|link| (link.index, link.name)).collect();
-        let mut addresses: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
-        for (index, net) in all {
-            if let Some(name) = names.get(&index).filter(|_| !self.links.is_alias(net.addr())) {
-                addresses.entry(name.clone()).or_default().push(net.addr());
-            }
-        }
-        self.host_info.has_v6_route = routes.iter().any(|route| {
-            route.net.prefix_len() == 0
-                && route.net.addr().is_ipv6()
-                && route.kind == libc::RTN_UNICAST
-                && names.get(&route.link) != Some(&self.names.gateway)
-        });
-        let changes = self.planner.set_node_addresses(addresses);
-        let changed = !changes.is_empty();
-        self.apply_changes(changes, &BTreeSet::new())?;
-        Ok(changed)
     }
 
     /// Applies an update from the managers, and returns once the kernel has it. The result lists
@@ -385,6 +345,7 @@ impl DataPathState {
         let differing = handle.map_or(Ok(0), |handle| handle.repair(wanted, surplus))?;
         if scope == NamespaceId::Host {
             self.enable_forwarding()?;
+            self.pin_routes_to_mesh()?;
         }
         Ok(differing)
     }
@@ -441,6 +402,9 @@ impl DataPathState {
         let Some(handle) = self.handles.get_mut(&scope) else {
             return Ok(vec!["the network's namespace is missing".to_owned()]);
         };
+        if let Some(failure) = self.failed_networks.get(&network) {
+            return Ok(vec![failure.clone()]);
+        }
         let mut all = Vec::new();
         if handle.index(link::VXLAN)?.is_none() {
             all.push("there is no VXLAN device: the node has no data path address yet".to_owned());

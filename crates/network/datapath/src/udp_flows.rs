@@ -52,13 +52,21 @@ impl DataPathState {
         self.delete_flows(NamespaceId::Host, &self.mesh_addresses(), &udp_ports(container))
     }
 
-    /// Returns the addresses at which a task gets flows from its host-mode ports. A task that has
-    /// crashed isn't drained, so they would outlive it.
-    pub(crate) fn host_port_flows(&self, id: &str) -> TrackedAddresses {
-        match self.planner.containers().get(id) {
-            Some(container) if !udp_ports(container).is_empty() => self.tracked_addresses(id),
-            _ => TrackedAddresses::new(),
+    /// Returns the addresses whose flows could keep a published port's clients after the container
+    /// has exited. A task that has crashed isn't drained. One that sends while it stops opens an
+    /// outbound flow, and its client's datagrams then count as replies.
+    pub(crate) fn published_port_flows(&self, id: &str) -> TrackedAddresses {
+        let is_published = |container: &LocalContainer| {
+            !udp_ports(container).is_empty()
+                || self.has_published_udp && self.is_on_ingress(container)
+        };
+        if !self.planner.containers().get(id).is_some_and(is_published) {
+            return TrackedAddresses::new();
         }
+
+        let mut addresses = self.tracked_addresses(id);
+        addresses.retain(|scope, _| *scope == NamespaceId::Mesh);
+        addresses
     }
 
     fn mesh_addresses(&self) -> BTreeSet<IpAddr> {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::netlink::{Message, NetlinkSocket, attribute};
+use crate::netlink::{Message, NetlinkSocket, Response, attribute};
 use crate::route::{family_of, octets, parse_ip};
 use crate::tcp_reset::{HalfOpen, Tuple};
 
@@ -62,13 +62,21 @@ pub fn tcp_to(
     connections_to(socket, TCP, addresses)
 }
 
-/// Deletes the UDP flows to these addresses, so that their next datagram is balanced again. They
-/// are listed and deleted one by one, because kernels before 6.9 cannot delete by filter.
+/// Deletes the UDP flows to `servers`, so that their next datagram is balanced again, and the flows
+/// that `clients` have opened. They are listed and deleted one by one, because kernels before 6.9
+/// cannot delete by filter.
 pub fn delete_udp_flows(
     socket: &mut NetlinkSocket,
-    addresses: &BTreeSet<IpAddr>,
+    servers: &BTreeSet<IpAddr>,
+    clients: &BTreeSet<IpAddr>,
 ) -> io::Result<()> {
-    let flows = connections_to(socket, UDP, addresses)?;
+    let mut flows = connections_to(socket, UDP, servers)?;
+    let is_opened = |flow: &Connection| {
+        parse_tuple(&flow.original).is_some_and(|(source, _)| clients.contains(&source.ip()))
+    };
+    let all = dump_families(socket, UDP, clients)?;
+    flows.extend(all.iter().filter_map(|response| parse(response)).filter(is_opened));
+
     delete(socket, flows)
 }
 
@@ -108,13 +116,24 @@ fn connections_to(
             answers.extend(socket.dump(filtered(message, protocol, Some(*address)))?);
         }
     } else {
-        let families: BTreeSet<u8> = addresses.iter().map(|address| family_of(*address)).collect();
-        for family in families {
-            answers.extend(socket.dump(filtered(message(GET, family), protocol, None))?);
-        }
+        answers = dump_families(socket, protocol, addresses)?;
     }
     let all = answers.iter().filter_map(|response| parse(response));
     Ok(all.filter(|connection| addresses.contains(&connection.server)).collect())
+}
+
+/// Lists all connections of a protocol in the families of these addresses.
+fn dump_families(
+    socket: &mut NetlinkSocket,
+    protocol: u8,
+    addresses: &BTreeSet<IpAddr>,
+) -> io::Result<Vec<Response>> {
+    let families: BTreeSet<u8> = addresses.iter().map(|address| family_of(*address)).collect();
+    let mut responses = Vec::new();
+    for family in families {
+        responses.extend(socket.dump(filtered(message(GET, family), protocol, None))?);
+    }
+    Ok(responses)
 }
 
 /// Adds a filter for one protocol and one address.

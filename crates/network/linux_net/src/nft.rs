@@ -32,6 +32,8 @@ pub mod priority {
     pub const DESTINATION: i32 = -100;
     pub const FILTER: i32 = 0;
     pub const SOURCE: i32 = 100;
+    /// A priority after other firewalls' chains.
+    pub const LAST: i32 = 1_000;
 }
 
 /// Data types as `nft` names them, so that it can list our tables.

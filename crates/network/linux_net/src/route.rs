@@ -136,13 +136,6 @@ impl RouteSocket {
         Ok(entries.filter(|(index, ..)| *index == link).map(|(_, h, a)| (h, a)).collect())
     }
 
-    /// Lists the routing rules that match on marks, as (mark, mask, table).
-    pub fn rules(&mut self, family: u8) -> io::Result<Vec<(u32, u32, u32)>> {
-        let header = rule_header(family, 0);
-        let answers = self.dump_family(family, Message::new(libc::RTM_GETRULE, 0, &header))?;
-        Ok(answers.iter().filter_map(|response| parse_rule(response)).collect())
-    }
-
     /// Returns this namespace's ID for another one, if it has assigned one.
     pub fn namespace_id(&mut self, namespace: &OwnedFd) -> io::Result<Option<i32>> {
         let message = Message::new(libc::RTM_GETNSID, 0, &[0; 4]);
@@ -509,12 +502,6 @@ fn parse_forwarding(response: &[u8]) -> Option<(u32, MacAddress, IpAddr)> {
     let mac = *attribute(rest, libc::NDA_LLADDR)?.first_chunk()?;
     let at = parse_ip(attribute(rest, libc::NDA_DST)?)?;
     Some((number(response.get(4..8))?, mac, at))
-}
-
-fn parse_rule(response: &[u8]) -> Option<(u32, u32, u32)> {
-    let rest = response.get(12..)?;
-    let part = |kind| number(attribute(rest, kind));
-    Some((part(FRA_FWMARK)?, part(FRA_FWMASK)?, part(FRA_TABLE)?))
 }
 
 pub fn number(bytes: Option<&[u8]>) -> Option<u32> {

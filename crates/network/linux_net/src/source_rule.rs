@@ -5,6 +5,8 @@
 use std::io;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
+
 use crate::netlink::{CREATE, EXCLUSIVE, Message, attribute};
 use crate::route::{
     FR_ACT_TO_TABLE, FRA_PRIORITY, FRA_TABLE, RouteSocket, family_of, number, octets, parse_ip,
@@ -29,6 +31,16 @@ pub enum RulePriority {
 }
 
 impl RouteSocket {
+    /// Lists the subnets that anyone's rules select as a source.
+    pub fn rule_sources(&mut self, family: u8) -> io::Result<Vec<IpNet>> {
+        let header = rule_header(family, 0);
+        let answers = self.dump_family(family, Message::new(libc::RTM_GETRULE, 0, &header))?;
+        let source = |response: &[u8]| {
+            IpNet::new(parse_ip(attribute(response.get(12..)?, FRA_SRC)?)?, *response.get(2)?).ok()
+        };
+        Ok(answers.iter().filter_map(|response| source(response)).collect())
+    }
+
     /// Lists Shoal's source rules for one family.
     pub fn source_rules(&mut self, family: u8) -> io::Result<Vec<SourceRule>> {
         let header = rule_header(family, 0);

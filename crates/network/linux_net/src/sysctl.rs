@@ -124,11 +124,20 @@ pub fn disable_ipv6(link: &str) {
     write(&format!("net/ipv6/conf/{link}/disable_ipv6"), "1");
 }
 
-/// Lets the node's own connections to 127.0.0.1 reach the mesh, over this link only.
+/// Configures the host's link to the mesh, which also carries its own connections to 127.0.0.1.
 pub fn gateway(link: &str) {
     set(&format!("net/ipv4/conf/{link}/route_localnet"), "1");
-    set(&format!("net/ipv4/conf/{link}/rp_filter"), "0");
+    if read(&forwarding(Family::V4)).is_ok_and(|value| value == "1") {
+        set(&format!("net/ipv4/conf/{link}/forwarding"), "1");
+    }
     ignore_routers(link);
+}
+
+/// Sets whether packets from a link may have one of the host's own addresses as their source.
+pub fn accept_own_addresses(link: &str, enabled: bool) {
+    set(&format!("net/ipv4/conf/{link}/accept_local"), if enabled { "1" } else { "0" });
+    // Only the loose mode overrides a strict setting for all links.
+    set(&format!("net/ipv4/conf/{link}/rp_filter"), if enabled { "2" } else { "0" });
 }
 
 /// Sets whether the node's own connections to 127.0.0.1 can reach the containers on a bridge.

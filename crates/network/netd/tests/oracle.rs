@@ -114,6 +114,7 @@ prop_compose! {
                 names: names.into_iter().map(|name| format!("{name}.t{at}")).collect(),
                 serving,
                 is_abandoned: false,
+                own_ports: Vec::new(),
             }
         };
         list.into_iter().enumerate().map(make).collect()

@@ -8,6 +8,7 @@ pub(crate) const DATA_PATH_CONDITIONS: &[ConditionCode] = &[
     ConditionCode::FirewallDrops,
     ConditionCode::ConntrackFull,
     ConditionCode::ClearText,
+    ConditionCode::NetworkFailed,
 ];
 
 /// Replaces the conditions that have these codes with `found`, and returns whether anything

@@ -19,9 +19,9 @@ impl NodeNetwork {
         }
     }
 
-    /// Returns `true` if new bridge networks get IPv6 unless the request says otherwise.
-    pub fn has_ipv6_by_default(&self) -> bool {
-        self.defaults.bridge_ipv6
+    /// Returns the daemon's network settings.
+    pub fn defaults(&self) -> &types::daemon::NetworkDefaults {
+        &self.defaults
     }
 
     /// Returns `true` for a default bridge that is turned off, once its last containers have left.

@@ -137,6 +137,7 @@ fn network_map(
                     names: container.names.iter().chain(&end.aliases).cloned().collect(),
                     serving: true,
                     is_abandoned: false,
+                    own_ports: Vec::new(),
                 });
             }
         }
@@ -164,6 +165,7 @@ mod tests {
             names: Vec::new(),
             serving,
             is_abandoned: false,
+            own_ports: Vec::new(),
         };
         let id = |number| TaskId(base::Id::from_u128(number).unwrap());
         let update = NetworkMapUpdate {

@@ -22,6 +22,7 @@ mod keys;
 mod local_networks;
 mod plugins;
 mod ports;
+mod resolvers;
 mod sites;
 mod standalone;
 mod suspicion;
@@ -35,20 +36,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use base::chain;
-use datapath::{DataPath, EncryptionMode, LocalContainer, LocalLink};
+use datapath::{DataPath, EncryptionMode, LocalContainer};
 use interfaces::network::{
     ContainerNetwork, DrainLimits, LoadLinks, NetworkSandbox, NodeNetworking, PathLinks,
 };
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{failed, faulted};
-use netd::Forwarding;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 use types::daemon::NetworkDefaults;
 use types::delivery::LoadReport;
-use types::{
-    DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart, NodeCondition,
-};
+use types::{Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart, NodeCondition};
 
 pub use attach::{NetworkAttacher, NetworkManagers};
 pub use conditions::set_conditions;
@@ -97,6 +95,7 @@ pub struct NodeNetworkOptions {
 enum Wakeup {
     Shutdown,
     Resolvers,
+    ResolvConf,
     Reservations,
     ProxyPorts,
     Conditions,
@@ -111,8 +110,10 @@ pub struct NodeNetwork {
     defaults: Arc<NetworkDefaults>,
     /// The cluster networks that this node is on. `None` until the managers have been reached.
     parts: Arc<Mutex<Option<BTreeMap<NetworkId, NetworkPart>>>>,
-    /// Containers that have a resolver, and whether it is barred from forwarding queries.
-    served: Arc<Mutex<BTreeMap<String, bool>>>,
+    /// Containers that have a resolver.
+    served: Arc<Mutex<BTreeMap<String, resolvers::ResolverInputs>>>,
+    /// Keeps a refresh from reviving a stopped resolver, or from undoing a newer change.
+    resolver_locks: Arc<interfaces::KeyedLocks>,
     /// This node's data path address. `None` until it joins a cluster.
     address: watch::Sender<Option<IpAddr>>,
     local_networks: LocalNetworks,
@@ -179,6 +180,7 @@ impl NodeNetwork {
             defaults: Arc::new(options.defaults),
             parts: Arc::default(),
             served: Arc::default(),
+            resolver_locks: Arc::default(),
             address: watch::Sender::new(None),
             local_networks: LocalNetworks::open(db)?,
             plugins: Arc::new(
@@ -279,6 +281,8 @@ impl NodeNetwork {
         // It is not yet known whether an earlier daemon's containers point at this netd.
         let mut missing = false;
         let mut epoch = None;
+        let mut resolv_conf = tokio::time::interval(resolvers::RESOLV_CONF_PERIOD);
+        resolv_conf.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         ports.mark_changed();
         wanted.mark_changed();
         problem.mark_changed();
@@ -292,6 +296,7 @@ impl NodeNetwork {
                 Ok(()) = problem.changed() => Wakeup::Conditions,
                 Ok(()) = web_ports.changed() => Wakeup::Conditions,
                 () = tokio::time::sleep(RESERVE_PERIOD), if missing => Wakeup::Reservations,
+                _ = resolv_conf.tick() => Wakeup::ResolvConf,
             };
             match cause {
                 Wakeup::Shutdown => return,
@@ -308,6 +313,7 @@ impl NodeNetwork {
                     wanted.mark_unchanged();
                     missing = self.reserve().await.is_none_or(|missing| !missing.is_empty());
                 }
+                Wakeup::ResolvConf => self.serve_changed().await,
                 Wakeup::ProxyPorts => self.report_proxy_ports().await,
                 Wakeup::Conditions => {
                     let mut found = problem.borrow_and_update().clone();
@@ -318,45 +324,6 @@ impl NodeNetwork {
                 }
             }
         }
-    }
-
-    /// Redirects every container to its new resolver port, after netd has been replaced.
-    async fn redirect_resolvers(&self, ports: &netd::ResolverPorts) -> bool {
-        for (id, port) in &ports.by_container {
-            if let Err(error) = self.path.set_resolver(id, *port).await {
-                // The container is gone, or the data path's own loop will repair it.
-                tracing::warn!(
-                    container.id = id,
-                    error = %chain(&error),
-                    "cannot redirect a container's DNS to the resolver"
-                );
-            }
-        }
-        match self.netd.settled(ports.epoch).await {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::warn!(error = %chain(&error), "cannot update netd");
-                tokio::time::sleep(RETRY_PERIOD).await;
-                false
-            }
-        }
-    }
-
-    /// Returns `true` if the container is only on internal networks.
-    fn is_isolated(&self, container: &LocalContainer) -> bool {
-        let parts = self.parts();
-        let is_internal = |end: &LocalLink| {
-            let Some(id) = end.network else { return true };
-            match (self.local_networks.get(id), parts.as_ref()) {
-                (Some(own), _) => own.spec.internal,
-                (None, Some(parts)) => parts.get(&id).is_some_and(|part| part.internal),
-                // The managers have not been reached since the daemon started, so keep the old
-                // setting.
-                (None, None) => !container.outward,
-            }
-        };
-        let on_any = networks_of(container).next().is_some();
-        on_any && container.links.iter().all(is_internal)
     }
 
     fn parts(&self) -> MutexGuard<'_, Option<BTreeMap<NetworkId, NetworkPart>>> {
@@ -394,24 +361,6 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Reconfigures resolvers that were started before it was known which networks are internal,
-    /// which happens after a restart until the managers have been heard.
-    async fn serve_changed(&self) {
-        let served = self.served.lock().clone();
-        for (id, is_closed) in served {
-            let container = self.path.container(&id);
-            if container.is_some_and(|item| self.is_isolated(&item) != is_closed)
-                && let Err(error) = self.update_resolver(&id).await
-            {
-                tracing::warn!(
-                    container.id = id,
-                    error = %chain(&error),
-                    "cannot update the DNS records"
-                );
-            }
-        }
-    }
-
     async fn try_attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {
         let networks = wanted.attachments.iter().map(|item| item.network).collect();
         self.ensure_local(networks)
@@ -447,56 +396,6 @@ impl NodeNetwork {
         }
         self.sync_dns_for(&wanted.id).await;
         Ok(attached)
-    }
-
-    /// Reconfigures the resolver of a container whose networks have changed.
-    async fn update_resolver(&self, id: &str) -> Result<(), RuntimeError> {
-        let Some(container) = self.path.container(id) else {
-            return Err(RuntimeError::NoContainer { id: id.to_owned() });
-        };
-        let port = self.start_resolver(id, &container, &self.host_resolvers().await).await?;
-        Ok(self.path.set_resolver(id, port).await?)
-    }
-
-    async fn stop_resolver(&self, id: &str) -> Result<(), RuntimeError> {
-        let released = self.netd.release(id).await;
-        self.served.lock().remove(id);
-        released.map_err(|error| failed("cannot stop serving DNS", &error))
-    }
-
-    /// Starts the container's resolver, and returns its port.
-    async fn start_resolver(
-        &self,
-        id: &str,
-        container: &LocalContainer,
-        host: &str,
-    ) -> Result<u16, RuntimeError> {
-        let dns = DnsConfig {
-            nameservers: container.nameservers.clone(),
-            search: container.search.clone(),
-            options: container.dns_options.clone(),
-        };
-        let is_closed = self.is_isolated(container);
-        let forward = match is_closed {
-            true => Forwarding::None,
-            false => Forwarding::choose(host, &dns),
-        };
-        let served = netd::DnsClient {
-            id: id.to_owned(),
-            netns: self.path.netns(id),
-            networks: networks_of(container).collect(),
-            search: if is_closed { Vec::new() } else { netd::search_domains(host, &dns) },
-            forward,
-            links: container
-                .links
-                .iter()
-                .flat_map(|end| end.options.peer_aliases.clone())
-                .collect(),
-        };
-        let port =
-            self.netd.serve(served).await.map_err(|error| failed("cannot serve DNS", &error))?;
-        self.served.lock().insert(id.to_owned(), is_closed);
-        Ok(port)
     }
 }
 

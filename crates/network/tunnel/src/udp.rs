@@ -2,6 +2,9 @@
 //!
 //! Receiving never blocks. Sending blocks for at most a second while the link is saturated.
 
+mod control;
+mod sources;
+
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -9,6 +12,8 @@ use std::time::Duration;
 
 use traversal::datagram::{HEADER_BYTES, Header};
 
+use self::control::ControlMessages;
+use self::sources::ReplySources;
 use crate::far::routes::{Hop, SharedRoutes, virtual_number};
 use crate::sys::{NO_ADDRESS, RawAddress, check, check_size, decode, encode};
 
@@ -19,6 +24,8 @@ pub struct TunnelSocket {
     v6: bool,
     /// Resolves the virtual addresses of peers in other sites.
     routes: Option<SharedRoutes>,
+    /// Only used together with `routes`.
+    sources: ReplySources,
 }
 
 impl TunnelSocket {
@@ -31,7 +38,7 @@ impl TunnelSocket {
     /// Takes over a bound socket from any namespace.
     pub fn adopt(socket: UdpSocket) -> io::Result<Self> {
         let v6 = socket.local_addr()?.is_ipv6();
-        let adopted = Self { socket, v6, routes: None };
+        let adopted = Self { socket, v6, routes: None, sources: ReplySources::default() };
         adopted.socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         adopted.set_buffer(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF, RECEIVE_BUFFER)?;
         adopted.set_buffer(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF, SEND_BUFFER)?;
@@ -69,6 +76,10 @@ impl TunnelSocket {
     /// fragment this socket's datagrams.
     pub(crate) fn use_routes(&mut self, routes: SharedRoutes) -> io::Result<()> {
         self.routes = Some(routes);
+        match self.v6 {
+            true => self.set_option(libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, 1)?,
+            false => self.set_option(libc::IPPROTO_IP, libc::IP_PKTINFO, 1)?,
+        }
         self.set_option(libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT)
     }
 
@@ -102,7 +113,7 @@ impl TunnelSocket {
     /// Sends datagrams of `size` bytes each, one by one if the path doesn't take them together.
     pub(crate) fn send_all(&self, all: &[u8], size: usize, to: SocketAddr) -> io::Result<()> {
         if all.len() > size {
-            match self.send_with(all, to, ControlMessage::segment(size as u16)) {
+            match self.send_with(all, to, ControlMessages::segment(size as u16)) {
                 Err(error) if crate::batch::is_gso_error(&error) => {}
                 result => return result,
             }
@@ -120,34 +131,39 @@ impl TunnelSocket {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_TTL),
             SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT),
         };
-        self.send_with(datagram, to, ControlMessage::new(level, kind, &ttl.to_ne_bytes()))
+        self.send_with(datagram, to, ControlMessages::NONE.with(level, kind, &ttl.to_ne_bytes()))
     }
 
     fn send_one(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        let (address, size) = encode(to, self.v6).ok_or_else(unreachable_family)?;
-        // SAFETY: the datagram and the address outlive the call.
-        let result = unsafe {
-            libc::sendto(
-                self.socket.as_raw_fd(),
-                datagram.as_ptr().cast(),
-                datagram.len(),
-                0,
-                (&raw const address).cast(),
-                size,
-            )
-        };
-        check_size(result).map(drop)
+        self.send_with(datagram, to, ControlMessages::NONE)
     }
 
     /// Sends datagrams of `size` bytes each with one system call. The last may be shorter.
     pub(crate) fn send_segments(&self, all: &[u8], size: u16, to: SocketAddr) -> io::Result<()> {
         match self.resolve(to)? {
             Some(hop) => self.send_to_hop(all, size.into(), hop),
-            None => self.send_with(all, to, ControlMessage::segment(size)),
+            None => self.send_with(all, to, ControlMessages::segment(size)),
         }
     }
 
-    fn send_with(&self, all: &[u8], to: SocketAddr, mut control: ControlMessage) -> io::Result<()> {
+    fn send_with(&self, all: &[u8], to: SocketAddr, control: ControlMessages) -> io::Result<()> {
+        if let Some(source) = self.routes.as_ref().and_then(|_| self.sources.get(to)) {
+            match self.send_message(all, to, control.with_source(source)) {
+                // The host may have lost that address.
+                Err(error)
+                    if matches!(error.raw_os_error(), Some(libc::ENETUNREACH | libc::EINVAL)) => {}
+                result => return result,
+            }
+        }
+        self.send_message(all, to, control)
+    }
+
+    fn send_message(
+        &self,
+        all: &[u8],
+        to: SocketAddr,
+        mut control: ControlMessages,
+    ) -> io::Result<()> {
         let (mut address, length) = encode(to, self.v6).ok_or_else(unreachable_family)?;
         let mut vector =
             libc::iovec { iov_base: all.as_ptr().cast_mut().cast(), iov_len: all.len() };
@@ -158,8 +174,8 @@ impl TunnelSocket {
         message.msg_namelen = length;
         message.msg_iov = &raw mut vector;
         message.msg_iovlen = 1;
-        message.msg_control = (&raw mut control).cast();
-        message.msg_controllen = size_of::<ControlMessage>() as _;
+        message.msg_control = (&raw mut control.bytes).cast();
+        message.msg_controllen = control.length as _;
         // SAFETY: everything that the message points to outlives the call.
         let result = unsafe { libc::sendmsg(self.socket.as_raw_fd(), &raw const message, 0) };
         check_size(result).map(drop)
@@ -179,42 +195,11 @@ fn unreachable_family() -> io::Error {
     )
 }
 
-/// A control message that holds one number.
-#[repr(C, align(8))]
-#[derive(Clone, Copy)]
-struct ControlMessage {
-    header: libc::cmsghdr,
-    value: [u8; 8],
-}
-
-impl ControlMessage {
-    fn segment(size: u16) -> Self {
-        Self::new(libc::SOL_UDP, libc::UDP_SEGMENT, &size.to_ne_bytes())
-    }
-
-    fn new(level: i32, kind: i32, bytes: &[u8]) -> Self {
-        let mut value = [0; 8];
-        value[..bytes.len()].copy_from_slice(bytes);
-        // SAFETY: all zeros is a valid empty header.
-        let mut header: libc::cmsghdr = unsafe { std::mem::zeroed() };
-        // SAFETY: a computation on a number.
-        header.cmsg_len = unsafe { libc::CMSG_LEN(bytes.len() as u32) } as _;
-        header.cmsg_level = level;
-        header.cmsg_type = kind;
-        Self { header, value }
-    }
-
-    fn empty() -> Self {
-        // SAFETY: all zeros is a valid empty header.
-        Self { header: unsafe { std::mem::zeroed() }, value: [0; 8] }
-    }
-}
-
 /// Buffers for the datagrams of one system call.
 pub(crate) struct ReceiveBuffers {
     buffers: Vec<u8>,
     addresses: Box<[RawAddress; DATAGRAMS]>,
-    controls: Box<[ControlMessage; DATAGRAMS]>,
+    controls: Box<[ControlMessages; DATAGRAMS]>,
     lengths: [usize; DATAGRAMS],
     sizes: [usize; DATAGRAMS],
 }
@@ -224,7 +209,7 @@ impl ReceiveBuffers {
         Self {
             buffers: vec![0; DATAGRAMS * DATAGRAM_MAX],
             addresses: Box::new([NO_ADDRESS; DATAGRAMS]),
-            controls: Box::new([ControlMessage::empty(); DATAGRAMS]),
+            controls: Box::new([ControlMessages::NONE; DATAGRAMS]),
             lengths: [0; DATAGRAMS],
             sizes: [0; DATAGRAMS],
         }
@@ -243,8 +228,8 @@ impl ReceiveBuffers {
             header.msg_namelen = size_of::<RawAddress>() as _;
             header.msg_iov = vector;
             header.msg_iovlen = 1;
-            header.msg_control = (&raw mut self.controls[at]).cast();
-            header.msg_controllen = size_of::<ControlMessage>() as _;
+            header.msg_controllen = self.controls[at].bytes.len() as _;
+            header.msg_control = (&raw mut self.controls[at].bytes).cast();
         }
         // SAFETY: everything that the messages point to belongs to `self` or the stack.
         let count = unsafe {
@@ -259,22 +244,14 @@ impl ReceiveBuffers {
         let count = check(count)? as usize;
         for (at, message) in messages[..count].iter().enumerate() {
             self.lengths[at] = message.msg_len as usize;
-            let given = message.msg_hdr.msg_controllen;
-            self.sizes[at] = self.segment_size(at, given).unwrap_or(self.lengths[at]);
+            let control = &mut self.controls[at];
+            control.length = message.msg_hdr.msg_controllen;
+            self.sizes[at] = control.segment_size().unwrap_or(self.lengths[at]);
+            if let Some(called) = control.destination() {
+                socket.sources.record(decode(&self.addresses[at]), called);
+            }
         }
         Ok(count)
-    }
-
-    /// Returns the segment size of a datagram that the kernel has merged, or `None` for a single
-    /// one.
-    fn segment_size(&self, at: usize, given: usize) -> Option<usize> {
-        let control = &self.controls[at];
-        let is_size = given >= size_of::<libc::cmsghdr>() + 4
-            && control.header.cmsg_level == libc::SOL_UDP
-            && control.header.cmsg_type == libc::UDP_GRO;
-        let value = &control.value;
-        let size = i32::from_ne_bytes([value[0], value[1], value[2], value[3]]);
-        usize::try_from(size).ok().filter(|size| is_size && *size > 0)
     }
 
     /// Returns received bytes, the size of each datagram among them, and the sender's address.
@@ -291,3 +268,29 @@ const DATAGRAM_MAX: usize = 65_536;
 const RECEIVE_BUFFER: i32 = 8 << 20;
 const SEND_BUFFER: i32 = 2 << 20;
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_come_from_the_address_that_was_called() {
+        for wildcard in ["0.0.0.0:0", "[::]:0"] {
+            let mut relay = TunnelSocket::open(wildcard.parse().unwrap()).unwrap();
+            relay.use_routes(SharedRoutes::default()).unwrap();
+            let called = SocketAddr::from(([127, 0, 0, 9], relay.local_addr().unwrap().port()));
+            let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
+            peer.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+
+            peer.send_to(b"hello", called).unwrap();
+            relay.socket.peek_from(&mut [0]).unwrap();
+            ReceiveBuffers::new().receive(&relay).unwrap();
+
+            relay.send(b"one", peer.local_addr().unwrap()).unwrap();
+            relay.send_all(b"twosix", 3, peer.local_addr().unwrap()).unwrap();
+            for _ in 0..3 {
+                assert_eq!(peer.recv_from(&mut [0; 16]).unwrap(), (3, called), "{wildcard}");
+            }
+        }
+    }
+}

@@ -43,6 +43,7 @@ fn endpoint(network: u8, task: u8, service: u8, node: u32) -> EndpointPart {
         names: Vec::new(),
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     }
 }
 

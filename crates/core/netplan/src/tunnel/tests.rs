@@ -60,6 +60,7 @@ fn endpoint(network: u8, number: u32) -> EndpointPart {
         names: Vec::new(),
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     }
 }
 

@@ -74,6 +74,7 @@ fn endpoint(network: u32, number: u32, node: u32) -> EndpointPart {
         names: Vec::new(),
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     }
 }
 

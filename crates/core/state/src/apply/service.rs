@@ -195,6 +195,7 @@ impl Snapshot {
             || self.gains_or_loses_proxy(old, spec)
             || !old.spec.host_ports().eq(spec.host_ports());
         if changed {
+            self.record_last_ports(old);
             self.add_revision(id, stamp.index, spec);
         }
         self.with_service(stamp, id, events, |s| {

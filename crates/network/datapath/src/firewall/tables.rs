@@ -10,6 +10,7 @@ pub(crate) mod host;
 pub(crate) mod mesh;
 pub(crate) mod overlay;
 pub(crate) mod tunnel;
+mod uplinks;
 
 use linux_net::nft::expression::{Family, Rule};
 use linux_net::nft::kind;

@@ -12,7 +12,10 @@ use linux_net::route::{self, ABSENT, Link, V4, V6};
 use linux_net::sysctl;
 use netplan::{GATEWAY_MAC, MacAddress, UsedSubnets, task_mac};
 use types::daemon::AddressPool;
-use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkSpec, Subnet};
+use types::{
+    ErrorCode, Fault, IpFamily, IpamPool, LocalNetwork, NetworkDriver, NetworkSpec, Subnet,
+    local_option,
+};
 
 use super::LocalDevices;
 
@@ -37,7 +40,10 @@ impl LocalDevices<'_> {
             let link = links.iter().find(|link| link.index == index);
             link.map_or_else(String::new, |link| link.name.clone())
         };
-        let own: BTreeSet<String> = self.planner.bridges().keys().cloned().collect();
+        let mut own: BTreeSet<String> = self.planner.bridges().keys().cloned().collect();
+        let mut spec = spec.clone();
+        own.extend(self.adopt_bridge_subnet(&mut spec, &links)?);
+
         let mut routes = Vec::new();
         for family in [V4, V6] {
             for route in self.host.route.routes(family)? {
@@ -62,7 +68,45 @@ impl LocalDevices<'_> {
             v6: self.names.local_v6(),
             pools,
         };
-        Ok(netplan::choose_subnets(spec, &around))
+        Ok(netplan::choose_subnets(&spec, &around))
+    }
+
+    /// If the default bridge is one that the administrator has created, it keeps its IPv4 subnet
+    /// unless the settings name another. Returns the bridge's name in that case.
+    fn adopt_bridge_subnet(
+        &mut self,
+        spec: &mut NetworkSpec,
+        links: &[Link],
+    ) -> io::Result<Option<String>> {
+        let name = spec.options.get(local_option::BRIDGE_NAME).filter(|_| spec.name == "bridge");
+        let Some(name) = name.cloned() else { return Ok(None) };
+        let Some(link) = links.iter().find(|link| link.name == name) else {
+            tracing::warn!(name, "the setting bridge names no existing interface; creating it");
+            return Ok(None);
+        };
+
+        let pool = spec.pools_of(IpFamily::V4).next().cloned().unwrap_or_default();
+        let fits = |(index, address): &(u32, IpNet)| {
+            *index == link.index
+                && address.addr().is_ipv4()
+                && pool.subnet.is_none_or(|subnet| address.contains(&subnet))
+                && pool.gateway.is_none_or(|gateway| gateway == address.addr())
+        };
+        let found = self.host.route.addresses()?.into_iter().find(fits);
+        let Some((_, address)) = found.filter(|_| link.alias != self.names.alias) else {
+            return Ok(None);
+        };
+
+        let range = pool.range.or(pool.subnet);
+        let adopted = IpamPool {
+            subnet: Some(address.trunc()),
+            range,
+            gateway: Some(address.addr()),
+            ..pool
+        };
+        // The first pool of each family counts.
+        spec.ipam.insert(0, adopted);
+        Ok(Some(name))
     }
 
     /// Deletes the devices of all networks at shutdown. The caller keeps the list of networks.

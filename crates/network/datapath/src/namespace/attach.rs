@@ -37,6 +37,9 @@ impl DataPathState {
                 self.known_network(item.network)?;
             }
         }
+        let attachments = wanted.attachments.iter().chain(&wanted.connected).chain(&wanted.mesh);
+        self.check_networks(&wanted.id, attachments.map(|item| item.network))?;
+
         let created = self.new_namespace(wanted)?;
         let container = self.plan_container(wanted, created.as_ref())?;
         let known = self.planner.containers().get(&wanted.id).cloned();
@@ -155,6 +158,12 @@ impl DataPathState {
             || wanted.mesh.is_some()
             || !wanted.host_ports.is_empty()
             || known.is_some_and(|known| known.link(None).is_some())
+    }
+
+    /// Returns `true` if the container's link to the mesh has an address on the ingress network.
+    pub(crate) fn is_on_ingress(&self, container: &LocalContainer) -> bool {
+        let address = container.link(None).and_then(|end| end.v4);
+        address.is_some_and(|address| !self.links.v4.contains(&address))
     }
 
     /// Returns `true` for a local network, or one on which containers have no links.

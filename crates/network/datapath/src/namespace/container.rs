@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use linux_net::source_rule::{RulePriority, SourceRule};
 use netplan::{
     AttachedBy, DesiredState, GATEWAY_MAC, LocalContainer, LocalLink, MAIN_TABLE, MeshSubnets,
-    RETURN_TABLE, RouteKey, RouteTarget, StateChanges, task_mac,
+    RETURN_TABLE, RouteKey, RouteTarget, StateChanges, device_mtu, route_mtu, task_mac,
 };
 use types::{Attachment, InterfaceOptions, IpFamily, LocalNetwork, NetworkDriver, NetworkPart};
 
@@ -23,6 +23,8 @@ pub(crate) struct Interface {
     pub(crate) name: String,
     /// If it is zero, the parent's MTU applies.
     pub(crate) mtu: u32,
+    /// The MTU of its IPv4 routes through Shoal's namespaces, or zero for the interface's.
+    ipv4_mtu: u32,
     /// Each address, with its prefix length and its next hop.
     addresses: Vec<(IpAddr, u8, IpAddr)>,
     /// Destination subnets that are reached by this interface, of the same family as the next hop.
@@ -51,7 +53,8 @@ impl Interface {
         let own = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
         Self {
             name: end.interface.clone(),
-            mtu: part.mtu,
+            mtu: device_mtu(part.mtu),
+            ipv4_mtu: route_mtu(part.mtu),
             addresses: own.filter_map(|a| with_subnet(a, part)).collect(),
             nets: part.subnets.iter().map(|(net, _)| net.trunc()).collect(),
             routing: Routing::Network,
@@ -86,6 +89,7 @@ impl Interface {
         Self {
             name: end.interface.clone(),
             mtu: network.spec.mtu().unwrap_or(default),
+            ipv4_mtu: 0,
             addresses: own.filter_map(placed).collect(),
             nets: network.nets().collect(),
             routing: Routing::Link(IpFamily::ALL.into_iter().filter_map(out).collect()),
@@ -105,6 +109,7 @@ impl Interface {
         Self {
             name: end.interface.clone(),
             mtu: 0,
+            ipv4_mtu: 0,
             addresses: link
                 .addresses
                 .iter()
@@ -143,7 +148,8 @@ impl Interface {
         let mtu = ingress.map_or(uplink_mtu, |part| part.mtu);
         Self {
             name: end.interface.clone(),
-            mtu,
+            mtu: device_mtu(mtu),
+            ipv4_mtu: route_mtu(mtu),
             addresses,
             nets: Vec::new(),
             routing: Routing::Mesh,
@@ -172,7 +178,7 @@ impl Interface {
                 Routing::Link(_) => RouteTarget::link(&self.name),
                 Routing::Network | Routing::Mesh => {
                     wanted.neighbours.insert((self.name.clone(), *hop), GATEWAY_MAC);
-                    RouteTarget::via(&self.name, *hop)
+                    self.route_via(*hop)
                 }
             };
             let to = RouteTarget { source: Some(*own), ..to };
@@ -180,6 +186,11 @@ impl Interface {
                 wanted.routes.insert(RouteKey { table: MAIN_TABLE, net: *net }, to);
             }
         }
+    }
+
+    fn route_via(&self, hop: IpAddr) -> RouteTarget {
+        let mtu = if hop.is_ipv4() { self.ipv4_mtu } else { 0 };
+        RouteTarget { mtu, ..RouteTarget::via(&self.name, hop) }
     }
 
     fn nets_of(&self, own: IpAddr) -> impl Iterator<Item = &IpNet> {
@@ -192,7 +203,7 @@ impl Interface {
             Routing::Link(routes) => routes.clone(),
             Routing::Mesh => {
                 let route = |(_, _, hop): &(IpAddr, u8, IpAddr)| {
-                    (default_net(hop.is_ipv4()), RouteTarget::via(&self.name, *hop))
+                    (default_net(hop.is_ipv4()), self.route_via(*hop))
                 };
                 self.addresses.iter().map(route).collect()
             }
@@ -245,6 +256,27 @@ pub(crate) fn desired_state(
         }
     }
     (wanted, rules)
+}
+
+/// Routes the replies of published ports through the mesh, even if the client's address lies in the
+/// subnet of another interface.
+pub(crate) fn route_replies_through_mesh(
+    interfaces: &[Interface],
+    wanted: &mut DesiredState,
+    rules: &mut Vec<SourceRule>,
+) {
+    let Some(number) = interfaces.iter().position(|it| it.routing == Routing::Mesh) else { return };
+    let mesh = &interfaces[number];
+    let table = REPLY_TABLES + number as u32;
+
+    for ((source, ..), (net, to)) in mesh.addresses.iter().zip(mesh.default_routes()) {
+        let rule = SourceRule { source: *source, table, order: RulePriority::Before };
+        let may_overlap = interfaces.iter().any(|it| it.nets_of(*source).next().is_some());
+        if may_overlap && !rules.contains(&rule) {
+            wanted.routes.insert(RouteKey { table, net }, to);
+            rules.push(rule);
+        }
+    }
 }
 
 /// Returns the address with the prefix length and the gateway of its subnet.

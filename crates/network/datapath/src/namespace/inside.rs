@@ -82,8 +82,14 @@ impl DataPathState {
     fn plan_inside(&self, container: &LocalContainer) -> InsidePlan {
         let interfaces = self.interfaces(container).into_iter().map(|(_, interface)| interface);
         let interfaces: Vec<Interface> = interfaces.collect();
-        let (wanted, rules) =
+        let (mut wanted, mut rules) =
             container::desired_state(&interfaces, container.outward, self.host_info.has_v6_route);
+
+        // A standalone container marks these replies instead.
+        let has_ports = self.is_on_ingress(container) || !container.host_ports.is_empty();
+        if has_ports && !container.standalone {
+            container::route_replies_through_mesh(&interfaces, &mut wanted, &mut rules);
+        }
         InsidePlan { wanted, rules }
     }
 }

@@ -268,6 +268,7 @@ impl DataPathState {
                 None => self.planner.ingress(),
             };
             let mtu = part.map_or_else(|| self.uplink_mtu(), |part| part.mtu);
+            let mtu = netplan::device_mtu(mtu);
             let scope = network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
             if let Ok(place) = self.sandboxes.open_one(&Self::sandbox_name(scope)) {
                 let near = self.link_names.generate(&self.planner);

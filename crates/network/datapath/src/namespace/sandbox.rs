@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use linux_net::netlink::Message;
 use linux_net::netns::{enter, is_in_user_namespace};
-use linux_net::route::{self, TargetDevice, V4, V6, Vxlan};
+use linux_net::route::{self, TargetDevice, Vxlan};
+use linux_net::source_rule::{RulePriority, SourceRule, add_source_rule};
 use linux_net::sysctl;
 use netplan::{
-    FAR_MARK, FAR_RETURN_TABLE, HOST_MAC, MARK, MARK_MASK, MESH_MAC, NamespaceId, RETURN_TABLE,
-    far_mac, link, node_mac, set, tunnel_v4,
+    FAR_MARK, FAR_RETURN_TABLE, HOST_MAC, HOST_MARK, HOST_TABLE, MARK, MARK_MASK, MESH_MAC,
+    NamespaceId, RETURN_TABLE, far_mac, link, node_mac, set, tunnel_v4,
 };
 use types::site::FAR_MTU;
 use types::{NetworkId, NetworkPart};
@@ -23,7 +24,7 @@ use crate::firewall::tables::host::HostTable;
 use crate::firewall::tables::{self, OWN_TABLE, guard};
 use crate::firewall::{egress, user_namespace};
 use crate::namespace::handle::{NamespaceHandle, Ownership};
-use crate::namespace::veth::{VethEnd, add_pair};
+use crate::namespace::veth::{self, VethEnd, add_pair};
 use crate::state::{DataPathState, MESH, TUNNEL};
 
 impl DataPathState {
@@ -79,16 +80,22 @@ impl DataPathState {
         let forwarding = self.forwarding_table();
         // An earlier daemon's filter stays until this one knows which bridges to admit.
         let is_self_contained = self.local.is_loaded() || self.forwarding.is_first_start;
-        self.host.set_tables(format!("{table:?} {forwarding:?} {is_self_contained}"), || {
+        let sources = &self.host_info.routed_sources;
+        let inputs = format!("{table:?} {forwarding:?} {is_self_contained} {sources:?}");
+        self.host.set_tables(inputs, || {
             let filter = forwarding.map(|it| it.table());
             let filter = filter.map(|it| if is_self_contained { it.self_contained() } else { it });
-            [table.table(), guard::host_table(&self.names)].into_iter().chain(filter).collect()
+            [table.table(), guard::host_table(&self.names, sources)]
+                .into_iter()
+                .chain(filter)
+                .collect()
         });
 
         let gateway = self.names.gateway.clone();
         // The administrator can turn IPv6 off and on at any time.
         self.host.has_ipv6 = enter(&self.namespace, move || {
             sysctl::gateway(&gateway);
+            sysctl::accept_own_addresses(&gateway, !sources.is_empty());
             Ok(sysctl::has_ipv6(&gateway))
         })?;
         Ok(())
@@ -129,14 +136,19 @@ impl DataPathState {
                 tracing::debug!(%error, "cannot set up the return path to clients on other nodes");
             }
         }
-        for family in std::iter::once(V4).chain(handle.has_ipv6.then_some(V6)) {
-            let rules = handle.route.rules(family)?;
-            for (_, mark, table) in &returns {
-                if !rules.contains(&(*mark, MARK_MASK, *table)) {
-                    let rule = route::add_rule(family, *mark, MARK_MASK, *table);
-                    handle.route.batch(vec![rule], route::PRESENT)?;
-                }
-            }
+
+        returns.push((link::UP, HOST_MARK, HOST_TABLE));
+        let v6 = handle.has_ipv6.then(|| IpAddr::V6(self.links.mesh_v6()));
+        for source in std::iter::once(self.links.mesh_v4().into()).chain(v6) {
+            let family = route::family_of(source);
+            let mut rules: Vec<Message> = returns
+                .iter()
+                .map(|(_, mark, table)| route::add_rule(family, *mark, MARK_MASK, *table))
+                .collect();
+            // The mesh's own resets and ICMP errors have no mark.
+            let own = SourceRule { source, table: HOST_TABLE, order: RulePriority::Before };
+            rules.push(add_source_rule(&own));
+            handle.route.batch(rules, route::PRESENT)?;
         }
         Ok(())
     }
@@ -178,6 +190,11 @@ impl DataPathState {
     }
 
     fn ensure_devices(&mut self, scope: NamespaceId, part: &NetworkPart) -> io::Result<()> {
+        let result = self.try_ensure_devices(scope, part);
+        self.record_devices(scope, part, result)
+    }
+
+    fn try_ensure_devices(&mut self, scope: NamespaceId, part: &NetworkPart) -> io::Result<()> {
         self.ensure_vxlan(scope, part, link::VXLAN)?;
         if self.planner.has_far_peers() && !part.encrypted {
             let far = NetworkPart { encrypted: true, mtu: part.mtu.min(FAR_MTU), ..part.clone() };
@@ -207,6 +224,7 @@ impl DataPathState {
         let local = if part.encrypted { Some(tunnel_v4(number).into()) } else { placed };
         let Some(local) = local else { return Ok(()) };
         let hardware = if name == link::VXLAN { node_mac(number) } else { far_mac(number) };
+        let mtu = netplan::device_mtu(part.mtu);
         let wanted = Vxlan { vni: part.vni, port, local: Some(local) };
         let underlay = if part.encrypted {
             self.ensure_handle(NamespaceId::Tunnel)?;
@@ -222,27 +240,22 @@ impl DataPathState {
                 && underlay.is_some()
                 && link.underlay == underlay
             {
-                if !link.up || link.mtu != part.mtu {
-                    handle
-                        .route
-                        .request(route::configure_link(link.index, &part.name, part.mtu))?;
+                if !link.up || link.mtu != mtu {
+                    handle.route.request(route::configure_link(link.index, &part.name, mtu))?;
                 }
                 return Ok(());
             }
             handle.route.batch(vec![route::delete_link(link.index)], route::ABSENT)?;
         }
         let namespace = self.sandboxes.open_one(&Self::sandbox_name(scope))?;
-        let device = TargetDevice { name, mtu: part.mtu, namespace: &namespace };
+        let device = TargetDevice { name, mtu, namespace: &namespace };
         self.create_vxlan(part, || route::add_vxlan(&device, &wanted, hardware, !part.encrypted))?;
         let Some(handle) = self.handles.get_mut(&scope) else { return Ok(()) };
         handle.refresh_links()?;
         let Some(index) = handle.index(name)? else { return Ok(()) };
         handle.invalidate();
         handle.route.batch(
-            vec![
-                route::harden_link(index, false),
-                route::configure_link(index, &part.name, part.mtu),
-            ],
+            vec![route::harden_link(index, false), route::configure_link(index, &part.name, mtu)],
             &[],
         )
     }
@@ -253,7 +266,8 @@ impl DataPathState {
             true => self.handles.get_mut(&NamespaceId::Tunnel),
             false => Some(&mut self.host),
         };
-        let limit = Instant::now() + DEVICE_TIMEOUT;
+        let has_failed = self.failed_networks.contains_key(&part.id);
+        let limit = Instant::now() + if has_failed { Duration::ZERO } else { DEVICE_TIMEOUT };
         let Some(underlay) = underlay else {
             return Err(io::Error::other("the tunnel's namespace is missing"));
         };
@@ -265,11 +279,7 @@ impl DataPathState {
                 {
                     std::thread::sleep(DEVICE_RETRY);
                 }
-                Err(error) => {
-                    let text = format!("VXLAN device {} of network {}", part.vni, part.name);
-                    return Err(io::Error::new(error.kind(), format!("{text}: {error}")));
-                }
-                Ok(()) => return Ok(()),
+                result => return result,
             }
         }
     }
@@ -283,6 +293,13 @@ impl DataPathState {
             && near.up
             && far.up
         {
+            for (handle, link, mac) in [(&mut self.host, near, HOST_MAC), (handle, far, MESH_MAC)] {
+                if (link.mac, link.mtu) != (mac, LINK_MTU) {
+                    handle.route.request(veth::configure(link.index, mac, LINK_MTU))?;
+                    // The kernel drops a link's neighbors with its old address.
+                    handle.invalidate();
+                }
+            }
             return Ok(());
         }
         // Without its peer, the link is useless.

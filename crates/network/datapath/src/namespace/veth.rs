@@ -102,7 +102,7 @@ pub(crate) fn set_up(link: &Link, ours: Option<MacAddress>, interface: &Interfac
     }
 }
 
-fn configure(link: u32, mac: MacAddress, mtu: u32) -> Message {
+pub(crate) fn configure(link: u32, mac: MacAddress, mtu: u32) -> Message {
     route::set_up(link).number(libc::IFLA_MTU, mtu).bytes(libc::IFLA_ADDRESS, &mac)
 }
 

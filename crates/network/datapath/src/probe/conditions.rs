@@ -57,6 +57,7 @@ impl DataPathState {
             (ConditionCode::FirewallDrops, drops),
             (ConditionCode::ConntrackFull, full),
             (ConditionCode::ClearText, clear),
+            (ConditionCode::NetworkFailed, self.network_failures()),
         ];
         let found = found.into_iter().filter(|(_, texts)| !texts.is_empty());
         let condition = |(code, texts): (ConditionCode, Vec<String>)| NodeCondition {

@@ -216,6 +216,7 @@ impl Lab {
             names: Vec::new(),
             serving: true,
             is_abandoned: false,
+            own_ports: Vec::new(),
         };
         self.network_map.endpoints.push(part);
     }

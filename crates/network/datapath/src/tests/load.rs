@@ -49,6 +49,7 @@ fn add_crowd(update: &mut NetworkMapUpdate, lab: &Lab, network: u8) {
             names: Vec::new(),
             serving: true,
             is_abandoned: false,
+            own_ports: Vec::new(),
         });
     }
     let peer = update.peers.iter().find(|peer| peer.network == id(1000 + u128::from(network)));
@@ -101,8 +102,9 @@ fn very_many_endpoints_are_loaded_as_they_are_planned() {
         let path = lab.hosts[0].path.clone();
         path.update(reported.clone()).await.unwrap();
         assert_eq!(path.repair().await.unwrap(), 0, "as the plan, without comparing");
-        for (name, more) in [(&*name, 2), ("mesh", 0)] {
-            assert_eq!(routes(&sandbox(lab, name)), CROWD as usize * 2 / 3 * 2 + more, "{name}");
+        // In each family, the overlay also routes to one task, and the mesh to outside clients.
+        for name in [&*name, "mesh"] {
+            assert_eq!(routes(&sandbox(lab, name)), CROWD as usize * 2 / 3 * 2 + 2, "{name}");
         }
         let known = |number: u32| {
             let shown = format!("ip route show {}", v4_of(1, number));

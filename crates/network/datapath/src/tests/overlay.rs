@@ -496,6 +496,7 @@ fn update_time_grows_linearly_with_services() {
                         names: Vec::new(),
                         serving: true,
                         is_abandoned: false,
+                        own_ports: Vec::new(),
                     });
                 }
             }

@@ -2,6 +2,8 @@
 //!
 //! Register `n` is the n-th of the sixteen 32-bit registers. Longer values occupy several.
 
+mod reply_source;
+
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -401,10 +403,7 @@ impl Rule {
     /// address is local and where a packet would leave.
     pub fn match_unreachable(self, family: Family) -> Self {
         match family {
-            Family::V4 => self
-                .routed_as(libc::RTN_UNICAST)
-                .destination_route(FIB_LINK)
-                .equals(0, &0u32.to_ne_bytes()),
+            Family::V4 => self.routed_as(libc::RTN_UNICAST).routed_through(0),
             Family::V6 => self.routed_as(libc::RTN_UNREACHABLE),
         }
     }

@@ -19,6 +19,16 @@ impl RouteSocket {
     /// Adds the route to the prefix of a link's address, and returns `true` if it was missing. This
     /// avoids listing the routes, of which a host may have very many.
     pub fn restore_prefix_route(&mut self, link: u32, address: IpNet) -> io::Result<bool> {
+        self.add_prefix_route(libc::RT_TABLE_MAIN, link, address)
+    }
+
+    /// Copies that route into the local table, which comes before every routing rule. The copy
+    /// disappears with its link.
+    pub fn pin_prefix_route(&mut self, link: u32, address: IpNet) -> io::Result<()> {
+        self.add_prefix_route(libc::RT_TABLE_LOCAL, link, address).map(drop)
+    }
+
+    fn add_prefix_route(&mut self, table: u8, link: u32, address: IpNet) -> io::Result<bool> {
         if address.prefix_len() == address.max_prefix_len() {
             return Ok(false);
         }
@@ -30,9 +40,12 @@ impl RouteSocket {
         let family = family_of(address.addr());
         let length = address.prefix_len();
         let header = route_header(family, length, scope, libc::RTN_UNICAST, libc::RTPROT_KERNEL);
-        let message = Message::new(libc::RTM_NEWROUTE, CREATE | EXCLUSIVE, &header)
+        // Every link has the link-local prefix. The kernel still rejects an identical route.
+        let is_shared = matches!(address, IpNet::V6(net) if net.addr().is_unicast_link_local());
+        let flags = if is_shared { CREATE } else { CREATE | EXCLUSIVE };
+        let message = Message::new(libc::RTM_NEWROUTE, flags, &header)
             .bytes(libc::RTA_DST, &octets(address.network()))
-            .number(libc::RTA_TABLE, libc::RT_TABLE_MAIN.into())
+            .number(libc::RTA_TABLE, table.into())
             .number(libc::RTA_OIF, link);
         let message = match address {
             IpNet::V4(_) => message.bytes(libc::RTA_PREFSRC, &octets(address.addr())),

@@ -300,6 +300,7 @@ fn parts() -> NetworkMapUpdate {
         names: vec!["web.1".into(), "x".into()],
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     };
     let attached = EndpointPart {
         task: TaskId(id(6)),

@@ -246,6 +246,7 @@ pub(crate) fn endpoint(
         names: names.iter().map(|name| (*name).to_owned()).collect(),
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     }
 }
 

@@ -30,7 +30,10 @@ impl NetworkAttacher {
         for endpoint in &wanted.endpoints {
             targets.push(match joined(&known, &endpoint.network) {
                 Some(target) => target,
-                None => self.find_target(&endpoint.network).await?,
+                None => self
+                    .find_target(&endpoint.network)
+                    .await
+                    .map_err(|fault| suggest_disconnect(fault, &endpoint.network))?,
             });
         }
         let mut plan = self.network.plan_standalone(wanted, &targets)?;
@@ -139,6 +142,16 @@ impl NetworkAttacher {
             Err(fault) if is_final(fault.code) => Err(fault),
             Err(fault) => Err(attach_failed(&fault.message)),
         }
+    }
+}
+
+/// A container keeps its networks when they are removed, or when its node leaves the cluster.
+fn suggest_disconnect(fault: Fault, network: &str) -> Fault {
+    match fault.code {
+        ErrorCode::NotFound => fault.hint(format!(
+            "to start without it, run `shoal network disconnect {network} CONTAINER`"
+        )),
+        _ => fault,
     }
 }
 

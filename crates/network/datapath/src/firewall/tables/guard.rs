@@ -9,8 +9,9 @@ use linux_net::nft::{INET, hook, priority};
 use netplan::{MeshSubnets, link};
 
 use crate::instance_names::InstanceNames;
+use crate::uplink::RoutedSource;
 
-pub(crate) fn host_table(names: &InstanceNames) -> Table {
+pub(crate) fn host_table(names: &InstanceNames, sources: &[RoutedSource]) -> Table {
     // The mesh serves every port on its own address, so only the host's DNAT may lead there.
     let to_mesh = || Rule::new().out_link(&names.gateway);
     let forward =
@@ -21,10 +22,11 @@ pub(crate) fn host_table(names: &InstanceNames) -> Table {
     let ports = format!("{}{}", names.link_prefix, link::TASK_PREFIX);
     let first = vec![Rule::new().in_links(&ports).drop()];
 
-    let chains = vec![
+    let mut chains = vec![
         Chain::base("first", "filter", hook::PREROUTING, priority::FIRST, first),
         Chain::base("forward", "filter", hook::FORWARD, priority::FILTER, forward),
     ];
+    chains.extend(super::uplinks::reply_chain(&names.gateway, sources));
     Table::new(INET, &names.guard_table, Vec::new(), Vec::new(), chains).self_contained()
 }
 

@@ -53,6 +53,13 @@ impl HostTable<'_> {
             Chain::plain("clear", unknown_sender_rules(Some(CLEAR_IN))),
             Chain::base("first", "filter", pre, priority::FIRST, self.first_rules()),
             Chain::base("sent", "filter", out, priority::FIRST, self.sent_rules()),
+            Chain::base(
+                "path_mtu",
+                "filter",
+                hook::INPUT,
+                priority::FILTER,
+                vec![path_mtu_guard()],
+            ),
             Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules()),
             Chain::base("out", "nat", out, priority::DESTINATION, self.output_rules()),
             Chain::base(
@@ -201,6 +208,28 @@ fn prerouting_rules() -> Vec<Rule> {
         vec![Rule::for_family(Family::V4).with_loopback_destination().return_from_chain()];
     rules.extend(published_rules());
     rules
+}
+
+/// Drops a node's own "packet too big" about a datagram for one of its published ports. The kernel
+/// would apply the mesh's MTU to VXLAN too, which can't be fragmented over IPv6, so all overlays
+/// between the two nodes would stall. TCP is clamped, so errors about it come from a real link.
+fn path_mtu_guard() -> Rule {
+    const PACKET_TOO_BIG: u8 = 2;
+    const QUOTED_PROTOCOL_OFFSET: u32 = 8 + 6;
+    const QUOTED_DESTINATION_OFFSET: u32 = 8 + 24;
+
+    Rule::for_family(Family::V6)
+        .protocol(libc::IPPROTO_ICMPV6 as u8)
+        .load(PayloadBase::Transport, 0, 1, 0)
+        .equals(0, &[PACKET_TOO_BIG])
+        .load(PayloadBase::Transport, QUOTED_PROTOCOL_OFFSET, 1, 0)
+        .differs(0, &[TCP])
+        .load(PayloadBase::Transport, QUOTED_DESTINATION_OFFSET, Family::V6.bytes(), 0)
+        .in_set(set::NODES6, 0)
+        .source(Family::V6, 0)
+        .in_set(set::NODES6, 0)
+        .match_foreign_source()
+        .drop()
 }
 
 /// A container keeps its port if a service publishes the same one later, so its rules come first.

@@ -15,7 +15,7 @@ use linux_net::nft::expression::{
 };
 use linux_net::nft::table::{Chain, Hook, Table};
 use linux_net::nft::{INET, NETDEV, hook, priority};
-use netplan::{FAR_MARK, MARK, MARK_MASK, link, set};
+use netplan::{FAR_MARK, HOST_MARK, MARK, MARK_MASK, link, set};
 
 use super::overlay::hairpin;
 use super::{
@@ -45,8 +45,9 @@ pub(crate) fn table(gateways: &[IpAddr], vxlan_port: Option<u16>, has_far: bool)
         devices.iter().flat_map(mark_rules).collect(),
     ));
     chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules(devices)));
+    chains.push(Chain::base("to_host", "filter", pre, priority::FILTER, host_mark_rules()));
     // Clients on the internet often lose the ICMP errors that would tell them the smaller MTU.
-    let clamp = (has_far && can_clamp_segments()).then(|| Rule::new().clamp_segment_size());
+    let clamp = can_clamp_segments().then(|| Rule::new().clamp_segment_size());
     let forward = clamp.into_iter().chain(forward_rules(vxlan_port, devices)).collect();
     chains.push(Chain::base("forward", "filter", hook::FORWARD, priority::FILTER, forward));
     let mut after: Vec<Rule> =
@@ -135,6 +136,27 @@ fn mark_rules((name, mark): &Device) -> Vec<Rule> {
         .equals(1, &mark.to_ne_bytes())
         .set_mark(0);
     vec![remember, back]
+}
+
+/// Marks the replies to the host's clients, and the tasks' outbound traffic. Their destination is
+/// outside, even if the ingress network has the same address. These rules run after DNAT.
+fn host_mark_rules() -> Vec<Rule> {
+    let mark = HOST_MARK.to_ne_bytes();
+    vec![
+        Rule::new().state(NEW).in_link(link::UP).value(0, &mark).set_conntrack_mark(0),
+        Rule::new()
+            .match_reply()
+            .load_conntrack(ConntrackKey::Mark, 0)
+            .equals(0, &mark)
+            .set_mark(0),
+        Rule::new().match_reply().accept(),
+        Rule::new().match_dnat().accept(),
+        Rule::new()
+            .in_links(link::TASK_PREFIX)
+            .state(NEW | ESTABLISHED | RELATED)
+            .value(0, &mark)
+            .set_mark(0),
+    ]
 }
 
 /// Returns the rules that look up published ports, for all packets from the host and for those that
