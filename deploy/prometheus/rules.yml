@@ -18,6 +18,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.object }} is down"
+      - alert: ShoalReplacementDelayed
+        expr: max by (job, object) (shoal_problem{kind="replacement-delayed"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Many nodes are silent, and their tasks are not being replaced yet"
       - alert: ShoalQuorumAtRisk
         expr: max by (job, object) (shoal_problem{kind="quorum-at-risk"}) > 0
         for: 30s

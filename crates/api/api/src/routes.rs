@@ -105,6 +105,7 @@ fn cluster_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/nodes/{}", Read, View, nodes::get)
         .on(POST, "/nodes/{}/update", Write, Admin, nodes::update)
         .on(DELETE, "/nodes/{}", Write, Admin, nodes::remove)
+        .on(POST, "/shoal/replace-tasks", Write, Admin, nodes::replace_tasks)
         .on(GET, "/services", Read, View, services::list)
         .on(POST, "/services/create", Write, Deploy, services::create)
         .on(GET, "/services/{}/logs", Leader, View, logs::service_logs)

@@ -179,7 +179,7 @@ impl ApiServer {
         let method = request.method().clone();
         let object = ObjectName::default();
         request.extensions_mut().insert(object.clone());
-        // Backups run on the leader, and need its images as well as the cluster's state.
+        // Backups and promotions run on the leader, and need more of it than the cluster's state.
         request.extensions_mut().insert(Arc::clone(&self.node().membership));
         let responded = match strip_version(request.uri().path()).map(str::to_owned) {
             Ok(path) => {

@@ -24,6 +24,9 @@ use crate::instance::{Instance, id_source};
 
 /// The most tokio worker threads. The Raft log has a thread of its own.
 const WORKERS_MAX: usize = 4;
+/// If one worker waits for a disk, another has to serve the heartbeats.
+const WORKERS_MIN: usize = 2;
+const NUDGE_PERIOD: std::time::Duration = std::time::Duration::from_secs(1);
 const THREADS_BLOCKING_MAX: usize = 64;
 /// A backup on a share that hangs must not keep the daemon from exiting.
 const BLOCKING_WORK_LIMIT: std::time::Duration = std::time::Duration::from_secs(10);
@@ -59,15 +62,28 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
 
     let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers.clamp(1, WORKERS_MAX))
+        .worker_threads(workers.clamp(WORKERS_MIN, WORKERS_MAX))
         .max_blocking_threads(THREADS_BLOCKING_MAX)
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
+    nudge_workers(runtime.handle().clone()).context("cannot start a thread")?;
     let result = supervision::essential_blocking("main", || runtime.block_on(run(config, kept)));
     supervision::begin_exit();
     runtime.shutdown_timeout(BLOCKING_WORK_LIMIT);
     result
+}
+
+/// Only one of tokio's workers polls the sockets and timers. If it blocks in a task, the idle ones
+/// keep sleeping and the whole daemon stands still. A new task wakes one, which then takes over.
+fn nudge_workers(runtime: tokio::runtime::Handle) -> std::io::Result<()> {
+    let nudge = move || {
+        loop {
+            std::thread::sleep(NUDGE_PERIOD);
+            runtime.spawn(async {});
+        }
+    };
+    std::thread::Builder::new().name("nudge".to_owned()).spawn(nudge).map(drop)
 }
 
 async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()> {

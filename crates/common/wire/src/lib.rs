@@ -53,6 +53,8 @@ impl std::fmt::Debug for v1::PullImageRequest {
 
 /// The version of the node protocol that this build speaks.
 pub const PROTOCOL_VERSION: u32 = 1;
+/// The gRPC header that ties a stream of heartbeats to its session.
+pub const SESSION_HEADER: &str = "shoal-session";
 /// The kind number of registry credentials among the secrets and configs that a node is sent. The
 /// others are those of [`types::SecretOrConfigKind`].
 pub const REGISTRY_LOGIN_KIND: u32 = 3;

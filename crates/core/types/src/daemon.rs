@@ -31,6 +31,8 @@ pub struct NetworkDefaults {
     pub bridge_options: BTreeMap<String, String>,
     /// New bridge networks get IPv6 unless the request says otherwise.
     pub bridge_ipv6: bool,
+    /// New bridge networks get no IPv4 unless the request says otherwise.
+    pub bridge_without_ipv4: bool,
     /// At most one for each address family.
     pub host_gateways: Vec<IpAddr>,
     /// Overrides the host's `resolv.conf`.

@@ -49,7 +49,7 @@ pub enum Deletion<'a> {
     RaftLog {
         /// The user passed `--force`.
         is_forced: bool,
-        /// The log's own Raft group has removed this manager, so it has the committed entries.
+        /// The cluster has continued without this log, and is known to have its committed entries.
         is_replaced: bool,
     },
 }

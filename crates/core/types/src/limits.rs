@@ -119,6 +119,15 @@ pub const BIND_SOURCES_KEPT: usize = 100;
 pub const HOST_FINDINGS_LEVEL: u32 = 5;
 /// The first format level with the node condition `LoopFailing`.
 pub const FAILING_LOOPS_LEVEL: u32 = 5;
+/// The first format level with the node conditions from `StoreDamaged` to `UnlockKeyStale`.
+pub const STORE_HEALTH_LEVEL: u32 = 6;
+/// The first format level with the node condition `Awaited`, and at which a task with an isolation
+/// timeout may have a prepared replacement.
+pub const RETURNING_NODES_LEVEL: u32 = 6;
+/// The first format level with the node condition `NetworkFailed`.
+pub const FAILED_NETWORKS_LEVEL: u32 = 6;
+/// The first format level at which a replaced revision keeps its mesh ports.
+pub const REVISION_PORTS_LEVEL: u32 = 6;
 /// The first format level that stores version histories and lets users start a job's run.
 pub const HISTORY_LEVEL: u32 = 4;
 /// Versions that are kept of each service, including the current one.
@@ -290,7 +299,7 @@ pub const SNAPSHOT_INTERVAL_DEFAULT: u64 = 10_000;
 /// From a node's last heartbeat until its tasks are replaced: three heartbeats, as Swarm's.
 pub const DOWN_GRACE_DEFAULT: Millis = Millis::from_secs(15);
 /// Highest format level that this build knows.
-pub const FORMAT_LEVEL: u32 = 5;
+pub const FORMAT_LEVEL: u32 = 6;
 
 /// The total number of secrets and configs, and their total size. Every manager keeps them all in
 /// memory.

@@ -200,7 +200,14 @@ impl LocalNetwork {
     /// `true` if the address may be given to a container, provided that it is free.
     #[must_use]
     pub fn is_assignable(&self, address: IpAddr) -> bool {
-        self.subnet_of(address).is_some_and(|subnet| subnet.is_assignable(address))
+        // A point-to-point link without a gateway needs both of its addresses.
+        let is_bare_pair = |subnet: &Subnet| {
+            subnet.net.prefix_len() + 1 == subnet.net.max_prefix_len()
+                && self.spec.internal
+                && !self.is_host_the_gateway(subnet.family())
+                && self.spec.pools_of(subnet.family()).all(|pool| pool.gateway.is_none())
+        };
+        self.subnet_of(address).is_some_and(|it| it.is_assignable(address) || is_bare_pair(it))
             && self.reserved().all(|other| other != address)
     }
 

@@ -104,6 +104,28 @@ pub struct EndpointPart {
     pub serving: bool,
     /// Its node is down, and the task will be stopped even if the node returns.
     pub is_abandoned: bool,
+    /// The mesh ports for which its version has another target than its [`ServicePart`].
+    pub own_ports: Vec<PortPart>,
+}
+
+impl EndpointPart {
+    /// Returns the port on which this task serves one of its service's mesh ports.
+    #[must_use]
+    pub fn target_of(&self, port: &PortPart) -> u16 {
+        self.own_ports.iter().find(|own| own.is_same_mesh_port(port)).unwrap_or(port).target
+    }
+}
+
+impl PortPart {
+    /// Returns `true` if clients reach both ports at the same place in the routing mesh.
+    #[must_use]
+    pub fn is_same_mesh_port(&self, other: &Self) -> bool {
+        self.mode == crate::PublishMode::Ingress
+            && self.published != 0
+            && self.mode == other.mode
+            && self.protocol == other.protocol
+            && self.published == other.published
+    }
 }
 
 /// Changes of the network map since the last update; a full update replaces everything.
@@ -272,6 +294,7 @@ mod tests {
             names: Vec::new(),
             serving: true,
             is_abandoned: false,
+            own_ports: Vec::new(),
         }
     }
 

@@ -286,10 +286,22 @@ pub enum ConditionCode {
     LoopFailing = 14,
     /// The checks of `shoal doctor` have found a warning or an error on its host.
     HostFindings = 15,
+    /// Its copy of the cluster's state is damaged, or differs from the other managers' copies.
+    StoreDamaged = 16,
+    /// It keeps a Raft log that is no longer in use, and that may have changes of its own.
+    LogSetAside = 17,
+    /// It has seen changes that the managers have lost, so it ignores their assignments.
+    ManagersBehind = 18,
+    /// A manager that can't encrypt its keys with the cluster's current unlock key.
+    UnlockKeyStale = 19,
+    /// A node that is down but keeps its tasks for now, because the leader expects it back.
+    Awaited = 20,
+    /// One of its overlay networks couldn't be set up.
+    NetworkFailed = 21,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 21] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -305,6 +317,12 @@ impl ConditionCode {
         Self::ShuttingDown,
         Self::LoopFailing,
         Self::HostFindings,
+        Self::StoreDamaged,
+        Self::LogSetAside,
+        Self::ManagersBehind,
+        Self::UnlockKeyStale,
+        Self::Awaited,
+        Self::NetworkFailed,
     ];
 
     /// `true` if managers at format `level` can store the condition.
@@ -313,6 +331,12 @@ impl ConditionCode {
         match self {
             Self::LoopFailing => level >= crate::limits::FAILING_LOOPS_LEVEL,
             Self::HostFindings => level >= crate::limits::HOST_FINDINGS_LEVEL,
+            Self::StoreDamaged
+            | Self::LogSetAside
+            | Self::ManagersBehind
+            | Self::UnlockKeyStale => level >= crate::limits::STORE_HEALTH_LEVEL,
+            Self::Awaited => level >= crate::limits::RETURNING_NODES_LEVEL,
+            Self::NetworkFailed => level >= crate::limits::FAILED_NETWORKS_LEVEL,
             _ => self < Self::DiskLow || level >= crate::limits::MONITORING_LEVEL,
         }
     }
@@ -420,10 +444,16 @@ impl Node {
             && !self.status.has(ConditionCode::ShuttingDown)
     }
 
-    /// `true` if the node is gone, so that its tasks must be replaced at once.
+    /// `true` if the node is down. Its tasks are replaced, unless it is awaited.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.status.state == NodeState::Down
+    }
+
+    /// `true` if the node is down, but keeps its tasks for now.
+    #[must_use]
+    pub fn is_awaited(&self) -> bool {
+        self.is_lost() && self.status.has(ConditionCode::Awaited) && !self.is_drained()
     }
 
     /// `true` if the node is reachable and its version can exchange data with other nodes.

@@ -80,6 +80,9 @@ pub struct Revision {
     pub host_ports: Arc<[PortSpec]>,
     /// Its tasks have an address on the ingress network.
     pub mesh: bool,
+    /// The service's ports when a newer revision replaced this one. Until then it is empty, because
+    /// mesh ports change without a new revision.
+    pub last_ports: Arc<[PortSpec]>,
     /// The cluster's log driver when this revision was created, if `spec` sets none. It is kept
     /// apart so that it never makes tasks outdated, and tokens can't read its options.
     pub default_log_driver: Option<crate::LogDriver>,
@@ -99,6 +102,7 @@ impl Revision {
             spec,
             host_ports: Arc::default(),
             mesh: false,
+            last_ports: Arc::default(),
             default_log_driver: None,
             constraints,
         }

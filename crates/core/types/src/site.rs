@@ -33,7 +33,8 @@ pub enum SiteOrigin {
     /// never changes back.
     Remote,
     /// It has only reached the leader through another manager, so it may be anywhere. It is far
-    /// from all others until a direct session shows where it is.
+    /// from all others until a direct session shows where it is. A node that advertises a private
+    /// address that its host lacks is unconfirmed too.
     Unconfirmed,
 }
 
@@ -52,7 +53,8 @@ impl SiteOrigin {
     ) -> Self {
         let is_public = new.address.is_some_and(|address| !is_private(address));
         // A node reports `Local` if its user has chosen a separate network for the data path, and
-        // `Remote` if it advertises a router's address.
+        // `Remote` if it advertises a router's address. It reports `Unconfirmed` if that address
+        // may be a typo, so that it is placed again after a correction.
         let seen = seen.filter(|_| new.site != Self::Local);
         let is_passed_on = is_passed_on && seen.is_some() && seen != new.address;
         // A route to a public address proves nothing, since a VPN client adds such routes.
@@ -63,6 +65,7 @@ impl SiteOrigin {
             Self::Unknown if known.address.is_some() && known.far_port == 0 => Self::Kept,
             Self::Kept | Self::Remote => known.site,
             _ if is_public || new.site == Self::Remote => Self::Remote,
+            _ if new.site == Self::Unconfirmed => Self::Unconfirmed,
             Self::Local if is_passed_on && known.address == new.address => Self::Local,
             _ if is_passed_on => Self::Unconfirmed,
             _ if is_translated => Self::Remote,
@@ -217,6 +220,16 @@ mod tests {
         assert_eq!(decide(&DataPath::default(), "10.0.0.3", true), Unconfirmed);
         assert_eq!(decide(&path("10.0.0.7", Local), "10.0.0.3", true), Local);
         assert_eq!(decide(&path("10.0.0.8", Local), "10.0.0.3", true), Unconfirmed);
+    }
+
+    #[test]
+    fn a_node_is_far_only_until_its_mistyped_address_is_corrected() {
+        let mistyped = path("10.0.0.1", Unconfirmed);
+        let seen = "10.9.0.1".parse().ok();
+        assert_eq!(SiteOrigin::decide(&mistyped, &mistyped, seen, false), Unconfirmed);
+
+        let corrected = path("10.0.0.1", Unknown);
+        assert_eq!(SiteOrigin::decide(&mistyped, &corrected, corrected.address, false), Local);
     }
 
     #[test]

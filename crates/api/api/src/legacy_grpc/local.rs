@@ -166,6 +166,7 @@ impl Local for LocalApi {
             spec: request.spec.map(ClusterSpec::from).unwrap_or_default(),
             encryption_ports: request.encryption_ports,
             force_new_cluster: request.force_new_cluster,
+            accept_loss: false,
         };
         let created = run_to_completion(async move { node.membership.init(options).await }).await;
         to_response(created.map(|created| v1::InitResponse {

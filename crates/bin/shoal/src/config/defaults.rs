@@ -52,11 +52,14 @@ pub(super) fn for_networks(file: &ConfigFile) -> Result<NetworkDefaults> {
     );
     let options = file.default_network_opts.as_ref().map(|options| options.bridge.clone());
     let mut options = options.unwrap_or_default();
-    let bridge_ipv6 = match options.remove(local_option::ENABLE_IPV6).as_deref() {
-        Some("true" | "1") => true,
-        None | Some("false" | "0") => false,
-        Some(_) => bail!("default_network_opts: enable_ipv6 must be true or false"),
+    let mut take_switch = |key: &str| match options.remove(key).as_deref() {
+        None => Ok(None),
+        Some("true" | "1") => Ok(Some(true)),
+        Some("false" | "0") => Ok(Some(false)),
+        Some(_) => Err(anyhow!("default_network_opts: {key} must be true or false")),
     };
+    let bridge_ipv6 = take_switch(local_option::ENABLE_IPV6)? == Some(true);
+    let bridge_without_ipv4 = take_switch(local_option::ENABLE_IPV4)? == Some(false);
 
     let sample = NetworkSpec { options, ..bridge_named("sample") };
     validate_local_network_spec(&sample)
@@ -67,6 +70,7 @@ pub(super) fn for_networks(file: &ConfigFile) -> Result<NetworkDefaults> {
         address_pools,
         bridge_options: sample.options,
         bridge_ipv6,
+        bridge_without_ipv4,
         host_gateways: host_gateways(file)?,
         dns: dns(file)?,
         mesh_subnet: file.mesh_subnet.map(|net| net.trunc()),

@@ -71,10 +71,10 @@ pub(crate) struct Create {
     /// Use this configuration-only network's settings on each node
     #[arg(long, value_name = "NETWORK")]
     pub(crate) config_from: Option<String>,
-    /// Enable IPv4
-    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set,
+    /// Enable IPv4 (default true)
+    #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(crate) ipv4: bool,
+    pub(crate) ipv4: Option<bool>,
     /// Enable IPv6
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -207,6 +207,7 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
     };
     let mut request = NetworkRequest {
         scope: scope.into(),
+        enable_ipv4: args.ipv4,
         enable_ipv6: args.ipv6,
         ..NetworkRequest::from(&spec)
     };

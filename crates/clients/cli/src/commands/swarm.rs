@@ -7,6 +7,7 @@ mod ca;
 mod floating_ip;
 mod import;
 mod network_key;
+mod replace_tasks;
 mod settings;
 
 use std::time::Duration;
@@ -66,6 +67,12 @@ pub(crate) enum Command {
         #[arg(value_name = "HOST:PORT")]
         address: String,
     },
+    /// Stop waiting for silent nodes, and replace their tasks now
+    ///
+    /// If most nodes fall silent at once, the leader waits for them, and `shoal status` says so.
+    /// Run this if you know that they are lost. Tasks with --isolation-stop still wait for their
+    /// timeout.
+    ReplaceTasks,
     /// List running tasks that have no service because they are newer than the restored backup
     Unknown {
         /// Stop and remove the unknown tasks of this service
@@ -96,6 +103,9 @@ pub(crate) struct Init {
     /// Recover from a lost quorum by making this node the only manager of its swarm
     #[arg(long, conflicts_with_all = NEW_CLUSTER_FLAGS)]
     pub(crate) force_new_cluster: bool,
+    /// Continue even if the Raft log is damaged or out of date, and give up the changes it lacks
+    #[arg(long, requires = "force_new_cluster")]
+    pub(crate) accept_loss: bool,
     #[command(flatten)]
     pub(crate) addresses: Addresses,
     /// UDP port for overlay network traffic, from 1024 to 49151 [default: 4789]
@@ -229,6 +239,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Update(args) => update(daemon, &args).await,
         Command::Upgrade(args) => Box::pin(super::maintenance::upgrade(daemon, &args)).await,
         Command::JoinToken(args) => join_token(daemon, &args).await,
+        Command::ReplaceTasks => replace_tasks::run(daemon).await,
         Command::RotateNetworkKey(args) => network_key::rotate(daemon, &args).await,
         Command::UnlockKey(args) => unlock_key(daemon, &args).await,
         Command::Unlock => unlock(daemon).await,
@@ -258,9 +269,13 @@ async fn init(daemon: &mut Daemon, args: Init) -> Result<(), CliError> {
         default_addr_pool: args.default_addr_pool,
         subnet_size: args.default_addr_pool_mask_length,
         force_new_cluster: args.force_new_cluster,
+        accept_loss: args.accept_loss,
         auto_lock_managers: false,
     };
-    let id: String = daemon.post("/swarm/init", &request).await?;
+    let created = daemon.post("/swarm/init", &request);
+    // Leaving doesn't cancel a forced cluster, but deletes its state.
+    let id: String =
+        if args.force_new_cluster { created.await? } else { explain_interrupt(created).await? };
     let swarm: object::Swarm = daemon.get("/swarm").await?;
     print(&format!(
         "Swarm initialized: current node ({id}) is now a manager.\n\n{}\n\
@@ -269,6 +284,20 @@ async fn init(daemon: &mut Daemon, args: Init) -> Result<(), CliError> {
         join_text(Role::Worker, &swarm.join_tokens.unwrap_or_default().worker, &swarm.join_address),
     ))?;
     if spec.autolock { print_unlock_key(daemon).await } else { Ok(()) }
+}
+
+/// The daemon finishes an `init` or `join` even if the user presses Ctrl-C.
+async fn explain_interrupt<T>(
+    request: impl Future<Output = Result<T, CliError>>,
+) -> Result<T, CliError> {
+    tokio::select! {
+        biased;
+        response = request => response,
+        Ok(()) = tokio::signal::ctrl_c() => {
+            let hint = "check it with `shoal info`, or cancel it with `shoal swarm leave --force`";
+            Err(CliError::failed("the attempt continues in the background").hint(hint))
+        }
+    }
 }
 
 async fn print_unlock_key(daemon: &mut Daemon) -> Result<(), CliError> {
@@ -336,7 +365,7 @@ async fn join(daemon: &mut Daemon, args: Join) -> Result<(), CliError> {
         data_path_addr: args.addresses.data_path_addr,
         availability: availability(args.addresses.availability),
     };
-    let () = daemon.post("/swarm/join", &request).await?;
+    let () = explain_interrupt(daemon.post("/swarm/join", &request)).await?;
     let info: Info = daemon.get("/info").await?;
     let role = if info.swarm.control_available { "manager" } else { "worker" };
     print_line(format!("This node joined a swarm as a {role}."))

@@ -31,13 +31,19 @@ impl NetworkRequest {
         warnings
     }
 
-    /// Turns IPv6 on for a bridge network, unless the request decides that itself.
-    pub fn default_to_ipv6(&mut self) {
+    /// Gives a bridge network the daemon's address families, unless the request chooses its own.
+    pub fn apply_default_families(&mut self, defaults: &types::daemon::NetworkDefaults) {
         let is_bridge = matches!(self.driver.as_str(), "" | "default" | "bridge");
         let has_config = self.config_from.as_ref().is_some_and(|it| !it.network.is_empty());
-        let has_option = self.options.contains_key(option::ENABLE_IPV6);
-        if is_bridge && !has_config && !has_option && !self.config_only {
+        if !is_bridge || has_config || self.config_only {
+            return;
+        }
+
+        if defaults.bridge_ipv6 && !self.options.contains_key(option::ENABLE_IPV6) {
             self.enable_ipv6.get_or_insert(true);
+        }
+        if defaults.bridge_without_ipv4 && !self.options.contains_key(option::ENABLE_IPV4) {
+            self.enable_ipv4.get_or_insert(false);
         }
     }
 

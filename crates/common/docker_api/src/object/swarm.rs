@@ -305,6 +305,9 @@ pub struct InitRequest {
     /// Two UDP ports of encrypted networks; none: the usual ones.
     #[serde(skip_serializing_if = "is_default")]
     pub encryption_ports: Vec<u32>,
+    /// With `force_new_cluster`, continues from the undamaged part of the Raft log.
+    #[serde(skip_serializing_if = "is_default")]
+    pub accept_loss: bool,
 }
 
 /// The body of `POST /swarm/join`.

@@ -282,6 +282,7 @@ impl From<&EndpointPart> for v1::EndpointPart {
             names: endpoint.names.clone(),
             serving: endpoint.serving,
             is_abandoned: endpoint.is_abandoned,
+            own_ports: endpoint.own_ports.iter().map(Into::into).collect(),
         }
     }
 }
@@ -301,6 +302,7 @@ impl TryFrom<v1::EndpointPart> for EndpointPart {
             names: endpoint.names,
             serving: endpoint.serving,
             is_abandoned: endpoint.is_abandoned,
+            own_ports: all(endpoint.own_ports)?,
         })
     }
 }

@@ -27,6 +27,12 @@ pub struct Route {
     pub from: u64,
     #[prost(uint64, tag = "2")]
     pub to: u64,
+    /// The last committed entry that each end is known to have had on its disk. A receiver that lacks
+    /// its entry was started from an older copy of its files.
+    #[prost(message, optional, tag = "3")]
+    pub stored_by_sender: ::core::option::Option<LogId>,
+    #[prost(message, optional, tag = "4")]
+    pub stored_by_receiver: ::core::option::Option<LogId>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendRequest {
@@ -89,14 +95,14 @@ pub struct VoteResponse {
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<LogId>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotPart {
     #[prost(oneof = "snapshot_part::Part", tags = "1, 2, 3")]
     pub part: ::core::option::Option<snapshot_part::Part>,
 }
 /// Nested message and enum types in `SnapshotPart`.
 pub mod snapshot_part {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Part {
         #[prost(message, tag = "1")]
         Head(super::SnapshotHead),
@@ -106,7 +112,7 @@ pub mod snapshot_part {
         End(super::SnapshotEnd),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotHead {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -115,6 +121,9 @@ pub struct SnapshotHead {
     /// Last entry and membership, in the encoding of the store.
     #[prost(bytes = "bytes", tag = "3")]
     pub meta: ::prost::bytes::Bytes,
+    /// The first entry of each recent leader, and then the last entry. Empty before release 0.4.
+    #[prost(message, repeated, tag = "4")]
+    pub history: ::prost::alloc::vec::Vec<LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotEnd {
@@ -144,6 +153,52 @@ pub struct TransferResponse {
     /// Why the receiver did not campaign. Empty if it did.
     #[prost(string, tag = "1")]
     pub refused: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRequest {
+    /// Asks a leader to append a checkpoint first.
+    #[prost(bool, tag = "1")]
+    pub renew: bool,
+    /// The receiver waits briefly for a checkpoint with at least this index.
+    #[prost(uint64, tag = "2")]
+    pub checkpoint_min: u64,
+    /// Asks the receiver to verify its files first.
+    #[prost(bool, tag = "3")]
+    pub verify: bool,
+    /// Asks a leader for the permission to rejoin, which one manager has at a time.
+    #[prost(bool, tag = "4")]
+    pub claim_repair: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckResponse {
+    #[prost(uint64, tag = "1")]
+    pub raft_id: u64,
+    #[prost(bool, tag = "2")]
+    pub is_leader: bool,
+    /// The last stored entry and the membership, encoded like SnapshotHead.meta.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub meta: ::prost::bytes::Bytes,
+    /// Like SnapshotHead.history, up to the last applied entry.
+    #[prost(message, repeated, tag = "4")]
+    pub history: ::prost::alloc::vec::Vec<LogId>,
+    #[prost(message, optional, tag = "5")]
+    pub checkpoint: ::core::option::Option<Checkpoint>,
+    /// What is wrong with the receiver's files or state. Empty if nothing is.
+    #[prost(string, tag = "6")]
+    pub damage: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub may_repair: bool,
+}
+/// The digest of a manager's state after one entry.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Checkpoint {
+    #[prost(message, optional, tag = "1")]
+    pub entry: ::core::option::Option<LogId>,
+    /// Digests of different schemes are never compared.
+    #[prost(uint32, tag = "2")]
+    pub scheme: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub digest: ::prost::bytes::Bytes,
 }
 /// Generated client implementations.
 pub mod raft_client {
@@ -350,6 +405,26 @@ pub mod raft_client {
                 .insert(GrpcMethod::new("shoal.raft.v1.Raft", "Transfer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports the receiver's state, for comparing managers and for deciding on a repair. The caller
+        /// needs no Raft ID, because its own store may be unreadable. Since release 0.4.
+        pub async fn check(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.raft.v1.Raft/Check");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.raft.v1.Raft", "Check"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -400,6 +475,12 @@ pub mod raft_server {
             tonic::Response<super::TransferResponse>,
             tonic::Status,
         >;
+        /// Reports the receiver's state, for comparing managers and for deciding on a repair. The caller
+        /// needs no Raft ID, because its own store may be unreadable. Since release 0.4.
+        async fn check(
+            &self,
+            request: tonic::Request<super::CheckRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status>;
     }
     /// Served only to managers of the same cluster, on connections of their own (ALPN "shoal-raft").
     #[derive(Debug)]
@@ -685,6 +766,49 @@ pub mod raft_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.raft.v1.Raft/Check" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckSvc<T: Raft>(pub Arc<T>);
+                    impl<T: Raft> tonic::server::UnaryService<super::CheckRequest>
+                    for CheckSvc<T> {
+                        type Response = super::CheckResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Raft>::check(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

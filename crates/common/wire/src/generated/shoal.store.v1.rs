@@ -733,6 +733,9 @@ pub struct RevisionRecord {
     /// format level 5
     #[prost(message, optional, tag = "6")]
     pub default_log_driver: ::core::option::Option<super::super::v1::LogDriver>,
+    /// format level 6
+    #[prost(message, repeated, tag = "7")]
+    pub last_ports: ::prost::alloc::vec::Vec<super::super::v1::PortSpec>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskRecord {

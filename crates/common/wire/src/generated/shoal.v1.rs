@@ -2190,6 +2190,13 @@ pub enum ConditionCode {
     LoopFailing = 14,
     /// needs format level 5
     HostFindings = 15,
+    /// this and the following codes need format level 6
+    StoreDamaged = 16,
+    LogSetAside = 17,
+    ManagersBehind = 18,
+    UnlockKeyStale = 19,
+    Awaited = 20,
+    NetworkFailed = 21,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2214,6 +2221,12 @@ impl ConditionCode {
             Self::ShuttingDown => "CONDITION_CODE_SHUTTING_DOWN",
             Self::LoopFailing => "CONDITION_CODE_LOOP_FAILING",
             Self::HostFindings => "CONDITION_CODE_HOST_FINDINGS",
+            Self::StoreDamaged => "CONDITION_CODE_STORE_DAMAGED",
+            Self::LogSetAside => "CONDITION_CODE_LOG_SET_ASIDE",
+            Self::ManagersBehind => "CONDITION_CODE_MANAGERS_BEHIND",
+            Self::UnlockKeyStale => "CONDITION_CODE_UNLOCK_KEY_STALE",
+            Self::Awaited => "CONDITION_CODE_AWAITED",
+            Self::NetworkFailed => "CONDITION_CODE_NETWORK_FAILED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2235,6 +2248,12 @@ impl ConditionCode {
             "CONDITION_CODE_SHUTTING_DOWN" => Some(Self::ShuttingDown),
             "CONDITION_CODE_LOOP_FAILING" => Some(Self::LoopFailing),
             "CONDITION_CODE_HOST_FINDINGS" => Some(Self::HostFindings),
+            "CONDITION_CODE_STORE_DAMAGED" => Some(Self::StoreDamaged),
+            "CONDITION_CODE_LOG_SET_ASIDE" => Some(Self::LogSetAside),
+            "CONDITION_CODE_MANAGERS_BEHIND" => Some(Self::ManagersBehind),
+            "CONDITION_CODE_UNLOCK_KEY_STALE" => Some(Self::UnlockKeyStale),
+            "CONDITION_CODE_AWAITED" => Some(Self::Awaited),
+            "CONDITION_CODE_NETWORK_FAILED" => Some(Self::NetworkFailed),
             _ => None,
         }
     }
@@ -5382,7 +5401,7 @@ pub struct PortPart {
     #[prost(string, tag = "6")]
     pub host: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndpointPart {
     #[prost(bytes = "bytes", tag = "1")]
     pub network: ::prost::bytes::Bytes,
@@ -5406,6 +5425,9 @@ pub struct EndpointPart {
     /// Its node is down, and the task will be stopped even if the node returns.
     #[prost(bool, tag = "10")]
     pub is_abandoned: bool,
+    /// The mesh ports for which this task's version has another target than the service's part.
+    #[prost(message, repeated, tag = "11")]
+    pub own_ports: ::prost::alloc::vec::Vec<PortPart>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindNetworkRequest {
@@ -6247,6 +6269,33 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Session"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Carries only a session's heartbeats and their replies, so that they never wait behind its other
+        /// messages. A leader offers it with the header `shoal-session` in its response to `Session`, and
+        /// the node repeats that header here. Otherwise, heartbeats are part of the session's stream.
+        pub async fn heartbeats(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::NodeMessage>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ManagerMessage>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/Heartbeats",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Heartbeats"));
+            self.inner.streaming(req, path, codec).await
+        }
         /// Returns the addresses of the leader and the other managers. Any manager can answer.
         pub async fn managers(
             &mut self,
@@ -6431,6 +6480,19 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::NodeMessage>>,
         ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
+        /// Server streaming response type for the Heartbeats method.
+        type HeartbeatsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ManagerMessage, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Carries only a session's heartbeats and their replies, so that they never wait behind its other
+        /// messages. A leader offers it with the header `shoal-session` in its response to `Session`, and
+        /// the node repeats that header here. Otherwise, heartbeats are part of the session's stream.
+        async fn heartbeats(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::NodeMessage>>,
+        ) -> std::result::Result<tonic::Response<Self::HeartbeatsStream>, tonic::Status>;
         /// Returns the addresses of the leader and the other managers. Any manager can answer.
         async fn managers(
             &self,
@@ -6579,6 +6641,52 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SessionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/Heartbeats" => {
+                    #[allow(non_camel_case_types)]
+                    struct HeartbeatsSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::StreamingService<super::NodeMessage>
+                    for HeartbeatsSvc<T> {
+                        type Response = super::ManagerMessage;
+                        type ResponseStream = T::HeartbeatsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::NodeMessage>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::heartbeats(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HeartbeatsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7795,7 +7903,7 @@ pub mod membership_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Membership", "Join"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes the caller from the managers. Returns once it is no longer a member.
+        /// Removes a manager from Raft and waits for that, or marks a worker as down.
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::MembershipLeaveRequest>,
@@ -7863,7 +7971,7 @@ pub mod membership_server {
             tonic::Response<super::MembershipJoinResponse>,
             tonic::Status,
         >;
-        /// Removes the caller from the managers. Returns once it is no longer a member.
+        /// Removes a manager from Raft and waits for that, or marks a worker as down.
         async fn leave(
             &self,
             request: tonic::Request<super::MembershipLeaveRequest>,

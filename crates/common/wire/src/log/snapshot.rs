@@ -60,14 +60,7 @@ pub fn encode_snapshot<E>(
         records = put(Record::Service(form::ServiceRecord { service: Some(service) }))?;
     }
     for revision in view.revisions() {
-        records = put(Record::Revision(form::RevisionRecord {
-            service: id_bytes(revision.service.0),
-            revision: revision.number,
-            spec: Some((&*revision.spec).into()),
-            host_ports: revision.host_ports.iter().map(Into::into).collect(),
-            mesh: revision.mesh,
-            default_log_driver: revision.default_log_driver.as_ref().map(Into::into),
-        }))?;
+        records = put(Record::Revision(revision_record(revision)))?;
     }
     for task in view.tasks() {
         let task: v1::Task = (&**task).into();
@@ -90,6 +83,18 @@ pub fn encode_snapshot<E>(
     }
     put(Record::End(form::SnapshotEnd { records }))?;
     Ok(())
+}
+
+fn revision_record(revision: &types::Revision) -> form::RevisionRecord {
+    form::RevisionRecord {
+        service: id_bytes(revision.service.0),
+        revision: revision.number,
+        spec: Some((&*revision.spec).into()),
+        host_ports: revision.host_ports.iter().map(Into::into).collect(),
+        mesh: revision.mesh,
+        last_ports: revision.last_ports.iter().map(Into::into).collect(),
+        default_log_driver: revision.default_log_driver.as_ref().map(Into::into),
+    }
 }
 
 fn level_4_records(view: &Snapshot) -> impl Iterator<Item = Record> {
@@ -152,6 +157,8 @@ fn restore_record(restore: &mut SnapshotBuilder, record: Record) -> Result<(), S
             let ports = ports.collect::<Result<Vec<types::PortSpec>, Fault>>()?;
             let mut revision = types::Revision::new(service, f.revision, Arc::new(spec));
             revision.default_log_driver = f.default_log_driver.map(Into::into);
+            let last_ports = f.last_ports.into_iter().map(TryInto::try_into);
+            revision.last_ports = last_ports.collect::<Result<_, Fault>>()?;
             restore.revision(revision.with_ports(ports, f.mesh));
         }
         Record::Network(network) => restore.network(network.try_into()?),

@@ -44,6 +44,56 @@ fn a_snapshot_round_trips() {
     }
 }
 
+#[test]
+fn an_old_task_keeps_its_target_port_across_a_snapshot_from_level_6_on() {
+    for (level, kept) in [(5, None), (6, Some(80))] {
+        let text = format!("level {level}\nnode a ready\nservice web replicas=1");
+        let mut view = fixture(&text).view;
+        let spec = types::NetworkSpec {
+            name: "ingress".into(),
+            ingress: true,
+            ipv4: true,
+            ..Default::default()
+        };
+        let ingress = Change::CreateNetwork {
+            id: types::NetworkId(base::Id::from_u128(77).unwrap()),
+            spec: Arc::new(spec),
+        };
+        testkit::apply(&mut view, ChangeAuthor::Api, ingress);
+
+        let id = service_id("web");
+        let update = |view: &mut Snapshot, image: &str, target| {
+            let old = view.service(id).unwrap();
+            let mut spec = (*old.spec).clone();
+            spec.task.container.image = image.into();
+            spec.endpoint.get_or_insert_default().ports =
+                vec![types::PortSpec { published: 8080, target, ..Default::default() }];
+            let change =
+                Change::UpdateService { id, expect: old.meta.spec_version, spec: Arc::new(spec) };
+            testkit::apply(view, ChangeAuthor::Api, change);
+        };
+        let target = |view: &Snapshot| Some(view.ports_of(view.tasks().next().unwrap())?[0].target);
+
+        update(&mut view, "one", 79);
+        let create = Change::CreateTasks {
+            service: id,
+            revision: view.service(id).unwrap().revision,
+            seed: 1,
+            desired: types::TaskState::Running,
+            slots: vec![(1, 1)],
+            nodes: Vec::new(),
+        };
+        testkit::apply(&mut view, ChangeAuthor::Orchestrator, create);
+        update(&mut view, "one", 80);
+        assert_eq!(target(&view), Some(80), "a task that stays gets the new target");
+
+        update(&mut view, "two", 3000);
+        let mut bytes = Vec::new();
+        encode_snapshot(&view, |record| std::io::Write::write_all(&mut bytes, record)).unwrap();
+        assert_eq!(target(&decode_snapshot(&mut bytes.as_slice()).unwrap()), kept);
+    }
+}
+
 fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
     let network = types::NetworkId(base::Id::from_u128(77).unwrap());
     let v4 = Some(std::net::Ipv4Addr::new(10, 1, 0, 5));

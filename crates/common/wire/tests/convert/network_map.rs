@@ -104,6 +104,7 @@ fn update() -> NetworkMapUpdate {
             names: vec!["web.1".into()],
             serving: true,
             is_abandoned: true,
+            own_ports: Vec::new(),
         }],
         removed_endpoints: vec![(network, some(13))],
     }

@@ -10,19 +10,15 @@ use types::{Alert, AlertFormat, AlertTarget, Fault, RedactedString, limits};
 use crate::server::set_object_name;
 
 pub(crate) async fn problems(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let mut found = cluster.api.verified_problems(&cluster.view).await;
-    found.retain(|problem| crate::token_access::sees_problem(&cluster, problem));
-    Ok(docker_api::list(present(found).into_iter()))
+    cluster.api.wait_for_sessions().await;
+    Ok(docker_api::list(current_problems(&cluster).into_iter()))
 }
 
 /// A follower only answers by itself if it can't reach a leader.
 pub(super) fn current_problems(cluster: &ClusterRequest) -> Vec<Problem> {
     let mut found = cluster.api.problems(&cluster.view, !cluster.api.is_leader());
     found.retain(|problem| crate::token_access::sees_problem(cluster, problem));
-    present(found)
-}
 
-fn present(found: Vec<manager::api::Problem>) -> Vec<Problem> {
     let shown = found.into_iter().map(|problem| Problem {
         kind: problem.kind.name().to_owned(),
         object_type: problem.subject.kind.to_owned(),

@@ -41,7 +41,7 @@ fn contents(request: &ApiRequest) -> BackupContents {
     }
 }
 
-fn membership(request: &ApiRequest) -> Result<Arc<Membership>, Fault> {
+pub(super) fn membership(request: &ApiRequest) -> Result<Arc<Membership>, Fault> {
     let membership = request.extensions().get().cloned();
     membership.ok_or_else(|| Fault::new(ErrorCode::Internal, "the request has bypassed the server"))
 }

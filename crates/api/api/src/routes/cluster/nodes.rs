@@ -58,7 +58,13 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         role: wanted.role.ok_or_else(|| missing("Role"))?,
         availability: wanted.availability.ok_or_else(|| missing("Availability"))?,
     };
-    if spec.role == types::NodeRole::Manager && node.spec.role != spec.role {
+
+    // A node that is down becomes a manager when it returns, so it is neither checked nor awaited.
+    let is_promoted_now = spec.role == NodeRole::Manager
+        && node.spec.role != spec.role
+        && !node.is_lost()
+        && cluster.api.call_node(node.id).await.is_ok();
+    if is_promoted_now {
         super::sites::check_promotion(&cluster, node).await?;
     }
     // Only a request of known length is repeated for the next leader.
@@ -68,11 +74,23 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     let has_new_site = spec.labels.get(SITE) != node.spec.labels.get(SITE);
     cluster.update_node(node.id, spec_version, spec).await?;
+
+    // The caller may stop another manager next, and the quorum then needs this one.
+    if is_promoted_now {
+        super::cluster_backup::membership(&request)?.wait_until_promoted(node).await?;
+    }
+
     let warning = match has_new_site {
         true => super::sites::pending_site_warning(&cluster, node).await,
         false => None,
     };
     Ok(docker_api::with_warning(docker_api::empty(), warning))
+}
+
+pub(crate) async fn replace_tasks(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let mut hosts = cluster.give_up_awaited_nodes().await?;
+    hosts.sort();
+    Ok(docker_api::json(&hosts))
 }
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

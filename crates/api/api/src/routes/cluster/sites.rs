@@ -40,9 +40,9 @@ pub(crate) async fn open_trial_port(node: Arc<node::Node>, request: ApiRequest) 
     Ok(docker_api::json(&json!(address)))
 }
 
-/// A node that can't be asked, because it is down or runs an older release, passes.
+/// Checks a connected node. One that runs an older release can't be asked, and passes.
 pub(crate) async fn check_promotion(cluster: &ClusterRequest, node: &Node) -> Result<(), Fault> {
-    if node.is_lost() || node.manager.is_some() || cluster.api.call_node(node.id).await.is_err() {
+    if node.manager.is_some() {
         return Ok(());
     }
     let secret = cluster.api.new_id();

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use docker_api::object::{InitRequest, JoinRequest, SwarmSpec, UnlockKey};
-use docker_api::{ApiRequest, ApiResult};
+use docker_api::{ApiRequest, ApiResult, Body};
+use http::Response;
 use manager::api::cluster_record;
 use serde_json::json;
 use types::{Caller, ClusterSpec, ErrorCode, Fault};
@@ -50,7 +51,9 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
         spec,
         encryption_ports: init.encryption_ports,
         force_new_cluster: fresh,
+        accept_loss: init.accept_loss,
     };
+    let membership = Arc::clone(&node.membership);
     let created = run_to_completion(async move {
         let created = node.membership.init(options).await?;
         if fresh {
@@ -59,7 +62,18 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
         Ok(created)
     });
     let created = created.await?;
-    Ok(docker_api::with_warning(docker_api::json(&created.node.to_string()), warning))
+    let response = docker_api::json(&created.node.to_string());
+    let forwarding = membership.forwarding_warning().map(label_warning);
+    Ok(with_warnings(response, [created.warning, warning, forwarding].into_iter().flatten()))
+}
+
+fn label_warning(text: String) -> String {
+    format!("WARNING: {text}")
+}
+
+/// A response has a single header for all its warnings.
+fn with_warnings(response: Response<Body>, all: impl Iterator<Item = String>) -> Response<Body> {
+    docker_api::with_warning(response, all.reduce(|text, next| format!("{text} {next}")))
 }
 
 /// A cluster that is recreated already has settings, so the request only overrides them.
@@ -122,8 +136,7 @@ pub(crate) async fn join(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
         availability: join.availability,
     };
     let joined = run_to_completion(async move { node.membership.join(options).await }).await?;
-    let warning = joined.warnings.first().map(|warning| format!("WARNING: {warning}"));
-    Ok(docker_api::with_warning(docker_api::empty(), warning))
+    Ok(with_warnings(docker_api::empty(), joined.warnings.into_iter().map(label_warning)))
 }
 
 pub(crate) async fn set_address(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -134,7 +147,7 @@ pub(crate) async fn set_address(node: Arc<Node>, request: ApiRequest) -> ApiResu
     let moved = async move { membership.set_address(&advertise, &data_path).await };
     let response =
         docker_api::json(&json!({ "Address": run_to_completion(moved).await?.to_string() }));
-    Ok(docker_api::with_warning(response, node.membership.forwarding_warning()))
+    Ok(docker_api::with_warning(response, node.membership.forwarding_warning().map(label_warning)))
 }
 
 /// Stops the standalone containers and then the tasks, even if some of the former fail to stop.

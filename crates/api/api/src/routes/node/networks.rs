@@ -240,9 +240,7 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
         return server.ask_cluster(&cluster, question, body, request.headers()).await;
     }
 
-    if node.network.has_ipv6_by_default() {
-        wanted.default_to_ipv6();
-    }
+    wanted.apply_default_families(node.network.defaults());
     let warning = wanted.normalize().join("; ");
     let spec = wanted.spec()?;
     let name = spec.name.clone();

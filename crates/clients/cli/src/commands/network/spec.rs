@@ -35,7 +35,7 @@ pub(super) fn from_args(args: &Create) -> Result<(NetworkSpec, NetworkScope), Cl
         attachable: args.attachable,
         ingress: args.ingress,
         internal: args.internal,
-        ipv4: args.ipv4,
+        ipv4: args.ipv4.unwrap_or(true),
         ipv6: args.ipv6.unwrap_or(false),
         ipam: pools(args)?,
         options: args.opt.iter().cloned().collect(),
