@@ -151,7 +151,7 @@ impl Host {
     }
 
     /// `true` if the test has mounted a file system on the host's directory or its data directory.
-    fn has_own_disk(&self) -> Result<bool> {
+    pub(crate) fn has_own_disk(&self) -> Result<bool> {
         let data = fs::metadata(self.data_dir()).or_else(|_| fs::metadata(&self.folder))?;
         Ok(data.dev() != fs::metadata(self.folder.join(".."))?.dev())
     }

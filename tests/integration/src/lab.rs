@@ -2,7 +2,8 @@
 //! own.
 //!
 //! Dropping it stops everything that runs on its hosts, and removes all of its files and
-//! namespaces. If the test is killed instead, `isolation` removes them.
+//! namespaces. If the test is killed instead, `isolation` removes them. Before that, it verifies
+//! every manager's Raft files, and fails the test if a manager couldn't start from them.
 
 use std::path::{Path, PathBuf};
 
@@ -133,11 +134,21 @@ impl Drop for Lab {
         for host in &self.hosts {
             host.kill_quietly();
         }
+        let verify = |host: &Host| host.verify_raft_files(None).context(host.name().to_owned());
+        let verified = self.hosts.iter().try_for_each(verify);
+
         cleanup::remove_all_below(self.folder.path());
         for host in self.hosts.iter().chain(&self.client) {
             cleanup::remove_namespace(host.namespace());
         }
         cleanup::remove_namespace(self.switch());
+
+        if let Err(error) = verified
+            && !std::thread::panicking()
+        {
+            self.keep_logs();
+            panic!("the test has left damaged Raft files: {error:#}");
+        }
     }
 }
 

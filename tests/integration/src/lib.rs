@@ -1,9 +1,9 @@
 //! The harness for integration tests, which run real binaries on hosts made of network namespaces.
 //!
 //! It starts daemons, injects faults, waits for conditions, and cleans up even if a test fails. It
-//! uses `shoal` only through the command line, as a user does. Every name that it creates has a
-//! random part, so test runs can share a machine. The `lab` command offers the same hosts to
-//! scripts.
+//! uses `shoal` only through the command line, as a user does, apart from verifying the
+//! managers' Raft files. Every name that it creates has a random part, so test runs can share a
+//! machine. The `lab` command offers the same hosts to scripts.
 
 mod bad_clients;
 mod capture;
@@ -26,11 +26,13 @@ mod load;
 mod machine;
 mod network;
 mod postgres;
+mod raft_files;
 mod registry;
 mod s3;
 mod secret_provider;
 mod settle;
 mod sites;
+mod stalls;
 pub mod steps;
 mod sweeper;
 mod traffic;
@@ -54,10 +56,12 @@ pub use leftovers::{Leftovers, cgroups};
 pub use load::{DatagramStream, DeliveryStats};
 pub use network::{HostKind, Network};
 pub use postgres::{MACHINE_IMAGE, MACHINE_MOUNT, import_machine, servers_dir};
+pub use raft_files::common_state;
 pub use registry::Registry;
 pub use s3::{S3_ENDPOINT, S3_KEY, serve_s3};
 pub use secret_provider::SecretProvider;
 pub use sites::{PlacedTask, Sites, Uplink, deploy_everywhere};
+pub use stalls::{PausedHost, StalledDisk};
 pub use traffic::{
     WhoamiResponse, connections, connects_to, in_namespace, udp_refused, whoami_tcp, whoami_udp,
     whoami_with_marker,

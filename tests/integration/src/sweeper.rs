@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::mount::{MntFlags, umount2};
 
-use crate::cleanup;
 use crate::command::tool;
 use crate::network::NAME_PREFIX;
+use crate::{cleanup, stalls};
 
 /// Waits until its standard input is closed, and then cleans up after the test in `scratch`.
 pub(crate) fn run(scratch: &Path) -> Result<()> {
     std::io::copy(&mut std::io::stdin(), &mut std::io::sink())?;
+    stalls::release_disks(scratch);
 
     // If this process is visible in /proc, init has failed before it could start the test.
     if !Path::new("/proc/self").exists() {

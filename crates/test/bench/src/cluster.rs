@@ -30,8 +30,6 @@ pub const SIZES: [(usize, usize); 4] =
 const REPLICAS_PER_SERVICE: usize = 1_000;
 /// Long enough for the leader to finish one trial before the next.
 const TRIAL_PAUSE: Duration = Duration::from_millis(40);
-/// How long replacements may take to reach the agents after the last one has reconnected.
-const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the parts of a run take that don't depend on its size.
@@ -204,10 +202,10 @@ fn measure_failover(fleet: &Fleet, state: &str, show: Show<'_>) -> Result<()> {
         "s",
         started.elapsed().as_secs_f64(),
     )?;
-    // A node that was too late would be marked as down by then, and its tasks replaced.
+    // The new leader's wait for reconnections has ended by then, so any replacement has begun.
     let grace = types::limits::DOWN_GRACE_DEFAULT.as_duration() + Duration::from_secs(2);
     leader.start()?;
-    std::thread::sleep(grace.saturating_sub(started.elapsed()).max(REPLACEMENT_TIME));
+    std::thread::sleep(grace);
     let replaced = counters.started_tasks.load(Ordering::Relaxed) - tasks;
     show(&format!("leader killed with {state}, replaced"), "tasks", replaced as f64)?;
     let stopped = counters.stopped_tasks.load(Ordering::Relaxed);

@@ -200,6 +200,7 @@ fn endpoint(number: u32, task: u32) -> EndpointPart {
         names: vec![name, format!("service-{service}.{slot}")],
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     }
 }
 

@@ -26,7 +26,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// Runs benchmarks and writes the results to target/bench.jsonl.
 #[derive(Parser)]
 struct Args {
-    /// Benchmarks to run: containers, pull, scheduler, raft, failover, writes, create,
+    /// Benchmarks to run: containers, pull, scheduler, raft, failover, digest, writes, create,
     /// takeover, recovery, elections, idle, rollout, cluster, plug, network, dns, reach, tunnel,
     /// api, run, build, web, sites
     /// [default: all]. The parts of cluster are cluster-tasks and cluster-stacks. The parts of plug
@@ -81,12 +81,13 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 30] = [
+const BENCHMARKS: [&str; 31] = [
     "containers",
     "pull",
     "scheduler",
     "raft",
     "failover",
+    "digest",
     "writes",
     "create",
     "takeover",
@@ -213,6 +214,9 @@ fn measure(args: &Args, runtime: &tokio::runtime::Runtime) -> Result<()> {
     }
     if wanted("failover") {
         show([runtime.block_on(measure_failover(args.trials))?])?;
+    }
+    if wanted("digest") {
+        show([runtime.block_on(raft::digest_delay(tempfile::tempdir()?.path()))?])?;
     }
     if wanted("writes") {
         let time = Duration::from_secs(args.seconds);

@@ -137,6 +137,7 @@ fn endpoint(service: u32, backend: u32) -> EndpointPart {
         names: Vec::new(),
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     }
 }
 

@@ -15,9 +15,12 @@ use futures::StreamExt;
 use pki::{
     CertificateRole, CertificateSubject, DataKey, NodeKey, NodeTls, RootCa, accept_stream, wall_now,
 };
+use state::Snapshot;
 use store::{ApplyHalt, Machine, RaftStore, StoreOptions, StoreTuning};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
+
+use crate::figure::Figure;
 
 /// Throughput and latency of commits in one run.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -37,7 +40,7 @@ pub const PROPOSAL_BYTES: usize = 1_024;
 /// # Errors
 /// Fails if the cluster cannot be made in `dir`, or a proposal fails.
 pub async fn commits(dir: &Path, clients: usize, time: Duration) -> Result<Commits> {
-    let cluster = Cluster::start(dir, 3).await?;
+    let cluster = Cluster::start(dir, Counter::default(), StoreTuning::default()).await?;
     let leader = cluster.leader().await?;
     let until = Instant::now() + time;
     let started = Instant::now();
@@ -79,7 +82,8 @@ pub async fn commits(dir: &Path, clients: usize, time: Duration) -> Result<Commi
 pub async fn failover(dir: &Path, trials: usize) -> Result<Vec<Duration>> {
     let mut waits = Vec::new();
     for trial in 0..trials {
-        let cluster = Cluster::start(&dir.join(trial.to_string()), 3).await?;
+        let dir = dir.join(trial.to_string());
+        let cluster = Cluster::start(&dir, Counter::default(), StoreTuning::default()).await?;
         let leader = cluster.leader().await?;
         leader.propose(vec![b'x'; PROPOSAL_BYTES]).await?;
         let started = Instant::now();
@@ -97,46 +101,94 @@ pub async fn failover(dir: &Path, trials: usize) -> Result<Vec<Duration>> {
     Ok(waits)
 }
 
+/// The slowest write of one client while the members compare a state of 100,000 tasks every few
+/// seconds, beside the slowest write while they don't.
+///
+/// # Errors
+/// Fails if the cluster cannot be made in `dir`, or a proposal fails.
+pub async fn digest_delay(dir: &Path) -> Result<Figure> {
+    const TIME: Duration = Duration::from_secs(20);
+    /// The comparison that follows the first election is over after this long.
+    const WARM_UP: Duration = Duration::from_secs(6);
+    let ballast = crate::scheduler::running(1_000, 1_000, 100);
+
+    let slowest_write = async |name: &str, check_period: Millis| {
+        let defaults = StoreTuning::default();
+        let tuning = StoreTuning { check_period, snapshot_entries: u64::MAX, ..defaults };
+        let machine = Counter { entries: 0, ballast: ballast.clone() };
+        let cluster = Cluster::start(&dir.join(name), machine, tuning).await?;
+        let leader = cluster.leader().await?;
+        tokio::time::sleep(WARM_UP).await;
+
+        let until = Instant::now() + TIME;
+        let mut slowest = Duration::ZERO;
+        while Instant::now() < until {
+            let started = Instant::now();
+            leader.propose(vec![b'x'; 16]).await?;
+            slowest = slowest.max(started.elapsed());
+        }
+        cluster.stop().await;
+        anyhow::Ok(slowest.as_secs_f64() * 1e3)
+    };
+
+    let without = slowest_write("without", Millis::from_secs(3_600)).await?;
+    Ok(Figure {
+        name: "slowest write during digests of 100,000 tasks".to_owned(),
+        unit: "ms",
+        ours: slowest_write("with", Millis::from_secs(1)).await?,
+        peer: Some((without, "without digests")),
+        rounds: 1,
+    })
+}
+
 /// Counts entries.
-#[derive(Clone, Copy)]
-struct Counter(u64);
+#[derive(Clone, Default)]
+struct Counter {
+    entries: u64,
+    /// Only gives snapshots and digests their size.
+    ballast: Snapshot,
+}
 
 impl Machine for Counter {
     type Reply = u64;
-    type View = u64;
+    type View = Self;
 
     fn apply(&mut self, _index: u64, _payload: &[u8]) -> Result<u64, ApplyHalt> {
-        self.0 += 1;
-        Ok(self.0)
+        self.entries += 1;
+        Ok(self.entries)
     }
 
-    fn view(&self) -> u64 {
-        self.0
+    fn view(&self) -> Self {
+        self.clone()
     }
 
     fn encode_snapshot(
-        view: &u64,
+        view: &Self,
         sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        sink(&view.to_le_bytes())
+        sink(&view.entries.to_le_bytes())?;
+        wire::encode_snapshot(&view.ballast, sink)
     }
 
     fn restore(source: &mut dyn Read) -> io::Result<Self> {
         let mut bytes = [0; 8];
         source.read_exact(&mut bytes)?;
-        Ok(Self(u64::from_le_bytes(bytes)))
+        let ballast = wire::decode_snapshot(source).map_err(io::Error::other)?;
+        Ok(Self { entries: u64::from_le_bytes(bytes), ballast })
     }
 }
 
 struct Cluster {
     members: Vec<(RaftStore<Counter>, JoinHandle<()>)>,
+    machine: Counter,
+    tuning: StoreTuning,
 }
 
 impl Cluster {
-    async fn start(dir: &Path, count: u64) -> Result<Self> {
+    async fn start(dir: &Path, machine: Counter, tuning: StoreTuning) -> Result<Self> {
         let root = RootCa::generate(wall_now())?;
-        let mut cluster = Self { members: Vec::new() };
-        for number in 1..=count {
+        let mut cluster = Self { members: Vec::new(), machine, tuning };
+        for number in 1..=3 {
             let (node, address) = cluster.add(dir, &root, number).await?;
             if number == 1 {
                 cluster.members[0].0.bootstrap().await?;
@@ -161,9 +213,9 @@ impl Cluster {
             node,
             address: address.clone(),
             tls: Arc::clone(&tls),
-            machine: Counter(0),
+            machine: self.machine.clone(),
             on_apply: Box::new(|_| {}),
-            tuning: StoreTuning::default(),
+            tuning: self.tuning,
         };
         std::fs::create_dir_all(dir)?;
         let store = RaftStore::open(options).await?;

@@ -114,10 +114,14 @@ fn cpu_time() -> Duration {
 #[must_use]
 pub fn bytes_per_running_task(nodes: u64, services: u64, replicas: u32) -> f64 {
     let before = resident_bytes();
-    let view = place_into(pending(nodes, services, replicas), 20_000).0;
-    let view = all_running(view);
+    let view = running(nodes, services, replicas);
     let bytes = resident_bytes().saturating_sub(before);
     bytes as f64 / view.task_count().max(1) as f64
+}
+
+/// The state of a cluster at rest.
+pub(crate) fn running(nodes: u64, services: u64, replicas: u32) -> Snapshot {
+    all_running(place_into(pending(nodes, services, replicas), 20_000).0)
 }
 
 /// Makes every task of `view` a running one, as in a cluster at rest.

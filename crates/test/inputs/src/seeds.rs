@@ -350,6 +350,7 @@ pub(crate) fn network_map() -> NetworkMapUpdate {
         names: vec![format!("db.{number}.x"), format!("db.{number}")],
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     };
     NetworkMapUpdate {
         full: true,

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use agent::LogUplink;
 use base::IdGenerator;
-use interfaces::{DialError, SessionDialer, SessionLink};
+use interfaces::{DialError, DialledSession, SessionDialer, SessionLink};
 use manager::DispatcherHandle;
 use parking_lot::{Mutex, MutexGuard};
 use testkit::fake::SuspendGate;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
-use tokio::time::{Duration, sleep};
+use tokio::time::{Duration, Instant, sleep};
 use types::NodeId;
 use wire::v1::{LogsPublish, ManagerMessage, NodeMessage};
 
@@ -30,6 +30,9 @@ struct Inner {
     open: Vec<(usize, usize, AbortHandle)>,
     /// The managers that each host has dialled.
     dialled: BTreeMap<usize, Vec<usize>>,
+    /// Each manager accepts one connection per period, and turns the others away.
+    admission_period: Duration,
+    last_admissions: BTreeMap<usize, Instant>,
     random: IdGenerator,
     /// One per host, with the managers first.
     gates: Vec<SuspendGate>,
@@ -45,7 +48,16 @@ impl SimNetwork {
         let cut = BTreeSet::new();
         let managers = BTreeMap::new();
         let open = Vec::new();
-        let inner = Inner { cut, managers, open, dialled: BTreeMap::new(), random, gates };
+        let inner = Inner {
+            cut,
+            managers,
+            open,
+            dialled: BTreeMap::new(),
+            admission_period: Duration::ZERO,
+            last_admissions: BTreeMap::new(),
+            random,
+            gates,
+        };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -60,6 +72,10 @@ impl SimNetwork {
         } else {
             inner.cut.remove(&(host, manager));
         }
+    }
+
+    pub(crate) fn set_admission_period(&self, period: Duration) {
+        self.lock().admission_period = period;
     }
 
     /// Registers a manager's dispatcher, or removes it (`None`) when its daemon dies.
@@ -105,6 +121,24 @@ impl SimNetwork {
         Duration::from_millis(wait)
     }
 
+    /// Opens a stream in both directions. Returns the node's end and the manager's.
+    fn open<Up: Send + 'static, Down: Send + 'static>(
+        &self,
+        host: usize,
+        manager: usize,
+    ) -> (SessionLink<Up, Down>, SessionLink<Down, Up>) {
+        let (node_end, node_far) = SessionLink::pair(64);
+        let (manager_end, manager_far) = SessionLink::pair(64);
+        let up = tokio::spawn(self.clone().carry((host, manager), node_far.rx, manager_far.tx));
+        let down = tokio::spawn(self.clone().carry((host, manager), manager_far.rx, node_far.tx));
+
+        let mut inner = self.lock();
+        inner.open.retain(|(_, _, task)| !task.is_finished());
+        inner.open.push((host, manager, up.abort_handle()));
+        inner.open.push((host, manager, down.abort_handle()));
+        (node_end, manager_end)
+    }
+
     /// Carries messages one way until either end or the network gives up.
     async fn carry<T: Send>(
         self,
@@ -135,6 +169,15 @@ impl SimNetwork {
 }
 
 impl Inner {
+    fn admit(&mut self, manager: usize) -> bool {
+        let last = self.last_admissions.get(&manager);
+        let is_free = last.is_none_or(|at| at.elapsed() >= self.admission_period);
+        if is_free {
+            self.last_admissions.insert(manager, Instant::now());
+        }
+        is_free
+    }
+
     fn close(&mut self, which: impl Fn((usize, usize)) -> bool) {
         self.open.retain(|(host, manager, task)| {
             let closes = which((*host, *manager));
@@ -158,7 +201,7 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
     async fn dial(
         &self,
         address: &str,
-    ) -> Result<SessionLink<NodeMessage, ManagerMessage>, DialError> {
+    ) -> Result<DialledSession<NodeMessage, ManagerMessage>, DialError> {
         sleep(self.net.delay()).await;
         self.net.gate(self.host).wait_until_resumed().await;
         let unreachable =
@@ -169,25 +212,29 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
         // The kernel takes the connection, but nobody answers on it.
         self.net.gate(manager).wait_until_resumed().await;
         let handle = {
-            let inner = self.net.lock();
-            let cut = inner.cut.contains(&(self.host, manager));
-            inner.managers.get(&manager).filter(|_| !cut).cloned().ok_or_else(unreachable)?
-        };
-        let (node_end, node_far) = SessionLink::pair(64);
-        let (manager_end, manager_far) = SessionLink::pair(64);
-        let ends = (self.host, manager);
-        let up = tokio::spawn(self.net.clone().carry(ends, node_far.rx, manager_far.tx));
-        let down = tokio::spawn(self.net.clone().carry(ends, manager_far.rx, node_far.tx));
-        {
             let mut inner = self.net.lock();
-            inner.open.retain(|(_, _, task)| !task.is_finished());
-            inner.open.push((self.host, manager, up.abort_handle()));
-            inner.open.push((self.host, manager, down.abort_handle()));
-        }
-        handle.attach(self.node, format!("10.0.0.{}", self.host + 1), manager_end).await;
+            let is_open = !inner.cut.contains(&(self.host, manager)) && inner.admit(manager);
+            inner.managers.get(&manager).filter(|_| is_open).cloned().ok_or_else(unreachable)?
+        };
+        let node = self.node;
+        let (link, manager_end) = self.net.open(self.host, manager);
+        let session = handle.attach(node, format!("10.0.0.{}", self.host + 1), manager_end).await;
+
+        // Every third host has only one stream, as with an older release at either end.
+        let heartbeats = (!self.host.is_multiple_of(3)).then(|| {
+            let (link, mut manager_end) = self.net.open(self.host, manager);
+            tokio::spawn(async move {
+                while let Some(beat) = manager_end.rx.recv().await {
+                    if let Some(reply) = handle.answer_heartbeat(node, session, beat) {
+                        let _ = manager_end.tx.send(reply).await;
+                    }
+                }
+            });
+            link
+        });
         // A follower may redirect and close the link before the node has sent anything.
         sleep(self.net.delay()).await;
-        Ok(node_end)
+        Ok(DialledSession { link, heartbeats })
     }
 }
 

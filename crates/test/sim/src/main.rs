@@ -31,6 +31,9 @@ struct Args {
     /// Simulate pre-deploy commands, canaries and blue-green updates
     #[arg(long, conflicts_with = "volumes")]
     holds: bool,
+    /// Simulate a leader that is paused, throttled or waiting for its disk
+    #[arg(long, conflicts_with_all = ["volumes", "holds"])]
+    overload: bool,
     /// Start no more seeds once one has failed
     #[arg(long)]
     fail_fast: bool,
@@ -73,6 +76,7 @@ fn main() -> ExitCode {
                         SimPlan { chaos: Millis::from_secs(args.chaos), ..SimPlan::new(seed) };
                     let plan = if args.volumes { SimPlan::for_volumes(seed) } else { plan };
                     let plan = if args.holds { SimPlan::for_holds(seed) } else { plan };
+                    let plan = if args.overload { SimPlan::for_overload(seed) } else { plan };
                     failed.fetch_add(u64::from(!run_seed(plan)), Ordering::Relaxed);
                 }
             });

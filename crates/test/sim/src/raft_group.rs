@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use state::{Proposal, RaftMember, Snapshot};
 use testkit::fake::SuspendGate;
 use tokio::sync::watch;
-use tokio::time::{Duration, sleep};
+use tokio::time::{Duration, Instant, sleep, sleep_until};
 
 /// How long a group is without a leader after one was lost.
 const ELECTION: Millis = Millis(700);
@@ -21,6 +21,7 @@ const ELECTION: Millis = Millis(700);
 const STALE_BELIEF_MAX: Millis = Millis(300);
 /// How often followers apply entries and leadership is checked.
 const TICK: Duration = Duration::from_millis(10);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One manager of the group.
 struct Member {
@@ -28,6 +29,8 @@ struct Member {
     gate: SuspendGate,
     /// The manager is or was recently suspended, and hasn't learned the current leader since.
     deaf_for: Millis,
+    /// When it last led with a majority.
+    confirmed_at: Instant,
     applied: usize,
     view: Snapshot,
     changes: ChangeLog,
@@ -44,6 +47,10 @@ struct Inner {
     /// Pairs of managers that can't reach each other.
     cut: BTreeSet<(usize, usize)>,
     random: IdGenerator,
+    /// No entry is committed before this time.
+    stalled_until: Instant,
+    /// Keeps the stalled proposals in order.
+    writer: Arc<tokio::sync::Mutex<()>>,
     /// Running digest of everything that was applied.
     digest: u64,
 }
@@ -67,6 +74,7 @@ impl RaftGroup {
             alive: true,
             gate: gate.clone(),
             deaf_for: Millis::ZERO,
+            confirmed_at: Instant::now(),
             applied: 0,
             view: Snapshot::default(),
             changes: ChangeLog::default(),
@@ -80,6 +88,8 @@ impl RaftGroup {
             lost_for: ELECTION,
             cut: BTreeSet::new(),
             random,
+            stalled_until: Instant::now(),
+            writer: Arc::default(),
             digest: 0xcbf2_9ce4_8422_2325,
         };
         let group = Self { inner: Arc::new(Mutex::new(inner)) };
@@ -146,6 +156,11 @@ impl RaftGroup {
         inner.depose_leader();
     }
 
+    /// Stalls the managers' disks. The leader keeps its quorum, because that needs no write.
+    pub(crate) fn stall_disks(&self, time: Millis) {
+        self.lock().stalled_until = Instant::now() + time.as_duration();
+    }
+
     /// Deposes and re-elects the leader faster than any loop can notice. Its loops learn of it
     /// after `delay`.
     pub(crate) fn skip_term(&self, delay: Millis) {
@@ -164,6 +179,7 @@ impl RaftGroup {
             inner.depose_leader();
             inner.elect();
             if let Some(leader) = inner.leader {
+                inner.seats[leader].confirmed_at = Instant::now();
                 for seat in 0..inner.seats.len() {
                     if inner.is_up(seat) && inner.can_reach(leader, seat) {
                         inner.catch_up(seat);
@@ -205,9 +221,11 @@ impl Inner {
         }
     }
 
-    /// Deposes a leader that has died or lost its majority.
+    /// Deposes a leader that has died or lost its majority. A sole manager keeps its term while it
+    /// is suspended.
     fn depose_leader(&mut self) {
-        if self.leader.is_some_and(|leader| !self.has_majority(leader)) {
+        let is_unopposed = matches!(&self.seats[..], [only] if only.alive);
+        if !is_unopposed && self.leader.is_some_and(|leader| !self.has_majority(leader)) {
             self.leader = None;
             self.lost_for = Millis::ZERO;
             self.publish_leadership();
@@ -292,6 +310,34 @@ pub(crate) fn address(seat: usize) -> String {
     format!("manager-{seat}:2377")
 }
 
+impl SimStore {
+    /// A proposal that times out on a stalled disk is still committed afterwards, in its order.
+    async fn commit(
+        &self,
+        term: Option<u64>,
+        proposal: Proposal,
+    ) -> Result<AppliedProposal, ProposeError> {
+        let (writer, until) = {
+            let mut inner = self.group.lock();
+            if inner.stalled_until < Instant::now() && inner.writer.try_lock().is_ok() {
+                return inner.append(self.seat, term, &proposal);
+            }
+            (Arc::clone(&inner.writer), inner.stalled_until)
+        };
+
+        let store = self.clone();
+        let write = tokio::spawn(async move {
+            let _turn = writer.lock().await;
+            sleep_until(until).await;
+            store.group.lock().append(store.seat, term, &proposal)
+        });
+        match tokio::time::timeout(PROPOSAL_TIMEOUT, write).await {
+            Ok(Ok(applied)) => applied,
+            _ => Err(ProposeError::TimedOut),
+        }
+    }
+}
+
 impl Store for SimStore {
     fn snapshot(&self) -> Snapshot {
         self.group.lock().seats[self.seat].view.clone()
@@ -316,7 +362,7 @@ impl Store for SimStore {
             (2 + inner.random.random_below(8), inner.random.random_below(200) == 0, gate)
         };
         sleep(Duration::from_millis(wait)).await;
-        let applied = self.group.lock().append(self.seat, term, &proposal);
+        let applied = self.commit(term, proposal).await;
         // A suspended caller gets the response only after it resumes.
         gate.wait_until_resumed().await;
         // Occasionally the response is lost although the entry is in the log.
@@ -329,6 +375,13 @@ impl Store for SimStore {
             true => Ok(()),
             false => Err(ProposeError::NoQuorum),
         }
+    }
+
+    fn confirmation_age(&self, term: u64) -> Option<Millis> {
+        let inner = self.group.lock();
+        let seat = &inner.seats[self.seat];
+        let is_same_term = seat.leadership.borrow().term == term;
+        is_same_term.then(|| Millis::from_duration(seat.confirmed_at.elapsed()))
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {

@@ -5,6 +5,7 @@
 
 mod holds;
 mod maintenance;
+mod overload;
 mod records;
 pub mod scenes;
 mod users;
@@ -61,6 +62,8 @@ pub enum Scenario {
     Volumes,
     /// Held updates of good and bad versions, while every component fails occasionally.
     Holds,
+    /// The leader, its disk and its admission of sessions are slow, while the tasks are healthy.
+    Overload,
 }
 
 impl SimPlan {
@@ -74,6 +77,13 @@ impl SimPlan {
     #[must_use]
     pub fn for_holds(seed: u64) -> Self {
         Self { kind: Scenario::Holds, chaos: Millis::from_secs(120), ..Self::new(seed) }
+    }
+
+    #[must_use]
+    pub fn for_overload(seed: u64) -> Self {
+        let managers = if seed.is_multiple_of(2) { 1 } else { 3 };
+        let chaos = Millis::from_secs(400);
+        Self { kind: Scenario::Overload, managers, hosts: 8, chaos, ..Self::new(seed) }
     }
 
     #[must_use]
@@ -115,6 +125,7 @@ pub fn run(plan: SimPlan) -> SimOutcome {
             Scenario::Faults => world.play().await.err(),
             Scenario::Maintenance => world.maintain().await.err(),
             Scenario::Holds => world.play_holds().await.err(),
+            Scenario::Overload => world.play_overload().await.err(),
             Scenario::Volumes => world.play_volumes().await.err(),
         };
         SimOutcome {
@@ -192,14 +203,16 @@ impl World {
         let clock = SimClock::default();
         let rate = |host: usize| match plan.kind {
             Scenario::Volumes => 1_000 + 50 * (plan.seed >> host & 1),
-            Scenario::Faults | Scenario::Maintenance | Scenario::Holds => 1_000,
+            Scenario::Faults | Scenario::Maintenance | Scenario::Holds | Scenario::Overload => {
+                1_000
+            }
         };
         let hosts = gates.iter().enumerate().map(|(number, gate)| HostState {
             host: match plan.kind {
                 Scenario::Faults | Scenario::Volumes | Scenario::Holds => {
                     FakeHost::flaky(split(), gate.clone()).with_rate(rate(number))
                 }
-                Scenario::Maintenance => FakeHost::reliable(split()),
+                Scenario::Maintenance | Scenario::Overload => FakeHost::reliable(split()),
             },
             db: Arc::new(TaskDb::in_memory().expect("memory does not fail")),
             node: NodeId(Id::from_u128(number as u128 + 1).expect("not zero")),

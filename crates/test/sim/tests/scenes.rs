@@ -31,3 +31,23 @@ fn decisions_of_an_earlier_term_are_not_stored() {
 fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
     scenes::a_node_with_a_lease_finds_the_next_leader_within_half_of_it();
 }
+
+#[test]
+fn a_lost_worker_is_replaced_after_its_grace_period() {
+    scenes::silence::a_lost_worker_is_replaced_after_its_grace_period();
+}
+
+#[test]
+fn a_mass_outage_is_waited_out_and_then_replaced_slowly() {
+    scenes::silence::a_mass_outage_is_waited_out_and_then_replaced_slowly();
+}
+
+#[test]
+fn the_brake_does_not_delay_a_volume_failover() {
+    scenes::silence::the_brake_does_not_delay_a_volume_failover();
+}
+
+#[test]
+fn sessions_survive_store_errors() {
+    scenes::silence::sessions_survive_store_errors();
+}

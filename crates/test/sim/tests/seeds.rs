@@ -94,3 +94,11 @@ fn held_updates_keep_their_promises() {
         assert_eq!(outcome.violation, None, "sim --holds --seed {seed}\n{}", outcome.state);
     }
 }
+
+#[test]
+fn a_slow_leader_stops_no_healthy_task() {
+    for seed in 1..=6 {
+        let outcome = run(SimPlan::for_overload(seed));
+        assert_eq!(outcome.violation, None, "sim --overload --seed {seed}\n{}", outcome.state);
+    }
+}

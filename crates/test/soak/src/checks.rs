@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -9,6 +10,7 @@ use serde_json::Value as Json;
 
 use crate::client::Order;
 use crate::events::Cost;
+use crate::machine::Machine;
 use crate::operator::Problem;
 use crate::shop::VOLUME;
 use crate::world::{World, shell};
@@ -48,10 +50,14 @@ pub(crate) enum Violation {
     TwoMigrations(String, String),
     #[error("a version that failed has replaced the stable task {0}")]
     StableTaskReplaced(String),
+    #[error("a pause or a stalled disk has stopped or replaced the healthy task {0}")]
+    HealthyTaskStopped(String),
     #[error("a request got past the restrictions of {0}")]
     RouteOpen(String),
     #[error("a broken commit has changed a stack that follows Git")]
     BrokenCommitApplied,
+    #[error("the managers have stored different states, or their files are damaged")]
+    ManagersDiffer,
     #[error("a problem stays after the recovery")]
     ProblemStays,
     #[error("a command reported success, but {0}")]
@@ -122,6 +128,11 @@ fn find_overlap<'a>(writers: impl Iterator<Item = &'a str>) -> Option<Violation>
 }
 
 fn find_silent_outage(world: &World) -> Option<Violation> {
+    // A manager can't notice an outage while it is paused.
+    if world.paused_until.lock().is_some_and(|end| Instant::now() < end + SILENT_OUTAGE_MAX) {
+        return None;
+    }
+
     let is_failing = || world.client.has_failed_for(SILENT_OUTAGE_MAX);
     let mut managers = world.running_managers().filter(|_| is_failing());
     let silent = managers.find(|it| it.problems().is_ok_and(|problems| problems.is_empty()))?;
@@ -225,7 +236,8 @@ fn find_in_retained_volumes(world: &World, text: &str) -> Result<()> {
 }
 
 /// Waits until the application works and `status` is clean. The administrator dismisses a reported
-/// loss and deletes the retained volumes, which [`check_writes`] has looked at by then.
+/// loss, and deletes old Raft logs and the retained volumes, which [`check_writes`] has looked at
+/// by then.
 pub(crate) fn settle(world: &World) -> Result<()> {
     let since = Instant::now();
     if world.plan.shape.has_workers() {
@@ -237,9 +249,15 @@ pub(crate) fn settle(world: &World) -> Result<()> {
             for name in node.host().run("volume ls -q -f name=.kept-")?.lines() {
                 node.run(&format!("volume rm {name}"))?;
             }
+            for log in node.host().kept_logs() {
+                shell("rm -r --one-file-system $1", &[&log])?;
+            }
         }
 
-        let problems = world.manager()?.problems()?;
+        let mut problems = world.manager()?.problems()?;
+        if world.has_damaged_snapshot.load(Ordering::Relaxed) {
+            problems.retain(|it| !it.message.contains("written again from memory: snapshot"));
+        }
         for loss in problems.iter().filter(|problem| problem.kind == WRITES_LOST) {
             world.note(&loss.message);
             world.run(loss.commands().last().context("the loss can't be dismissed")?)?;
@@ -249,6 +267,17 @@ pub(crate) fn settle(world: &World) -> Result<()> {
     });
     blame(clean, Violation::ProblemStays)?;
     blame(world.retry(60, || steady_orders(world, since)), Violation::NoRecovery).map(drop)
+}
+
+/// Checks that every manager, and not only the leader, has the same state in intact files.
+pub(crate) fn check_managers(world: &World) -> Result<()> {
+    let agreed = world.retry(60, || {
+        let unlock_key = fs::read_to_string(world.path("unlock.key")).ok();
+        let managers = || world.running_managers().map(Machine::host);
+        managers().try_for_each(|host| host.verify_raft_files(unlock_key.as_deref()))?;
+        integration::common_state(managers(), unlock_key.as_deref()).map(drop)
+    });
+    blame(agreed, Violation::ManagersDiffer)
 }
 
 /// Checks that every response comes from the release that was deployed last.

@@ -143,6 +143,7 @@ fn run_step(world: &World, step: Step) -> Result<()> {
 
     let lost = checks::check_writes(world, step.event.cost, &before)?;
     checks::settle(world)?;
+    checks::check_managers(world)?;
     checks::check_application(world)?;
     events::floating_ip::check_owner(world)?;
 

@@ -94,7 +94,8 @@ impl World {
     /// Boots all nodes, and makes them a cluster.
     pub(crate) fn form_cluster(&self) -> Result<()> {
         self.nodes().try_for_each(Machine::power_on)?;
-        self.node(1).run("swarm init")?;
+        // Frequent snapshots make them overlap with every fault.
+        self.node(1).run("swarm init --snapshot-interval 20")?;
         self.nodes().skip(1).try_for_each(Machine::join)?;
         if self.plan.has_autolock { self.turn_on_autolock() } else { Ok(()) }
     }

@@ -33,6 +33,10 @@ pub(crate) struct World {
     pub renumbered: Mutex<BTreeSet<usize>>,
     /// The commands from `status` that it took to recover from the current event.
     pub manual_steps: Mutex<Vec<String>>,
+    /// A snapshot has been damaged, and `status` reports its repair for an hour.
+    pub has_damaged_snapshot: AtomicBool,
+    /// The end of the latest pause of a host.
+    pub paused_until: Mutex<Option<Instant>>,
     /// The nodes, then a spare host, then the home router.
     pub lab: Lab,
     random: Mutex<IdGenerator>,
@@ -54,10 +58,12 @@ impl World {
             release: Mutex::default(),
             renumbered: Mutex::default(),
             manual_steps: Mutex::default(),
+            paused_until: Mutex::default(),
             lab,
             random: Mutex::new(random),
             journal: Mutex::default(),
             violation: Mutex::default(),
+            has_damaged_snapshot: AtomicBool::new(false),
             is_finished: AtomicBool::new(false),
         };
 

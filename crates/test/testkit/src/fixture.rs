@@ -376,7 +376,10 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
         ..Resources::default()
     };
     let architecture = (*pairs.get("arch").unwrap_or(&"x86_64")).to_owned();
-    let conditions = Vec::from_iter(has("full").then(full_disk));
+    let mut conditions = Vec::from_iter(has("full").then(full_disk));
+    conditions.extend(
+        has("awaited").then(|| types::NodeCondition::new(types::ConditionCode::Awaited, "")),
+    );
     Some(Node {
         id: node_id(name),
         meta: ObjectMeta::default(),

@@ -79,7 +79,7 @@ fn addresses(message: &Message) -> BTreeSet<IpAddr> {
 }
 
 /// Returns the addresses of a name that must exist, with their TTL.
-fn found(netns: &Path, name: &str, kind: RecordType) -> Result<(BTreeSet<IpAddr>, u32)> {
+pub(crate) fn found(netns: &Path, name: &str, kind: RecordType) -> Result<(BTreeSet<IpAddr>, u32)> {
     let answer = send_query(netns, name, kind)?;
     let code = answer.metadata.response_code;
     ensure!(code == ResponseCode::NoError, "{name} {kind}: {code}");
@@ -385,6 +385,16 @@ fn a_resolver_on_the_hosts_loopback_is_queried_from_the_host() {
     let netns = eventually("its process", SHORT, || Ok(process_of(&task))).unwrap().join("ns/net");
     assert_eq!(code(&netns, "leak.example.org", RecordType::A), ResponseCode::NXDomain);
     assert_eq!(server.count(), 1);
+
+    // Running tasks follow the host to another server.
+    let successor = UpstreamServer::start(host, "127.0.0.54".parse().unwrap());
+    std::fs::write(&own, "nameserver 127.0.0.54\n").unwrap();
+    eventually("a query at the new server", SHORT, || {
+        found(&process.join("ns/net"), &format!("n{}.example.org", server.count()), RecordType::A)?;
+        Ok(successor.count() > 0)
+    })
+    .unwrap();
+    assert_eq!(code(&netns, "leak.example.org", RecordType::A), ResponseCode::NXDomain);
 }
 
 /// A client that keeps resolving `tasks.db` and connecting to the result.
@@ -412,6 +422,8 @@ impl Follower {
                     let to = SocketAddr::new(address, 80);
                     match in_namespace(&netns, move || whoami_tcp(to)) {
                         Ok(_) => responded += 1,
+                        // The task may have stopped since the lookup.
+                        Err(_) if is_withdrawn(&netns, address) => {}
                         Err(error) => failed.push(format!("{error:#}")),
                     }
                 }
@@ -427,15 +439,19 @@ impl Follower {
     }
 }
 
-/// Once a node learns that a task is stopping, it stops returning its address, well before the task
-/// exits.
+fn is_withdrawn(netns: &Path, address: IpAddr) -> bool {
+    found(netns, "tasks.db", RecordType::A).is_ok_and(|(all, _)| !all.contains(&address))
+}
+
+/// Every node stops returning a task's address before the task gets its stop signal.
 #[test]
 fn no_name_resolves_to_a_task_that_has_stopped() {
     let lab = joined(1, 2).unwrap();
     let manager = lab.host(1);
     done(manager, &["network", "create", "-d", "overlay", "back"]);
     create(manager, &["--name", "web", "--network", "back", "--mode", "global"]);
-    create(manager, &["--name", "db", "--network", "back", "--replicas", "6"]);
+    // With a published port, a new task isn't listed until it listens.
+    create(manager, &["--name", "db", "--network", "back", "--replicas", "6", "-p", "8080:80"]);
     let clients = manager.wait_for_running("web", 3, LONG).unwrap();
     manager.wait_for_running("db", 6, LONG).unwrap();
     lab.settle().unwrap();

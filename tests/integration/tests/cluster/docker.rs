@@ -119,6 +119,11 @@ fn only_reads(case: &Case) -> bool {
     case.args.iter().take(2).any(|arg| words.contains(&arg.as_str()))
 }
 
+/// As in Swarm, ports and addresses are allocated after the request has returned.
+fn reads_allocation(case: &Case) -> bool {
+    case.args.iter().any(|arg| arg.contains(".Endpoint.") || arg.contains(".IPAM."))
+}
+
 #[test]
 fn the_docker_cli_drives_a_cluster() {
     let lab = joined(3, 0).unwrap();
@@ -131,6 +136,13 @@ fn the_docker_cli_drives_a_cluster() {
         settle(&lab, case);
         let args: Vec<&str> = case.args.iter().map(String::as_str).collect();
         let host = lab.host(case.host);
+        if reads_allocation(case) {
+            // If the wait fails, the comparison below reports the difference.
+            let _ = eventually("the allocation", LONG, || {
+                Ok(differences(case, &host.docker(lab.folder(), &args)?).is_empty())
+            });
+        }
+
         // Both clients run the read-only commands, and take turns with the others.
         let asks = only_reads(case);
         let turn = number % 2 == 0;

@@ -12,7 +12,7 @@ use wire::v1;
 use wire::v1::control_client::ControlClient;
 use wire::v1::local_client::LocalClient;
 
-async fn dial(socket: PathBuf) -> Channel {
+pub(crate) async fn dial(socket: PathBuf) -> Channel {
     let connector = tower::service_fn(move |_: http::Uri| {
         let socket = socket.clone();
         async move { UnixStream::connect(socket).await.map(TokioIo::new) }

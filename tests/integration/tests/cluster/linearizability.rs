@@ -1,7 +1,8 @@
 //! Checks that writes and confirmed reads stay linearizable while one of three managers is faulty.
 //!
 //! Each round applies the fault to the leader or to a follower, in turn. `SHOAL_ROUNDS` sets the
-//! number of rounds, which is 1 by default.
+//! number of rounds, which is 1 by default. The managers write snapshots all the time, and the
+//! history ends with a read of each manager's own files.
 
 mod client;
 
@@ -41,6 +42,7 @@ fn choose_victim(lab: &Lab, round: usize) -> &Host {
 /// `fault` gets a host and the round. It breaks the host, calls [`hold`], and repairs it.
 fn check_under(lab: &Lab, fault: impl Fn(&Host, usize)) {
     let rounds = std::env::var("SHOAL_ROUNDS").map_or(1, |text| text.parse().unwrap());
+    lab.host(1).run("swarm update --snapshot-interval 20").unwrap();
     let register = Register::create(lab.host(1), "register");
     let is_over = AtomicBool::new(false);
     let has_written = [false; 3].map(AtomicBool::new);
@@ -63,6 +65,9 @@ fn check_under(lab: &Lab, fault: impl Fn(&Host, usize)) {
             eventually("a write through each manager", LONG, || Ok(have_all_written())).unwrap();
         }
     });
+    eventually("one state on all managers", LONG, || register.read_files(lab).map(|()| true))
+        .unwrap();
+
     let history = register.history();
     let count = |wanted: WriteOutcome| {
         let has = |action| matches!(action, Action::Write { outcome, .. } if outcome == wanted);
@@ -97,6 +102,31 @@ fn a_killed_manager() {
         host.kill().unwrap();
         hold();
         host.start().unwrap();
+    });
+}
+
+#[test]
+fn a_log_that_loses_its_end() {
+    check_under(&joined(3, 0).unwrap(), |host, _| {
+        host.kill().unwrap();
+        host.lose_end_of_log().unwrap();
+        host.start().unwrap();
+    });
+}
+
+#[test]
+fn an_older_copy_of_the_files() {
+    check_under(&joined(3, 0).unwrap(), |host, _| {
+        host.kill().unwrap();
+        host.save_raft_files().unwrap();
+        host.start().unwrap();
+        hold();
+
+        let before = host.raft_id().unwrap();
+        host.kill().unwrap();
+        host.revert_raft_files().unwrap();
+        host.start().unwrap();
+        eventually("the manager to rejoin", LONG, || Ok(host.raft_id()? != before)).unwrap();
     });
 }
 

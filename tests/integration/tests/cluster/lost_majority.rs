@@ -5,19 +5,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::PathBuf;
 
-use integration::{Host, IMAGE, LONG, eventually, in_namespace, joined, running};
-
-/// The directories in which a host has set a Raft log aside, together with its key.
-fn orphaned_logs(host: &Host) -> Vec<PathBuf> {
-    let paths = fs::read_dir(host.data_dir()).unwrap().map(|entry| entry.unwrap().path());
-    let is_complete = |path: &PathBuf| {
-        path.join("raft/raft.id").exists() && path.join("certificates/data.key").exists()
-    };
-    paths
-        .filter(|path| path.to_string_lossy().contains("swarm.orphaned-"))
-        .filter(is_complete)
-        .collect()
-}
+use integration::{IMAGE, LONG, eventually, in_namespace, joined, running};
 
 #[test]
 fn a_manager_answers_the_next_command_and_never_from_an_empty_copy() {
@@ -71,7 +59,7 @@ fn the_last_manager_forces_a_new_cluster_and_gets_peers_again() {
     })
     .unwrap();
     // Its log may have changes that the new cluster lacks.
-    eventually("its log to be set aside", LONG, || Ok(orphaned_logs(lost).len() == 1)).unwrap();
+    eventually("its log to be set aside", LONG, || Ok(lost.kept_logs().len() == 1)).unwrap();
     left.shoal(&["node", "promote", "h2"]).unwrap().ok().unwrap();
     eventually("two managers", LONG, || {
         let lines = left.shoal(&["node", "ls", "--format", "{{.ManagerStatus}}"])?.lines()?;
@@ -93,27 +81,27 @@ fn a_manager_that_failed_to_start_cannot_force_a_cluster_beside_a_leader() {
         Ok(broken.run("info --format {{.Swarm.LocalNodeState}}")?.trim() == "error")
     })
     .unwrap();
-    drop(port);
     eventually("another leader", LONG, || Ok(lab.host(2).leader()? != "h1")).unwrap();
 
     let rejected = broken.attempt("swarm init --force-new-cluster").unwrap().failure().unwrap();
     assert!(rejected.contains("the swarm has a leader"), "{rejected}");
 
-    // After an ordinary demotion, the other managers have everything, and a worker keeps no log.
-    broken.stop().unwrap();
-    broken.start().unwrap();
+    // The start is retried without help.
+    drop(port);
     lab.settle().unwrap();
+
+    // After an ordinary demotion, the other managers have everything, and a worker keeps no log.
     lab.host(2).run("node demote h1").unwrap();
     eventually("the log to go", LONG, || Ok(!broken.data_dir().join("swarm/raft").exists()))
         .unwrap();
-    assert_eq!(orphaned_logs(broken), Vec::<PathBuf>::new());
+    assert_eq!(broken.kept_logs(), Vec::<PathBuf>::new());
 
     // A crash can leave a worker with its log, and then nothing says who else has those entries.
     broken.stop().unwrap();
     fs::create_dir(broken.data_dir().join("swarm/raft")).unwrap();
     fs::write(broken.data_dir().join("swarm/raft/raft.id"), "").unwrap();
     broken.start().unwrap();
-    eventually("the log to be set aside", LONG, || Ok(orphaned_logs(broken).len() == 1)).unwrap();
+    eventually("the log to be set aside", LONG, || Ok(broken.kept_logs().len() == 1)).unwrap();
 }
 
 #[test]

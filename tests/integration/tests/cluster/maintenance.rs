@@ -308,3 +308,59 @@ fn a_reboot_drains_first_and_survives_the_loss_of_its_command() {
     assert!(output.code == 0 && restarted.is_empty(), "{output:?}");
     manager.wait_for_running("web", 2, LONG).unwrap();
 }
+
+#[test]
+fn a_pending_reboot_outlasts_the_daemon() {
+    if !integration::steps::sites::is_long_run() {
+        return;
+    }
+    let lab = cluster(1, 1);
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    let command = start(&lab, "node reboot h2", "");
+    eventually("the reboot", LONG, || Ok(FakeSystemd::of(worker).take_reboot())).unwrap();
+    command.interrupt().unwrap();
+    command.finish(|| Ok(())).unwrap();
+    manager.run("node reboot --abort").unwrap();
+
+    worker.stop().and_then(|()| worker.start()).unwrap();
+
+    eventually("a refusal", LONG, || {
+        Ok(manager.attempt("node reboot --dry-run h1")?.err.contains("h2 is about to reboot"))
+    })
+    .unwrap();
+}
+
+#[test]
+fn dnf_reports_a_required_reboot_on_a_host_without_yum_utils() {
+    let lab = cluster(1, 0);
+    let bin = lab.folder().join("systemd-h1/bin");
+    fs::rename(bin.join("needs-restarting"), bin.join("dnf")).unwrap();
+    let plan = || lab.host(1).attempt("node reboot --all --if-required --dry-run").unwrap().out;
+    assert!(plan().contains("h1: no reboot required"));
+
+    FakeSystemd::of(lab.host(1)).require_reboot().unwrap();
+    assert_eq!(plan(), "h1: reboot\n");
+}
+
+#[test]
+fn an_unsigned_rpm_is_installed_once_another_installation_has_finished() {
+    const RPM: &str = r#"#!/bin/sh
+cd "${0%/bin/rpm}"
+if mkdir was-locked; then echo "error: can't create transaction lock" >&2; exit 1; fi
+case "$*" in *"_pkgverify_level digest"*) ;; *) echo "no signature" >&2; exit 1 ;; esac
+touch restart
+while [ -e restart ]; do sleep 0.1; done
+"#;
+    let lab = cluster(1, 0);
+    let dir = lab.folder().join("systemd-h1");
+    fs::rename(dir.join("lib/shoal/install.sh"), dir.join("bin/rpm")).unwrap();
+    fs::write(dir.join("bin/rpm"), RPM).unwrap();
+    fs::write(dir.join("lib/shoal/lifecycle"), "").unwrap();
+    let package = lab.folder().join(format!("shoal.{}.rpm", std::env::consts::ARCH));
+    fs::write(&package, "good").unwrap();
+
+    let (output, restarted) = run(&lab, &format!("swarm upgrade {}", package.display()), "");
+
+    output.ok().unwrap();
+    assert_eq!(restarted, ["h1"]);
+}

@@ -79,11 +79,7 @@ fn managers_are_demoted_and_removed_and_the_last_one_stays() {
 
     let text = first.shoal(&["node", "promote", "h2"]).unwrap().ok().unwrap();
     assert_eq!(text, "Node h2 promoted to a manager in the swarm.\n");
-    eventually("h2 to be a manager", LONG, || {
-        let args = ["node", "ls", "--filter", "name=h2", "--format", "{{.ManagerStatus}}"];
-        Ok(first.shoal(&args)?.ok()?.starts_with("Reachable"))
-    })
-    .unwrap();
+    assert_eq!(first.run("node ls -f name=h2 --format {{.ManagerStatus}}").unwrap(), "Reachable\n");
 }
 
 #[test]
@@ -127,6 +123,7 @@ fn leaving_needs_force_on_a_manager_and_not_on_a_worker() {
     assert!(rejected.contains("--force"), "{rejected}");
     let text = worker.shoal(&["swarm", "leave"]).unwrap().ok().unwrap();
     assert_eq!(text, "Node left the swarm.\n");
+    assert_eq!(manager.run("node inspect -f {{.Status.State}} h2").unwrap(), "down\n");
     let rejected = worker.shoal(&["swarm", "leave"]).unwrap().failure().unwrap();
     assert!(rejected.contains("not part of a swarm"), "{rejected}");
     manager.shoal(&["swarm", "leave", "--force"]).unwrap().ok().unwrap();
@@ -208,4 +205,38 @@ fn info_prints_warnings_only_without_a_format() {
     let formatted = host.attempt("info --format json").unwrap();
     assert!(formatted.out.contains("two-manager"), "{formatted:?}");
     assert!(!formatted.err.contains("two-manager"), "{formatted:?}");
+}
+
+#[test]
+fn the_leader_of_two_managers_leaves_a_working_cluster_behind() {
+    let lab = joined(2, 0).unwrap();
+    let [leader, other] = [1, 2].map(|number| lab.host(number));
+    let warning = leader.attempt("swarm leave").unwrap().failure().unwrap();
+    assert!(warning.contains("keeps the swarm running"), "{warning}");
+
+    leader.run("swarm leave --force").unwrap();
+
+    // This needs a quorum, and a node that is demoted and down.
+    other.run("node rm h1").unwrap();
+}
+
+#[test]
+fn an_excluded_manager_rejoins_while_it_cannot_renew_its_certificate() {
+    if !integration::steps::sites::is_long_run() {
+        return;
+    }
+    let lab = joined(3, 0).unwrap();
+    let [leader, excluded] = [1, 3].map(|number| lab.host(number));
+    excluded.stop().unwrap();
+    leader.run("node demote h3").unwrap();
+    leader.run("node promote h3").unwrap();
+
+    // By this clock, every new certificate is already due for renewal.
+    excluded.set_clock_offset("+80d");
+    excluded.start().unwrap();
+
+    eventually("h3 to vote again", LONG, || {
+        Ok(leader.run("node ls -f name=h3 --format {{.ManagerStatus}}")? == "Reachable\n")
+    })
+    .unwrap();
 }

@@ -1,10 +1,11 @@
 //! Tests which nodes get the proxy's private keys, and how the keys are replaced.
 
 use std::collections::BTreeMap;
+use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
 use integration::steps::web::{curl, get_json, lab_with_client, status, wait_for_status};
-use integration::{Host, IMAGE, LONG, Lab, eventually};
+use integration::{Host, IMAGE, LONG, Lab, eventually, in_namespace};
 
 /// Waits until the node has the keys of exactly these names, and returns their IDs.
 fn wait_for_keys(host: &Host, names: &[&str]) -> BTreeMap<String, String> {
@@ -161,4 +162,20 @@ fn rotating_keys_succeeds_only_once_every_node_has_switched() {
     let failure = manager.attempt("web rotate-keys").unwrap().failure().unwrap();
     assert!(failure.contains("own.a.test: its key is in a secret"), "{failure}");
     assert!(manager.run("web rotate-keys --skip-secrets").unwrap().contains("Skipped own.a.test"));
+}
+
+#[test]
+fn a_removed_worker_gives_up_its_keys_and_ports() {
+    let lab = lab_with_client(1, 1);
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    manager.run(&format!("service create -d --name a --http a.test {IMAGE}")).unwrap();
+    wait_for_keys(worker, &["a.test"]);
+
+    manager.run("node rm --force h2").unwrap();
+
+    wait_for_keys(worker, &[]);
+    eventually("a free port", LONG, || {
+        in_namespace(&worker.netns(), || Ok(TcpListener::bind("0.0.0.0:443").is_ok()))
+    })
+    .unwrap();
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use agent::{GrpcDialer, HeartbeatSchedule, ManagerChoice};
 use base::{IdGenerator, Millis};
 use bytes::Bytes;
-use interfaces::{SessionDialer as _, SessionLink};
+use interfaces::{DialledSession, SessionDialer as _, SessionLink};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::limits::{BEAT_PERIOD_MAX, FORMAT_LEVEL, HEARTBEAT_DEFAULT};
@@ -66,6 +66,7 @@ pub(super) struct SimulatedAgent {
 
 struct Session {
     link: SessionLink<NodeMessage, ManagerMessage>,
+    heartbeats: Option<SessionLink<NodeMessage, ManagerMessage>>,
     opened: Instant,
     schedule: HeartbeatSchedule,
     has_assignments: bool,
@@ -77,11 +78,19 @@ impl SimulatedAgent {
     pub(super) async fn run(mut self) {
         while let Some(address) = self.managers.address() {
             let limit = self.managers.dial_timeout().as_duration();
-            if let Ok(Ok(link)) = timeout(limit, self.dialer.dial(&address)).await {
+            if let Ok(Ok(DialledSession { link, heartbeats })) =
+                timeout(limit, self.dialer.dial(&address)).await
+            {
                 let opened = Instant::now();
                 let schedule = HeartbeatSchedule::new(Millis::ZERO);
-                let mut session =
-                    Session { link, opened, schedule, has_assignments: false, next_step: opened };
+                let mut session = Session {
+                    link,
+                    heartbeats,
+                    opened,
+                    schedule,
+                    has_assignments: false,
+                    next_step: opened,
+                };
                 self.serve(&mut session).await;
                 self.counters.connected.fetch_sub(session.has_assignments.into(), Ordering::SeqCst);
                 self.managers.lost(address);
@@ -105,9 +114,14 @@ impl SimulatedAgent {
         let mut last_received = Instant::now();
         while last_received.elapsed() < HEARTBEAT_DEFAULT.as_duration() * 3 {
             let due = session.next_heartbeat();
+            let reply = async { session.heartbeats.as_mut()?.rx.recv().await };
             tokio::select! {
                 biased;
                 () = sleep_until(due) => session.send_heartbeat()?,
+                Some(reply) = reply => {
+                    last_received = Instant::now();
+                    self.handle(session, reply.message?)?;
+                }
                 message = session.link.rx.recv() => {
                     last_received = Instant::now();
                     self.handle(session, message?.message?)?;
@@ -213,6 +227,10 @@ impl SimulatedAgent {
 impl Session {
     /// A closed session is read to its end, because its last message may name the leader.
     fn send(&self, message: Out) -> Option<()> {
+        if let (Out::Heartbeat(_), Some(link)) = (&message, &self.heartbeats) {
+            let _ = link.tx.try_send(NodeMessage { message: Some(message) });
+            return Some(());
+        }
         let sent = self.link.tx.try_send(NodeMessage { message: Some(message) });
         (sent.is_ok() || self.link.tx.is_closed()).then_some(())
     }

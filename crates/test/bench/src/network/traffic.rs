@@ -167,6 +167,7 @@ fn endpoint(
         names: Vec::new(),
         serving: true,
         is_abandoned: false,
+        own_ports: Vec::new(),
     }
 }
 

@@ -3,6 +3,8 @@
 //! They are in the library because in a test binary all of the daemon's loops would be compiled a
 //! second time.
 
+pub mod silence;
+
 use state::Change;
 use types::{EndpointSpec, PortSpec, ServiceSpec, labels};
 

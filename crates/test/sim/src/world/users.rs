@@ -175,7 +175,7 @@ impl World {
         self.update_availability(id, availability).await;
     }
 
-    async fn update_availability(&self, id: NodeId, availability: Availability) -> bool {
+    pub(super) async fn update_availability(&self, id: NodeId, availability: Availability) -> bool {
         let Some(node) = self.group.committed().node(id).cloned() else { return true };
         let spec = types::NodeSpec { availability, ..node.spec.clone() };
         self.write(Change::UpdateNode { id, expect: node.meta.spec_version, spec }).await

@@ -10,10 +10,10 @@ use base::IdGenerator;
 const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const SERVICES: [&str; 3] = ["web", "db", "log"];
 
-struct Generator(IdGenerator);
+pub(crate) struct Generator(pub IdGenerator);
 
 impl Generator {
-    fn one<'a>(&mut self, of: &[&'a str]) -> &'a str {
+    pub(crate) fn one<'a>(&mut self, of: &[&'a str]) -> &'a str {
         of[self.0.random_below(of.len() as u64) as usize]
     }
 

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod generate;
+mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -190,12 +191,16 @@ impl Board {
             self.scheduler.wakes.values().min(),
         ];
         let Some(at) = next.into_iter().flatten().min().copied() else { return false };
+        self.go_to(at);
+        true
+    }
+
+    fn go_to(&mut self, at: Timestamp) {
         self.now = self.now.max(at);
         self.orphans.wake(self.now);
         self.orchestrator.wake(self.now);
         self.allocator.wake(self.now);
         self.scheduler.wake(self.now);
-        true
     }
 }
 

@@ -11,10 +11,12 @@ mod failures;
 pub(crate) mod floating_ip;
 mod maintenance;
 mod network;
+mod raft_files;
 mod rolling;
 mod routine;
 mod secret_drivers;
 mod stacks;
+mod stalls;
 mod team;
 
 use anyhow::{Context, Result};
@@ -69,7 +71,9 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         maintenance::EVENTS,
         rolling::EVENTS,
         failures::EVENTS,
+        raft_files::EVENTS,
         network::EVENTS,
+        stalls::EVENTS,
         floating_ip::EVENTS,
         bugs::EVENTS,
         stacks::EVENTS,

@@ -5,7 +5,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use integration::{Action, Host, INITIAL_VALUE, Operation, WriteOutcome};
+use anyhow::Context as _;
+use integration::{Action, Host, INITIAL_VALUE, Lab, Operation, WriteOutcome, common_state};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -55,6 +56,15 @@ impl Register {
             self.record(called, Action::Read(value));
         }
         Some(Snapshot { config, value, is_unconfirmed })
+    }
+
+    /// Records a read of the value in the managers' files. It fails unless all have the same state.
+    pub(super) fn read_files(&self, lab: &Lab) -> anyhow::Result<()> {
+        let called = self.started.elapsed();
+        let state = common_state(lab.hosts(), None)?;
+        let config = state.secrets_and_configs().next().context("the register is gone")?;
+        self.record(called, Action::Read(config.spec.labels["value"].parse()?));
+        Ok(())
     }
 
     pub(super) fn write(&self, host: &Host, mut read: Snapshot) -> WriteOutcome {

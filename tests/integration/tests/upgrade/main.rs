@@ -4,6 +4,8 @@
 //! `SHOAL_NEW_BIN`.
 #![allow(clippy::unwrap_used)]
 
+mod leases;
+
 use std::collections::BTreeSet;
 
 use integration::{Host, IMAGE, LONG, Lab, eventually, joined, load_image, program};

@@ -1,0 +1,100 @@
+//! Tests networks that can't be set up as asked, and settings that meet an existing host network.
+
+use integration::{Host, IMAGE, LONG, Lab, SHORT, eventually, joined, load_image};
+
+fn on_host(host: &Host, script: &str) -> String {
+    host.inside("sh", &["-ec", script]).unwrap().ok().unwrap()
+}
+
+fn assert_refused(host: &Host, command: &str, reason: &str) {
+    let error = host.attempt(command).unwrap().failure().unwrap();
+    assert!(error.contains(reason), "{command}: {error}");
+}
+
+fn start_container(host: &Host, network: &str) -> String {
+    let id = host.run(&format!("run -d --network {network} {IMAGE}")).unwrap();
+    let format = format!("{{{{.NetworkSettings.Networks.{network}.IPAddress}}}}");
+    host.run(&format!("container inspect --format {format} {id}")).unwrap().trim().to_owned()
+}
+
+#[test]
+fn a_network_that_cannot_be_set_up_is_reported_and_stops_no_other() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let option = "com.docker.network.driver.overlay.vxlanid_list=5000";
+    on_host(host, "ip link add foreign type vxlan id 5000 dstport 4789");
+    host.run(&format!("network create -d overlay -o {option} clash")).unwrap();
+    host.run("network create -d overlay fine").unwrap();
+    for name in ["clash", "fine"] {
+        host.run(&format!("service create -d --name {name} --network {name} {IMAGE}")).unwrap();
+    }
+
+    let cause = "cannot set up network clash: another VXLAN device on this host uses its ID 5000";
+    host.wait_for_running("fine", 1, SHORT).unwrap();
+    eventually("the cause", LONG, || {
+        let status = host.attempt("status")?.out;
+        anyhow::ensure!(status.contains(cause), "{status}");
+        Ok(true)
+    })
+    .unwrap();
+    assert_eq!(host.running_tasks("clash").unwrap(), []);
+
+    on_host(host, "ip link delete foreign");
+    host.wait_for_running("clash", 1, LONG).unwrap();
+}
+
+#[test]
+fn an_overlay_that_could_carry_no_traffic_is_rejected() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    on_host(host, "ip link set eth0 mtu 1280");
+    host.start().unwrap();
+    let address = host.address();
+    host.run(&format!("swarm init --advertise-addr {address} --default-addr-pool 10.9.0.0/23"))
+        .unwrap();
+    load_image(&lab).unwrap();
+    host.run("network create -d overlay --attachable last").unwrap();
+    host.run(&format!("run -d --name guest --network last {IMAGE}")).unwrap();
+
+    assert_refused(host, "network create -d overlay more", "no IPv4 subnet is left");
+    assert_refused(host, "network create -d overlay last", "already exists");
+    let own_subnet = "network create -d overlay --subnet 10.8.0.0/24";
+    assert_refused(host, &format!("{own_subnet} --ipv6 more"), "IPv6 needs an MTU of 1280");
+    host.run(&format!("{own_subnet} more")).unwrap();
+
+    // The container outlives its network.
+    host.run("swarm leave --force").unwrap();
+    assert_refused(host, "restart guest", "shoal network disconnect");
+    host.run("network disconnect last guest").unwrap();
+    host.run("start guest").unwrap();
+}
+
+#[test]
+fn local_networks_follow_the_host_and_its_settings() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    on_host(host, "ip link add br-lan up type bridge; ip addr add 192.168.70.9/24 dev br-lan");
+    let config = lab.folder().join("shoal.toml");
+    let settings = r#"
+        bridge = "br-lan"
+        default_network_opts.bridge = { "com.docker.network.enable_ipv4" = "false" }
+    "#;
+    std::fs::write(&config, settings).unwrap();
+    host.set_daemon_options(&["--config", config.to_str().unwrap()]);
+    host.start().unwrap();
+    load_image(&lab).unwrap();
+
+    assert_eq!(start_container(host, "bridge"), "192.168.70.1");
+    assert_eq!(on_host(host, "ip -4 -oneline addr show br-lan").lines().count(), 1);
+
+    let bare = "--ipv4 --internal -o com.docker.network.bridge.inhibit_ipv4=true";
+    host.run(&format!("network create {bare} --subnet 192.168.60.0/31 pair")).unwrap();
+    assert_eq!(start_container(host, "pair"), "192.168.60.0");
+    assert_eq!(start_container(host, "pair"), "192.168.60.1");
+
+    host.run("network create --ipv6 -o com.docker.network.bridge.name=br-six six").unwrap();
+    assert_eq!(start_container(host, "six"), "");
+    on_host(host, "ip route delete fe80::/64 dev br-six");
+    let route = || on_host(host, "ip -6 route show fe80::/64 dev br-six");
+    eventually("the link-local route", SHORT, || Ok(!route().is_empty())).unwrap();
+}
