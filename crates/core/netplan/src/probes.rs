@@ -132,6 +132,9 @@ pub struct PathMonitor {
     /// Those paths, and for each peer one with the other kind of transport. A firewall may block
     /// WireGuard's port and not VXLAN's, or the other way around.
     watched_paths: BTreeSet<PathKey>,
+    /// One path for each peer, transport and MTU. The others have the same underlay, so a small
+    /// probe is enough for them.
+    full_size_paths: BTreeSet<PathKey>,
     /// The paths to the peers that are not watched.
     idle: BTreeSet<PathKey>,
     last_idle: Option<PathKey>,
@@ -170,6 +173,8 @@ impl PathMonitor {
         self.watched_paths = self.choose_watched_paths();
         let mut before = std::mem::take(&mut self.paths);
         self.idle.clear();
+        self.full_size_paths.clear();
+        let mut sizes = BTreeSet::new();
         let watched = self.watched_paths.iter().copied();
         let others = self
             .all
@@ -186,6 +191,11 @@ impl PathMonitor {
                 self.doubtful.extend(known.is_none().then_some(key));
             }
             self.paths.entry(key).or_insert(known.unwrap_or_default());
+
+            let network = &self.all[&key.0];
+            if sizes.insert((key.1, network.is_encrypted, network.peers[&key.1].mtu)) {
+                self.full_size_paths.insert(key);
+            }
         }
         let paths = &self.paths;
         self.doubtful.retain(|key| paths.contains_key(key));
@@ -265,8 +275,15 @@ impl PathMonitor {
         for _ in 0..count.min(self.paths.len()) {
             let Some(key) = next_key(&self.paths, self.last_surveyed) else { break };
             self.last_surveyed = Some(key);
-            if !self.idle.contains(&key) {
+            if self.idle.contains(&key) {
+                continue;
+            }
+
+            if self.full_size_paths.contains(&key) {
                 self.probe_full_size(key, now, all);
+            } else {
+                self.doubtful.insert(key);
+                self.send_probe(key, SMALL_BYTES, now, all);
             }
         }
     }

@@ -66,16 +66,31 @@ fn each_peer_is_watched_on_one_network_once_a_second() {
         [(1, NamespaceId::Mesh), (2, NamespaceId::Mesh), (3, NamespaceId::Mesh), (4, scope(1))]
     {
         let small = requested.iter().filter(|p| p.number == number && p.size == SMALL_BYTES);
-        let scopes: Vec<NamespaceId> = small.map(|probe| probe.scope).collect();
-        assert!((9..=11).contains(&scopes.len()), "{number}: {}", scopes.len());
-        assert!(scopes.iter().all(|item| *item == scope));
+        let (watched, surveyed): (Vec<&Probe>, Vec<&Probe>) = small.partition(|p| p.scope == scope);
+        assert!((9..=11).contains(&watched.len()), "{number}: {}", watched.len());
+        assert!(surveyed.len() <= 2, "{number}: {surveyed:?}");
     }
     // The other paths are probed within their period.
     let requested = run(&mut watch, 10_000, 75_000, |_| true);
-    let full: BTreeSet<PathKey> =
-        requested.iter().filter(|p| p.size == 1450).map(|p| (p.scope, p.number)).collect();
-    assert_eq!(full.len(), 7);
+    let probed: BTreeSet<PathKey> = requested.iter().map(|p| (p.scope, p.number)).collect();
+    assert_eq!(probed.len(), 7);
     assert!(watch.bad_paths(Millis(75_000)).is_empty());
+}
+
+#[test]
+fn full_size_probes_are_sent_once_for_each_peer_transport_and_mtu() {
+    for networks in [3, 90] {
+        let mut all: AllPeers = (1..=networks).map(|n| (scope(n), peers_on(n, [1, 2]))).collect();
+        Arc::make_mut(all.get_mut(&scope(2)).unwrap()).is_encrypted = true;
+        Arc::make_mut(all.get_mut(&scope(3)).unwrap()).peers.get_mut(&1).unwrap().mtu = 1_200;
+        let mut watch = PathMonitor::default();
+        watch.set_peers(&all);
+
+        let probes = run(&mut watch, 0, 65_000, |_| true);
+        let full = probes.iter().filter(|probe| probe.size > SMALL_BYTES);
+        let paths: BTreeSet<PathKey> = full.map(|probe| (probe.scope, probe.number)).collect();
+        assert_eq!(paths.len(), 5, "{networks} networks: {paths:?}");
+    }
 }
 
 #[test]
