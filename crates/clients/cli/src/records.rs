@@ -141,6 +141,7 @@ pub(crate) fn task(shown: object::Task) -> Result<(Task, Arc<TaskSpec>), CliErro
         ports: (!ports.is_empty()).then(|| Arc::new(ports)),
         ran_since: Timestamp::ZERO,
         missing_binds: None,
+        has_closed_connections: false,
     };
     let task = Task {
         id: id(&shown.id)?,

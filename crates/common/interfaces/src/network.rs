@@ -131,6 +131,10 @@ pub trait NodeNetworking: Send + Sync + 'static {
     /// Waits until the container has no open connections, or the limit is reached.
     fn drain(&self, id: &str, limit: DrainLimits) -> impl Future<Output = ()> + Send;
 
+    /// Waits briefly until the peers of an exited container know that its TCP connections have
+    /// ended. Returns `false` if some may not.
+    fn wait_until_closed(&self, id: &str) -> impl Future<Output = bool> + Send;
+
     /// Removes the namespace and everything that routes to it. A missing namespace is not an error.
     fn detach(&self, id: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 

@@ -357,6 +357,12 @@ pub trait ContainerBackend: Send + Sync + 'static {
         None
     }
 
+    /// Returns `true` if such a container's connections may bypass the sockets of its network
+    /// namespace, as they do under gVisor or in nested containers.
+    fn may_hide_sockets(&self, _spec: &ContainerSpec) -> bool {
+        false
+    }
+
     /// Waits until all these TCP ports are listening in the container's network namespace. Never
     /// returns if the container is not running.
     fn wait_until_listening(&self, id: &str, ports: &[u16]) -> impl Future<Output = ()> + Send;

@@ -11,6 +11,8 @@ use interfaces::runtime::{
 };
 use interfaces::runtime_errors::blocking;
 use shim::proto::ShimRequest;
+use types::ContainerSpec;
+use types::sandbox::Sandbox;
 
 use crate::container::{Container, Phase};
 use crate::{ContainerRuntime, create, lifecycle, listening_ports};
@@ -101,6 +103,11 @@ impl ContainerBackend for ContainerRuntime {
 
     fn last_health_check(&self, id: &str) -> Option<(i32, String)> {
         self.container(id).ok()?.checks().pop().map(|check| (check.code, check.output))
+    }
+
+    fn may_hide_sockets(&self, spec: &ContainerSpec) -> bool {
+        let sandbox = self.inner.sandbox_of(spec);
+        spec.host.privileged || !matches!(sandbox, Ok(Sandbox::Plain | Sandbox::UserNamespace(_)))
     }
 
     async fn wait_until_listening(&self, id: &str, ports: &[u16]) {

@@ -387,7 +387,7 @@ impl NetworkMap {
         let wanted = seat.as_ref().map(|seat| seat.networks.clone()).unwrap_or_default();
         let old = self.tasks.get(&id).cloned().unwrap_or_default();
         for network in old.iter().filter(|network| !wanted.contains(network)) {
-            let gone = self.record(*network, |journal, at| journal.remove_endpoint(id, at));
+            let gone = self.record(*network, |journal, at| journal.remove_endpoint(view, id, at));
             if let Some(node) = gone {
                 self.leave_if_idle(*network, node);
             }

@@ -1,8 +1,9 @@
 //! Decides which endpoints are gone for good, so that connections to them can be reset.
 //!
-//! An endpoint is lost once it leaves the network map, or if the managers have abandoned it and its
-//! node doesn't respond to probes. Neither half of that is enough: a silent node may return with
-//! its tasks, and the tasks of a node whose daemon is down keep serving.
+//! An endpoint is lost if it leaves the network map without having closed its connections. It is
+//! also lost if the managers have abandoned it and its node doesn't respond to probes. Neither half
+//! of that is enough: a silent node may return with its tasks, and the tasks of a node whose daemon
+//! is down keep serving.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

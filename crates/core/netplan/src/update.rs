@@ -283,7 +283,9 @@ impl NetworkPlanner {
             }
             services.extend(gone.service.map(|service| (*network, service)));
             tasks.extend((Some(*network) == ingress).then_some(*task));
-            self.mark_lost(scope, &gone);
+            if !update.closed_endpoints.contains(&(*network, *task)) {
+                self.mark_lost(scope, &gone);
+            }
         }
         for key in &update.removed_services {
             let Some((_, table, _)) = self.network_mut(key.0) else { continue };

@@ -126,6 +126,8 @@ pub const STORE_HEALTH_LEVEL: u32 = 6;
 pub const RETURNING_NODES_LEVEL: u32 = 6;
 /// The first format level with the node condition `NetworkFailed`.
 pub const FAILED_NETWORKS_LEVEL: u32 = 6;
+/// The first format level that stores whether a task has closed its connections.
+pub const CLOSED_CONNECTIONS_LEVEL: u32 = 6;
 /// The first format level at which a replaced revision keeps its mesh ports.
 pub const REVISION_PORTS_LEVEL: u32 = 6;
 /// The first format level that stores version histories and lets users start a job's run.

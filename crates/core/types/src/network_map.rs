@@ -147,6 +147,8 @@ pub struct NetworkMapUpdate {
     pub removed_services: Vec<(NetworkId, ServiceId)>,
     pub endpoints: Vec<EndpointPart>,
     pub removed_endpoints: Vec<(NetworkId, TaskId)>,
+    /// The removed endpoints that have closed their connections, so that none has to be reset.
+    pub closed_endpoints: BTreeSet<(NetworkId, TaskId)>,
     /// The proxy's routes and the certificates that this node may have.
     pub web: crate::web::WebChanges,
     /// The whole tunnel between sites, if it has changed. A full update leaves out an empty one.
@@ -214,6 +216,7 @@ impl NetworkMapUpdate {
         let removed = &mut self.removed_endpoints;
         let key = |part: &EndpointPart| (part.network, part.task);
         merge_parts(endpoints, removed, (later.endpoints, later.removed_endpoints), key);
+        self.closed_endpoints.extend(later.closed_endpoints);
     }
 }
 

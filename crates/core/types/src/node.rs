@@ -296,7 +296,7 @@ pub enum ConditionCode {
     UnlockKeyStale = 19,
     /// A node that is down but keeps its tasks for now, because the leader expects it back.
     Awaited = 20,
-    /// One of its overlay networks couldn't be set up.
+    /// One of its networks couldn't be set up or repaired.
     NetworkFailed = 21,
 }
 

@@ -144,6 +144,8 @@ pub struct TaskStatus {
     /// The indexes of the bind mounts whose sources the node lacked before it created the
     /// container. `None` if there are no bind mounts, or the node has not looked.
     pub missing_binds: Option<Arc<Vec<u32>>>,
+    /// It has exited, and its node has seen all of its TCP connections close.
+    pub has_closed_connections: bool,
 }
 
 impl TaskStatus {

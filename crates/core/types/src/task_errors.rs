@@ -24,6 +24,8 @@ impl TaskStatus {
         Self {
             stated_cause: self.stated_cause.filter(|_| level >= limits::CAUSES_LEVEL),
             missing_binds: self.missing_binds.filter(|_| level >= limits::BIND_SOURCES_LEVEL),
+            has_closed_connections: self.has_closed_connections
+                && level >= limits::CLOSED_CONNECTIONS_LEVEL,
             ..self
         }
     }

@@ -1,10 +1,10 @@
 //! Counts the open connections to a container that is being drained, and removes its UDP flows from
 //! conntrack.
 //!
-//! The kernel walks its whole conntrack table for each query. One scan of a namespace therefore
-//! serves all waiting requests, and scanning takes at most a tenth of a core. Scans run separately
-//! from the node's other work. A container's own sockets are checked too, so untracked connections
-//! are not missed.
+//! The kernel walks its whole conntrack table for each query, so that is the last resort. A
+//! container's own sockets are counted first, and only backends with UDP flows are flushed. One
+//! scan of a namespace serves all waiting requests, and scanning takes at most a tenth of a core.
+//! Scans run separately from the node's other work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,10 +37,12 @@ pub(crate) struct DrainingContainer {
     pub(crate) outage_start: Option<Instant>,
 }
 
+type CountRequest = (DrainingContainer, oneshot::Sender<usize>);
+
 /// The requests that the next scan has to serve.
 #[derive(Debug, Default)]
 struct ScanRequests {
-    to_count: Vec<(DrainingContainer, oneshot::Sender<usize>)>,
+    to_count: Vec<CountRequest>,
     to_flush: TrackedAddresses,
     /// The part of `to_flush` whose containers are gone, so that their own flows are removed too.
     exited: TrackedAddresses,
@@ -64,8 +66,8 @@ impl ScanQueue {
 }
 
 impl DataPath {
-    /// Counts the open TCP connections to the container, both in conntrack and in its own
-    /// namespace, so some count twice. Returns `None` if they cannot be counted.
+    /// Counts the open TCP connections to the container in its own namespace, or if it has none
+    /// there, in conntrack. Returns `None` if they cannot be counted.
     pub(crate) async fn open_connections(&self, container: DrainingContainer) -> Option<usize> {
         let (answer, responded) = oneshot::channel();
         self.request_scan(|requests| requests.to_count.push((container, answer)));
@@ -99,6 +101,11 @@ impl DataPath {
         let _ = reported.await;
     }
 
+    #[cfg(test)]
+    pub(crate) fn is_scanning(&self) -> bool {
+        self.inner.scans.state().running || self.inner.resets.lock().is_running()
+    }
+
     fn request_scan(&self, add: impl FnOnce(&mut ScanRequests)) {
         let mut state = self.inner.scans.state();
         add(&mut state.requests);
@@ -128,63 +135,89 @@ impl DataPath {
 
     /// A missing namespace has no connections. A count that fails gets no result.
     fn serve_scan(&self, requests: ScanRequests) {
+        let ScanRequests { to_count, mut to_flush, mut exited, told } = requests;
+        let to_count = self.answer_from_sockets(to_count);
         let mut counted = TrackedAddresses::new();
-        for (container, _) in &requests.to_count {
+        for (container, _) in &to_count {
             merge(&mut counted, container.addresses.clone());
         }
-        let mut scopes: BTreeSet<NamespaceId> = counted.keys().copied().collect();
-        scopes.extend(requests.to_flush.keys());
+
+        let scopes: BTreeSet<NamespaceId> =
+            counted.keys().chain(to_flush.keys()).copied().collect();
         let mut open = BTreeMap::new();
-        let mut unknown = BTreeSet::new();
         for scope in scopes {
-            let counted = counted.remove(&scope);
-            let forgotten = requests.to_flush.get(&scope);
-            let exited = requests.exited.get(&scope).cloned().unwrap_or_default();
-            let namespace = self.inner.node().namespace_of(scope);
-            let looked = namespace.and_then(|found| match found {
-                Some(found) => scan(&found, counted, forgotten.cloned(), &exited),
-                None => Ok(BTreeMap::new()),
-            });
-            match looked {
+            let [counted, flushed, exited] = [&mut counted, &mut to_flush, &mut exited]
+                .map(|addresses| addresses.remove(&scope).unwrap_or_default());
+            match self.scan(scope, &counted, flushed, &exited) {
                 Ok(found) => drop(open.insert(scope, found)),
                 Err(error) => {
-                    tracing::warn!(
-                        ?scope,
-                        error = %chain(&error),
-                        "cannot inspect open connections"
-                    );
-                    unknown.insert(scope);
+                    let error = chain(&error);
+                    tracing::warn!(?scope, %error, "cannot inspect open connections");
                 }
             }
         }
-        for (container, answer) in requests.to_count {
-            if container.addresses.keys().any(|scope| unknown.contains(scope)) {
-                continue;
-            }
-            let of = |(scope, addresses): (&NamespaceId, &BTreeSet<IpAddr>)| -> usize {
-                let found = open.get(scope);
-                addresses.iter().filter_map(|address| found?.get(address)).sum()
+
+        for (container, answer) in to_count {
+            let count = |(scope, addresses): (&NamespaceId, &BTreeSet<IpAddr>)| -> Option<usize> {
+                let found = open.get(scope)?;
+                Some(addresses.iter().filter_map(|address| found.get(address)).sum())
             };
-            let tracked: usize = container.addresses.iter().map(of).sum();
-            match self.count_sockets(&container) {
-                Ok(own) if container.outage_start.is_some() => drop(answer.send(own)),
-                Ok(own) => drop(answer.send(tracked + own)),
-                Err(error) => {
-                    let id = &container.id;
-                    tracing::warn!(
-                        id,
-                        error = %chain(&error),
-                        "cannot inspect a container's sockets"
-                    );
-                }
+            if let Some(tracked) = container.addresses.iter().map(count).sum() {
+                let _ = answer.send(tracked);
             }
         }
-        for tell in requests.told {
+        for tell in told {
             let _ = tell.send(());
         }
     }
 
-    /// Needed because a network without virtual IPs tracks no connections.
+    /// Returns the requests that need conntrack. It sees connections that a container's namespace
+    /// has no socket for, such as those of gVisor.
+    fn answer_from_sockets(&self, requests: Vec<CountRequest>) -> Vec<CountRequest> {
+        let mut remaining = Vec::new();
+        for (container, answer) in requests {
+            match self.count_sockets(&container) {
+                Ok(0) if container.outage_start.is_none() => remaining.push((container, answer)),
+                Ok(own) => drop(answer.send(own)),
+                Err(error) => {
+                    let error = chain(&error);
+                    tracing::warn!(id = container.id, %error, "cannot inspect a container's sockets");
+                }
+            }
+        }
+        remaining
+    }
+
+    /// Counts open TCP connections by backend address, and removes UDP flows on the way.
+    fn scan(
+        &self,
+        scope: NamespaceId,
+        counted: &BTreeSet<IpAddr>,
+        mut flushed: BTreeSet<IpAddr>,
+        exited: &BTreeSet<IpAddr>,
+    ) -> io::Result<BTreeMap<IpAddr, usize>> {
+        if let Some(handle) = self.inner.node().handle(scope).filter(|_| !flushed.is_empty()) {
+            handle.retain_udp_backends(&mut flushed)?;
+        }
+        flushed.extend(exited);
+
+        let mut open = BTreeMap::new();
+        if counted.is_empty() && flushed.is_empty() {
+            return Ok(open);
+        }
+        let Some(namespace) = self.inner.node().namespace_of(scope)? else { return Ok(open) };
+        let mut socket = enter(&namespace, || NetlinkSocket::open(libc::NETLINK_NETFILTER))?;
+        if conntrack::is_empty(&mut socket)? {
+            return Ok(open);
+        }
+
+        conntrack::delete_udp_flows(&mut socket, &flushed, exited)?;
+        for connection in conntrack::tcp_to(&mut socket, counted)? {
+            *open.entry(connection.server).or_default() += usize::from(connection.is_open());
+        }
+        Ok(open)
+    }
+
     fn count_sockets(&self, container: &DrainingContainer) -> io::Result<usize> {
         let addresses: BTreeSet<IpAddr> = container.addresses.values().flatten().copied().collect();
         if addresses.is_empty() {
@@ -222,31 +255,6 @@ impl DataPathState {
             found => found.map(Some),
         }
     }
-}
-
-/// Counts open TCP connections by backend address, and removes UDP flows on the way.
-fn scan(
-    namespace: &OwnedFd,
-    counted: Option<BTreeSet<IpAddr>>,
-    forgotten: Option<BTreeSet<IpAddr>>,
-    exited: &BTreeSet<IpAddr>,
-) -> io::Result<BTreeMap<IpAddr, usize>> {
-    enter(namespace, move || {
-        let mut socket = NetlinkSocket::open(libc::NETLINK_NETFILTER)?;
-        let mut open = BTreeMap::new();
-        if conntrack::is_empty(&mut socket)? {
-            return Ok(open);
-        }
-        if let Some(addresses) = forgotten {
-            conntrack::delete_udp_flows(&mut socket, &addresses, exited)?;
-        }
-        if let Some(addresses) = counted {
-            for connection in conntrack::tcp_to(&mut socket, &addresses)? {
-                *open.entry(connection.server).or_default() += usize::from(connection.is_open());
-            }
-        }
-        Ok(open)
-    })
 }
 
 fn merge(places: &mut TrackedAddresses, more: TrackedAddresses) {

@@ -1,4 +1,4 @@
-//! Inspects the host's IPv6 support and firewalls without a daemon.
+//! Inspects the host's IPv6 support, firewalls and uplinks without a daemon.
 //!
 //! Each call blocks, changes nothing, and looks at the calling thread's network namespace.
 
@@ -8,10 +8,12 @@ use linux_net::nft::V4_ONLY;
 use linux_net::nft::expression::Family;
 use linux_net::nft::foreign::ChainName;
 use linux_net::nft::table::NftSocket;
+use linux_net::route::{RouteSocket, V4};
 use linux_net::sysctl;
 
 use crate::firewall::host_firewall::FIREWALLD;
 use crate::firewall::iptables_legacy::{Chain, LegacyTable};
+use crate::uplink::find_uplink;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ipv6Support {
@@ -94,4 +96,20 @@ pub(crate) fn has_ufw(socket: &mut NftSocket) -> bool {
     let chain =
         ChainName { family: V4_ONLY, table: "filter".into(), name: "ufw-before-input".into() };
     socket.foreign_rules(&chain).is_ok_and(|rules| !rules.is_empty())
+}
+
+/// Lists the uplinks that have their own routing rule and a strict `rp_filter`. The kernel checks a
+/// client's route after DNAT, when that rule no longer matches, and so drops its packets.
+pub fn strict_second_uplinks() -> io::Result<Vec<String>> {
+    let mut socket = RouteSocket::open()?;
+    let links = socket.links()?;
+    let main = find_uplink(&links, &socket.routes(V4)?, "").map(|uplink| uplink.link.index);
+
+    let sources = socket.rule_sources(V4)?;
+    let mut addresses = socket.addresses()?;
+    addresses.retain(|(_, own)| sources.iter().any(|subnet| subnet.contains(&own.addr())));
+
+    let is_second = |index| Some(index) != main && addresses.iter().any(|(on, _)| *on == index);
+    let names = links.into_iter().filter(|link| is_second(link.index)).map(|link| link.name);
+    Ok(names.filter(|name| sysctl::has_strict_source(name)).collect())
 }

@@ -13,6 +13,7 @@
 
 #![allow(unsafe_code)]
 
+mod audit;
 mod bulk_load;
 mod drain;
 mod error;
@@ -332,6 +333,10 @@ impl NodeNetworking for DataPath {
         };
         let _ = tokio::time::timeout_at(most, ended).await;
         self.flush_flows(leaver.addresses).await;
+    }
+
+    async fn wait_until_closed(&self, id: &str) -> bool {
+        check_id(id).is_ok() && self.await_closed_sockets(id).await
     }
 
     async fn detach(&self, id: &str) -> Result<(), RuntimeError> {

@@ -2,7 +2,8 @@
 //!
 //! A host that loses power closes nothing, so its peers would wait for minutes, or forever if they
 //! are idle. `netplan` decides which addresses are lost. Each node then finds the connections that
-//! it has balanced to them, and those of its own containers and its HTTP proxy.
+//! it has balanced to them, and those of its own containers and its HTTP proxy. That search is
+//! costly, so a task's own node checks whether the task has closed all of its connections.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -43,6 +44,11 @@ impl ResetQueues {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn is_running(&self) -> bool {
+        self.mesh.is_running || self.overlays.is_running
+    }
+
     fn queue(&mut self, is_mesh: bool) -> &mut ResetQueue {
         if is_mesh { &mut self.mesh } else { &mut self.overlays }
     }
@@ -57,6 +63,20 @@ impl ResetQueue {
 }
 
 impl DataPath {
+    /// A task that exits with unsent data, or while its node is cut off, leaves peers waiting.
+    pub(crate) async fn await_closed_sockets(&self, id: &str) -> bool {
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        loop {
+            let containers = self.inner.containers.clone();
+            let id = id.to_owned();
+            let check = move || containers.enter(&id, sock_diag::are_all_closed);
+            match crate::blocking("cannot list a container's sockets", check).await {
+                Ok(false) if Instant::now() < deadline => tokio::time::sleep(CLOSE_PERIOD).await,
+                result => return result.unwrap_or(false),
+            }
+        }
+    }
+
     /// Works off the queues in the background.
     pub(crate) fn reset_lost_connections(&self) {
         let mut queues = self.inner.resets.lock();
@@ -146,8 +166,10 @@ impl DataPath {
 /// Lets the last packets of a task that has closed its connections arrive, and DNS catch up before
 /// clients reconnect.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
+/// How long an exited task's peers get to acknowledge. Linux usually delays that by 40 ms.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(150);
+const CLOSE_PERIOD: Duration = Duration::from_millis(25);
 const WORKERS_MAX: usize = 4;
-/// Every task that stops causes a search through the kernel's tables, so searches are spaced out by
-/// this multiple of their duration.
+/// Searches through the kernel's tables are spaced out by this multiple of their duration.
 const REST_FACTOR: u32 = 50;
 const REST_MAX: Duration = Duration::from_secs(1);

@@ -1,29 +1,50 @@
 //! Notices changes that others make to the node's network, and reverts them.
 //!
-//! A node that carries no traffic checks much less often, because no one would notice the damage.
+//! It follows the kernel's notifications, and audits one namespace a second for changes that cause
+//! none. A node that carries no traffic checks much less often, because no one would notice the
+//! damage.
 
+pub(crate) mod failures;
+mod pass;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use netplan::probes::AllPeers;
 use tokio::time::{Instant, sleep};
 
+use crate::audit::{AUDIT_PERIOD, AuditTarget, HOST};
 use crate::probe::paths::send_if_changed;
 use crate::state::DataPathState;
 use crate::{DataPath, DataPathError};
 
+/// What a pass compares, besides the namespaces that have changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audit {
+    Nothing,
+    Next,
+    Everything,
+}
+
+/// The result of a pass.
+#[derive(Debug)]
+pub(crate) struct Repaired {
+    pub(crate) differences: Result<usize, DataPathError>,
+    has_audited_host: bool,
+}
+
 impl DataPath {
     /// Compares everything with the kernel, repairs it, and returns the number of differences.
     pub async fn repair(&self) -> Result<usize, DataPathError> {
-        self.reconcile(true).await
+        self.reconcile(Audit::Everything).await.differences
     }
 
     /// Keeps the kernel in the desired state until shutdown.
     pub async fn run(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
         let mut in_use = self.inner.in_use.subscribe();
-        let mut compared_at = Instant::now();
+        let mut audited_at = Instant::now();
         let mut is_settled = false;
-        let mut busy_period = COMPARISON_PERIOD;
         let progress = supervision::LoopProgress::new("network-repair");
         loop {
             let is_idle = is_settled && !*in_use.borrow_and_update();
@@ -31,44 +52,58 @@ impl DataPath {
                 biased;
                 () = &mut shutdown => return,
                 Ok(()) = in_use.changed(), if is_idle => {
-                    // A full comparison would delay the container that is just starting.
-                    compared_at = Instant::now();
+                    // An audit would delay the container that is just starting.
+                    audited_at = Instant::now();
                     is_settled = false;
                     continue;
                 }
                 () = clock::next_tick(IDLE_CHECK_PERIOD), if is_idle => {}
                 () = sleep(CHECK_PERIOD), if !is_idle => {}
             }
-            let period = if is_idle { IDLE_COMPARISON_PERIOD } else { busy_period };
-            let is_due = compared_at.elapsed() >= period;
-            if is_idle && !is_due && !self.may_have_changed() {
-                continue;
+
+            let period = if is_idle { IDLE_AUDIT_PERIOD } else { AUDIT_PERIOD };
+            let is_due = audited_at.elapsed() >= period;
+            let audit = match (is_idle, is_due) {
+                (_, false) if !self.notice_changes() => continue,
+                (true, _) => Audit::Everything,
+                (false, true) => Audit::Next,
+                (false, false) => Audit::Nothing,
+            };
+            if audit != Audit::Nothing {
+                audited_at = Instant::now();
             }
-            let thoroughly = is_idle || is_due;
+
             // This needs the data path's lock, so the watchdog also notices a holder that hangs.
             let _turn = progress.begin_turn();
-            let repaired = self.reconcile(thoroughly).await;
-            match &repaired {
+            let Repaired { differences, has_audited_host } = self.reconcile(audit).await;
+            match &differences {
                 Ok(0) => {}
                 Ok(count) => tracing::warn!(count, "repaired the network configuration"),
                 Err(error) => tracing::warn!(%error, "cannot repair the network configuration"),
             }
-            if thoroughly {
+            if has_audited_host {
                 self.update_conditions().await;
-                compared_at = Instant::now();
-                busy_period = comparison_period(&self.inner.paths.peers.borrow());
-                is_settled = repaired.is_ok() && self.inner.conditions.borrow().is_empty();
+                is_settled = differences.is_ok() && self.inner.conditions.borrow().is_empty();
             }
         }
     }
 
     /// Takes microseconds, so it stays on this thread.
-    fn may_have_changed(&self) -> bool {
-        self.inner.node.try_lock().is_none_or(|mut node| node.may_have_changed())
+    fn notice_changes(&self) -> bool {
+        self.inner.node.try_lock().is_none_or(|mut node| node.notice_changes())
     }
 
-    async fn reconcile(&self, thoroughly: bool) -> Result<usize, DataPathError> {
-        self.with_node("cannot repair the network", move |node| node.repair(thoroughly)).await
+    pub(crate) async fn reconcile(&self, audit: Audit) -> Repaired {
+        let step = "cannot repair the network";
+        let round_min = round_period(&self.inner.paths.peers.borrow());
+        let pass = self.with_node(step, move |node| {
+            let targets = node.audit_targets(audit, round_min);
+            let has_audited_host = targets.contains(&HOST);
+            let differences = node.repair(targets).map_err(DataPathError::io(step));
+            Ok(Repaired { differences, has_audited_host })
+        });
+        pass.await
+            .unwrap_or_else(|error| Repaired { differences: Err(error), has_audited_host: false })
     }
 
     async fn update_conditions(&self) {
@@ -91,22 +126,29 @@ impl DataPathState {
             || planner.has_encrypted_network()
     }
 
-    fn may_have_changed(&mut self) -> bool {
-        self.host.may_have_changed() || self.handles.values_mut().any(|it| it.may_have_changed())
+    fn audit_targets(&mut self, audit: Audit, round_min: Duration) -> BTreeSet<AuditTarget> {
+        match audit {
+            Audit::Nothing => BTreeSet::new(),
+            Audit::Next => {
+                let scopes = self.scopes();
+                BTreeSet::from_iter(self.audits.next(&scopes, &self.planner, round_min))
+            }
+            Audit::Everything => self.all_targets(),
+        }
     }
 }
 
-/// A comparison reads the entries for every peer on every network, and blocks changes meanwhile.
-fn comparison_period(networks: &AllPeers) -> Duration {
+/// A round of audits reads the entries for every peer on every network.
+fn round_period(networks: &AllPeers) -> Duration {
     let peers: usize = networks.values().map(|network| network.peers.len()).sum();
-    let factor = u32::try_from(peers / PEERS_PER_COMPARISON_PERIOD).unwrap_or(u32::MAX);
-    COMPARISON_PERIOD.saturating_mul(factor).clamp(COMPARISON_PERIOD, IDLE_COMPARISON_PERIOD)
+    let factor = u32::try_from(peers / PEERS_PER_ROUND_PERIOD).unwrap_or(u32::MAX);
+    ROUND_PERIOD.saturating_mul(factor).clamp(ROUND_PERIOD, IDLE_AUDIT_PERIOD)
 }
 
-/// How soon an outside change is noticed.
+/// How soon an outside change is noticed. A burst of changes causes one repair.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
 const IDLE_CHECK_PERIOD: Duration = Duration::from_secs(2);
-/// How often everything is compared even if no change was noticed.
-const COMPARISON_PERIOD: Duration = Duration::from_secs(5);
-const PEERS_PER_COMPARISON_PERIOD: usize = 300;
-const IDLE_COMPARISON_PERIOD: Duration = Duration::from_secs(120);
+/// The shortest time between two audits of one namespace.
+const ROUND_PERIOD: Duration = Duration::from_secs(5);
+const PEERS_PER_ROUND_PERIOD: usize = 300;
+const IDLE_AUDIT_PERIOD: Duration = Duration::from_secs(120);

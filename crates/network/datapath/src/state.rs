@@ -18,6 +18,7 @@ use netplan::{MeshSubnets, NamespaceId, NetworkPlanner, StateChanges, SurplusPol
 use types::{NetworkId, NetworkMapUpdate, PortBinding};
 
 use crate::DataPathOptions;
+use crate::audit::{AuditSchedule, AuditTarget};
 use crate::drain::TrackedAddresses;
 use crate::firewall::egress;
 use crate::firewall::firewalld::Firewalld;
@@ -29,6 +30,7 @@ use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::InsidePlan;
 use crate::namespace::pool::NamespacePool;
 use crate::namespace::record::AttachmentRecords;
+use crate::repair::failures::RepairFailure;
 use crate::tunnel::controller::EncryptionState;
 use crate::uplink::HostInfo;
 
@@ -56,8 +58,8 @@ pub(crate) struct DataPathState {
     pub(crate) resolvers: ResolverPorts,
     /// What was last configured inside each standalone container.
     pub(crate) applied: BTreeMap<String, InsidePlan>,
-    /// The container that was compared last.
-    pub(crate) compared: String,
+    pub(crate) audits: AuditSchedule,
+    pub(crate) failed_repairs: BTreeMap<AuditTarget, RepairFailure>,
     pub(crate) link_names: LinkNames,
     pub(crate) local: LocalNetworks,
     pub(crate) forwarding: Forwarding,
@@ -135,7 +137,8 @@ impl DataPathState {
             has_full_map: false,
             resolvers: ResolverPorts::default(),
             applied: BTreeMap::new(),
-            compared: String::new(),
+            audits: AuditSchedule::default(),
+            failed_repairs: BTreeMap::new(),
             link_names: LinkNames::default(),
             local: LocalNetworks::default(),
             forwarding,
@@ -225,7 +228,7 @@ impl DataPathState {
     fn take_removed_backends(&mut self) -> TrackedAddresses {
         let mut departed = TrackedAddresses::new();
         for (scope, address) in self.planner.take_removed_backends() {
-            // Every node would walk its whole conntrack table for every task that stops.
+            // Most clusters publish no UDP port, and then the mesh has no flow to look for.
             if scope != NamespaceId::Mesh || self.has_published_udp {
                 departed.entry(scope).or_default().insert(address);
             }
@@ -348,49 +351,6 @@ impl DataPathState {
             self.pin_routes_to_mesh()?;
         }
         Ok(differing)
-    }
-
-    /// Checks whatever may have changed, or everything, and returns the number of differences.
-    pub(crate) fn repair(&mut self, thoroughly: bool) -> io::Result<usize> {
-        let mut count = 0;
-        let mut result = Ok(());
-        if self.claim_forwarding()? {
-            self.host.invalidate();
-        }
-        if thoroughly {
-            self.pool.check_sysctls()?;
-        }
-        if thoroughly || self.host.may_have_changed() {
-            count += usize::from(self.refresh_host_info()?);
-            count += self.open_firewalls()?;
-            count += self.local_devices().repair_local();
-        }
-        for scope in self.scopes() {
-            let mounted = self.sandbox_exists(scope);
-            let doubtful = self.handle(scope).is_none_or(|handle| handle.may_have_changed());
-            if thoroughly || doubtful || !mounted {
-                match self.repair_outside_changes(scope) {
-                    Ok(differing) => count += differing,
-                    Err(error) => result = Err(error),
-                }
-            }
-        }
-        result?;
-        self.poll_tunnel(thoroughly)?;
-        count += self.repair_containers(thoroughly)?;
-        Ok(count)
-    }
-
-    /// Repairs one namespace, and returns how much others had changed in it.
-    fn repair_outside_changes(&mut self, scope: NamespaceId) -> io::Result<usize> {
-        if scope != NamespaceId::Tunnel {
-            return self.repair_scope(scope);
-        }
-        let before = self.handle(scope).map(|handle| handle.links().clone());
-        let differing = self.repair_scope(scope)?;
-        // A tunnel device was created or removed, so its routes must follow.
-        let follows = self.handle(scope).map(|handle| handle.links()) != before.as_ref();
-        Ok(if follows { 0 } else { differing })
     }
 
     /// Describes how the kernel differs from the desired state of one network.

@@ -3,6 +3,7 @@
 
 mod balancing;
 mod connections;
+mod costs;
 mod encryption;
 mod encryption_support;
 mod firewall;
@@ -16,5 +17,6 @@ mod neighbors;
 mod node;
 mod overlay;
 mod paths;
+mod repairs;
 mod standalone;
 mod without_ipv6;

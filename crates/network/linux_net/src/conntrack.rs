@@ -7,6 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::netlink::{Message, NetlinkSocket, Response, attribute};
+use crate::request_counts::RequestKind;
 use crate::route::{family_of, octets, parse_ip};
 use crate::tcp_reset::{HalfOpen, Tuple};
 
@@ -112,8 +113,7 @@ fn connections_to(
     let filtered_max = if protocol == TCP { FILTERED_TCP_MAX } else { 1 };
     if addresses.len() <= filtered_max {
         for address in addresses {
-            let message = message(GET, family_of(*address));
-            answers.extend(socket.dump(filtered(message, protocol, Some(*address)))?);
+            answers.extend(dump(socket, family_of(*address), protocol, Some(*address))?);
         }
     } else {
         answers = dump_families(socket, protocol, addresses)?;
@@ -131,9 +131,19 @@ fn dump_families(
     let families: BTreeSet<u8> = addresses.iter().map(|address| family_of(*address)).collect();
     let mut responses = Vec::new();
     for family in families {
-        responses.extend(socket.dump(filtered(message(GET, family), protocol, None))?);
+        responses.extend(dump(socket, family, protocol, None)?);
     }
     Ok(responses)
+}
+
+fn dump(
+    socket: &mut NetlinkSocket,
+    family: u8,
+    protocol: u8,
+    address: Option<IpAddr>,
+) -> io::Result<Vec<Response>> {
+    RequestKind::ConntrackDump.record();
+    socket.dump(filtered(message(GET, family), protocol, address))
 }
 
 /// Adds a filter for one protocol and one address.

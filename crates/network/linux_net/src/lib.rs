@@ -14,6 +14,7 @@ pub mod netlink;
 pub mod netns;
 pub mod nexthops;
 pub mod nft;
+pub mod request_counts;
 pub mod route;
 pub mod sock_diag;
 pub mod source_rule;

@@ -3,7 +3,11 @@
 //! A socket always belongs to the network namespace of the thread that opened it.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use crate::request_counts::RequestKind;
 
 /// A request that is being built. Numbers are in native byte order unless stated otherwise.
 #[derive(Clone, Debug)]
@@ -290,6 +294,7 @@ impl NetlinkSocket {
         if let Some(end) = end {
             self.append(&mut packet, end);
         }
+        RequestKind::Batch.record();
         self.send(&packet)?;
         let errors = self.collect(awaited)?.errors.into_iter();
         Ok(errors.map(|(number, error)| ((number.saturating_sub(first)) as usize, error)).collect())
@@ -297,6 +302,7 @@ impl NetlinkSocket {
 
     /// Returns all responses to a dump request.
     pub fn dump(&mut self, message: Message) -> io::Result<Vec<Response>> {
+        RequestKind::Dump.record();
         for _ in 0..DUMP_ATTEMPTS {
             let outcome = self.exchange(with_flags(message.clone(), DUMP))?;
             if let Some((_, error)) = outcome.errors.into_iter().next() {
@@ -390,6 +396,14 @@ impl NetlinkSocket {
             }
         }
     }
+}
+
+/// Says for each socket whether a message has arrived or was lost. It reads none, and never blocks.
+pub fn poll_notifications<'a>(sockets: impl Iterator<Item = &'a NetlinkSocket>) -> Vec<bool> {
+    let mut fds: Vec<PollFd<'_>> =
+        sockets.map(|socket| PollFd::new(socket.fd.as_fd(), PollFlags::POLLIN)).collect();
+    let has_failed = poll(&mut fds, PollTimeout::ZERO).is_err();
+    fds.iter().map(|fd| has_failed || fd.any().unwrap_or(true)).collect()
 }
 
 /// Adds the kernel's extended error message, to help with debugging.

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::netlink::{Message, NetlinkSocket, attribute};
+use crate::request_counts::RequestKind;
 use crate::route::{V4, V6, parse_ip};
 use crate::tcp_reset::{HalfOpen, Tuple};
 
@@ -65,6 +66,11 @@ pub fn busy_for(addresses: &BTreeSet<IpAddr>, time: Duration) -> io::Result<usiz
     Ok(open_among(&all, addresses))
 }
 
+/// Returns `true` if every peer has acknowledged the end of its connection, or was reset.
+pub fn are_all_closed() -> io::Result<bool> {
+    Ok(list(STATES & !(1 << LISTEN | 1 << FIN_WAIT_2), parse)?.is_empty())
+}
+
 /// Lists the connections that still expect something from one of these peers.
 pub fn waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<Vec<(Tuple, HalfOpen)>> {
     list(WAITING_STATES, |response| {
@@ -99,6 +105,7 @@ fn list<T>(states: u32, read: impl Fn(&[u8]) -> Option<T>) -> io::Result<Vec<T>>
     let mut socket = NetlinkSocket::open(libc::NETLINK_SOCK_DIAG)?;
     let mut all = Vec::new();
     for family in [V4, V6] {
+        RequestKind::SocketDump.record();
         let answers = socket.dump(Message::new(BY_FAMILY, 0, &request(family, states)))?;
         all.extend(answers.iter().filter_map(|response| read(response)));
     }

@@ -51,6 +51,12 @@ pub fn loose_source(link: &str) {
     set(&format!("net/ipv4/conf/{link}/rp_filter"), "2");
 }
 
+/// Returns `true` if a link drops IPv4 packets unless the route to their source uses that link.
+pub fn has_strict_source(link: &str) -> bool {
+    let mode = |link: &str| read(&path(&format!("net/ipv4/conf/{link}/rp_filter"))).ok();
+    mode("all").max(mode(link)).is_some_and(|mode| mode == "1")
+}
+
 /// Returns the families that this kernel has and doesn't forward.
 pub fn families_without_forwarding() -> Vec<Family> {
     let is_off = |family: &Family| read(&forwarding(*family)).is_ok_and(|value| value == "0");

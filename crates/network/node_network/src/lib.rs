@@ -454,6 +454,10 @@ impl NodeNetworking for NodeNetwork {
         self.path.drain(id, limit).await;
     }
 
+    async fn wait_until_closed(&self, id: &str) -> bool {
+        self.path.wait_until_closed(id).await
+    }
+
     async fn detach(&self, id: &str) -> Result<(), RuntimeError> {
         if self.standalone(id).is_some() {
             return Ok(());

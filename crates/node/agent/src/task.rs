@@ -6,6 +6,7 @@
 mod bind_sources;
 mod csi;
 mod files;
+mod report;
 mod volumes;
 
 use std::sync::Arc;
@@ -222,52 +223,6 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     /// Returns `true` if the task has not reached the running state. A failure then ends it.
     fn is_starting(&self) -> bool {
         !self.status.state.is_terminal() && is_wanted(*self.wanted.borrow())
-    }
-
-    async fn report(&mut self, status: TaskStatus) {
-        let ports = self.network.ports.clone().or_else(|| status.ports.clone());
-        let ports = ports.filter(|_| status.state == TaskState::Running);
-        let missing_binds =
-            status.missing_binds.clone().or_else(|| self.status.missing_binds.clone());
-        let mut status = TaskStatus { ports, missing_binds, ..status };
-
-        let missed = self.listening.missed().filter(|_| status.state == TaskState::Running);
-        let missed = missed.map(|message| (TaskCause::NotListening, message));
-        let unhealthy = || Some((TaskCause::HealthCheckFailed, self.failed_check(&status)?));
-        if let Some((cause, message)) = missed.or_else(unhealthy) {
-            status.stated_cause = Some(cause);
-            status.message = Some(message.into());
-        }
-
-        tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
-        let is_over = status.state.is_terminal();
-        self.fetched.take_if(|_| is_over);
-        let publishes = !self.network.container.host_ports.is_empty() || self.unreadable.is_some();
-        if is_over && publishes {
-            // The task's successor may need the same port.
-            self.leave().await;
-        }
-        self.status = status.clone();
-        let _ = self.node.updates.send(TaskUpdate::Status(self.identity.id, status)).await;
-        if is_over && !publishes {
-            self.leave().await;
-        }
-    }
-
-    /// Describes the health check that made the task fail, if one did.
-    fn failed_check(&self, status: &TaskStatus) -> Option<String> {
-        let is_unhealthy =
-            matches!(self.observed, TaskObservation::Running { health: Health::Unhealthy, .. });
-        let (code, output) = self.node.runtime.last_health_check(&self.id())?;
-        (is_unhealthy && status.has_failed()).then(|| lifecycle::describe_check(code, &output))
-    }
-
-    /// Detaches a finished task from its networks. The container is kept for its logs.
-    async fn leave(&self) {
-        if let Err(error) = self.node.network.detach(&self.id()).await {
-            // This is retried when the container is removed.
-            tracing::warn!(task.id = %self.identity.id, %error, "cannot detach networks");
-        }
     }
 
     async fn fail(&mut self, error: &RuntimeError) {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use datapath::host::{FirewallKind, firewalls};
+use datapath::host::{FirewallKind, firewalls, strict_second_uplinks};
 use datapath::{blocked_proxy, chain_blocking_tcp, chain_blocking_udp};
 use types::limits::{DATA_PATH_PORT_DEFAULT, ENCRYPTION_PORTS_DEFAULT};
 
@@ -72,4 +72,20 @@ pub(crate) fn forwarding(options: &DoctorOptions) -> Option<Finding> {
             "run `sysctl net.ipv4.ip_forward=1`, or remove the setting `ip_forward = false`",
         )
     })
+}
+
+pub(crate) fn second_uplinks() -> Vec<Finding> {
+    let check = Check::Forwarding;
+    let warning = |link: String| {
+        check.warning(
+            format!("published ports drop distant clients on {link}, whose rp_filter is strict"),
+            format!("run `sysctl net/ipv4/conf/{link}/rp_filter=2`, and add it to /etc/sysctl.d"),
+        )
+    };
+    match strict_second_uplinks() {
+        Ok(links) => links.into_iter().map(warning).collect(),
+        Err(error) => {
+            vec![check.unchecked(format!("cannot read the routes: {error}"), "try again")]
+        }
+    }
 }

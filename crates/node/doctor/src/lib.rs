@@ -38,7 +38,7 @@ type Probe = fn(&DoctorOptions) -> Vec<Finding>;
 /// Runs every check. One that hangs or panics doesn't stop the others.
 #[must_use]
 pub fn examine(options: &DoctorOptions) -> Vec<Finding> {
-    let probes: [(Check, Probe); 11] = [
+    let probes: [(Check, Probe); 12] = [
         (Check::KernelVersion, |_| vec![kernel::version()]),
         (Check::KernelFeatures, |_| vec![kernel::features(), kernel::encryption(), kernel::ipv6()]),
         (Check::Cgroups, |_| kernel::cgroups()),
@@ -47,6 +47,7 @@ pub fn examine(options: &DoctorOptions) -> Vec<Finding> {
         (Check::RaftStore, |options| Vec::from_iter(storage::raft_store(&options.data_dir))),
         (Check::Firewall, firewall::rules),
         (Check::Forwarding, |options| Vec::from_iter(firewall::forwarding(options))),
+        (Check::Forwarding, |_| firewall::second_uplinks()),
         (Check::Ports, ports::conflicts),
         (Check::Clock, |_| vec![time::system_clock()]),
         (Check::Apparmor, |_| security::modules()),

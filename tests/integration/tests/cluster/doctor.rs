@@ -61,6 +61,21 @@ fn without_a_daemon_only_errors_fail_and_nothing_is_left_behind() {
 }
 
 #[test]
+fn a_strict_rp_filter_is_reported_only_on_a_second_uplink() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let is_reported =
+        |change: &str| doctor(host, change, "--data-dir new").out.contains("conf/eth1/");
+
+    assert!(!is_reported("ip link add eth1 up type veth; ip addr add 192.168.7.2/24 dev eth1;"));
+    assert!(!is_reported("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter;"));
+    assert!(is_reported(
+        "echo 0 >/proc/sys/net/ipv4/conf/eth1/rp_filter; ip rule add from 192.168.7.2 lookup 10;"
+    ));
+    assert!(!is_reported("echo 2 >/proc/sys/net/ipv4/conf/eth1/rp_filter;"));
+}
+
+#[test]
 fn unusable_data_directories_and_configured_files_are_found() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);

@@ -37,7 +37,10 @@ impl From<&NetworkMapUpdate> for v1::NetworkMap {
             removed_endpoints: update
                 .removed_endpoints
                 .iter()
-                .map(|(n, id)| removed(n.0, id.0))
+                .map(|key @ (n, id)| v1::RemovedPart {
+                    is_closed: update.closed_endpoints.contains(key),
+                    ..removed(n.0, id.0)
+                })
                 .collect(),
         }
     }
@@ -69,6 +72,7 @@ impl TryFrom<v1::NetworkMap> for NetworkMapUpdate {
             removed_services: removals(&update.removed_services)?,
             endpoints: all(update.endpoints)?,
             removed_endpoints: removals(&update.removed_endpoints)?,
+            closed_endpoints: removals(update.removed_endpoints.iter().filter(|it| it.is_closed))?,
             web: super::web::changes_from_wire(update.web),
             far: update.far.map(TryInto::try_into).transpose()?,
         })
@@ -76,14 +80,16 @@ impl TryFrom<v1::NetworkMap> for NetworkMapUpdate {
 }
 
 fn removed(network: Id, id: Id) -> v1::RemovedPart {
-    v1::RemovedPart { network: id_bytes(network), id: id_bytes(id) }
+    v1::RemovedPart { network: id_bytes(network), id: id_bytes(id), is_closed: false }
 }
 
-fn removals<N: From<Id>, T: From<Id>>(parts: &[v1::RemovedPart]) -> Result<Vec<(N, T)>, Fault> {
+fn removals<'a, N: From<Id>, T: From<Id>, All: FromIterator<(N, T)>>(
+    parts: impl IntoIterator<Item = &'a v1::RemovedPart>,
+) -> Result<All, Fault> {
     let item = |part: &v1::RemovedPart| {
         Ok((id(&part.network, "removed.network")?, id(&part.id, "removed.id")?))
     };
-    parts.iter().map(item).collect()
+    parts.into_iter().map(item).collect()
 }
 
 impl From<&LocalNodePart> for v1::OwnPart {

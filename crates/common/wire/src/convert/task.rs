@@ -62,6 +62,7 @@ impl From<&TaskStatus> for v1::TaskStatus {
                 .missing_binds
                 .as_ref()
                 .map(|it| v1::MountIndexes { indexes: it.to_vec() }),
+            has_closed_connections: status.has_closed_connections,
         }
     }
 }
@@ -85,6 +86,7 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
             ports: (!ports.is_empty()).then(|| Arc::new(ports)),
             ran_since: Timestamp(status.ran_since),
             missing_binds: status.missing_binds.map(|it| Arc::new(it.indexes)),
+            has_closed_connections: status.has_closed_connections,
         })
     }
 }

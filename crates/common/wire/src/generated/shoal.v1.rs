@@ -1326,6 +1326,9 @@ pub struct TaskStatus {
     /// stored from format level 5
     #[prost(message, optional, tag = "11")]
     pub missing_binds: ::core::option::Option<MountIndexes>,
+    /// stored from format level 6
+    #[prost(bool, tag = "12")]
+    pub has_closed_connections: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {
@@ -5304,6 +5307,9 @@ pub struct RemovedPart {
     pub network: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub id: ::prost::bytes::Bytes,
+    /// an endpoint whose node has seen all of its connections close
+    #[prost(bool, tag = "3")]
+    pub is_closed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubnetPart {

@@ -2,10 +2,11 @@
 
 use base::Id;
 use bytes::Bytes;
+use prost::Message;
 use types::{
     EndpointMode, EndpointPart, LocalEncryption, LocalNodePart, NetworkDriver, NetworkId,
     NetworkKey, NetworkKeys, NetworkMapUpdate, NetworkPart, NodeId, PeerEncryption, PeerPart,
-    PortPart, PortProtocol, PublishMode, ServiceId, ServicePart, TaskId,
+    PortPart, PortProtocol, PublishMode, ServiceId, ServicePart, TaskId, TaskStatus,
 };
 use wire::v1;
 
@@ -106,7 +107,8 @@ fn update() -> NetworkMapUpdate {
             is_abandoned: true,
             own_ports: Vec::new(),
         }],
-        removed_endpoints: vec![(network, some(13))],
+        removed_endpoints: vec![(network, some(13)), (network, some(14))],
+        closed_endpoints: [(network, some(14))].into(),
     }
 }
 
@@ -184,4 +186,14 @@ fn web_changes() -> types::web::WebChanges {
     ];
     let set = parts.into_iter().map(|part| (part.key(), Some(part.into())));
     set.chain([("route gone.test".into(), None)]).collect()
+}
+
+#[test]
+fn closed_connections_are_stored_from_level_6() {
+    let stored = include_bytes!("../recorded/level-6/closed-connections").as_slice();
+    let status = TaskStatus::try_from(v1::TaskStatus::decode(stored).unwrap()).unwrap();
+    assert!(status.has_closed_connections);
+
+    assert_eq!(v1::TaskStatus::from(&status.clone().at_level(6)).encode_to_vec(), stored);
+    assert!(!status.at_level(5).has_closed_connections);
 }

@@ -139,9 +139,11 @@ impl Dispatcher {
     /// Each new session repeats every status, which would otherwise all go through Raft again.
     fn is_stored(&self, task: TaskId, status: &TaskStatus) -> bool {
         let is_same = |known: &TaskStatus| {
-            // A status that was stored at an older format level has no cause to compare.
+            // A status that was stored at an older format level lacks the newer fields.
             let stated_cause = known.stated_cause.and(status.stated_cause);
-            *known == TaskStatus { ran_since: known.ran_since, stated_cause, ..status.clone() }
+            let TaskStatus { ran_since, has_closed_connections, .. } = *known;
+            *known
+                == TaskStatus { ran_since, stated_cause, has_closed_connections, ..status.clone() }
         };
         !self.batch.has_report_on(task)
             && self.view.task(task).is_some_and(|task| is_same(&task.status))

@@ -7,7 +7,7 @@
 //! traffic. In a large cluster, such a node therefore gets a sparse view: only the peers that have
 //! tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
 use types::{
@@ -89,6 +89,8 @@ pub(crate) struct Journal {
     /// When each member without tasks lost its last one, if it ever had any.
     vacated: BTreeMap<NodeId, u64>,
     removed: BTreeMap<PartKey, u64>,
+    /// The removed endpoints that had closed their connections.
+    closed: BTreeSet<PartKey>,
     log: BTreeMap<u64, PartKey>,
     floor: u64,
     last: u64,
@@ -213,8 +215,17 @@ impl Journal {
     }
 
     /// The node that it was on, when it was there.
-    pub(crate) fn remove_endpoint(&mut self, id: TaskId, at: u64) -> Option<NodeId> {
+    pub(crate) fn remove_endpoint(
+        &mut self,
+        view: &Snapshot,
+        id: TaskId,
+        at: u64,
+    ) -> Option<NodeId> {
         let old = self.endpoints.remove(&id)?;
+        // The task may have been deleted by the time that a session is sent this removal.
+        if view.task(id).is_some_and(|task| task.status.has_closed_connections) {
+            self.closed.insert(PartKey::Endpoint(id));
+        }
         self.log_removal(PartKey::Endpoint(id), old.at, at);
         self.count_task(old.part.node, -1);
         self.recount(Some(old.part), None);
@@ -314,6 +325,7 @@ impl Journal {
         ages.sort_unstable();
         for (at, key) in ages.into_iter().take(REMOVALS_MAX / 2) {
             self.removed.remove(&key);
+            self.closed.remove(&key);
             self.log.remove(&at);
             self.floor = at;
         }
@@ -396,7 +408,12 @@ impl Journal {
                     });
                     match part {
                         Some(part) => update.endpoints.push(part),
-                        None if reported.is_some() => update.removed_endpoints.push((id, task)),
+                        None if reported.is_some() => {
+                            update.removed_endpoints.push((id, task));
+                            update
+                                .closed_endpoints
+                                .extend(self.closed.get(&key).map(|_| (id, task)));
+                        }
                         None => {}
                     }
                 }

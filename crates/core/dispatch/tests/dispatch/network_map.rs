@@ -284,6 +284,26 @@ fn a_node_receives_only_the_networks_of_its_tasks() {
 }
 
 #[test]
+fn only_a_task_that_has_closed_its_connections_is_marked_as_closed() {
+    let mut world = World::new();
+    let network = world.make_network(1, false);
+    world.attach("web", network);
+    let [closed, rebooted, _] =
+        [("a", 1), ("a", 2), ("b", 3)].map(|(on, seed)| world.start("web", on, seed));
+    let mut sent = SentNetworkMap::default();
+    world.network_map.update(&world.view, node_id("b"), &mut sent);
+
+    let state = TaskState::Failed;
+    let status = TaskStatus { state, has_closed_connections: true, ..TaskStatus::default() };
+    world.apply(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(closed, status)]));
+    world.report(rebooted, state);
+
+    let update = world.network_map.update(&world.view, node_id("b"), &mut sent).unwrap();
+    assert_eq!(update.removed_endpoints, [(network, closed), (network, rebooted)]);
+    assert_eq!(update.closed_endpoints, [(network, closed)].into());
+}
+
+#[test]
 fn every_node_takes_part_in_the_ingress_network() {
     let mut world = World::new();
     let ingress = world.make_network(1, true);

@@ -4,6 +4,7 @@
 //! stay the same.
 
 mod bridge;
+pub(crate) mod flows;
 pub(crate) mod forwarding;
 pub(crate) mod guard;
 pub(crate) mod host;
@@ -11,6 +12,8 @@ pub(crate) mod mesh;
 pub(crate) mod overlay;
 pub(crate) mod tunnel;
 mod uplinks;
+
+use std::time::Duration;
 
 use linux_net::nft::expression::{Family, Rule};
 use linux_net::nft::kind;
@@ -35,8 +38,9 @@ fn members(name: &'static str, parts: &[(u32, u32)]) -> Set {
     set(name, parts, SetKind::Members)
 }
 
+/// A set that rules add to. It is small, because more elements would say nothing new.
 fn seen(name: &'static str, parts: &[(u32, u32)]) -> Set {
-    set(name, parts, SetKind::Seen)
+    set(name, parts, SetKind::Seen { elements_max: Some(256), timeout: Duration::from_secs(60) })
 }
 
 fn numbers(name: &'static str, parts: &[(u32, u32)]) -> Set {

@@ -70,7 +70,12 @@ impl DataPathState {
         }
         self.local_devices().repair_local();
         self.sync_bridges()?;
-        self.repair_containers(false).map(drop)
+        self.host.refresh_links()?;
+        let mut result = Ok(());
+        for id in self.disconnected_containers(&[netplan::NamespaceId::Host].into()) {
+            result = result.and(self.repair_container(&id).map(drop));
+        }
+        result
     }
 
     /// Removes a network that has no containers, and the devices that were created for it.

@@ -402,55 +402,40 @@ impl DataPathState {
         container.links.iter().filter_map(|end| Some((end, interface(end)?))).collect()
     }
 
-    /// Repairs the links of all containers, and the inside of the next few in turn. Returns the
-    /// number of differences.
-    pub(crate) fn repair_containers(&mut self, thoroughly: bool) -> io::Result<usize> {
-        let mut count = 0;
-        let mut result = Ok(());
-        let all: Vec<String> = self.planner.containers().keys().cloned().collect();
-        for id in &all {
-            if self.containers.is_mounted(id) && !self.is_connected(id)? {
-                count += 1;
-                // A container that can't be repaired must not block the others.
-                let repaired = self.connect(id, RouteRestore::Here, None).map(drop);
-                result = result.and(repaired);
-            }
+    /// Compares a container's links and the inside of its namespace with the plan, repairs them, and
+    /// returns the number of differences.
+    pub(crate) fn repair_container(&mut self, id: &str) -> io::Result<usize> {
+        if !self.containers.is_mounted(id) {
+            return Ok(0);
         }
-        if !thoroughly {
-            return result.map(|()| count);
-        }
-        let first = all.partition_point(|id| *id <= self.compared);
-        let turn = all[first..].iter().chain(&all[..first]).take(COMPARED_AT_ONCE);
-        for id in turn {
-            self.compared.clone_from(id);
-            if self.containers.is_mounted(id) {
-                match self.connect(id, RouteRestore::Here, None) {
-                    Ok(connected) => count += connected.differing,
-                    Err(error) => result = result.and(Err(error)),
-                }
-                count += usize::from(self.repair_resolver(id)?);
-            }
-        }
-        result.map(|()| count)
+        let connected = self.connect(id, RouteRestore::Here, None);
+        let redirected = usize::from(self.repair_resolver(id)?);
+        Ok(connected?.differing + redirected)
     }
 
-    fn is_connected(&mut self, id: &str) -> io::Result<bool> {
-        let Some(container) = self.planner.containers().get(id).cloned() else { return Ok(true) };
-        for end in &container.links {
-            if self.local.of_link(end).is_some() {
-                if !end.link.is_empty() && self.host.index_of(&end.link)?.is_none() {
-                    return Ok(false);
-                }
-                continue;
-            }
-            let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
-            if let Some(space) = self.handles.get_mut(&scope)
-                && space.index_of(&end.link)?.is_none()
-            {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+    /// Lists the containers that have lost a link in one of these namespaces, whose links must just
+    /// have been listed.
+    pub(crate) fn disconnected_containers(&self, scopes: &BTreeSet<NamespaceId>) -> Vec<String> {
+        let is_missing = |end: &LocalLink| {
+            let scope = match self.local.of_link(end) {
+                Some(_) => NamespaceId::Host,
+                None => end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay),
+            };
+            let handle = if scope == NamespaceId::Host {
+                Some(&self.host)
+            } else {
+                self.handles.get(&scope)
+            };
+            scopes.contains(&scope)
+                && !end.link.is_empty()
+                && handle.is_some_and(|handle| !handle.links().contains_key(&end.link))
+        };
+
+        let containers = self.planner.containers().iter();
+        let lost = containers.filter(|(id, container)| {
+            container.links.iter().any(is_missing) && self.containers.is_mounted(id)
+        });
+        lost.map(|(id, _)| id.clone()).collect()
     }
 
     /// Removes a container from all of its networks.
@@ -544,6 +529,3 @@ const ANY: (Ipv4Addr, u16) = (Ipv4Addr::UNSPECIFIED, 0);
 
 /// The host picks ports at random, and a few are taken.
 const FREE_PORT_ATTEMPTS: usize = 16;
-
-/// Comparing one container's namespace takes half a millisecond.
-const COMPARED_AT_ONCE: usize = 32;

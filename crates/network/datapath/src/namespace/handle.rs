@@ -4,11 +4,14 @@
 //! Whatever has happened to the namespace, a repair either restores the desired state or returns an
 //! error.
 
+mod notifications;
 mod observe;
+mod udp_backends;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Instant;
 
 use linux_net::netlink::{Message, NetlinkSocket};
 use linux_net::nexthops::NextHops;
@@ -21,6 +24,8 @@ use netplan::{
     vxlan_for,
 };
 
+pub(crate) use self::notifications::read_notifications;
+use self::notifications::{GROUPS, listen_for_changes};
 use crate::firewall::user_namespace;
 use crate::probe::responder::ProbeResponder;
 
@@ -74,6 +79,8 @@ pub(crate) struct Filter {
     generation: u32,
     /// At that generation, everything was as desired.
     is_verified: bool,
+    /// From when the first table's sets list the backends of all UDP flows.
+    lists_udp_backends_from: Option<Instant>,
 }
 
 /// The tables that were just created.
@@ -120,6 +127,7 @@ impl Filter {
         if created.count > 0 {
             self.generation = self.socket.generation()?;
         }
+        self.note_first_table(created.elements);
         Ok(created)
     }
 
@@ -137,12 +145,6 @@ impl Filter {
     }
 }
 
-fn listen_for_changes() -> io::Result<NetlinkSocket> {
-    let socket = NetlinkSocket::listen(libc::NETLINK_ROUTE, GROUPS)?;
-    socket.ignore_neighbor_discovery()?;
-    Ok(socket)
-}
-
 impl NamespaceHandle {
     /// Opens the calling thread's namespace.
     pub(crate) fn open(kind: Ownership) -> io::Result<Self> {
@@ -155,6 +157,7 @@ impl NamespaceHandle {
                 inputs: String::new(),
                 generation: UNKNOWN,
                 is_verified: false,
+                lists_udp_backends_from: None,
             }),
         };
         let route = RouteSocket::open()?;
@@ -250,17 +253,6 @@ impl NamespaceHandle {
         self.mark_unverified();
     }
 
-    /// Returns `true` if something may have changed since the last repair. It is cheap, and never
-    /// blocks.
-    pub(crate) fn may_have_changed(&mut self) -> bool {
-        if let Some(filter) = &mut self.filter {
-            self.needs_repair |= filter.changes.has_notifications();
-            self.needs_repair |=
-                filter.socket.generation().map_or(true, |now| now != filter.generation);
-        }
-        self.needs_repair
-    }
-
     /// Applies changes, assuming that the namespace is as it was left.
     pub(crate) fn apply(&mut self, changes: &StateChanges) -> io::Result<()> {
         self.apply_after(Vec::new(), changes)
@@ -276,10 +268,6 @@ impl NamespaceHandle {
         let result = self.apply(changes);
         self.has_notifications();
         result
-    }
-
-    fn has_notifications(&mut self) -> bool {
-        self.filter.as_mut().is_some_and(|filter| filter.changes.has_notifications())
     }
 
     /// Like [`NamespaceHandle::apply`], but sends the messages in `first` before the changes.
@@ -590,6 +578,3 @@ fn all_elements(desired: &DesiredState) -> Vec<ElementEdit> {
 
 /// This many elements take longer than starting a thread.
 const FILLED_MIN: usize = 2_000;
-
-/// The multicast groups for links, neighbours, addresses, routes and rules, of both families.
-const GROUPS: &[libc::c_int] = &[1, 3, 5, 7, 8, 9, 11, 19];

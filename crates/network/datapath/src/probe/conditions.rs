@@ -57,7 +57,10 @@ impl DataPathState {
             (ConditionCode::FirewallDrops, drops),
             (ConditionCode::ConntrackFull, full),
             (ConditionCode::ClearText, clear),
-            (ConditionCode::NetworkFailed, self.network_failures()),
+            (
+                ConditionCode::NetworkFailed,
+                [self.network_failures(), self.repair_failures()].concat(),
+            ),
         ];
         let found = found.into_iter().filter(|(_, texts)| !texts.is_empty());
         let condition = |(code, texts): (ConditionCode, Vec<String>)| NodeCondition {

@@ -194,7 +194,7 @@ fn the_loop_repairs_automatically() {
             let found = enter(&sandbox, || {
                 let links = RouteSocket::open()?.links()?;
                 let chains = NftSocket::open()?.base_chains()?;
-                Ok(links.iter().any(|link| link.name == "vx") && chains.len() == 4)
+                Ok(links.iter().any(|link| link.name == "vx") && chains.len() == 5)
             });
             found.unwrap()
         })
@@ -532,7 +532,7 @@ fn update_time_grows_linearly_with_services() {
         assert_eq!(path.repair().await.unwrap(), 0);
         // It still notices changes by others.
         run_in(&sandbox, "ip link del vx");
-        assert!(path.inner.node().repair(false).unwrap() > 2_000);
+        assert!(path.inner.node().repair(BTreeSet::new()).unwrap() > 2_000);
     });
 }
 

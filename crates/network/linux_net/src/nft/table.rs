@@ -8,6 +8,7 @@ mod encode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
+use std::time::Duration;
 
 use netplan::{ElementBytes, ElementEdit, ElementValue, Elements};
 
@@ -46,7 +47,11 @@ pub struct Set {
 pub enum SetKind {
     Members,
     /// Elements that rules add, and that expire after a while.
-    Seen,
+    Seen {
+        /// Without a limit, the set starts small and the kernel allows 65,535 elements.
+        elements_max: Option<u32>,
+        timeout: Duration,
+    },
     Bytes {
         data_type: u32,
         bytes: u32,
@@ -321,7 +326,7 @@ impl NftSocket {
     /// Returns the elements of all sets, except for those that rules add.
     pub fn elements(&mut self, table: &Table) -> io::Result<BTreeMap<&'static str, Elements>> {
         let mut all = BTreeMap::new();
-        for set in table.sets.iter().filter(|set| !matches!(set.kind, SetKind::Seen)) {
+        for set in table.sets.iter().filter(|set| !matches!(set.kind, SetKind::Seen { .. })) {
             all.insert(set.name, self.elements_of(table, set.name)?);
         }
         Ok(all)
@@ -492,9 +497,5 @@ const RULE_USER_DATA: u16 = 7;
 const SET_IS_MAP: u32 = 8;
 const SET_HAS_TIMEOUT: u32 = 0x10;
 const SET_IS_DYNAMIC: u32 = 0x20;
-
-/// The size limit of a set that rules add to. More elements would say nothing new.
-const SEEN_MAX: u32 = 256;
-const SEEN_MILLIS: u64 = 60_000;
 
 const VERDICT_TYPE: u32 = 0xffff_ff00;

@@ -187,6 +187,7 @@ fn join(whole: &mut NetworkMapUpdate, part: NetworkMapUpdate) {
     whole.removed_services.extend(part.removed_services);
     whole.endpoints.extend(part.endpoints);
     whole.removed_endpoints.extend(part.removed_endpoints);
+    whole.closed_endpoints.extend(part.closed_endpoints);
     whole.web.extend(part.web);
 }
 

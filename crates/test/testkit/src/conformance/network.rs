@@ -18,7 +18,9 @@ pub async fn check(network: &impl NodeNetworking) {
     seen.sort();
     assert_eq!(seen, ["one", "two"]);
 
+    assert!(network.wait_until_closed("one").await, "it has no connections");
     network.detach("one").await.expect("detach");
+    assert!(!network.wait_until_closed("one").await, "nothing is known without its namespace");
     assert_eq!(network.list_attached().await, Ok(vec!["two".to_owned()]));
     assert_eq!(network.detach("one").await, Ok(()), "once more does nothing");
     let again = network.attach(&wanted("one")).await.expect("a name can be used again");

@@ -442,6 +442,10 @@ impl NodeNetworking for FakeHost {
         self.work(limit.min.0).await;
     }
 
+    async fn wait_until_closed(&self, id: &str) -> bool {
+        self.lock().networks.contains_key(id)
+    }
+
     async fn detach(&self, id: &str) -> Result<(), RuntimeError> {
         self.work(5).await;
         let mut inner = self.lock();

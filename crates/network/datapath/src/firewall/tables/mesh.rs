@@ -20,7 +20,7 @@ use netplan::{FAR_MARK, HOST_MARK, MARK, MARK_MASK, link, set};
 use super::overlay::hairpin;
 use super::{
     LINK_PART, NUMBER_PART, OWN_TABLE, PORT_PART, PROTOCOL_PART, UDP, address_part, bytes,
-    class_chains, classes, for_family, members,
+    class_chains, classes, flows, for_family, members,
 };
 use crate::firewall::user_namespace::can_clamp_segments;
 
@@ -45,7 +45,9 @@ pub(crate) fn table(gateways: &[IpAddr], vxlan_port: Option<u16>, has_far: bool)
         devices.iter().flat_map(mark_rules).collect(),
     ));
     chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, prerouting_rules(devices)));
-    chains.push(Chain::base("to_host", "filter", pre, priority::FILTER, host_mark_rules()));
+    let translated = flows::record_udp_backends().into_iter().chain(host_mark_rules()).collect();
+    chains.push(Chain::base("to_host", "filter", pre, priority::FILTER, translated));
+    chains.push(flows::untrack_sent_probes());
     // Clients on the internet often lose the ICMP errors that would tell them the smaller MTU.
     let clamp = can_clamp_segments().then(|| Rule::new().clamp_segment_size());
     let forward = clamp.into_iter().chain(forward_rules(vxlan_port, devices)).collect();
@@ -63,6 +65,7 @@ fn sets() -> Vec<super::Set> {
         members(set::GUARDED, &[PROTOCOL_PART, PORT_PART]),
         members(set::NARROW, &[PROTOCOL_PART, PORT_PART]),
     ];
+    sets.extend(flows::udp_backend_sets());
     for family in Family::ALL {
         let address = address_part(family);
         let port = [PROTOCOL_PART, PORT_PART];
@@ -118,7 +121,8 @@ fn first_rules(devices: &[Device]) -> Vec<Rule> {
             .not_in_set(for_family(family, set::SOURCE4, set::SOURCE6), 0)
             .drop()
     });
-    devices.iter().map(zone).chain(own).collect()
+    let probes = [flows::untrack_received_probes()];
+    probes.into_iter().chain(devices.iter().map(zone)).chain(own).collect()
 }
 
 fn mark_rules((name, mark): &Device) -> Vec<Rule> {

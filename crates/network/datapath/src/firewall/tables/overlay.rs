@@ -12,19 +12,20 @@ use linux_net::route::octets;
 use netplan::{CLASSES, link, set};
 
 use super::{
-    NUMBER_PART, OWN_TABLE, address_part, bytes, classes, for_family, members, numbers, slots,
+    NUMBER_PART, OWN_TABLE, address_part, bytes, classes, flows, for_family, members, numbers,
+    slots,
 };
 
 /// Returns the table of a network that has never had a virtual IP. A single rule about connection
 /// state would make the kernel track all connections.
 pub(crate) fn plain() -> Table {
-    Table::new(INET, OWN_TABLE, Vec::new(), Vec::new(), guards().into())
+    Table::new(INET, OWN_TABLE, Vec::new(), Vec::new(), guards(None, Vec::new()).into())
 }
 
 /// `gateways` are those of the network's subnets. A task that is balanced to itself sees one as the
 /// source.
 pub(crate) fn balancing(gateways: &[IpAddr]) -> Table {
-    let mut sets = Vec::new();
+    let mut sets = Vec::from(flows::udp_backend_sets());
     for family in Family::ALL {
         let address = address_part(family);
         sets.push(numbers(for_family(family, set::VIP4, set::VIP6), &[address]));
@@ -45,16 +46,22 @@ pub(crate) fn balancing(gateways: &[IpAddr]) -> Table {
     let after = Family::ALL.into_iter().filter_map(|family| hairpin(family, gateways)).collect();
     let pre = hook::PREROUTING;
     let post = hook::POSTROUTING;
-    chains.extend(guards());
+    chains.extend(guards(
+        Some(flows::untrack_received_probes()),
+        flows::record_udp_backends().into(),
+    ));
+    chains.push(flows::untrack_sent_probes());
     chains.push(Chain::base("pre", "nat", pre, priority::DESTINATION, before));
     chains.push(Chain::base("post", "nat", post, priority::SOURCE, after));
     Table::new(INET, OWN_TABLE, sets, Vec::new(), chains)
 }
 
-fn guards() -> [Chain; 2] {
-    let dead = Family::ALL.into_iter().map(no_backend).collect();
+/// The rules about conntrack share these chains, because every hook costs time for every packet.
+fn guards(before_conntrack: Option<Rule>, after_dnat: Vec<Rule>) -> [Chain; 2] {
+    let raw = before_conntrack.into_iter().chain([spoofed_source()]).collect();
+    let dead = Family::ALL.into_iter().map(no_backend).chain(after_dnat).collect();
     [
-        Chain::base("raw", "filter", hook::PREROUTING, priority::RAW, vec![spoofed_source()]),
+        Chain::base("raw", "filter", hook::PREROUTING, priority::RAW, raw),
         Chain::base("dead", "filter", hook::PREROUTING, priority::FILTER, dead),
     ]
 }

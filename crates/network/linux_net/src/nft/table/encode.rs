@@ -4,9 +4,9 @@ use netplan::{ElementEdit, ElementValue};
 
 use super::{
     Chain, ConntrackTimeouts, DELETE_ELEMENT, ELEMENT_BYTES, ELEMENTS_PER_MESSAGE, NEW_CHAIN,
-    NEW_ELEMENT, NEW_OBJECT, NEW_RULE, NEW_SET, NEW_TABLE, RULE_USER_DATA, SEEN_MAX, SEEN_MILLIS,
-    SET_HAS_TIMEOUT, SET_IS_DYNAMIC, SET_IS_MAP, Set, SetKind, TABLE_USER_DATA, Table,
-    VERDICT_TYPE, class_chain, message, set_of, slot_chain,
+    NEW_ELEMENT, NEW_OBJECT, NEW_RULE, NEW_SET, NEW_TABLE, RULE_USER_DATA, SET_HAS_TIMEOUT,
+    SET_IS_DYNAMIC, SET_IS_MAP, Set, SetKind, TABLE_USER_DATA, Table, VERDICT_TYPE, class_chain,
+    message, set_of, slot_chain,
 };
 use crate::netlink::{APPEND, CREATE, EXCLUSIVE, Message};
 use crate::nft::expression::{
@@ -61,7 +61,7 @@ impl Table {
     fn set_message(&self, number: u32, set: &Set) -> Message {
         let flags = match set.kind {
             SetKind::Members => 0,
-            SetKind::Seen => SET_HAS_TIMEOUT | SET_IS_DYNAMIC,
+            SetKind::Seen { .. } => SET_HAS_TIMEOUT | SET_IS_DYNAMIC,
             SetKind::Bytes { .. } | SetKind::Numbers | SetKind::Classes | SetKind::Slots => {
                 SET_IS_MAP
             }
@@ -76,9 +76,16 @@ impl Table {
             .number_be(10, number);
         match set.kind {
             SetKind::Members => message,
-            SetKind::Seen => message
-                .nested(9, |data| data.number_be(1, SEEN_MAX))
-                .bytes(11, &SEEN_MILLIS.to_be_bytes()),
+            SetKind::Seen { elements_max, timeout } => {
+                let millis = timeout.as_millis() as u32;
+                // By default, the kernel would look for expired elements every second.
+                let message =
+                    message.bytes(11, &u64::from(millis).to_be_bytes()).number_be(12, millis);
+                match elements_max {
+                    Some(size) => message.nested(9, |data| data.number_be(1, size)),
+                    None => message,
+                }
+            }
             SetKind::Bytes { data_type, bytes } => {
                 message.number_be(6, data_type).number_be(7, bytes)
             }
