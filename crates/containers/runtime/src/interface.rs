@@ -107,7 +107,10 @@ impl ContainerBackend for ContainerRuntime {
 
     fn may_hide_sockets(&self, spec: &ContainerSpec) -> bool {
         let sandbox = self.inner.sandbox_of(spec);
-        spec.host.privileged || !matches!(sandbox, Ok(Sandbox::Plain | Sandbox::UserNamespace(_)))
+        // With more capabilities, it could forward connections or run its own TCP stack.
+        spec.host.privileged
+            || !spec.cap_add.is_empty()
+            || !matches!(sandbox, Ok(Sandbox::Plain | Sandbox::UserNamespace(_)))
     }
 
     async fn wait_until_listening(&self, id: &str, ports: &[u16]) {

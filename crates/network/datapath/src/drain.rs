@@ -197,7 +197,7 @@ impl DataPath {
         exited: &BTreeSet<IpAddr>,
     ) -> io::Result<BTreeMap<IpAddr, usize>> {
         if let Some(handle) = self.inner.node().handle(scope).filter(|_| !flushed.is_empty()) {
-            handle.retain_udp_backends(&mut flushed)?;
+            handle.retain_udp_backends(&mut flushed);
         }
         flushed.extend(exited);
 

@@ -65,6 +65,11 @@ impl ResetQueue {
 impl DataPath {
     /// A task that exits with unsent data, or while its node is cut off, leaves peers waiting.
     pub(crate) async fn await_closed_sockets(&self, id: &str) -> bool {
+        // A socket that sends a reset is freed at once, whether or not the reset arrives.
+        if !self.inner.paths.silence.borrow().silent.is_empty() {
+            return false;
+        }
+
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         loop {
             let containers = self.inner.containers.clone();

@@ -371,7 +371,7 @@ impl DataPathState {
         }
         let changes = handle.differences(wanted)?;
         for (count, what) in [
-            (changes.routes.len(), "routes are missing"),
+            (changes.routes.len() + handle.missing_prefix_routes(wanted)?, "routes are missing"),
             (changes.neighbours.len() + changes.forwarding.len(), "peers are missing"),
             (changes.addresses.len(), "addresses are missing"),
             (changes.edits.len(), "rules are out of date"),

@@ -71,12 +71,12 @@ pub fn delete_udp_flows(
     servers: &BTreeSet<IpAddr>,
     clients: &BTreeSet<IpAddr>,
 ) -> io::Result<()> {
-    let mut flows = connections_to(socket, UDP, servers)?;
     let is_opened = |flow: &Connection| {
         parse_tuple(&flow.original).is_some_and(|(source, _)| clients.contains(&source.ip()))
     };
-    let all = dump_families(socket, UDP, clients)?;
-    flows.extend(all.iter().filter_map(|response| parse(response)).filter(is_opened));
+    let all = dump_families(socket, UDP, &(servers | clients))?;
+    let flows = all.iter().filter_map(|response| parse(response));
+    let flows = flows.filter(|flow| servers.contains(&flow.server) || is_opened(flow)).collect();
 
     delete(socket, flows)
 }

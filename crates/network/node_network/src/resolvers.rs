@@ -85,7 +85,7 @@ impl NodeNetwork {
                 tracing::warn!(
                     container.id = id,
                     error = %chain(&error),
-                    "cannot update the DNS records"
+                    "cannot reconfigure the resolver of a container"
                 );
             }
         }

@@ -1,6 +1,12 @@
 //! Tests networks that can't be set up as asked, and settings that meet an existing host network.
 
-use integration::{Host, IMAGE, LONG, Lab, SHORT, eventually, joined, load_image};
+use std::net::UdpSocket;
+use std::time::Duration;
+
+use integration::{
+    Host, IMAGE, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, SHORT, eventually, import_machine,
+    in_namespace, joined, load_image,
+};
 
 fn on_host(host: &Host, script: &str) -> String {
     host.inside("sh", &["-ec", script]).unwrap().ok().unwrap()
@@ -97,4 +103,28 @@ fn local_networks_follow_the_host_and_its_settings() {
     on_host(host, "ip route delete fe80::/64 dev br-six");
     let route = || on_host(host, "ip -6 route show fe80::/64 dev br-six");
     eventually("the link-local route", SHORT, || Ok(!route().is_empty())).unwrap();
+}
+
+#[test]
+fn a_wildcard_udp_server_in_a_standalone_container_on_an_overlay_replies() {
+    let mut lab = joined(1, 0).unwrap();
+    lab.add_client().unwrap();
+    import_machine(&lab).unwrap();
+    let host = lab.host(1);
+    let server = format!("-v {}:/echo -e ID=alone -e PORT=80", env!("CARGO_BIN_EXE_echo_server"));
+    host.run("network create -d overlay --attachable net").unwrap();
+    let options = format!("--network net -p 5000:80/udp {MACHINE_MOUNT} {server}");
+    host.run(&format!("run -d {options} {MACHINE_IMAGE} /echo")).unwrap();
+
+    let socket = in_namespace(&lab.client().netns(), || Ok(UdpSocket::bind("0.0.0.0:0")?)).unwrap();
+    socket.connect((host.address(), 5000)).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    let expected = format!("alone {} ?\n", lab.client().address());
+    eventually("a reply", SHORT, || {
+        let mut buffer = [0; 100];
+        socket.send(b"?")?;
+        let length = socket.recv(&mut buffer)?;
+        Ok(buffer[..length] == *expected.as_bytes())
+    })
+    .unwrap();
 }

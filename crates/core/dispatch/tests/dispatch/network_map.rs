@@ -293,7 +293,7 @@ fn only_a_task_that_has_closed_its_connections_is_marked_as_closed() {
     let mut sent = SentNetworkMap::default();
     world.network_map.update(&world.view, node_id("b"), &mut sent);
 
-    let state = TaskState::Failed;
+    let state = TaskState::Shutdown;
     let status = TaskStatus { state, has_closed_connections: true, ..TaskStatus::default() };
     world.apply(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(closed, status)]));
     world.report(rebooted, state);

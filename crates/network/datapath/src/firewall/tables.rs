@@ -8,6 +8,7 @@ pub(crate) mod flows;
 pub(crate) mod forwarding;
 pub(crate) mod guard;
 pub(crate) mod host;
+pub(crate) mod inbound;
 pub(crate) mod mesh;
 pub(crate) mod overlay;
 pub(crate) mod tunnel;

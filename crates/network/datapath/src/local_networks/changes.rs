@@ -72,7 +72,7 @@ impl DataPathState {
         self.sync_bridges()?;
         self.host.refresh_links()?;
         let mut result = Ok(());
-        for id in self.disconnected_containers(&[netplan::NamespaceId::Host].into()) {
+        for id in self.disconnected_containers() {
             result = result.and(self.repair_container(&id).map(drop));
         }
         result

@@ -413,29 +413,27 @@ impl DataPathState {
         Ok(connected?.differing + redirected)
     }
 
-    /// Lists the containers that have lost a link in one of these namespaces, whose links must just
-    /// have been listed.
-    pub(crate) fn disconnected_containers(&self, scopes: &BTreeSet<NamespaceId>) -> Vec<String> {
-        let is_missing = |end: &LocalLink| {
-            let scope = match self.local.of_link(end) {
-                Some(_) => NamespaceId::Host,
-                None => end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay),
+    /// Lists the containers that have lost a link. It asks the kernel only about the links that
+    /// were missing when their namespace was last compared.
+    pub(crate) fn disconnected_containers(&mut self) -> Vec<String> {
+        let mut lost = Vec::new();
+        for (id, container) in self.planner.containers() {
+            let is_missing = |end: &LocalLink| {
+                let scope = end.network.map_or(NamespaceId::Mesh, NamespaceId::Overlay);
+                let handle = match self.local.of_link(end) {
+                    Some(_) => Some(&mut self.host),
+                    None => self.handles.get_mut(&scope),
+                };
+                let unlisted = handle.filter(|handle| !handle.links().contains_key(&end.link));
+                unlisted.is_some_and(|handle| matches!(handle.index_of(&end.link), Ok(None)))
             };
-            let handle = if scope == NamespaceId::Host {
-                Some(&self.host)
-            } else {
-                self.handles.get(&scope)
-            };
-            scopes.contains(&scope)
-                && !end.link.is_empty()
-                && handle.is_some_and(|handle| !handle.links().contains_key(&end.link))
-        };
 
-        let containers = self.planner.containers().iter();
-        let lost = containers.filter(|(id, container)| {
-            container.links.iter().any(is_missing) && self.containers.is_mounted(id)
-        });
-        lost.map(|(id, _)| id.clone()).collect()
+            let mut ends = container.links.iter().filter(|end| !end.link.is_empty());
+            if ends.any(is_missing) && self.containers.is_mounted(id) {
+                lost.push(id.clone());
+            }
+        }
+        lost
     }
 
     /// Removes a container from all of its networks.

@@ -488,10 +488,8 @@ impl NamespaceHandle {
     /// These routes come with the addresses, so the plan doesn't list them.
     fn restore_prefix_routes(&mut self, desired: &DesiredState) -> io::Result<usize> {
         let mut restored = 0;
-        let is_routed = |name: &str| self.kind != Ownership::Container && name != link::LOOPBACK;
-        for (name, address) in desired.addresses.iter().filter(|(name, _)| is_routed(name)) {
-            let Some(index) = self.links.get(name) else { continue };
-            restored += usize::from(self.route.restore_prefix_route(*index, *address)?);
+        for (index, address) in self.prefixed_addresses(desired) {
+            restored += usize::from(self.route.restore_prefix_route(index, address)?);
         }
         Ok(restored)
     }

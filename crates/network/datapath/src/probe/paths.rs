@@ -34,7 +34,7 @@ pub struct SilentPeers {
 #[derive(Debug)]
 pub(crate) struct PathState {
     pub(crate) peers: watch::Sender<AllPeers>,
-    silence: watch::Sender<SilentPeers>,
+    pub(crate) silence: watch::Sender<SilentPeers>,
     bad: watch::Sender<Vec<BadPath>>,
     alert: watch::Sender<bool>,
 }

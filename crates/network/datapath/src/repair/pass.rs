@@ -12,8 +12,8 @@ use crate::namespace::handle::read_notifications;
 use crate::state::DataPathState;
 
 impl DataPathState {
-    /// Returns `true` if a namespace needs a repair. It makes two system calls, however many
-    /// networks there are.
+    /// Returns `true` if a namespace needs a repair. It makes the same few system calls, however
+    /// many networks there are.
     pub(super) fn notice_changes(&mut self) -> bool {
         read_notifications(self.handles.values_mut());
         self.host.may_have_changed() || self.handles.values().any(|it| it.needs_repair())
@@ -33,7 +33,6 @@ impl DataPathState {
         }
 
         let mut results = Vec::new();
-        let mut listed = BTreeSet::new();
         let is_host_due = is_host_audited || self.host.needs_repair();
         // The other namespaces depend on the host's addresses and MTU.
         let mut host = is_host_due.then(|| self.repair_host_settings(is_host_audited));
@@ -46,14 +45,13 @@ impl DataPathState {
             }
 
             let result = self.repair_outside_changes(scope);
-            listed.extend(result.is_ok().then_some(scope));
             let result = earlier.into_iter().chain([result]).sum();
             self.record_repair(target, &result);
             results.push(result);
         }
         results.push(self.poll_tunnel(is_host_audited).map(|()| 0));
 
-        let disconnected = self.disconnected_containers(&listed);
+        let disconnected = self.disconnected_containers();
         results.push(Ok(disconnected.len()));
         targets.extend(disconnected.into_iter().map(AuditTarget::Container));
         for target in targets {

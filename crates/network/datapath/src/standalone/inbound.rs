@@ -6,16 +6,15 @@
 //! container's own NAT rules run first, and replies still return through the mesh.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
 use linux_net::netns::enter;
-use linux_net::nft::expression::{ConntrackKey, Family, NEW, Rule};
-use linux_net::nft::table::{Chain, NftSocket, Table, TableState};
-use linux_net::nft::{V4_ONLY, hook, priority};
+use linux_net::nft::table::{NftSocket, TableState};
 use linux_net::{devices, route, sysctl};
 use netplan::{LocalContainer, LocalLink, MARK, RETURN_TABLE, RouteKey, RouteTarget, StateChanges};
+use types::PortProtocol;
 
+use crate::firewall::tables::inbound;
 use crate::namespace::handle::NamespaceHandle;
 use crate::state::DataPathState;
 
@@ -39,10 +38,12 @@ impl DataPathState {
         let mut changes = StateChanges::default();
         changes.routes.push((key, back));
         inside.apply_after(vec![rule], &changes)?;
+
+        let has_udp = container.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp);
         enter(namespace, || {
             sysctl::loose_source(&mesh.interface);
             let mut socket = NftSocket::open()?;
-            let table = table(&mesh.interface, own);
+            let table = inbound::table(&mesh.interface, own, has_udp);
             match socket.find(&table)? {
                 TableState::Matching(_) => Ok(()),
                 TableState::Missing | TableState::Different => {
@@ -65,20 +66,4 @@ impl DataPathState {
             None => Ok(()),
         }
     }
-}
-
-fn table(mesh: &str, own: Ipv4Addr) -> Table {
-    let mark = MARK.to_ne_bytes();
-    let remember = Rule::new().in_link(mesh).state(NEW).value(0, &mark).set_conntrack_mark(0);
-    let back = || {
-        let answer = Rule::new().match_reply();
-        answer.load_conntrack(ConntrackKey::Mark, 0).equals(0, &mark).set_mark(0)
-    };
-    let lead = Rule::new().in_link(mesh).value(0, &own.octets()).dnat(Family::V4, 0, None);
-    let chains = vec![
-        Chain::base("marks", "filter", hook::PREROUTING, priority::MANGLE, vec![remember, back()]),
-        Chain::base("pre", "nat", hook::PREROUTING, priority::FILTER, vec![lead]),
-        Chain::base("out", "route", hook::OUTPUT, priority::MANGLE, vec![back()]),
-    ];
-    Table::new(V4_ONLY, "shoal-ports", Vec::new(), Vec::new(), chains)
 }

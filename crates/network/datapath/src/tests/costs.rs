@@ -155,12 +155,16 @@ fn a_drain_lists_conntrack_only_once_the_sockets_have_closed() {
         let client = namespace_of(&lab.attach(0, &wanted("client", &[1], 10)).await.netns);
         let attached = lab.attach(0, &wanted("server", &[1], 20)).await;
         let _server = Server::start(&attached.netns, "server", 80);
-        let _open = connect(&client, (v4(1, 201), 80)).unwrap();
+        let open = connect(&client, (v4(1, 201), 80)).unwrap();
 
         let path = &lab.hosts[0].path;
         let limits = DrainLimits { min: Millis(0), max: Millis(500), holds_volume: false };
         let cost = cost_of(path, path.drain("server", limits)).await;
         assert!(cost.conntrack_dumps == 0 && cost.socket_dumps > 0, "{cost:?}");
+
+        drop(open);
+        let limits = DrainLimits { max: Millis(60_000), ..limits };
+        assert!(cost_of(path, path.drain("server", limits)).await.conntrack_dumps > 0);
     });
 }
 

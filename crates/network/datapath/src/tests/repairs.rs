@@ -12,7 +12,7 @@ use crate::audit::{AUDIT_PERIOD, AuditSchedule, AuditTarget, HOST};
 use crate::repair::Audit;
 
 #[test]
-fn an_idle_minute_has_sixty_audits_and_every_namespace_gets_its_turn() {
+fn each_turn_audits_one_namespace_and_every_namespace_gets_one() {
     in_lab(1, async |lab| {
         let links = lab.hosts[0].path.inner.node().links;
         let scopes = [NamespaceId::Overlay(id(1)), NamespaceId::Mesh, NamespaceId::Host];
@@ -38,6 +38,7 @@ fn an_idle_minute_has_sixty_audits_and_every_namespace_gets_its_turn() {
 fn damage_that_the_kernel_announces_is_repaired_without_an_audit() {
     in_lab(1, async |lab| {
         lab.add_network(1);
+        let network = lab.add_network(INGRESS);
         lab.add_task(1, 0, 10, None);
         lab.add_task(1, 0, 11, None);
         lab.update_all().await;
@@ -51,6 +52,13 @@ fn damage_that_the_kernel_announces_is_repaired_without_an_audit() {
         run_in(&client, "ip link del eth0");
         assert!(host.path.reconcile(Audit::Nothing).await.differences.unwrap() > 0);
         assert_eq!(request(&client, (v4(1, 11), 80)).unwrap(), "two 10.0.1.10");
+
+        let mesh = namespace_of(&host.dir.path().join("sandboxes/mesh"));
+        run_in(&mesh, "ip -4 route flush proto kernel");
+        let problems = host.path.check(network).await.unwrap();
+        assert!(problems.concat().contains("routes are missing"), "{problems:?}");
+        host.path.reconcile(Audit::Nothing).await.differences.unwrap();
+        assert_eq!(host.path.check(network).await.unwrap(), [""; 0]);
 
         host.path.repair().await.unwrap();
         let forwarding = "/proc/sys/net/ipv4/ip_forward";

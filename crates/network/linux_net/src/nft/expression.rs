@@ -358,6 +358,11 @@ impl Rule {
         self.load_conntrack(ConntrackKey::Direction, 0).equals(0, &[1])
     }
 
+    /// Matches packets from the side that opened the connection.
+    pub fn match_request(self) -> Self {
+        self.load_conntrack(ConntrackKey::Direction, 0).equals(0, &[0])
+    }
+
     fn conntrack_bits(self, key: ConntrackKey, bits: u32) -> Self {
         self.load_conntrack(key, 0).mask(0, 0, &bits.to_ne_bytes()).differs(0, &[0; 4])
     }

@@ -26,7 +26,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
         tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
         let is_over = status.state.is_terminal();
-        status.has_closed_connections = is_over && self.has_closed_connections().await;
+        status.has_closed_connections = self.has_closed_connections(status.state).await;
         self.fetched.take_if(|_| is_over);
         let publishes = !self.network.container.host_ports.is_empty() || self.unreadable.is_some();
         if is_over && publishes {
@@ -41,8 +41,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     }
 
     /// If this is `false`, the other nodes search for the task's connections and reset them.
-    async fn has_closed_connections(&self) -> bool {
-        matches!(self.observed, TaskObservation::Exited { .. })
+    async fn has_closed_connections(&self, state: TaskState) -> bool {
+        // A task that exits by itself isn't drained, so new connections are still sent to it.
+        state == TaskState::Shutdown
+            && matches!(self.observed, TaskObservation::Exited { .. })
             && self.network.needs_network_map()
             && !self.node.runtime.may_hide_sockets(&self.spec.container)
             && self.node.network.wait_until_closed(&self.id()).await

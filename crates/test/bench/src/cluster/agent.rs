@@ -256,7 +256,7 @@ fn report(task: Bytes, state: TaskState) -> v1::TaskReport {
         state: state as i32,
         at: clock::now_ms(),
         pid: 4_242,
-        has_closed_connections: state.is_terminal(),
+        has_closed_connections: state == TaskState::Shutdown,
         ..Default::default()
     };
     v1::TaskReport { task, status: Some(status) }

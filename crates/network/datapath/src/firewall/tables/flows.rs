@@ -19,10 +19,10 @@ pub(crate) const UDP_BACKENDS4: &str = "udp4";
 pub(crate) const UDP_BACKENDS6: &str = "udp6";
 
 /// Longer than conntrack keeps an idle UDP flow, which is 120 s in a new namespace.
-pub(crate) const UDP_BACKEND_TIMEOUT: Duration = Duration::from_secs(130);
+pub(crate) const UDP_FLOW_TIMEOUT: Duration = Duration::from_secs(130);
 
 pub(super) fn udp_backend_sets() -> [Set; 2] {
-    let kind = SetKind::Seen { elements_max: None, timeout: UDP_BACKEND_TIMEOUT };
+    let kind = SetKind::Seen { elements_max: None, timeout: UDP_FLOW_TIMEOUT };
     Family::ALL.map(|family| set(set_of(family), &[address_part(family)], kind))
 }
 
@@ -50,7 +50,7 @@ fn to_node() -> Rule {
     Rule::for_family(Family::V6).with_destination_in(nodes.into())
 }
 
-/// A later rule that sets a conntrack zone would undo it.
+/// It ends the chain, because a later rule that sets a conntrack zone would track the packet again.
 fn untrack(rule: Rule) -> Rule {
     rule.notrack().accept()
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use ipnet::IpNet;
 use linux_net::route::{self, V4, V6};
 use netplan::{DesiredState, Elements, LinkName, RouteKey, link};
 
@@ -56,6 +57,29 @@ impl NamespaceHandle {
             seen.forwarding.extend(self.route.forwarding(index)?);
         }
         Ok(seen)
+    }
+
+    /// Counts the addresses whose route to their own prefix has been deleted.
+    pub(crate) fn missing_prefix_routes(&mut self, desired: &DesiredState) -> io::Result<usize> {
+        let routes = [self.route.routes(V4)?, self.route.routes(V6)?].concat();
+        let is_missing = |(index, address): &(u32, IpNet)| {
+            !routes.iter().any(|route| route.link == *index && route.net == address.trunc())
+        };
+        Ok(self
+            .prefixed_addresses(&self.supported_part(desired))
+            .into_iter()
+            .filter(is_missing)
+            .count())
+    }
+
+    /// Returns the addresses for which the kernel adds a route, with their links' indexes.
+    pub(super) fn prefixed_addresses(&self, desired: &DesiredState) -> Vec<(u32, IpNet)> {
+        let routed = desired.addresses.iter().filter(|(name, address)| {
+            self.kind != Ownership::Container
+                && name != link::LOOPBACK
+                && address.prefix_len() < address.max_prefix_len()
+        });
+        routed.filter_map(|(name, address)| Some((*self.links.get(name)?, *address))).collect()
     }
 
     pub(super) fn observe_elements(&mut self) -> io::Result<BTreeMap<&'static str, Elements>> {

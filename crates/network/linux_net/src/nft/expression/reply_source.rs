@@ -24,17 +24,23 @@ impl Rule {
     /// already match replies of the subnet's family.
     pub fn restore_source_in(self, subnet: IpNet) -> Self {
         let family = Family::of(subnet.addr());
-        let (key, offset) = match family {
-            Family::V4 => (CONNTRACK_DESTINATION_V4, 12),
-            Family::V6 => (CONNTRACK_DESTINATION_V6, 8),
+        let key = match family {
+            Family::V4 => CONNTRACK_DESTINATION_V4,
+            Family::V6 => CONNTRACK_DESTINATION_V6,
         };
         let called = |rule: Self| rule.load_tuple(key, DIRECTION_ORIGINAL, 0);
 
         let matched =
             called(self).mask(0, 0, &octets(subnet.netmask())).equals(0, &octets(subnet.network()));
-        called(matched).expression("payload", |data| {
+        called(matched).set_source(family, 0)
+    }
+
+    /// Rewrites the packet's source address, without telling conntrack.
+    pub fn set_source(self, family: Family, from: u32) -> Self {
+        let offset = if family == Family::V4 { 12 } else { 8 };
+        self.expression("payload", |data| {
             let data = data
-                .number_be(5, register(0))
+                .number_be(5, register(from))
                 .number_be(2, PayloadBase::Network as u32)
                 .number_be(3, offset)
                 .number_be(4, family.bytes())
