@@ -198,7 +198,8 @@ impl DataPathState {
         let has_other_tunnels = kinds != self.tunnel_kinds();
         let mut whole: BTreeSet<NamespaceId> =
             update.networks.iter().map(|part| self.scope_of(part.id)).collect();
-        if update.own.is_some() || has_other_tunnels || (update.full && !self.has_full_map) {
+        let is_first_map = update.full && !self.has_full_map;
+        if update.own.is_some() || has_other_tunnels || is_first_map {
             whole.extend(self.scopes());
         }
         self.has_full_map |= update.full;
@@ -215,7 +216,12 @@ impl DataPathState {
         if update.full || update.own.is_some() || open_ports != self.open_ports() {
             self.open_firewalls()?;
         }
-        Ok(self.take_removed_backends())
+
+        let mut departed = self.take_removed_backends();
+        if is_first_map {
+            self.add_missed_departures(update, &mut departed);
+        }
+        Ok(departed)
     }
 
     /// Which devices the namespaces need depends on these.

@@ -11,7 +11,7 @@ use linux_net::conntrack;
 use linux_net::netlink::NetlinkSocket;
 use linux_net::netns::enter;
 use netplan::{LocalContainer, NamespaceId};
-use types::PortProtocol;
+use types::{NetworkMapUpdate, PortProtocol};
 
 use crate::drain::TrackedAddresses;
 use crate::state::DataPathState;
@@ -67,6 +67,31 @@ impl DataPathState {
         let mut addresses = self.tracked_addresses(id);
         addresses.retain(|scope, _| *scope == NamespaceId::Mesh);
         addresses
+    }
+
+    /// Adds the backends that stopped serving while no daemon ran here. `map` is the first full one.
+    pub(crate) fn add_missed_departures(
+        &mut self,
+        map: &NetworkMapUpdate,
+        departed: &mut TrackedAddresses,
+    ) {
+        for (scope, handle) in &mut self.handles {
+            let listed = handle.listed_udp_backends().unwrap_or_default();
+            if !listed.is_empty() {
+                departed.entry(*scope).or_default().extend(listed);
+            }
+        }
+
+        let serving = map.endpoints.iter().filter(|part| part.serving);
+        let serving = serving.map(|part| (self.scope_of(part.network), part.v4, part.v6));
+        // A container with a host port needn't be in the map.
+        let links = self.planner.containers().values().filter_map(|container| container.link(None));
+        for (scope, v4, v6) in serving.chain(links.map(|end| (NamespaceId::Mesh, end.v4, end.v6))) {
+            let Some(addresses) = departed.get_mut(&scope) else { continue };
+            for address in v4.map(IpAddr::V4).into_iter().chain(v6.map(IpAddr::V6)) {
+                addresses.remove(&address);
+            }
+        }
     }
 
     fn mesh_addresses(&self) -> BTreeSet<IpAddr> {

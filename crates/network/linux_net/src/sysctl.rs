@@ -18,6 +18,20 @@ pub fn router() {
     }
 }
 
+/// Like [`router`], for a namespace that already has these links.
+pub fn restore_router<'a>(links: impl Iterator<Item = &'a String>) {
+    router();
+    for link in links {
+        set(&format!("net/ipv4/conf/{link}/forwarding"), "1");
+    }
+}
+
+/// Returns `true` if IPv4 forwarding is on in general, but has been turned off for this link.
+pub fn is_excluded_from_forwarding(link: &str) -> bool {
+    let is = |file: &Path, wanted| read(file).is_ok_and(|value| value == wanted);
+    is(&forwarding(Family::V4), "1") && is(&path(&format!("net/ipv4/conf/{link}/forwarding")), "0")
+}
+
 /// Configures the tunnel namespace, before it has links. It forwards nothing, and during a key
 /// rotation a peer's packets arrive on another device than they leave by.
 pub fn tunnel() {

@@ -344,6 +344,11 @@ impl DataPathState {
         let claimed = self.claim(prepared, &known, &alias, &mut inside)?;
         let mut laid = claimed.clone();
         let far_end = if container.standalone && !new { FarEnd::Users } else { FarEnd::Ours };
+        // The resolver listens there.
+        let loopback = there.iter().find(|it| it.name == link::LOOPBACK && !it.up);
+        if let Some(loopback) = loopback.filter(|_| far_end == FarEnd::Ours) {
+            inside.route.request(route::set_up(loopback.index))?;
+        }
         for (end, interface) in &known {
             let far = there.iter().find(|link| link.name == interface.name);
             if let Some(network) = self.local.of_link(end) {
@@ -361,7 +366,10 @@ impl DataPathState {
             }
             // A link left from an earlier namespace is detected when its name conflicts.
             let near = if new { None } else { space.index_of(&end.link)? };
-            if near.is_some() && far_end.accepts(far) {
+            // The node's end sends to this address only.
+            let has_address =
+                far_end == FarEnd::Users || far.is_some_and(|it| it.mac == end.hardware);
+            if near.is_some() && far_end.accepts(far) && has_address {
                 continue;
             }
             delete_pair((space, near), (&mut inside, far.map(|link| link.index)))?;

@@ -2,6 +2,7 @@
 //!
 //! A condition lasts as long as its cause, and keeps the same wording.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use linux_net::netns::enter;
@@ -52,15 +53,13 @@ impl DataPathState {
                 ));
             }
         }
+        let failures = [self.network_failures(), self.repair_failures(), self.closed_uplinks()?];
         let found = [
             (ConditionCode::PortTaken, taken),
             (ConditionCode::FirewallDrops, drops),
             (ConditionCode::ConntrackFull, full),
             (ConditionCode::ClearText, clear),
-            (
-                ConditionCode::NetworkFailed,
-                [self.network_failures(), self.repair_failures()].concat(),
-            ),
+            (ConditionCode::NetworkFailed, failures.concat()),
         ];
         let found = found.into_iter().filter(|(_, texts)| !texts.is_empty());
         let condition = |(code, texts): (ConditionCode, Vec<String>)| NodeCondition {
@@ -68,6 +67,25 @@ impl DataPathState {
             ..NodeCondition::new(code, texts.join("; "))
         };
         Ok(found.map(condition).collect())
+    }
+
+    /// The uplinks belong to the administrator, so this setting is reported and not repaired.
+    fn closed_uplinks(&self) -> io::Result<Vec<String>> {
+        let info = &self.host_info;
+        let uplinks = info.uplink.iter().map(|uplink| &uplink.link).chain(&info.address_link);
+        let mut names: BTreeSet<&str> = uplinks.map(|link| link.name.as_str()).collect();
+        enter(&self.namespace, || {
+            names.retain(|name| self.is_in_use() && sysctl::is_excluded_from_forwarding(name));
+            Ok(())
+        })?;
+
+        let describe = |name| {
+            format!(
+                "IP forwarding is off on {name}, so published ports and outbound traffic fail: run \
+                 `sysctl net/ipv4/conf/{name}/forwarding=1`"
+            )
+        };
+        Ok(names.into_iter().map(describe).collect())
     }
 }
 

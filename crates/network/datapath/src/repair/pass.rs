@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use linux_net::sysctl;
 use netplan::NamespaceId;
 
 use crate::audit::{AuditTarget, HOST};
@@ -96,8 +97,16 @@ impl DataPathState {
     /// Repairs one namespace, and returns how much others had changed in it.
     fn repair_outside_changes(&mut self, scope: NamespaceId) -> io::Result<usize> {
         if scope != NamespaceId::Tunnel {
-            return self.repair_scope(scope);
+            let differing = self.repair_scope(scope)?;
+            if let Some(handle) = self.handles.get(&scope) {
+                self.sandboxes.enter(&Self::sandbox_name(scope), || {
+                    sysctl::restore_router(handle.links().keys());
+                    Ok(())
+                })?;
+            }
+            return Ok(differing);
         }
+
         let before = self.handle(scope).map(|handle| handle.links().clone());
         let differing = self.repair_scope(scope)?;
         // A tunnel device was created or removed, so its routes must follow.

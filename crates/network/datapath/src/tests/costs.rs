@@ -101,15 +101,7 @@ fn a_clean_stop_on_another_node_needs_no_dump_unless_the_task_had_udp_flows() {
 #[test]
 fn udp_flows_that_are_older_than_their_table_are_still_flushed() {
     in_lab(1, async |lab| {
-        lab.add_network(1);
-        let service = lab.add_service(1, 1, &[]);
-        lab.add_task(1, 0, 10, None);
-        lab.add_task(1, 0, 20, Some(service));
-        lab.update_all().await;
-        let client = namespace_of(&lab.attach(0, &wanted("client", &[1], 10)).await.netns);
-        let attached = lab.attach(0, &wanted("server", &[1], 20)).await;
-        let _server = Server::start(&attached.netns, "server", 80);
-        request_udp(&client, (v4(1, 201), 80)).unwrap();
+        let _server = start_udp_flow(lab).await;
 
         // An upgrade replaces the table in the same way.
         let sandbox = overlay_of(lab, 0);
@@ -119,6 +111,36 @@ fn udp_flows_that_are_older_than_their_table_are_still_flushed() {
         stop(lab, 20, true).await;
         assert!(tracks_nothing(lab, 0));
     });
+}
+
+#[test]
+fn udp_flows_leave_a_task_that_stopped_while_the_daemon_was_down() {
+    in_lab(1, async |lab| {
+        let _server = start_udp_flow(lab).await;
+
+        lab.network_map.endpoints.pop();
+        let host = &mut lab.hosts[0];
+        let options = host_options(host.dir.path(), "h1", Some(host.address));
+        host.path = open_in(&host.namespace, options).await;
+        cost_of(&lab.hosts[0].path, lab.update_all()).await;
+        assert!(tracks_nothing(lab, 0));
+    });
+}
+
+/// The server is the last endpoint, with the number 20.
+async fn start_udp_flow(lab: &mut Lab) -> Server {
+    lab.add_network(1);
+    let service = lab.add_service(1, 1, &[]);
+    lab.add_task(1, 0, 10, None);
+    lab.add_task(1, 0, 20, Some(service));
+    lab.update_all().await;
+
+    let client = namespace_of(&lab.attach(0, &wanted("client", &[1], 10)).await.netns);
+    let attached = lab.attach(0, &wanted("server", &[1], 20)).await;
+    let server = Server::start(&attached.netns, "server", 80);
+    request_udp(&client, (v4(1, 201), 80)).unwrap();
+    assert!(!tracks_nothing(lab, 0));
+    server
 }
 
 fn overlay_of(lab: &Lab, host: usize) -> std::os::fd::OwnedFd {

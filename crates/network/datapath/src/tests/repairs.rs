@@ -69,6 +69,44 @@ fn damage_that_the_kernel_announces_is_repaired_without_an_audit() {
 }
 
 #[test]
+fn settings_that_stop_traffic_are_repaired_or_reported() {
+    in_lab(1, async |lab| {
+        let network = lab.add_network(1);
+        let service = lab.add_service(1, 1, &[]);
+        lab.add_task(1, 0, 10, None);
+        lab.add_task(1, 0, 11, Some(service));
+        lab.update_all().await;
+        let client = namespace_of(&lab.attach(0, &wanted("one", &[1], 10)).await.netns);
+        let two = lab.attach(0, &wanted("two", &[1], 11)).await;
+        let _server = Server::start(&two.netns, "two", 80);
+        let inside = namespace_of(&two.netns);
+        let host = &lab.hosts[0];
+        let overlay = namespace_of(&host.dir.path().join("sandboxes").join(network.to_string()));
+        let link = host.path.container("one").unwrap().links[0].link.clone();
+
+        for (namespace, damage) in [
+            (&overlay, format!("busybox sysctl -w net.ipv4.conf.{link}.forwarding=0")),
+            (&overlay, "nft add table inet shoal { flags dormant; }".to_owned()),
+            (&inside, "ip link set eth0 address 02:00:00:00:00:77".to_owned()),
+            (&inside, "ip link set lo down".to_owned()),
+        ] {
+            run_in(namespace, &damage);
+            host.path.repair().await.unwrap();
+            request(&client, (v4(1, 201), 80)).expect(&damage);
+            request(&inside, ([127, 0, 0, 1].into(), 80)).expect(&damage);
+        }
+
+        assert_eq!(host.path.inner.node().conditions().unwrap(), []);
+        run_in(&host.namespace, "busybox sysctl -w net.ipv4.conf.eth0.forwarding=0");
+        let conditions = host.path.inner.node().conditions().unwrap();
+        assert!(
+            conditions[0].message.starts_with("IP forwarding is off on eth0"),
+            "{conditions:?}"
+        );
+    });
+}
+
+#[test]
 fn a_repair_that_keeps_failing_is_reported_and_stops_no_other() {
     in_lab(1, async |lab| {
         let broken = lab.add_network(1);

@@ -275,7 +275,9 @@ impl NftSocket {
     pub fn find(&mut self, table: &Table) -> io::Result<TableState> {
         let Some(response) = self.head(table)? else { return Ok(TableState::Missing) };
         let output = response.get(4..).and_then(|rest| attribute(rest, TABLE_USER_DATA));
-        if output != Some(&table.user_data()) {
+        let flags = response.get(4..).and_then(|rest| attribute(rest, TABLE_FLAGS)?.first_chunk());
+        let is_dormant = flags.is_some_and(|flags| u32::from_be_bytes(*flags) & TABLE_DORMANT != 0);
+        if is_dormant || output != Some(&table.user_data()) {
             return Ok(TableState::Different);
         }
         let sets = self.sets(table)?;
@@ -492,6 +494,8 @@ const GET_GENERATION: u16 = 16;
 const NEW_OBJECT: u16 = 18;
 const GET_OBJECT: u16 = 19;
 
+const TABLE_FLAGS: u16 = 2;
+const TABLE_DORMANT: u32 = 1;
 const TABLE_USER_DATA: u16 = 6;
 const RULE_USER_DATA: u16 = 7;
 const SET_IS_MAP: u32 = 8;

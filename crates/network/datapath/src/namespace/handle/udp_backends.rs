@@ -4,6 +4,7 @@
 //! its flows, so the list can't be trusted until the idle flows have expired.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -35,13 +36,19 @@ impl NamespaceHandle {
         }
     }
 
+    /// Returns the backends that the sets list now, which may not be all.
+    pub(crate) fn listed_udp_backends(&mut self) -> io::Result<BTreeSet<IpAddr>> {
+        let mut listed = BTreeSet::new();
+        for set in [UDP_BACKENDS4, UDP_BACKENDS6] {
+            listed.extend(self.elements_of(set)?.keys().filter_map(|key| parse_ip(key)));
+        }
+        Ok(listed)
+    }
+
     /// Returns `None` if the list can't be read, or may be incomplete.
     fn udp_backends(&mut self) -> Option<BTreeSet<IpAddr>> {
         self.filter.as_ref()?.lists_udp_backends_from.filter(|from| *from <= Instant::now())?;
-        let mut listed = BTreeSet::new();
-        for set in [UDP_BACKENDS4, UDP_BACKENDS6] {
-            listed.extend(self.elements_of(set).ok()?.keys().filter_map(|key| parse_ip(key)));
-        }
+        let listed = self.listed_udp_backends().ok()?;
 
         // Someone else may have removed the sets.
         let filter = self.filter.as_mut()?;
