@@ -49,3 +49,34 @@ copy_modules() {
         echo "/modules/$(basename "$path")" >> "$root/modules/order"
     done
 }
+
+# Debian's dockerd and its client, with everything that Swarm mode needs.
+copy_docker() {
+    tests/support/tools/dockerd
+    local docker=$PWD/target/clients/dockerd iptables=$PWD/target/clients/iptables program
+    local libraries=lib/x86_64-linux-gnu
+    local library_path=$docker/$libraries:$docker/usr/$libraries:$iptables/usr/$libraries
+    for program in "$docker"/usr/sbin/{dockerd,docker-proxy} "$iptables/usr/sbin/iptables" \
+        "$docker"/usr/bin/{containerd,containerd-shim-runc-v2} target/clients/docker \
+        "$(command -v runc)" "$(command -v ip)"; do
+        LD_LIBRARY_PATH=$library_path copy_program "$program" "/bin/${program##*/}"
+    done
+    cp -a "$iptables/usr/$libraries/xtables" "$root/xtables"
+    echo "$library_path" >"$root/etc/library-path"
+    copy_modules br_netfilter ip_vs ip_vs_rr xt_ipvs xt_mark xt_REDIRECT xt_state xfrm_user
+}
+
+# boot_guest MEGABYTES: runs $root/init without a network, until it powers off. It packs and then
+# removes $initramfs, the parent of $root, and writes the console to $log.
+boot_guest() {
+    cp /bin/busybox "$root/bin/"
+    cp /bin/busybox "$initramfs/bin/"
+    cp tests/machines/guest/first-init "$initramfs/init"
+    (cd "$initramfs" && find . | cpio --quiet -o -H newc) >"$initramfs.cpio"
+
+    # With fixed addresses, QEMU reuses its translation of a program each time that it starts.
+    timeout 1800 tests/support/tools/qemu x86_64 -accel tcg,thread=single -m "$1" -nographic -no-reboot \
+        -nic none -kernel "$work/kernel/boot/vmlinuz-$version" -initrd "$initramfs.cpio" \
+        -append "console=ttyS0 quiet panic=-1 mitigations=off norandmaps" </dev/null >"$log" 2>&1 || true
+    rm -rf "$initramfs" "$initramfs.cpio"
+}

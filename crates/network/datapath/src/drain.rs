@@ -181,7 +181,8 @@ impl DataPath {
                 Ok(own) => drop(answer.send(own)),
                 Err(error) => {
                     let error = chain(&error);
-                    tracing::warn!(id = container.id, %error, "cannot inspect a container's sockets");
+                    let id = &container.id;
+                    tracing::warn!(id, %error, "cannot inspect a container's sockets");
                 }
             }
         }

@@ -69,7 +69,7 @@ impl DataPathState {
         addresses
     }
 
-    /// Adds the backends that stopped serving while no daemon ran here. `map` is the first full one.
+    /// Adds the backends that stopped serving while no daemon ran here. `map` must be full.
     pub(crate) fn add_missed_departures(
         &mut self,
         map: &NetworkMapUpdate,

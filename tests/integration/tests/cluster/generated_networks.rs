@@ -8,6 +8,7 @@ mod flows;
 mod model;
 mod probe;
 mod scenario;
+mod swarm;
 mod underlay;
 
 use anyhow::{Context, Result};

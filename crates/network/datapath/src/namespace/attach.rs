@@ -344,11 +344,7 @@ impl DataPathState {
         let claimed = self.claim(prepared, &known, &alias, &mut inside)?;
         let mut laid = claimed.clone();
         let far_end = if container.standalone && !new { FarEnd::Users } else { FarEnd::Ours };
-        // The resolver listens there.
-        let loopback = there.iter().find(|it| it.name == link::LOOPBACK && !it.up);
-        if let Some(loopback) = loopback.filter(|_| far_end == FarEnd::Ours) {
-            inside.route.request(route::set_up(loopback.index))?;
-        }
+        far_end.restore_loopback(&there, &mut inside)?;
         for (end, interface) in &known {
             let far = there.iter().find(|link| link.name == interface.name);
             if let Some(network) = self.local.of_link(end) {
@@ -366,10 +362,7 @@ impl DataPathState {
             }
             // A link left from an earlier namespace is detected when its name conflicts.
             let near = if new { None } else { space.index_of(&end.link)? };
-            // The node's end sends to this address only.
-            let has_address =
-                far_end == FarEnd::Users || far.is_some_and(|it| it.mac == end.hardware);
-            if near.is_some() && far_end.accepts(far) && has_address {
+            if near.is_some() && far_end.accepts_with_mac(far, end.hardware) {
                 continue;
             }
             delete_pair((space, near), (&mut inside, far.map(|link| link.index)))?;
@@ -410,8 +403,8 @@ impl DataPathState {
         container.links.iter().filter_map(|end| Some((end, interface(end)?))).collect()
     }
 
-    /// Compares a container's links and the inside of its namespace with the plan, repairs them, and
-    /// returns the number of differences.
+    /// Compares a container's links and the inside of its namespace with the plan, repairs them,
+    /// and returns the number of differences.
     pub(crate) fn repair_container(&mut self, id: &str) -> io::Result<usize> {
         if !self.containers.is_mounted(id) {
             return Ok(0);

@@ -7,7 +7,7 @@ use std::io;
 
 use linux_net::route::{self, Link, V4, V6};
 use linux_net::source_rule::{SourceRule, add_source_rule, delete_source_rule};
-use netplan::{DesiredState, LocalContainer, RouteKey};
+use netplan::{DesiredState, LocalContainer, MacAddress, RouteKey, link};
 
 use crate::namespace::container::{self, Interface};
 use crate::namespace::handle::NamespaceHandle;
@@ -38,6 +38,25 @@ impl FarEnd {
     /// Returns `true` if a veth pair with this end in the container needs no repair.
     pub(crate) fn accepts(self, far: Option<&Link>) -> bool {
         self == Self::Users || far.is_some_and(|link| link.up)
+    }
+
+    /// Like [`Self::accepts`], for a routed link. The node's end sends to this address only.
+    pub(super) fn accepts_with_mac(self, far: Option<&Link>, mac: MacAddress) -> bool {
+        self.accepts(far.filter(|link| link.mac == mac))
+    }
+
+    /// The resolver listens on the loopback interface, which is among `links`.
+    pub(super) fn restore_loopback(
+        self,
+        links: &[Link],
+        inside: &mut NamespaceHandle,
+    ) -> io::Result<()> {
+        match links.iter().find(|it| it.name == link::LOOPBACK) {
+            Some(loopback) if !self.accepts(Some(loopback)) => {
+                inside.route.request(route::set_up(loopback.index))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

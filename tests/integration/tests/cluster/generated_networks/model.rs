@@ -172,6 +172,6 @@ pub(super) fn subnet_of(overlay: usize) -> String {
     format!("10.0.{}.0/24", overlay + 1)
 }
 
-fn is_in(overlay: usize, address: IpAddr) -> bool {
+pub(super) fn is_in(overlay: usize, address: IpAddr) -> bool {
     address.to_string().starts_with(subnet_of(overlay).trim_end_matches("0/24"))
 }

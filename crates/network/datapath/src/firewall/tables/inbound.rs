@@ -41,7 +41,7 @@ pub(crate) fn table(mesh: &str, own: Ipv4Addr, has_udp_ports: bool) -> Table {
 }
 
 /// A UDP socket on the wildcard address replies from the address of its route to the client, which
-/// conntrack would take for a new flow. So replies get the called address before conntrack sees them.
+/// conntrack would take for a new flow. So replies get the called address before it sees them.
 fn wildcard_replies(mesh: &str, own: Ipv4Addr) -> [Chain; 3] {
     let ports = |rule: Rule, client_offset: u32| {
         let rule = rule.load(PayloadBase::Transport, client_offset, 2, 1);
