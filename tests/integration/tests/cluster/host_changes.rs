@@ -87,6 +87,12 @@ fn a_manager_that_returns_with_an_older_disk_catches_up() {
     restored.kill().unwrap();
     std::fs::rename(&swarm, lab.folder().join("newer")).unwrap();
     std::fs::rename(older, swarm).unwrap();
+    // If both others could vouch for the state, it would give up its vote just as the second stops.
+    restored
+        .inside("ip", &["route", "add", "unreachable", second.address()])
+        .unwrap()
+        .ok()
+        .unwrap();
     restored.start().unwrap();
     second.stop().unwrap();
     label(restored, 5);
