@@ -264,6 +264,8 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     // Without a copy, a lost directory comes back from the backup.
     fs::rename(primary.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
     wait_for_column(manager, "Status", "its data is missing on h2");
+    // Without its data, the task could start on either node.
+    ok(manager, "node update --availability pause h1");
     let output = ok(manager, "volume start data --accept-loss");
     assert!(output.contains("started empty"), "{output}");
     wait_for_column(manager, "Status", "backups are paused");
