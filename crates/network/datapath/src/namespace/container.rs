@@ -260,6 +260,9 @@ pub(crate) fn desired_state(
 
 /// Routes the replies of published ports through the mesh, even if the client's address lies in the
 /// subnet of another interface.
+///
+/// Other clients are left to the main table. The kernel records a path's MTU in the route that
+/// matches the reply's source address, but a wildcard UDP socket sends by the main table's route.
 pub(crate) fn route_replies_through_mesh(
     interfaces: &[Interface],
     wanted: &mut DesiredState,
@@ -269,11 +272,12 @@ pub(crate) fn route_replies_through_mesh(
     let mesh = &interfaces[number];
     let table = REPLY_TABLES + number as u32;
 
-    for ((source, ..), (net, to)) in mesh.addresses.iter().zip(mesh.default_routes()) {
+    for (source, _, hop) in &mesh.addresses {
+        let others: Vec<&IpNet> = interfaces.iter().flat_map(|it| it.nets_of(*source)).collect();
         let rule = SourceRule { source: *source, table, order: RulePriority::Before };
-        let may_overlap = interfaces.iter().any(|it| it.nets_of(*source).next().is_some());
-        if may_overlap && !rules.contains(&rule) {
-            wanted.routes.insert(RouteKey { table, net }, to);
+        if !others.is_empty() && !rules.contains(&rule) {
+            let route = |net: &IpNet| (RouteKey { table, net: *net }, mesh.route_via(*hop));
+            wanted.routes.extend(others.into_iter().map(route));
             rules.push(rule);
         }
     }

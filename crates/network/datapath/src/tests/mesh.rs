@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use interfaces::network::{ContainerNetwork, HostPort, NodeNetworking};
@@ -66,6 +67,39 @@ fn the_clients_address_is_seen_over_both_families_and_protocols() {
         io::Write::write_all(&mut stream, &[b'x'; 40]).unwrap();
         io::Write::write_all(&mut stream, b"\n").unwrap();
         assert_eq!(line(&mut stream).unwrap().len(), 40);
+    });
+}
+
+#[test]
+fn a_wildcard_udp_server_learns_that_its_client_has_a_smaller_mtu() {
+    in_lab(1, async |lab| {
+        lab.add_network(INGRESS);
+        lab.add_network(1);
+        let service = lab.add_service(INGRESS, 1, &[(8080, 80)]);
+        lab.add_task(INGRESS, 0, 20, Some(service));
+        lab.add_task(1, 0, 20, None);
+        lab.update_all().await;
+        let web = lab.attach(0, &wanted("web", &[1, INGRESS], 20)).await;
+        let host = &lab.hosts[0];
+        run_in(&host.namespace, "ip route add 192.0.2.100 dev eth0 mtu 1280");
+
+        let bind = |namespace: &OwnedFd, port: u16| {
+            let socket = enter(namespace, || UdpSocket::bind(("0.0.0.0", port))).unwrap();
+            socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+            socket
+        };
+        let server = bind(&namespace_of(&web.netns), 80);
+        let client = bind(&lab.client, 0);
+        let mut buffer = [0; 1_400];
+        let mut echo = || {
+            client.send_to(&buffer, (host.address, 8080))?;
+            let (count, peer) = server.recv_from(&mut buffer)?;
+            server.send_to(&buffer[..count], peer)?;
+            client.recv(&mut buffer)
+        };
+
+        // The first reply is lost, and tells the task the path's MTU.
+        assert!((0..4).any(|_| echo().is_ok_and(|count| count == 1_400)));
     });
 }
 
@@ -367,7 +401,7 @@ fn host_v6(number: u16) -> IpAddr {
     format!("fd12::{number}").parse().unwrap()
 }
 
-fn send_udp(from: &std::os::fd::OwnedFd, bytes: &[u8], to: (IpAddr, u16)) {
+fn send_udp(from: &OwnedFd, bytes: &[u8], to: (IpAddr, u16)) {
     let bytes = bytes.to_vec();
     enter(from, move || {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
