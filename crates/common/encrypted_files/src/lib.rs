@@ -21,6 +21,8 @@ pub enum DecryptError {
     UnsupportedFormat,
     #[error("SOPS's mac_only_encrypted is not supported: encrypt the file without it")]
     PartialMac,
+    #[error("SOPS's key groups are not supported: encrypt the file for one group of age keys")]
+    KeyGroups,
 }
 
 #[must_use]

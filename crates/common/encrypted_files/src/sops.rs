@@ -23,10 +23,14 @@ pub(crate) fn as_sops(file: &[u8]) -> Option<&str> {
 }
 
 pub(crate) fn decrypt(keys: &AgeKeys, text: &str) -> Result<Vec<u8>, DecryptError> {
-    if text.lines().any(|line| line.starts_with("sops_mac=")) {
-        decrypt_dotenv(keys, text)
-    } else {
-        decrypt_binary(keys, text)
+    if !text.lines().any(|line| line.starts_with("sops_mac=")) {
+        return decrypt_binary(keys, text);
+    }
+
+    // To SOPS, a CR is part of a value. But it may also have been added after the encryption.
+    match decrypt_dotenv(keys, text.lines()) {
+        Err(DecryptError::Damaged) if text.contains('\r') => decrypt_dotenv(keys, text.split('\n')),
+        result => result,
     }
 }
 
@@ -35,7 +39,18 @@ fn decrypt_binary(keys: &AgeKeys, text: &str) -> Result<Vec<u8>, DecryptError> {
     let is_binary = file.as_object().is_some_and(|fields| fields.len() == 2);
     let data =
         file["data"].as_str().filter(|_| is_binary).ok_or(DecryptError::UnsupportedFormat)?;
+    // The binary format only has strings, so this is a JSON document with the same key.
+    if data.starts_with(VALUE_PREFIX)
+        && !data.ends_with(",type:str]")
+        && !data.ends_with(",type:bytes]")
+    {
+        return Err(DecryptError::UnsupportedFormat);
+    }
+
     let metadata = &file["sops"];
+    if metadata["key_groups"].is_array() {
+        return Err(DecryptError::KeyGroups);
+    }
     if metadata["mac_only_encrypted"] == true {
         return Err(DecryptError::PartialMac);
     }
@@ -48,10 +63,13 @@ fn decrypt_binary(keys: &AgeKeys, text: &str) -> Result<Vec<u8>, DecryptError> {
 }
 
 /// Returns the same text as `sops decrypt`, without the comments.
-fn decrypt_dotenv(keys: &AgeKeys, text: &str) -> Result<Vec<u8>, DecryptError> {
+fn decrypt_dotenv<'a>(
+    keys: &AgeKeys,
+    lines: impl Iterator<Item = &'a str>,
+) -> Result<Vec<u8>, DecryptError> {
     let mut metadata = Vec::new();
     let mut variables = Vec::new();
-    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (name, value) = line.split_once('=').ok_or(DecryptError::Damaged)?;
         let value = value.replace("\\n", "\n");
         match name.strip_prefix("sops_") {
@@ -64,15 +82,21 @@ fn decrypt_dotenv(keys: &AgeKeys, text: &str) -> Result<Vec<u8>, DecryptError> {
     if field("mac_only_encrypted") == Some("true") {
         return Err(DecryptError::PartialMac);
     }
+    if metadata.iter().any(|it| it.0.starts_with("key_groups_")) {
+        return Err(DecryptError::KeyGroups);
+    }
     let wrapped = metadata.iter().filter(|it| it.0.starts_with("age_") && it.0.ends_with("_enc"));
     let key = DataKey::find(keys, wrapped.map(|it| it.1.as_str()))?;
 
     let mut values = String::new();
     let mut lines = Vec::new();
     for (name, value) in variables {
+        let is_bool = value.starts_with(VALUE_PREFIX) && value.ends_with(",type:bool]");
         let value = key.value(name, &value)?;
         let value = String::from_utf8(value).map_err(|_| DecryptError::UnsupportedFormat)?;
-        lines.extend(format!("{name}={}\n", value.replace('\n', "\\n")).into_bytes());
+        // A boolean is stored and authenticated as `True`, but printed as `true`.
+        let shown = if is_bool { value.to_lowercase() } else { value.replace('\n', "\\n") };
+        lines.extend(format!("{name}={shown}\n").into_bytes());
         values.push_str(&value);
     }
     key.verify(values.as_bytes(), field("mac"), field("lastmodified"))?;

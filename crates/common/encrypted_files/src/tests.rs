@@ -55,11 +55,27 @@ fn an_edited_sops_file_is_rejected() {
 }
 
 #[test]
+fn dotenv_values_are_the_ones_that_sops_prints() {
+    assert_eq!(open(include_bytes!("samples/bool.sops")).unwrap(), b"DEBUG=true\n");
+    assert_eq!(
+        open(include_bytes!("samples/crlf.sops")).unwrap(),
+        b"A=one\r\nB_unencrypted=two\r\n"
+    );
+    assert_eq!(open(DOTENV.replace('\n', "\r\n").as_bytes()), open(DOTENV.as_bytes()));
+}
+
+#[test]
+fn key_groups_are_reported_as_unsupported() {
+    assert_eq!(open(include_bytes!("samples/groups.sops")), Err(DecryptError::KeyGroups));
+}
+
+#[test]
 fn other_sops_formats_are_rejected() {
     for file in [
         include_str!("samples/yaml.sops"),
         include_str!("samples/json.sops"),
         include_str!("samples/ini.sops"),
+        include_str!("samples/data.sops"),
     ] {
         assert_eq!(open(file.as_bytes()), Err(DecryptError::UnsupportedFormat));
     }
