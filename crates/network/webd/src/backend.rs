@@ -39,7 +39,7 @@ const AVOID_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct Service {
     backends: ArcSwap<Vec<Arc<Backend>>>,
     turn: AtomicUsize,
-    pub failures: Mutex<FailureTracker>,
+    pub failures: Arc<Mutex<FailureTracker>>,
     /// Only set while the managers need the service's load.
     meter: ArcSwapOption<Meter>,
     counts_errors: AtomicBool,
@@ -63,6 +63,9 @@ impl Service {
             None => Arc::new(Backend::new(task.clone(), Address::Ip(*address))),
         };
         self.backends.store(Arc::new(tasks.iter().map(backend).collect()));
+        if !known.is_empty() {
+            self.failures.lock().record_replacement();
+        }
         for backend in known.into_values() {
             *backend.pool.lock() = Pool { is_retired: true, ..Pool::default() };
         }

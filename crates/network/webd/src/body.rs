@@ -11,13 +11,16 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, Version, header};
 use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 use types::request_log::Severity;
 
 use crate::backend::Lease;
 use crate::connection::RequestSlot;
+use crate::failures::FailureTracker;
 use crate::h2c::Download;
+use crate::meter::CountedSuccess;
 use crate::middleware::compressed_body::CompressedBody;
 use crate::request::{Rejection, remove_forged};
 
@@ -171,6 +174,23 @@ impl Body for RequestBody {
 pub(crate) struct ResponseBody {
     source: Source,
     pub slot: Option<RequestSlot>,
+    pub started: Option<StartedResponse>,
+}
+
+/// A task's response that has been counted as a success, which is wrong if it breaks off.
+pub(crate) struct StartedResponse {
+    pub status: StatusCode,
+    pub failures: Arc<Mutex<FailureTracker>>,
+    pub success: Option<CountedSuccess>,
+}
+
+impl StartedResponse {
+    fn count_as_failed(self) {
+        self.failures.lock().record_break(self.status, std::time::Instant::now());
+        if let Some(success) = self.success {
+            success.turn_into_error();
+        }
+    }
 }
 
 enum Source {
@@ -182,19 +202,19 @@ enum Source {
 
 impl ResponseBody {
     pub(crate) fn http1(body: Incoming, lease: Lease) -> Self {
-        Self { source: Source::Http1 { body, _lease: lease }, slot: None }
+        Self { source: Source::Http1 { body, _lease: lease }, slot: None, started: None }
     }
 
     pub(crate) fn h2c(download: Download) -> Self {
-        Self { source: Source::H2c(download), slot: None }
+        Self { source: Source::H2c(download), slot: None, started: None }
     }
 
     pub(crate) fn compressed(body: CompressedBody) -> Self {
-        Self { source: Source::Compressed(Box::new(body)), slot: None }
+        Self { source: Source::Compressed(Box::new(body)), slot: None, started: None }
     }
 
     pub(crate) fn own(bytes: impl Into<Bytes>) -> Self {
-        Self { source: Source::Own(Full::new(bytes.into())), slot: None }
+        Self { source: Source::Own(Full::new(bytes.into())), slot: None, started: None }
     }
 }
 
@@ -260,6 +280,12 @@ impl Body for ResponseBody {
             Source::Compressed(body) => body.poll_next(cx),
             Source::Own(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
         };
+        let is_broken = matches!(polled, Poll::Ready(Some(Err(_))))
+            || matches!(&self.source, Source::H2c(download) if download.is_lost);
+        if let Some(started) = self.started.take_if(|_| is_broken) {
+            started.count_as_failed();
+        }
+
         if let Some(slot) = &mut self.slot {
             slot.record_poll(polled.is_ready());
             if let Poll::Ready(frame) = &polled {

@@ -1,7 +1,9 @@
 //! Notices when a service's requests keep failing, so that the node can report it.
 //!
 //! A run of failures starts with one failed request, and ends once most requests succeed again or
-//! none has failed for a while. It takes the same memory however many requests there are.
+//! none has failed for a while. That while is longer if nothing suggests that the service has
+//! recovered, because clients stop trying. It takes the same memory however many requests there
+//! are.
 
 use std::time::{Duration, Instant};
 
@@ -40,6 +42,17 @@ struct FailureRun {
     /// Once it is reported, a run stays so until it ends, so that the problem doesn't flap.
     is_confirmed: bool,
     has_hung: bool,
+    /// A request has recently succeeded, or a task has been replaced since the last failure.
+    may_recover: bool,
+}
+
+impl FailureRun {
+    fn has_expired(&self, now: Instant) -> bool {
+        match self.is_confirmed && !self.may_recover {
+            true => now >= self.last + OUTAGE_MEMORY,
+            false => now >= self.expires,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -99,6 +112,7 @@ impl FailureTracker {
         self.backlog = None;
         self.run.take_if(|run| run.whole.failed == 0);
         if let Some(run) = &mut self.run {
+            run.may_recover = true;
             run.expires = run.last + QUIET_TIME;
         }
         self.count(0, now);
@@ -112,13 +126,24 @@ impl FailureTracker {
         }
     }
 
+    /// A response has broken off, after it was recorded with this status.
+    pub(crate) fn record_break(&mut self, status: StatusCode, now: Instant) {
+        self.record_failure(Some(status.as_u16()), now, now);
+    }
+
+    pub(crate) fn record_replacement(&mut self) {
+        if let Some(run) = &mut self.run {
+            run.may_recover = true;
+        }
+    }
+
     fn record_failure(&mut self, status: Option<u16>, started: Instant, now: Instant) {
         self.extend_run(started, now).status = status;
         self.count(1, now);
     }
 
     fn extend_run(&mut self, started: Instant, now: Instant) -> &mut FailureRun {
-        self.run.take_if(|run| run.expires <= now);
+        self.run.take_if(|run| run.has_expired(now));
         let run = self.run.get_or_insert_with(|| FailureRun {
             first: now,
             last: now,
@@ -129,9 +154,11 @@ impl FailureTracker {
             period_start: now,
             is_confirmed: false,
             has_hung: false,
+            may_recover: false,
         });
 
         run.last = now;
+        run.may_recover = self.last_success.is_some_and(|at| now - at < PERIOD);
         // The client's next attempt may take just as long to fail.
         run.expires = now + QUIET_TIME + (now - started).min(ATTEMPT_MAX);
         run
@@ -158,7 +185,7 @@ impl FailureTracker {
     pub(crate) fn report(&mut self, service: ServiceId, now: Instant) -> Option<FailedRequests> {
         self.detect_hang(now);
 
-        let run = self.run.as_mut().filter(|run| now < run.expires)?;
+        let run = self.run.as_mut().filter(|run| !run.has_expired(now))?;
         let count = run.whole.failed + if run.has_hung { HANG_WEIGHT } else { 0 };
         let failed = FailedRequests {
             service,
@@ -224,6 +251,8 @@ const PERIOD: Duration = Duration::from_secs(5);
 const PERIOD_REQUESTS_MIN: u64 = 5;
 /// A run ends after this long without a failure.
 const QUIET_TIME: Duration = Duration::from_secs(15);
+/// The clients may be using other nodes by now, so even an outage is forgotten in the end.
+const OUTAGE_MEMORY: Duration = Duration::from_secs(15 * 60);
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 /// A client that leaves sooner has lost interest, rather than run into its timeout.
 const PATIENCE_MIN: Duration = Duration::from_millis(750);
@@ -266,6 +295,25 @@ mod tests {
     }
 
     #[test]
+    fn an_outage_outlasts_its_traffic() {
+        assert_eq!(problem(1, |_| Ok(502)), Some((10, 149)));
+    }
+
+    #[test]
+    fn responses_that_break_off_are_reported() {
+        let start = Instant::now();
+        let mut tracker = FailureTracker::default();
+        let mut now = start;
+        while now < start + Duration::from_secs(12) {
+            now += Duration::from_secs(1);
+            tracker.record_response(StatusCode::OK, now, now);
+            tracker.record_break(StatusCode::OK, now);
+        }
+        let report = tracker.report(ServiceId::MAX, now).unwrap();
+        assert!(report.is_persistent() && report.status == Some(200));
+    }
+
+    #[test]
     fn a_hang_is_reported_unless_the_service_is_known_to_be_slow() {
         let start = Instant::now();
         let at = |second: u64| start + Duration::from_secs(second);
@@ -288,6 +336,7 @@ mod tests {
         tracker.leave_backlog(second);
         tracker.record_cancellation(at(100), at(140));
         assert!(fails(&mut tracker, 150), "it lasts through the client's next attempt");
+        tracker.record_replacement();
         assert!(!fails(&mut tracker, 200));
 
         tracker.join_backlog(at(300));

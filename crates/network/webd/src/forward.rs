@@ -12,7 +12,7 @@ use types::request_log::Severity;
 
 use crate::Proxy;
 use crate::backend::{Backend, Dial, Lease, SendError, Service, TaskBody};
-use crate::body::{RequestBody, ResponseBody};
+use crate::body::{RequestBody, ResponseBody, StartedResponse};
 use crate::h2c::RequestFacts;
 use crate::log_record::LogRecord;
 use crate::meter::MeteredRequest;
@@ -72,6 +72,11 @@ impl<'a> Forwarding<'a> {
         let cookies = self.sticky.as_ref().and_then(|_| head.headers.get(header::COOKIE).cloned());
         let preferred = self.preferred_tasks(cookies.as_ref());
         let (response, mut lease, backend) = self.exchange(head, body, &preferred, record).await?;
+        let started = (!response.status().is_server_error()).then(|| StartedResponse {
+            status: response.status(),
+            failures: Arc::clone(&self.service.failures),
+            success: self.metered.as_ref().and_then(|it| it.success_of(&backend.task)),
+        });
         lease.keep_in_progress(self.metered.take(), std::mem::take(&mut self.in_flight));
         let (mut head, body) = response.into_parts();
         let protocol = head.headers.get(header::UPGRADE).cloned();
@@ -88,10 +93,11 @@ impl<'a> Forwarding<'a> {
             head.headers.append(header::SET_COOKIE, cookie);
         }
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
-            let body = match body {
+            let mut body = match body {
                 TaskBody::Http1(body) => ResponseBody::http1(body, lease),
                 TaskBody::H2c(call) => ResponseBody::h2c(call.start(facts, &head, lease)),
             };
+            body.started = started;
             return Ok(Response::from_parts(head, body));
         }
         let (wanted, client) = self.upgrade.take().ok_or(UNWANTED_UPGRADE)?;
@@ -166,6 +172,33 @@ impl<'a> Forwarding<'a> {
         leased.ok()
     }
 
+    /// Sends the request to one task, and counts the result.
+    async fn attempt(
+        &self,
+        lease: &mut Lease,
+        backend: &Backend,
+        request: Request<RequestBody>,
+        is_repeatable: bool,
+        record: &mut LogRecord,
+    ) -> Result<Result<Response<TaskBody>, SendError>, Rejection> {
+        let sender = lease.sender.as_mut().ok_or(BAD_GATEWAY)?;
+        let awaited = self.metered.as_ref().map(|it| it.await_response(&backend.task));
+        let sent = sender.send(request).await;
+        if let Some(awaited) = awaited {
+            awaited.end();
+        }
+
+        self.record_failure(sent.as_ref().err(), record);
+        match &sent {
+            Ok(response) => self.count_attempt(backend, response.status().is_server_error()),
+            Err(SendError::Client) => {}
+            Err(SendError::Task(_)) if !is_repeatable => self.count_attempt(backend, true),
+            Err(_) if lease.is_reused => {}
+            Err(_) => self.count_attempt(backend, true),
+        }
+        Ok(sent)
+    }
+
     fn record_failure(&self, error: Option<&SendError>, record: &mut LogRecord) {
         let cause = match error {
             Some(SendError::Task(cause)) => cause.as_str(),
@@ -222,15 +255,7 @@ impl<'a> Forwarding<'a> {
             if self.hides_host {
                 self.hide_host(&mut request, &backend).ok_or(BAD_GATEWAY)?;
             }
-            let sent = lease.sender.as_mut().ok_or(BAD_GATEWAY)?.send(request).await;
-            self.record_failure(sent.as_ref().err(), record);
-            match &sent {
-                Ok(response) => self.count_attempt(&backend, response.status().is_server_error()),
-                Err(SendError::Client) => {}
-                Err(SendError::Task(_)) if copy.is_none() => self.count_attempt(&backend, true),
-                Err(_) if lease.is_reused => {}
-                Err(_) => self.count_attempt(&backend, true),
-            }
+            let sent = self.attempt(&mut lease, &backend, request, copy.is_some(), record).await?;
             request = match sent {
                 Ok(response) => return Ok((response, lease, backend)),
                 Err(SendError::Unsent(request)) => *request,

@@ -40,6 +40,7 @@ mod table;
 pub mod target_escaper;
 mod tls;
 mod use_watch;
+mod uses;
 mod waking;
 
 pub use process::run_if_webd;
@@ -47,3 +48,4 @@ pub use protocol::ProxyUpdate;
 pub use proxy::Proxy;
 pub use stats::{LATENCY_BOUNDS_MS, NameStats};
 pub use supervisor::{WebOptions, WebSupervisor, api_socket};
+pub use uses::AwakeGuard;

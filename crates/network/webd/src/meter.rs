@@ -15,6 +15,9 @@ use types::delivery::RequestCounts;
 /// A service counts as used for this long after a request, which limits the rate of reports.
 pub(crate) const USE_LINGER: Duration = Duration::from_secs(1);
 
+/// A client that leaves sooner has probably lost interest, rather than run into its timeout.
+const ABANDONED_AFTER: Duration = Duration::from_secs(2);
+
 /// One service's requests since the previous reading.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Reading {
@@ -105,6 +108,53 @@ impl MeteredRequest {
             *self.meter.0.lock().tasks.entry(task.to_owned()).or_default() += attempt;
         }
     }
+
+    /// Starts an attempt that counts as failed if the client gives up on it.
+    pub(crate) fn await_response<'a>(&'a self, task: &'a str) -> AwaitedResponse<'a> {
+        AwaitedResponse { request: self, task, since: self.counts_errors.then(Instant::now) }
+    }
+
+    /// For an attempt that has been counted as a success, and whose response may still break off.
+    pub(crate) fn success_of(&self, task: &str) -> Option<CountedSuccess> {
+        let success = || CountedSuccess { meter: Arc::clone(&self.meter), task: task.to_owned() };
+        self.counts_errors.then(success)
+    }
+}
+
+pub(crate) struct AwaitedResponse<'a> {
+    request: &'a MeteredRequest,
+    task: &'a str,
+    since: Option<Instant>,
+}
+
+impl AwaitedResponse<'_> {
+    /// The attempt has a result, which the caller counts.
+    pub(crate) fn end(mut self) {
+        self.since = None;
+    }
+}
+
+impl Drop for AwaitedResponse<'_> {
+    fn drop(&mut self) {
+        if self.since.is_some_and(|since| since.elapsed() >= ABANDONED_AFTER) {
+            self.request.count_attempt(self.task, true);
+        }
+    }
+}
+
+pub(crate) struct CountedSuccess {
+    meter: Arc<Meter>,
+    task: String,
+}
+
+impl CountedSuccess {
+    pub(crate) fn turn_into_error(self) {
+        let mut totals = self.meter.0.lock();
+        let counts = totals.tasks.entry(self.task).or_default();
+        counts.errors += 1;
+        // The success may have been in an earlier reading.
+        counts.attempts = counts.attempts.max(counts.errors);
+    }
 }
 
 impl Drop for MeteredRequest {
@@ -133,6 +183,29 @@ mod tests {
 
         advance(Duration::from_secs(3)).await;
         assert_eq!(meter.take().in_progress_milli, 1_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_requests_and_broken_responses_are_errors() {
+        let meter = Arc::new(Meter::default());
+        let request = Arc::clone(&meter).begin(true);
+        let counts = || meter.take().tasks.get("a").map(|it| (it.attempts, it.errors));
+
+        let [impatient, answered, abandoned] = [(); 3].map(|()| request.await_response("a"));
+        advance(Duration::from_millis(1_999)).await;
+        drop(impatient);
+        advance(Duration::from_millis(1)).await;
+        answered.end();
+        assert_eq!(counts(), None);
+        drop(abandoned);
+        assert_eq!(counts(), Some((1, 1)));
+
+        request.count_attempt("a", false);
+        request.count_attempt("a", false);
+        request.success_of("a").unwrap().turn_into_error();
+        assert_eq!(counts(), Some((2, 1)));
+        request.success_of("a").unwrap().turn_into_error();
+        assert_eq!(counts(), Some((1, 1)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -30,6 +30,7 @@ use crate::launch::{self, Listeners, WorkDir};
 use crate::meter::Reading;
 use crate::protocol::{self, API_SOCKET, Hello, ProxyUpdate, Request};
 use crate::use_watch::{self, UseSource};
+use crate::uses::{AwakeGuard, Uses};
 
 /// A webd that takes longer to respond is killed.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +67,7 @@ pub struct WebSupervisor {
     listening: watch::Receiver<Option<BTreeSet<u16>>>,
     failed: watch::Sender<Vec<FailedRequests>>,
     orders: watch::Receiver<LoadOrders>,
-    uses: watch::Sender<ServiceUse>,
+    uses: Arc<Uses>,
     is_disabled: bool,
 }
 
@@ -132,7 +133,7 @@ impl WebSupervisor {
         let listening = state.listening.subscribe();
         let failed = watch::Sender::default();
         let orders = state.orders.subscribe();
-        let uses = watch::Sender::default();
+        let uses = Arc::default();
         Self {
             state: Arc::new(Mutex::new(state)),
             wake,
@@ -208,6 +209,12 @@ impl WebSupervisor {
     #[must_use]
     pub fn service_use(&self) -> watch::Receiver<ServiceUse> {
         self.uses.subscribe()
+    }
+
+    /// Keeps a service from falling asleep, for a connection that doesn't go through the proxy.
+    #[must_use]
+    pub fn keep_awake(&self, service: types::ServiceId) -> AwakeGuard {
+        Arc::clone(&self.uses).keep_awake(service)
     }
 
     /// Returns the requests since the last call.

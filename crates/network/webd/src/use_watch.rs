@@ -17,6 +17,7 @@ use crate::Proxy;
 use crate::launch::WorkDir;
 use crate::meter::USE_LINGER;
 use crate::protocol::{self, Request};
+use crate::uses::Uses;
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
@@ -50,11 +51,7 @@ pub(crate) async fn serve(proxy: &Proxy, stream: &mut UnixStream) -> io::Result<
 }
 
 /// The daemon's side, which keeps `uses` up to date.
-pub(crate) async fn follow(
-    dir: WorkDir,
-    mut sources: watch::Receiver<UseSource>,
-    uses: &watch::Sender<ServiceUse>,
-) {
+pub(crate) async fn follow(dir: WorkDir, mut sources: watch::Receiver<UseSource>, uses: &Uses) {
     loop {
         let source = sources.borrow_and_update().clone();
         tokio::select! {
@@ -65,29 +62,25 @@ pub(crate) async fn follow(
     }
 }
 
-async fn follow_source(dir: &WorkDir, source: UseSource, uses: &watch::Sender<ServiceUse>) {
+async fn follow_source(dir: &WorkDir, source: UseSource, uses: &Uses) {
     if let UseSource::Fixed(fixed) = source {
-        publish(uses, fixed);
+        uses.set_proxied(fixed);
         return std::future::pending().await;
     }
 
     if let Err(error) = read_changes(dir, uses).await {
         tracing::debug!(%error, "cannot ask the HTTP proxy which services are in use; retrying");
     }
-    publish(uses, ServiceUse::new());
+    uses.set_proxied(ServiceUse::new());
     sleep(RECONNECT_PAUSE).await;
 }
 
-async fn read_changes(dir: &WorkDir, uses: &watch::Sender<ServiceUse>) -> io::Result<()> {
+async fn read_changes(dir: &WorkDir, uses: &Uses) -> io::Result<()> {
     let (mut stream, ..) = dir.connect().await?;
     protocol::send(&mut stream, &Request::WatchUse).await?;
     loop {
         let all: BTreeMap<String, bool> = protocol::receive(&mut stream).await?;
         let parsed = all.into_iter().filter_map(|(id, is_used)| Some((id.parse().ok()?, is_used)));
-        publish(uses, parsed.collect());
+        uses.set_proxied(parsed.collect());
     }
-}
-
-fn publish(uses: &watch::Sender<ServiceUse>, current: ServiceUse) {
-    uses.send_if_modified(|known| std::mem::replace(known, current) != *known);
 }
