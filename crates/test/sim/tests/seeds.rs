@@ -1,8 +1,9 @@
-//! The seeds that every test run plays.
+//! The seeds that every test run plays. `./test --release` plays more of them.
 //!
 //! A failing seed becomes a named test below, with what it showed.
 
 use sim::{Scenario, SimPlan, run};
+use testkit::is_long_run;
 
 /// The seeds are split across tests, so that they use two cores and `./test` can run only the
 /// first.
@@ -22,12 +23,12 @@ fn seeds_1_to_25() {
 
 #[test]
 fn seeds_26_to_150() {
-    run_seed(26..151);
+    run_seed(26..if is_long_run() { 151 } else { 76 });
 }
 
 #[test]
 fn seeds_151_to_300() {
-    run_seed(151..301);
+    run_seed(151..if is_long_run() { 301 } else { 161 });
 }
 
 #[test]
@@ -44,7 +45,7 @@ fn maintenance_survives_the_loss_of_its_leader_after_each_entry() {
         let plan = SimPlan { kind: Scenario::Maintenance, ..SimPlan::new(seed) };
         let entries = run(SimPlan { leader_lost_at: Some(u64::MAX), ..plan }).entries;
         assert!(entries > 50, "nothing happened");
-        for entry in 7..entries {
+        for entry in (7..entries).step_by(if is_long_run() { 1 } else { 5 }) {
             let outcome = run(SimPlan { leader_lost_at: Some(entry), ..plan });
             assert_eq!(outcome.violation, None, "seed {seed}, entry {entry}\n{}", outcome.state);
         }
