@@ -9,6 +9,8 @@ use serde_json::Value;
 use types::SecretOrConfigKind::{Config, Secret};
 use types::{Caller, Fault, Permission, ServiceSpec};
 
+use crate::routes::cluster::imports;
+
 pub(crate) async fn check(
     cluster: &ClusterApi,
     caller: Caller,
@@ -76,7 +78,14 @@ async fn store_service(step: &ClusterRequest, mut spec: ServiceSpec) -> Result<(
     }
 
     match step.view.service_by_name(&spec.name).filter(|old| old.spec.stack() == spec.stack()) {
-        Some(old) => step.update_service(old.id, old.meta.spec_version, spec).await,
-        None => step.create_service(spec).await.map(drop),
+        Some(old) => {
+            let phase = imports::phase_of(&step.view, &old.spec);
+            swarm_import::keep_import_settings(&old.spec, &mut spec, phase)?;
+            step.update_service(old.id, old.meta.spec_version, spec).await
+        }
+        None => {
+            imports::check_create(&step.view, &spec)?;
+            step.create_service(spec).await.map(drop)
+        }
     }
 }

@@ -2,6 +2,7 @@
 //! hangs delays no other.
 
 pub(crate) mod drift;
+mod images;
 pub(crate) mod secrets;
 mod worker;
 

@@ -59,7 +59,9 @@ fn rule(route: &Route) -> Option<Rule> {
         "/services" | "/services/create" | "/tasks" | "/networks" | "/networks/"
         | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
         | "/shoal/web" => Rule::InHandler,
-        "/shoal/web/logs" | "/shoal/overview" | "/shoal/overview/tasks" => Rule::InHandler,
+        "/shoal/web/logs" | "/shoal/overview" | "/shoal/overview/tasks" | "/shoal/progress" => {
+            Rule::InHandler
+        }
         "/shoal/problems" | "/shoal/stacks" | "/shoal/web/{}/renew" | "/containers/json" => {
             Rule::InHandler
         }
@@ -78,6 +80,7 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/services/{}/logs"
         | "/services/{}/update"
         | "/shoal/services/{}/history"
+        | "/shoal/services/{}/progress"
         | "/shoal/services/{}/rollback"
         | "/shoal/services/{}/promote"
         | "/shoal/services/{}/run"
@@ -99,6 +102,7 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/shoal/stacks/{}/follow"
         | "/shoal/stacks/{}/unfollow"
         | "/shoal/stacks/{}/sync"
+        | "/shoal/stacks/{}/check"
         | "/shoal/stacks/{}/begin"
         | "/shoal/stacks/{}/finish" => Rule::Stack,
         _ => return None,
@@ -290,7 +294,8 @@ mod tests {
         view GET /shoal/logs /shoal/explain/service/{} /shoal/explain/task/{} /shoal/explain/any/{}
         view GET /networks /networks/ /networks/{} /secrets /secrets/{} /configs /configs/{}
         view GET /containers/{}/logs /containers/{}/stats /shoal/web/logs
-        view GET /shoal/problems /shoal/stacks
+        view GET /shoal/problems /shoal/stacks /shoal/progress /shoal/services/{}/progress
+        view POST /shoal/stacks/{}/check
         view GET /shoal/overview /shoal/overview/tasks
         all GET /events /shoal/usage /shoal/volumes
         all GET /shoal/web/stats /shoal/explain/node/{} /shoal/nodes/{}/paths

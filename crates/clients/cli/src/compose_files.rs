@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use compose::{DeployTarget, Environment, LoadOptions, Project, path};
 
@@ -149,6 +150,9 @@ pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
         false => std::fs::File::open(path).and_then(|mut file| read(&mut file)),
     };
     match result {
+        Ok(_) if is_git_checkout() && base::lfs::is_pointer(&bytes) => {
+            Err(base::lfs::POINTER_PROBLEM.to_owned())
+        }
         Ok(..=FILE_BYTES_MAX) => crate::decryption::decrypt(path, bytes).map(Some),
         Ok(_) => Err(format!("it is larger than {FILE_BYTES_MAX} bytes")),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
@@ -159,3 +163,14 @@ pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
 }
 
 const FILE_BYTES_MAX: usize = 8 << 20;
+
+static IS_GIT_CHECKOUT: AtomicBool = AtomicBool::new(false);
+
+/// Records that the leader has checked the files out, which it does without Git LFS.
+pub(crate) fn mark_as_git_checkout() {
+    IS_GIT_CHECKOUT.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn is_git_checkout() -> bool {
+    IS_GIT_CHECKOUT.load(Ordering::Relaxed)
+}

@@ -16,11 +16,11 @@ mod error;
 mod examples;
 mod flags;
 mod output;
+mod polling;
 mod records;
 pub mod reference;
 mod service_progress;
 mod supplied_inputs;
-mod trial_progress;
 mod wait;
 
 use std::ffi::OsString;

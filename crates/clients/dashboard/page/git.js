@@ -10,7 +10,10 @@ const TONES = { synced: '', syncing: 'warn', paused: 'warn', failed: 'bad' };
 const commit = (id) => id && h('code', { title: id }, id.slice(0, 12));
 
 /** @param {GitStatus} git */
-const state = ({ State, Drift }) => (State === 'synced' && Object.keys(Drift).length ? tag('drifted', 'warn') : tag(State, TONES[State]));
+function state({ State, Drift, Waiting }) {
+  if (State === 'synced' && Waiting?.length) return tag('waiting', 'warn');
+  return State === 'synced' && Object.keys(Drift).length ? tag('drifted', 'warn') : tag(State, TONES[State]);
+}
 
 /** @param {GitStatus} git */
 export const gitSummary = (git) => ['Git ', commit(git.Commit), ' ', state(git)];
@@ -22,5 +25,6 @@ export const syncButton = (stack) =>
 /** @type {(stack: string, git: GitStatus) => VNode} */
 export const gitPanel = (stack, git) => panel('Git', command(['stack', 'status', stack]), warning(git.Error), pairs([
   ['State', state(git)], ['Repository', git.Settings.Url], ['Commit', commit(git.Commit) || 'none yet'], ['Rejected commit', commit(git.RejectedCommit)],
+  ['Waiting', git.Waiting?.join('\n')],
   ['Drift', Object.entries(git.Drift).map(([service, how]) => `${service} was ${how}`).join('\n') || 'none'],
 ]));

@@ -9,7 +9,7 @@ interface Service extends Named {
   Stack: string; Image: string; Mode: string; Update: string;
   Replicas: number | null; Running: number; Desired: number; Completed: number | null;
   Stopped: boolean; HasPrevious: boolean; TemplateChanged: boolean; HasFailedRun: boolean; HasProblem?: boolean;
-  Phase?: string; AwaitsPromotion?: boolean; Asleep?: boolean; HasDelivery?: boolean;
+  Progress?: string; Phase?: string; AwaitsPromotion?: boolean; Asleep?: boolean; HasDelivery?: boolean;
   LastRun: number | null; NextRun: number | null;
   Reasons: Reason[]; Ports: number[]; Volumes: string[]; Files: string[];
 }
@@ -38,7 +38,7 @@ interface VolumeDetails {
 interface Stack { Name: string; Version: number; HasSource: boolean; Expires: string; RemovesVolumes: boolean; Git?: GitStatus }
 interface GitStatus {
   Settings: { Url: string }; State: 'syncing' | 'synced' | 'failed' | 'paused';
-  Commit: string; RejectedCommit: string; Error: string; Drift: Record<string, string>;
+  Commit: string; RejectedCommit: string; Error: string; Drift: Record<string, string>; Waiting?: string[];
 }
 interface StackFiles {
   Version: number; DeployedBy: string; IsFinished: boolean; IsModified: boolean;

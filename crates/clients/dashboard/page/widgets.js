@@ -101,16 +101,19 @@ export function school({ Running, Desired, Completed, Reasons, LastRun, NextRun 
 }
 
 /** @param {Service} service */
-export function serviceState({ Stopped, Reasons, Update, Running, Desired, Completed, HasProblem, Phase, Asleep }) {
+export function serviceState({ Stopped, Reasons, Update, Running, Desired, Completed, HasProblem, Phase, Asleep, Progress }) {
   if (Stopped) return tag('stopped', 'idle');
   if (Asleep) return tag('asleep', 'idle');
   if (Reasons.some((reason) => reason.Code === 'task-failing')) return tag('failing', 'bad');
   if (Update.endsWith('paused')) return tag('paused', 'bad');
+  if (Progress === 'failed') return tag('failed', 'bad');
+  if (Progress === 'awaiting-promotion') return tag('awaiting promotion', 'warn');
   if (Phase) return tag(Phase, 'warn');
   if (Reasons.length) return tag(Running < Desired ? 'waiting' : 'impaired', 'warn');
   if (Update === 'updating') return tag('updating', 'warn');
   if (Update === 'rollback_started') return tag('rolling back', 'warn');
   if (Completed !== null) return HasProblem ? tag('failed', 'bad') : tag('job', 'idle');
+  if (Progress === 'blocked') return tag('waiting', 'warn');
   if (Running < Desired) return tag('starting', 'warn');
   if (HasProblem) return tag('impaired', 'warn');
   return Desired ? tag('running') : tag('no tasks', 'idle');

@@ -9,6 +9,7 @@ mod history;
 mod network;
 mod records;
 mod recovery;
+mod rollout;
 mod snapshot;
 mod stacks;
 
@@ -231,6 +232,7 @@ fn service_change_to_wire(change: &Change) -> Form {
             expect: *expect,
             step: Some(step.into()),
         }),
+        Change::SetRollout(it) => Form::SetRollout(rollout::to_wire(it).into()),
         Change::SetScale { id, expect, scale } => Form::SetScale(form::SetScale {
             id: id_bytes(id.0),
             expect: *expect,
@@ -424,6 +426,7 @@ fn service_change_from_wire(form: Form) -> Result<Change, Fault> {
             expect: f.expect,
             step: needed(f.step, "step")?,
         },
+        Form::SetRollout(f) => Change::SetRollout(Box::new(rollout::from_wire(*f)?)),
         Form::SetScale(f) => Change::SetScale {
             id: identity(&f.id, "id")?,
             expect: f.expect,

@@ -210,6 +210,7 @@ impl<'a> Deployer<'a> {
             let mut granted = self.view.tokens().filter_map(|token| token.role.stacks.as_ref());
             granted.any(|stacks| covers(stacks, other))
                 || self.view.services_of_stack(other).next().is_some()
+                || kind == "volume" && self.view.has_left_volumes(other)
         };
         let mut prefixes = name.match_indices('_').map(|(at, _)| &name[..at]);
         match prefixes.find(|it| it.len() > stack.len() && !covers(self.stacks, it) && is_known(it))
@@ -313,9 +314,11 @@ impl<'a> Deployer<'a> {
         let others = self.view.services().filter(|service| !self.owns(&service.spec.labels));
         let specs = others.flat_map(|service| {
             let is_updating = service.update.as_ref().is_some_and(|it| it.state.is_in_progress());
-            service.previous.iter().filter(move |_| is_updating).chain([&service.spec])
+            let earlier =
+                service.previous.clone().into_iter().chain(self.view.baseline_spec(service));
+            earlier.filter(move |_| is_updating).chain([service.spec.clone()])
         });
-        let names = specs.flat_map(|spec| routes(spec)).map(|route| route.host);
+        let names = specs.flat_map(|spec| routes(&spec)).map(|route| route.host);
         names.chain(self.view.web_settings().api_name).collect()
     }
 

@@ -5,6 +5,7 @@
 
 pub mod chain;
 pub mod id;
+pub mod lfs;
 pub mod path;
 pub mod percent;
 pub mod text;

@@ -13,7 +13,7 @@ use state::{ChangeAuthor, SetAsideReasons, Snapshot};
 use types::web::FailedRequests;
 use types::{
     BadPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol, PortSpec,
-    PublishMode, Service, ServiceId, ServiceReason, Task, limits,
+    PublishMode, Service, ServiceId, ServiceReason, Task,
 };
 
 use crate::network_check::{affects, describe_problem, is_down, members};
@@ -116,13 +116,7 @@ impl<'a> ReachabilityProblems<'a> {
     }
 
     fn silent_port(&self, service: &Service) -> Option<ServiceReason> {
-        // An older node reports that a port is silent, but not when that ends.
-        let is_current = |task: &Task| {
-            let node = self.view.node_of(task).filter(|node| !node.is_lost());
-            node.is_some_and(|node| node.description.format_level >= limits::MONITORING_LEVEL)
-        };
-        let silent =
-            || self.active(service).filter(|it| it.status.is_not_listening() && is_current(it));
+        let silent = || self.active(service).filter(|task| self.view.is_silent(task));
         let message = format!(
             "a task {}: check the route's port, and that the process listens on 0.0.0.0",
             silent().next()?.status.message.as_deref()?
@@ -138,6 +132,7 @@ impl<'a> ReachabilityProblems<'a> {
         let reports = self.failed.get(&service.id)?;
         let total = reports.values().copied().reduce(FailedRequests::merge);
         let outcome = match total.filter(FailedRequests::is_persistent)?.status {
+            Some(..500) => "get responses that break off".to_owned(),
             Some(status) => format!("keep failing with status {status}"),
             None => "get no response before their clients give up".to_owned(),
         };

@@ -79,9 +79,9 @@ pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -
 
     hold::command::decide_commands(&mut decision);
     let kept = scaling::decide_slots(&mut decision, &slots);
-    // The replicas that made way for a command have to return before the update can be judged.
+    // Replicas that slept or made way for a command have to return before an update can be judged.
     let is_returning = decision.yields_to_command
-        || service.delivery.was_ever_held() && kept.is_empty() && !decision.create.is_empty();
+        || kept.is_empty() && (!decision.create.is_empty() || decision.waits_for.is_some());
     for slot in &kept {
         restart::decide_slot(&mut decision, slot);
     }

@@ -78,8 +78,7 @@ fn tasks<'a>(view: &'a Snapshot, service: &'a Service) -> impl Iterator<Item = &
 }
 
 fn running(view: &Snapshot, service: &Service) -> u64 {
-    let runs = |task: &&Task| task.is_active() && task.status.state == TaskState::Running;
-    tasks(view, service).filter(runs).count() as u64
+    tasks(view, service).filter(|task| view.is_ready(task)).count() as u64
 }
 
 /// A container counts even if it has exited since, or isn't healthy yet.

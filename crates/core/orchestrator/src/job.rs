@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use base::Timestamp;
 use types::{
-    JobRun, Revision, ServiceMode, ServiceReason, SlotKey, Task, TaskState, labels, limits,
+    ContainerSpec, ImageName, JobRun, Revision, ServiceMode, ServiceReason, SlotKey, Task,
+    TaskState, labels, limits,
 };
 
 use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
@@ -109,13 +110,12 @@ fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bo
     true
 }
 
-/// A stack's job may replace a removed one that is still exiting. Such a task only shows its stack,
-/// and the job's dependants may not exist yet, so this covers every service that predates the job.
+/// A job may replace a removed one that is still exiting. Such a task doesn't show its service's
+/// name, so this covers all removed services of the job's stack, or else those with its repository.
 /// Lost nodes are skipped, because an unrelated task there would block the job for a day.
 fn waits_for_removed_tasks(decision: &mut ServiceDecision<'_>) -> bool {
     let view = decision.view;
     let job = decision.service;
-    let Some(stack) = job.spec.stack() else { return false };
     if view.format_level() < limits::DELIVERY_LEVEL
         || job.spec.is_scheduled()
         || job.spec.is_one_off()
@@ -123,9 +123,14 @@ fn waits_for_removed_tasks(decision: &mut ServiceDecision<'_>) -> bool {
         return false;
     }
 
+    let repository =
+        |image: &str| ImageName::parse(image).ok().map(|name| (name.registry, name.path));
+    let is_related = |container: &ContainerSpec| match job.spec.stack() {
+        Some(stack) => container.labels.get(labels::STACK).is_some_and(|it| it == stack),
+        None => repository(&container.image) == repository(&job.spec.task.container.image),
+    };
     let removed = view.revisions().filter(|revision| {
-        view.service(revision.service).is_none()
-            && revision.spec.container.labels.get(labels::STACK).is_some_and(|it| it == stack)
+        view.service(revision.service).is_none() && is_related(&revision.spec.container)
     });
     let exiting = removed.flat_map(|it| view.tasks_of_service(it.service)).find(|task| {
         task.holds_resources()

@@ -84,7 +84,21 @@ impl Decider for Orchestrator {
     fn decide(ctx: &mut DecisionContext<'_>, key: ServiceId) -> Plan {
         match ctx.view.service(key).cloned() {
             None => reap::decide_removed_service(ctx.view, key),
-            Some(service) => decision::decide_service(ctx, &service),
+            Some(service) => {
+                let plan = decision::decide_service(ctx, &service);
+                with_transitions(ctx, plan)
+            }
         }
     }
+}
+
+/// Turns the steps of holds, and rollbacks, into the transitions that they lead to.
+fn with_transitions(ctx: &DecisionContext<'_>, mut plan: Plan) -> Plan {
+    for change_set in std::mem::take(&mut plan.change_sets) {
+        match rollout::decide(ctx.view, ctx.now, "", change_set) {
+            Ok(decided) => plan.change_sets.push(decided.change_set),
+            Err(error) => plan.note("step-rejected", None, error.to_string()),
+        }
+    }
+    plan
 }

@@ -110,7 +110,8 @@ fn has_failed_before(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> boo
     let deadline = decision.service.spec.update_deadline();
     let is_late = |task: &Task| {
         let due = deadline.map(|limit| task.meta.created + limit);
-        task.status.state < TaskState::Running && due.is_some_and(|due| due <= decision.now)
+        (task.status.state < TaskState::Running || decision.view.awaits_port(task))
+            && due.is_some_and(|due| due <= decision.now)
     };
     let mut created = slot.tasks.iter().filter(|task| decision.belongs_to_update(task));
     created.any(|task| task.status.has_failed() || is_late(task))
@@ -132,7 +133,7 @@ fn is_being_replaced(
         return false;
     };
     let state = current.status.state;
-    if state == TaskState::Running {
+    if slot.is_running() {
         // Its status is out of date, and its own replacement is still to come.
         if crate::lost_nodes::is_on_lost_node(decision, current) {
             return matches!(slot.key, types::SlotKey::Replica(_));

@@ -33,10 +33,12 @@ fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<S
         let error = task.status.error.as_deref().unwrap_or("the task exited");
         format!(": {error}")
     });
-    let verb = if exhausted(decision, slot) {
-        "exited and will not be restarted"
-    } else {
-        "keeps exiting"
+    let is_rejected = last.is_some_and(|task| task.status.state == TaskState::Rejected);
+    let verb = match (is_rejected, exhausted(decision, slot)) {
+        (true, true) => "cannot start and will not be tried again",
+        (true, false) => "cannot start",
+        (false, true) => "exited and will not be restarted",
+        (false, false) => "keeps exiting",
     };
     Some(ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),

@@ -8,7 +8,7 @@ use types::{RestartCondition, RestartHistory, RestartPolicy, SlotKey, Task, Task
 
 use crate::decision::ServiceDecision;
 use crate::scaling::is_displaced;
-use crate::slots::{SlotView, steady_from};
+use crate::slots::SlotView;
 use crate::update;
 use crate::{fence, lost_nodes, secret_drivers, single_writer, volumes};
 
@@ -79,7 +79,7 @@ fn decide_surplus(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
         }
     });
     let serving = serving.map(|task| task.id);
-    if let Some(due) = steady_from(current).filter(|_| serving.is_some()) {
+    if let Some(due) = slot.steady_from(current).filter(|_| serving.is_some()) {
         decision.plan.wake(due);
     }
     for task in slot.surplus().filter(|task| Some(task.id) != serving) {

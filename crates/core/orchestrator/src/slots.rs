@@ -15,6 +15,7 @@ pub(crate) const STEADY_TIME: Millis = Millis::from_secs(1);
 pub(crate) struct SlotView<'a> {
     pub key: SlotKey,
     pub tasks: Vec<&'a Arc<Task>>,
+    view: &'a Snapshot,
 }
 
 impl<'a> SlotView<'a> {
@@ -36,10 +37,11 @@ impl<'a> SlotView<'a> {
     /// The older task that keeps serving until the current one runs: after a start-first
     /// replacement, or possibly on an unreachable node.
     pub(crate) fn serving(&self, now: Timestamp) -> Option<&'a Arc<Task>> {
-        if self.current().is_none_or(|task| steady_from(task).is_some_and(|from| from <= now)) {
+        if self.current().is_none_or(|task| self.steady_from(task).is_some_and(|from| from <= now))
+        {
             return None;
         }
-        let running = self.surplus().find(|task| task.status.state == TaskState::Running);
+        let running = self.surplus().find(|task| self.has_started(task));
         // The oldest has had the most time to start.
         running.or_else(|| self.surplus().filter(|task| may_run(task)).last())
     }
@@ -61,13 +63,32 @@ impl<'a> SlotView<'a> {
 
     /// The current task's container runs.
     pub(crate) fn is_running(&self) -> bool {
-        self.current().is_some_and(|task| task.status.state == TaskState::Running)
+        self.current().is_some_and(|task| self.has_started(task))
     }
-}
 
-/// When a task has run long enough to take over from another. Broken tasks often exit immediately.
-pub(crate) fn steady_from(task: &Task) -> Option<Timestamp> {
-    (task.status.state == TaskState::Running).then(|| task.status.at + STEADY_TIME)
+    /// The current task, if it has to listen before it counts as running.
+    pub(crate) fn silent(&self) -> Option<&'a Arc<Task>> {
+        self.current().filter(|task| self.view.awaits_port(task))
+    }
+
+    /// When a task has run long enough to take over from another. Broken ones often exit at once.
+    pub(crate) fn steady_from(&self, task: &Task) -> Option<Timestamp> {
+        self.has_started(task).then(|| task.status.at + STEADY_TIME)
+    }
+
+    fn has_started(&self, task: &Task) -> bool {
+        task.status.state == TaskState::Running
+            && !self.view.awaits_port(task)
+            && !self.is_withdrawn_and_silent(task)
+    }
+
+    /// A rollback ends the wait for the port, but the task must still not displace one that works.
+    fn is_withdrawn_and_silent(&self, task: &Task) -> bool {
+        let listens = |it: &Arc<Task>| self.view.is_ready(it) && !self.view.is_silent(it);
+        self.view.is_silent(task)
+            && self.view.service(task.service).is_some_and(|it| it.revision != task.revision)
+            && self.surplus().any(listens)
+    }
 }
 
 /// `true` if the node has the task, since it may be further along than its last report.
@@ -88,7 +109,8 @@ pub(crate) fn slots_of<'a>(
         view.tasks_of_service(service.id).filter(|task| is_in_set(task) && !is_command(task))
     {
         if let Some(key) = task.slot_key() {
-            let slot = slots.entry(key).or_insert_with(|| SlotView { key, tasks: Vec::new() });
+            let slot =
+                slots.entry(key).or_insert_with(|| SlotView { key, tasks: Vec::new(), view });
             slot.tasks.push(task);
         }
     }

@@ -123,7 +123,7 @@ fn a_task_that_fails_in_its_preparation_is_replaced_when_its_delay_is_over() {
          tally web.1 attempts=1 resume=12:00:04
          task web.1 @a failed desired=shutdown age=6s
          task web.1 @a rejected desired=ready age=5s";
-    let keeps_ending = "reason web task-failing x1 task web.1 keeps exiting: the task exited";
+    let keeps_ending = "reason web task-failing x1 task web.1 cannot start: the task exited";
     check(base, &format!("{keeps_ending}\nwake 12:00:04"));
     check(
         &base.replace("12:00:04", "12:00:00"),
@@ -312,8 +312,8 @@ fn an_update_pauses_when_its_task_fails() {
          task web.1 @a rejected
          task web.2 @a running rev=old",
         "update web paused update paused due to failure or early termination of task \
-         web.1\n         reason web task-failing x1 task web.1 exited and will not be restarted: \
-         the task exited",
+         web.1\n         reason web task-failing x1 task web.1 cannot start and will not be tried \
+         again: the task exited",
     );
 }
 

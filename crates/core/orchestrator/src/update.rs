@@ -7,8 +7,8 @@
 use base::Timestamp;
 use state::RollbackTarget;
 use types::{
-    ConditionCode, FailureAction, FileReference, RestartCondition, Revision, SlotKey, Task,
-    TaskState, UpdateCause, UpdateConfig, UpdateDetail, UpdateState, UpdateStatus,
+    ConditionCode, FailureAction, RestartCondition, SlotKey, Task, TaskState, UpdateCause,
+    UpdateConfig, UpdateDetail, UpdateOrder, UpdateState, UpdateStatus,
 };
 
 use crate::decision::{KeptSlots, ServiceDecision};
@@ -31,7 +31,8 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
     let dirty: Vec<&&SlotView<'_>> =
         kept.iter().filter(|slot| is_outdated(decision, slot)).collect();
     let known = known.filter(|status| status.state.is_in_progress());
-    if dirty.is_empty() && known.is_none() {
+    // A paused update that is resumed may have nothing left to replace, but must still be judged.
+    if dirty.is_empty() && known.is_none() && kept.iter().all(|slot| slot.silent().is_none()) {
         return;
     }
     let status = known.unwrap_or_else(|| {
@@ -120,10 +121,10 @@ fn decide_completion(
 ) {
     let monitor = config.monitor.as_millis();
     let mut running = 0;
-    for task in kept.iter().filter_map(|slot| slot.current()) {
+    for task in kept.iter().filter(|slot| slot.is_running()).filter_map(|slot| slot.current()) {
         let watched = task.status.at + monitor;
         let is_new = task.meta.created >= status.started;
-        if task.status.state != TaskState::Running || lost_nodes::is_on_lost_node(decision, task) {
+        if lost_nodes::is_on_lost_node(decision, task) {
             continue;
         }
         if is_new && watched > decision.now {
@@ -176,6 +177,17 @@ fn find_failures(
     let number = decision.revision.number;
     let mut found = Vec::new();
     for slot in kept {
+        if let Some(task) = slot.silent().filter(|task| is_up_to_date(decision, task))
+            && let Some(due) = deadline.map(|limit| task.meta.created.max(started) + limit)
+        {
+            if due <= decision.now {
+                let text = why_not_running(decision, slot, task);
+                found.push(UpdateFailure { text, missed_deadline: true });
+                continue;
+            }
+            decision.plan.wake(due);
+        }
+
         let created =
             slot.tasks.iter().filter(|t| t.revision == number && t.meta.created >= started);
         let mut full_disks = 0;
@@ -219,6 +231,11 @@ pub(crate) fn why_not_running(
     task: &Task,
 ) -> String {
     let slot = format!("{}.{}", decision.service.spec.name, slot_text(decision, slot));
+    if let Some(message) = task.status.message.as_deref().filter(|_| task.status.is_not_listening())
+    {
+        return format!("task {slot} {message}, or before the update's deadline");
+    }
+
     let waits_for = decision.service.reasons.iter().find(|reason| reason.decider != "orchestrator");
     let cause = match (&task.status.error, waits_for) {
         (Some(error), _) => format!(": {error}"),
@@ -246,7 +263,8 @@ fn fail(
         UpdateStatus::new(state, started, UpdateCause::TasksFailed, message)
     };
 
-    if config.failure_action == FailureAction::Rollback && !rolls_back {
+    let has_fallback = config.order == UpdateOrder::StartFirst && is_baseline_asleep(decision);
+    if (config.failure_action == FailureAction::Rollback || has_fallback) && !rolls_back {
         match decision.view.resolve_rollback(decision.service, RollbackTarget::BeforeFailure) {
             Ok(_) => {
                 let message = format!("update rolled back{reason}");
@@ -266,6 +284,16 @@ fn fail(
     decision.set_update(Some(failed(state, status.started, format!("{what} paused{reason}"))));
 }
 
+/// A start-first update that pauses leaves the old tasks serving, but a sleeping service had none.
+fn is_baseline_asleep(decision: &ServiceDecision<'_>) -> bool {
+    let service = decision.service;
+    let mut tasks = decision.view.tasks_of_service(service.id);
+    service.spec.sleep_after().is_some()
+        && service.baseline().is_some_and(|baseline| {
+            !tasks.any(|task| task.is_active() && task.revision <= baseline.revision)
+        })
+}
+
 /// `true` if the slot's task differs from the service's template in a way that matters.
 fn is_outdated(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
     slot.current().is_some_and(|task| !is_up_to_date(decision, task))
@@ -279,57 +307,5 @@ pub(crate) fn older_task_is_current(decision: &ServiceDecision<'_>, slot: &SlotV
 
 /// `true` if the task matches the service's current spec.
 pub(crate) fn is_up_to_date(decision: &ServiceDecision<'_>, task: &Task) -> bool {
-    if task.revision == decision.revision.number {
-        return true;
-    }
-    let node = decision.view.node_of(task).map(|node| &**node);
-    let Some(old) = decision.view.revision(task.service, task.revision) else { return false };
-    let new = decision.revision;
-    let mut files = old.spec.container.sorted_files().zip(new.spec.container.sorted_files());
-    if !files.all(|(had, wanted)| has_content(decision, task, had, wanted)) {
-        return false;
-    }
-    match with_file_ids_of(old, new) {
-        Some(old) => old.satisfies(new, node),
-        None => old.satisfies(new, node),
-    }
-}
-
-/// `true` if the file that the task was given has the wanted content. New content creates a
-/// revision with the same template.
-fn has_content(
-    decision: &ServiceDecision<'_>,
-    task: &Task,
-    had: &FileReference,
-    wanted: &FileReference,
-) -> bool {
-    let view = decision.view;
-    let Some(content) = view.content(wanted.id).filter(|_| !wanted.in_place) else {
-        return had.id == wanted.id;
-    };
-    view.content_at(had.id, task.revision).is_some_and(|given| {
-        // A task that started after the content was replaced may have received the new one.
-        let was_replaced =
-            view.content(had.id).is_none_or(|now| now.revision() != given.revision());
-        let started = task.status.ran_since;
-        let is_certain =
-            !was_replaced || started > Timestamp::ZERO && started <= given.meta.updated;
-        is_certain && given.id == content.id && given.has_same_content(content)
-    })
-}
-
-/// Returns `old` with the IDs by which `new` refers to its files, or `None` if they are the same.
-/// An old content has an ID of its own.
-fn with_file_ids_of(old: &Revision, new: &Revision) -> Option<Revision> {
-    let wanted = || new.spec.container.sorted_files().map(|file| file.id);
-    if old.spec.container.sorted_files().map(|file| file.id).eq(wanted()) {
-        return None;
-    }
-    let mut old = old.clone();
-    let container = &mut std::sync::Arc::make_mut(&mut old.spec).container;
-    container.sort_files();
-    for (file, id) in container.secrets.iter_mut().chain(&mut container.configs).zip(wanted()) {
-        file.id = id;
-    }
-    Some(old)
+    rollout::is_up_to_date(decision.view, task, decision.revision)
 }

@@ -2,22 +2,12 @@
 
 use base::{Millis, Timestamp};
 use types::Service;
-use types::delivery::{SCALE, Verdict};
+use types::delivery::SCALE;
 
 use crate::{Problem, ProblemKind, Subject};
 
 /// A shorter peak is over before anyone could react.
 const OVERLOAD_PATIENCE: Millis = Millis::from_secs(600);
-
-/// The verdict that has paused or rolled back the service's last update, if that was held.
-#[must_use]
-pub fn hold_failure(service: &Service) -> Option<&Verdict> {
-    let update = service.update.as_ref()?;
-    let decision = service.delivery.decisions.last()?;
-    let has_failed = update.state.is_paused() || update.is_automatic_rollback();
-    let is_cause = decision.verdict.cause.is_failure() && decision.at >= update.started;
-    (has_failed && is_cause).then_some(&decision.verdict)
-}
 
 /// Says how to continue a held update that has paused.
 #[must_use]

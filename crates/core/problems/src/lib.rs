@@ -30,7 +30,7 @@ use state::{Snapshot, StoredObject};
 use types::floating_ip::FloatingOutage;
 use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
 
-pub use delivery::{hold_failure, paused_hold_hint};
+pub use delivery::paused_hold_hint;
 pub use notify::ProblemTimeline;
 pub use stacks::{expiry_obstacle, runs_pre_deploy};
 

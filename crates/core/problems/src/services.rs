@@ -5,13 +5,10 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use state::{Snapshot, task_counts};
-use types::{NodeId, RestartCondition, Service, SlotKey, Task, TaskState, limits};
+use types::{NodeId, RestartCondition, Service, SlotKey, Task, TaskState};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
-/// This many short runs in a row are a crash loop, until a task has run for [`STABLE_RUN`].
-const CRASH_LOOP_RESTARTS: u32 = 3;
-const STABLE_RUN: Millis = Millis::from_secs(60);
 /// A rolling update always lacks the tasks that it is replacing. Each gets this long to start.
 const REPLACEMENT_ALLOWANCE: Millis = Millis::from_secs(60);
 /// The service works again after a rollback, so it stops being a problem eventually.
@@ -36,7 +33,7 @@ pub(crate) fn find(
     service: &Service,
     now: Timestamp,
 ) -> Vec<Problem> {
-    if service.spec.is_stopped() || service.is_asleep() {
+    if service.spec.is_stopped() {
         return Vec::new();
     }
     let mut slots = Slots::new();
@@ -48,6 +45,9 @@ pub(crate) fn find(
     }
     slots.values_mut().for_each(|tasks| tasks.sort_by_key(|task| task.meta.spec_version));
     let check = ServiceCheck { view, service, name: &service.spec.name, slots, now };
+    if service.is_asleep() {
+        return Vec::from_iter(check.update());
+    }
     if service.spec.mode.is_job() {
         let overdue = || crate::schedules::overdue_job(view, service, now);
         return Vec::from_iter(check.failed_job().or_else(overdue));
@@ -94,8 +94,10 @@ impl ServiceCheck<'_> {
         let is_recent = self.now.since(update.started) < ROLLBACK_NOTICE;
         (update.is_automatic_rollback() && is_recent).then(|| {
             let message = format!("the last update of service {name} failed and was rolled back");
-            if let Some(verdict) = crate::hold_failure(self.service) {
-                let message = format!("{message}: {verdict}");
+            if rollout::hold_failure(self.service).is_some() {
+                let summary = update.detail().summary;
+                let reason = summary.strip_prefix("update rolled back: ").unwrap_or(&summary);
+                let message = format!("{message}: {reason}");
                 return self.problem(ProblemKind::UpdateRolledBack, message, self.explain());
             }
 
@@ -105,20 +107,9 @@ impl ServiceCheck<'_> {
     }
 
     fn crash_loop(&self) -> Option<Problem> {
-        let is_looping = |task: &&Arc<Task>| {
-            let history =
-                task.slot_key().and_then(|key| self.view.restart_history(task.service, key));
-            let is_stable = task.status.state == TaskState::Running
-                && self.now.since(task.status.at) >= STABLE_RUN;
-            !is_stable
-                && history.is_some_and(|history| {
-                    history.attempts >= CRASH_LOOP_RESTARTS && history.revision == task.revision
-                })
-        };
-        let task = self.current_tasks().find(is_looping)?;
-        let tasks = self.slots.get(&task.slot_key()?)?;
-        let ended = tasks.iter().rfind(|task| task.status.state.is_terminal());
-        let message = format!("service {} keeps failing{}", self.name, cause_of(ended.copied()));
+        let task = rollout::crash_loop(self.view, self.service, Timestamp::ZERO, self.now)?;
+        let cause = cause_of(rollout::last_exit(self.view, task));
+        let message = format!("service {} keeps failing{cause}", self.name);
         Some(self.problem(ProblemKind::CrashLoop, message, self.explain()).about(AVAILABILITY))
     }
 
@@ -151,6 +142,8 @@ impl ServiceCheck<'_> {
             && self.now.since(task.meta.created) < REPLACEMENT_ALLOWANCE;
         state == TaskState::Complete && restart != RestartCondition::Any
             || state < TaskState::Running && is_updating && is_new
+            // The silent port is a problem of its own.
+            || self.view.awaits_port(task)
     }
 
     /// The node that is down and that took a missing task, or its volume, with it.
@@ -171,13 +164,7 @@ impl ServiceCheck<'_> {
     }
 
     fn silent_port(&self) -> Option<Problem> {
-        // An older node reports that a port is silent, but not when that ends.
-        let is_current = |task: &Task| {
-            let node = self.view.node_of(task).filter(|node| !node.is_lost());
-            node.is_some_and(|node| node.description.format_level >= limits::MONITORING_LEVEL)
-        };
-        let task =
-            self.current_tasks().find(|it| it.status.is_not_listening() && is_current(it))?;
+        let task = self.current_tasks().find(|task| self.view.is_silent(task))?;
         let message = format!("service {} {}", self.name, task.status.message.as_deref()?);
         let hint = "check that the program listens on the target port, and not only on 127.0.0.1"
             .to_owned();
@@ -221,7 +208,7 @@ impl ServiceCheck<'_> {
 }
 
 /// Returns why a task ended, with a leading colon.
-fn cause_of(task: Option<&Arc<Task>>) -> String {
+fn cause_of(task: Option<&Task>) -> String {
     let status = task.map(|task| &task.status);
     let cause = status.and_then(|it| it.failed_health_check().or(it.error.as_deref()));
     cause.map(|cause| format!(": {cause}")).unwrap_or_default()

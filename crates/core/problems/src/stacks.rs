@@ -92,7 +92,8 @@ pub(crate) fn sync_failure(view: &Snapshot, follow: &GitFollow, now: Timestamp) 
         (format!("commit {rejected_commit:.12} was rejected"), "status")
     } else if !follow.error.is_empty() {
         ("its repository can't be fetched".to_owned(), "status")
-    } else if !follow.deploy.error.is_empty() {
+    } else if !follow.deploy.error.is_empty() || rollout::git::late_failure(view, follow).is_some()
+    {
         (format!("the deploy of commit {commit:.12} has failed"), "status")
     } else if is_stuck(view, follow, now) {
         (format!("the deploy of commit {commit:.12} is taking over 10 minutes"), "ps")

@@ -4,11 +4,11 @@
 //! handles the cluster, nodes and tasks; the submodules handle the rest.
 
 mod bind_sources;
+mod claims;
 mod connection;
 pub(crate) mod encryption;
-mod hold;
 mod hold_revisions;
-mod hold_start;
+mod level_5;
 pub(crate) mod network;
 mod plugins;
 mod recovery;
@@ -16,16 +16,18 @@ mod rollback;
 mod scale;
 mod secret_or_config;
 mod service;
+mod transition;
 
 use std::sync::Arc;
 
 use base::{IdGenerator, Timestamp};
 use types::{
-    Cluster, ClusterSpec, Node, NodeId, NodeSpec, ObjectMeta, ResourceClaims, ServiceId, Slot,
-    Task, TaskId, TaskState, TaskStatus, limits,
+    Cluster, ClusterSpec, Node, NodeId, NodeSpec, ObjectMeta, Service, ServiceId, Slot, Task,
+    TaskId, TaskState, TaskStatus, limits,
 };
 
 pub use self::rollback::RollbackTarget;
+use self::transition::{Decided, decided_services};
 use crate::change::{Change, ChangeSet};
 use crate::{ApplyError, Proposal, Snapshot, StateEvent};
 
@@ -43,6 +45,7 @@ pub struct EntryStamp {
 pub(crate) struct ChangeOrigin<'a> {
     pub caller: &'a str,
     pub deploy: &'a str,
+    pub decided: Decided<'a>,
 }
 
 impl Snapshot {
@@ -54,7 +57,8 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Vec<Result<(), ApplyError>> {
         let stamp = EntryStamp { index, time: proposal.time.max(self.time) };
-        let origin = ChangeOrigin { caller: &proposal.caller, deploy: &proposal.deploy };
+        let Proposal { caller, deploy, .. } = proposal;
+        let origin = ChangeOrigin { caller, deploy, ..ChangeOrigin::default() };
         let results = proposal
             .change_sets
             .iter()
@@ -82,6 +86,8 @@ impl Snapshot {
         change_set: &ChangeSet,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
+        let decided = decided_services(&change_set.changes);
+        let origin = ChangeOrigin { decided: Decided::Services(&decided), ..origin };
         let mut next = self.clone();
         let before = events.len();
         let applied = change_set.changes.iter().try_for_each(|change| {
@@ -510,42 +516,6 @@ impl Snapshot {
         }
     }
 
-    /// Picks the first free named resources on the node for a task.
-    fn claim_resources(
-        &self,
-        task: &Task,
-        node: NodeId,
-    ) -> Result<Option<Box<ResourceClaims>>, ApplyError> {
-        let revision = self.revisions.get(&(task.service, task.revision));
-        let Some(wanted) = revision.map(|r| &r.spec.resources.reservations.generic) else {
-            return Ok(None);
-        };
-        let named = self.nodes.get(&node).map(|node| &node.description.named);
-        let mut claims = ResourceClaims::new();
-        for (kind, count) in wanted {
-            let Some(names) = named.and_then(|named| named.get(kind)) else { continue };
-            let held = |name: &&String| {
-                let has = |other: &Arc<Task>| {
-                    let claims = other.claims.as_ref().and_then(|claims| claims.get(kind));
-                    other.holds_resources() && claims.is_some_and(|held| held.contains(name))
-                };
-                self.tasks_on_node(node).any(has)
-            };
-            let count = usize::try_from(*count).unwrap_or(usize::MAX);
-            let free: Vec<String> =
-                names.iter().filter(|name| !held(name)).take(count).cloned().collect();
-            if free.len() < count {
-                let what = format!("{count} {kind} of node {node}");
-                return Err(ApplyError::NotAllocatable {
-                    what,
-                    why: "some are reserved by other tasks",
-                });
-            }
-            claims.insert(kind.clone(), free);
-        }
-        Ok((!claims.is_empty()).then(|| Box::new(claims)))
-    }
-
     fn remove_task(
         &mut self,
         stamp: EntryStamp,
@@ -582,6 +552,10 @@ pub(crate) fn touch(meta: &mut ObjectMeta, stamp: EntryStamp) {
 
 pub(crate) fn missing(kind: &str, id: &impl std::fmt::Display) -> ApplyError {
     ApplyError::Missing { what: format!("{kind} {id}") }
+}
+
+fn out_of_date(service: &Service) -> ApplyError {
+    ApplyError::OutOfDate { what: format!("the update of service {}", service.spec.name) }
 }
 
 pub(crate) fn check_version(what: &str, found: Option<u64>, expect: u64) -> Result<(), ApplyError> {

@@ -14,7 +14,7 @@ use types::{
     SlotKey, Subnet, TaskId, TaskNetwork, TaskState, TaskStatus, UpdateStatus,
 };
 
-use crate::AlertChange;
+use crate::{AlertChange, Transition};
 
 /// One change. Task changes take lists, so that changing thousands of tasks stays compact.
 #[derive(Clone, Debug, PartialEq)]
@@ -106,7 +106,11 @@ pub enum Change {
         number: u64,
         status: UpdateStatus,
     },
-    /// Moves a held update on. From level 5 on.
+    /// Stores a rollout decision. It follows the change that has caused it, if any. From level 6
+    /// on.
+    SetRollout(Box<Transition>),
+    /// Moves a held update on. From level 6 on, the leader turns the steps that change its phase
+    /// into [`Self::SetRollout`].
     StepHold {
         id: ServiceId,
         /// The hold's index when the step was decided.
@@ -332,6 +336,7 @@ impl ChangeAuthor {
             | Change::DisconnectTask { .. } => self == Self::Allocator,
             Change::RollBack { .. }
             | Change::StepHold { .. }
+            | Change::SetRollout(_)
             | Change::SetRebalance { .. }
             | Change::RunJob(_) => matches!(self, Self::Api | Self::Orchestrator),
             Change::SetUpdateStatus { .. }

@@ -213,8 +213,10 @@ impl Snapshot {
             history.unversioned_deploy = Some(DeployMark { id: deploy.into(), time: stamp.time });
         }
         let surplus = history.versions.len().saturating_sub(limits::SERVICE_VERSIONS_MAX);
-        // The stable version of a hold stays, however many deploys follow it.
-        let stable = self.service(id).and_then(|service| service.stable()).map(|it| it.version);
+        // The version that a failure would return to stays, however many deploys follow it.
+        let stable = self.service(id).and_then(|service| {
+            service.stable().map(|it| it.version).or(service.baseline().map(|it| it.version))
+        });
         let first =
             usize::from(history.versions.first().is_some_and(|it| Some(it.number) == stable));
         history.versions.drain(first..first + surplus);

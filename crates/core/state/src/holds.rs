@@ -19,6 +19,7 @@ impl Snapshot {
     pub fn moves_hold(&self, change_set: &ChangeSet) -> bool {
         change_set.changes.iter().any(|change| match change {
             Change::StepHold { step, .. } => *step != HoldStep::Check,
+            Change::SetRollout(_) => true,
             Change::RollBack { id, .. } => {
                 self.service(*id).is_some_and(|service| service.delivery.was_ever_held())
             }
@@ -44,7 +45,8 @@ impl Snapshot {
     pub fn takes_traffic(&self, task: &Task) -> bool {
         let Some(service) = self.service(task.service) else { return true };
         let serves_new = service.hold().is_some_and(|hold| hold.phase.serves_new_tasks());
-        self.is_replica(service, task) || serves_new && self.is_new_task(task)
+        let is_withheld = service.withholds_traffic_after().is_some() && self.awaits_port(task);
+        (self.is_replica(service, task) || serves_new && self.is_new_task(task)) && !is_withheld
     }
 
     /// `false` for a pre-deploy command, a canary, and the idle set of a blue-green update.
@@ -59,25 +61,12 @@ impl Snapshot {
         is_live && !self.is_pre_deploy(task)
     }
 
-    /// The slots in which a new task is running on a reachable node.
+    /// The slots in which a new task is ready.
     #[must_use]
     pub fn ready_new_slots(&self, service: &Service) -> BTreeSet<Slot> {
-        let ready = self.ready_tasks(service.id).filter(|task| self.is_new_task(task));
+        let tasks = self.tasks_of_service(service.id);
+        let ready = tasks.filter(|task| self.is_ready(task) && self.is_new_task(task));
         ready.map(|task| task.slot).collect()
-    }
-
-    /// `true` if some new tasks are running, and no stable task could take over their traffic.
-    pub(crate) fn runs_only_new_tasks(&self, service: &Service) -> bool {
-        let mut ready = self.ready_tasks(service.id).peekable();
-        ready.peek().is_some() && ready.all(|task| self.is_new_task(task))
-    }
-
-    fn ready_tasks(&self, id: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks_of_service(id).filter(|task| {
-            task.is_active()
-                && task.status.state == TaskState::Running
-                && self.node_of(task).is_some_and(|node| !node.is_lost())
-        })
     }
 
     /// `true` if the held update has all the new tasks that it needs.
@@ -86,7 +75,8 @@ impl Snapshot {
         self.ready_new_slots(service).len() as u64 >= service.wanted_new_tasks()
     }
 
-    pub(crate) fn stable_version(&self, service: &Service) -> Option<Arc<ServiceVersion>> {
+    #[must_use]
+    pub fn stable_version(&self, service: &Service) -> Option<Arc<ServiceVersion>> {
         let number = service.stable()?.version;
         self.history(service).version(number).cloned()
     }
@@ -98,6 +88,18 @@ impl Snapshot {
         let mut spec = self.stable_version(service)?.spec.restored_over(&service.spec);
         // A forced update that fails must not restart the stable tasks.
         spec.task.force_update = revision.spec.force_update;
+        Some(Arc::new(spec))
+    }
+
+    /// The spec of an unfinished update's baseline, at the service's current scale.
+    #[must_use]
+    pub fn baseline_spec(&self, service: &Service) -> Option<Arc<ServiceSpec>> {
+        let baseline = service.baseline()?;
+        let mut spec =
+            self.history(service).version(baseline.version)?.spec.restored_over(&service.spec);
+        if let Some(revision) = self.revision(service.id, baseline.revision) {
+            spec.task.force_update = revision.spec.force_update;
+        }
         Some(Arc::new(spec))
     }
 
@@ -166,7 +168,8 @@ impl Snapshot {
     }
 
     /// `true` if the spec waits for a job that the rest of a stack deploy may be about to create.
-    pub(crate) fn awaits_missing_job(&self, spec: &ServiceSpec) -> bool {
+    #[must_use]
+    pub fn awaits_missing_job(&self, spec: &ServiceSpec) -> bool {
         let is_missing = |wanted: &Dependency| {
             wanted.on == StartCondition::Completed
                 && spec.dependency_candidates(wanted).all(|it| self.service_by_name(&it).is_none())

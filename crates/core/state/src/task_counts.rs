@@ -14,7 +14,7 @@ pub fn task_counts(view: &Snapshot, service: &Service) -> (u64, u64) {
     let mut active = 0;
     for task in view.tasks_of_service(service.id).filter(|task| view.is_replica(service, task)) {
         active += u64::from(task.desired <= TaskState::Running && !task.status.state.is_terminal());
-        running += u64::from(is_running(view, task));
+        running += u64::from(view.is_ready(task));
     }
     let desired = match service.spec.mode {
         ServiceMode::Replicated(_) => service.wanted_replicas().unwrap_or(0),
@@ -47,12 +47,4 @@ pub fn completed(view: &Snapshot, service: &Service) -> u64 {
     // Some may have been removed since it ended.
     let there = view.tasks_of_service(service.id).filter(is_done).count() as u64;
     there.max(run.completed)
-}
-
-/// A task only counts as running if its node is reachable.
-fn is_running(view: &Snapshot, task: &Task) -> bool {
-    let node = view.node_of(task);
-    task.desired == TaskState::Running
-        && task.status.state == TaskState::Running
-        && node.is_some_and(|node| !node.is_lost() && !view.is_unheard(node.id))
 }

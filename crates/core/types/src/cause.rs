@@ -145,6 +145,8 @@ causes! {
         /// The leader and a new manager can't reach each other.
         ManagerUnreachable = 13, "manager-unreachable";
         DiskFull = 14, "disk-full";
+        /// The registry has responded that it has no such tag.
+        TagMissing = 15, "tag-missing";
     }
 }
 

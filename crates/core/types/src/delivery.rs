@@ -1,10 +1,12 @@
 //! Held updates, autoscaling and sleep: their labels, the state that is stored beside a service's
 //! spec, and the load reports that drive them.
 
+mod baseline;
 mod decision;
 mod hold;
 mod labels;
 mod load;
+mod progress;
 mod scale;
 mod secret_env;
 mod values;
@@ -12,23 +14,27 @@ mod values;
 #[cfg(test)]
 mod tests;
 
+pub use self::baseline::Baseline;
 pub use self::decision::{HoldDecision, RequestCounts, TrafficComparison, Verdict};
 pub use self::hold::{Hold, HoldPhase, HoldStep, StableVersion};
 pub use self::labels::{BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SLEEP_AFTER};
 pub use self::load::{LoadOrder, LoadOrders, LoadReport, ServiceUse};
+pub use self::progress::{ProgressState, WaitIntent};
 pub use self::scale::ScaleState;
 pub use self::secret_env::SECRET_ENV_PREFIX;
 pub use self::values::{BlueGreen, Canary, CanarySize, ScalePolicy, ScaleTarget, parse_command};
 pub use crate::cause::{HoldCause, ScaleCause};
 
 /// What the managers have decided about a service's releases and size. It is empty for a service
-/// that uses none of these features.
+/// that uses none of these features, and has never been updated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryState {
     pub hold: Option<Hold>,
     /// The last decision about each recently held version, oldest first.
     pub decisions: Vec<HoldDecision>,
     pub scale: Option<ScaleState>,
+    /// Read this with [`crate::Service::baseline`], because it outlasts its update.
+    pub baseline: Option<Baseline>,
 }
 
 impl DeliveryState {

@@ -130,6 +130,10 @@ pub const FAILED_NETWORKS_LEVEL: u32 = 6;
 pub const CLOSED_CONNECTIONS_LEVEL: u32 = 6;
 /// The first format level at which a replaced revision keeps its mesh ports.
 pub const REVISION_PORTS_LEVEL: u32 = 6;
+/// The leader decides the steps of rollouts, and services have a baseline.
+pub const ROLLOUT_LEVEL: u32 = 6;
+/// The cluster remembers the removed stacks that have left volumes behind.
+pub const REMOVED_STACKS_LEVEL: u32 = 6;
 /// The first format level that stores version histories and lets users start a job's run.
 pub const HISTORY_LEVEL: u32 = 4;
 /// Versions that are kept of each service, including the current one.

@@ -7,7 +7,7 @@ use base::Timestamp;
 
 use crate::csi::CsiVolume;
 use crate::git_follow::GitFollow;
-use crate::stack::{StackQuota, StackRecord};
+use crate::stack::{RemovedStack, StackQuota, StackRecord};
 use crate::{AccessRole, RedactedString, ServiceId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +20,7 @@ pub enum Record {
     Stack(Box<StackRecord>),
     GitFollow(Box<GitFollow>),
     CsiVolume(Box<CsiVolume>),
+    RemovedStack(RemovedStack),
 }
 
 /// The numbers are stored.
@@ -33,10 +34,11 @@ pub enum RecordKind {
     Stack = 6,
     GitFollow = 7,
     CsiVolume = 8,
+    RemovedStack = 9,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -45,6 +47,7 @@ impl RecordKind {
         Self::Stack,
         Self::GitFollow,
         Self::CsiVolume,
+        Self::RemovedStack,
     ];
 }
 
@@ -62,6 +65,7 @@ impl Record {
             Self::GitFollow(follow) => (RecordKind::GitFollow, follow.name.clone()),
             Self::Stack(stack) => (RecordKind::Stack, stack.name.clone()),
             Self::CsiVolume(volume) => (RecordKind::CsiVolume, volume.id.to_string()),
+            Self::RemovedStack(stack) => (RecordKind::RemovedStack, stack.name.clone()),
         }
     }
 }

@@ -234,6 +234,14 @@ pub fn covers(patterns: &BTreeSet<String>, stack: &str) -> bool {
     })
 }
 
+/// A stack that has had a service with named volumes removed. Those volumes remain on the nodes, so
+/// their names stay reserved for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemovedStack {
+    pub name: String,
+    pub at: Timestamp,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -138,12 +138,12 @@ pub(crate) fn check_running_updates(
     for name in names {
         let mut definers = services.iter().filter(|(_, web)| web.middlewares.contains_key(name));
         let Some((other, current)) = definers.next() else { continue };
-        let Some(previous) = &other.previous else { continue };
+        let Some(previous) = view.baseline_spec(other).or(other.previous.clone()) else { continue };
         if definers.next().is_none()
             && other.spec.stack() != spec.stack()
             && other.spec.stack().is_some_and(|stack| covers(&delegated, stack))
             && other.update.as_ref().is_some_and(|it| it.state.is_in_progress())
-            && definition(&read(previous), name)
+            && definition(&read(&previous), name)
                 .is_some_and(|it| Some(it) != definition(current, name))
         {
             let other = &other.spec.name;

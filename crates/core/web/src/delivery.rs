@@ -67,17 +67,34 @@ fn preview_tasks(view: &Snapshot, service: &Service) -> Vec<(String, IpAddr)> {
         .collect()
 }
 
+/// During a rolling update that changes the routes' ports, says whether they still lead to the old
+/// ones. They do until a new task listens.
+#[must_use]
+pub fn uses_old_ports(view: &Snapshot, service: &Service) -> Option<bool> {
+    let dialect = view.label_dialect();
+    let baseline = service.baseline().filter(|it| it.was_listening && service.hold().is_none())?;
+    let old = view.baseline_spec(service).filter(|old| old.labels != service.spec.labels)?;
+    let ports = |spec: &ServiceSpec| spec.web(dialect).unwrap_or_default().target_ports();
+
+    let mut new = view.tasks_of_service(service.id).filter(|it| it.revision > baseline.revision);
+    (ports(&old) != ports(&service.spec))
+        .then(|| !new.any(|task| view.is_ready(task) && !view.is_silent(task)))
+}
+
 /// Returns the target of a route that forwards to `port` according to the service's newest spec.
 pub(crate) fn target(view: &Snapshot, id: ServiceId, route: &WebRoute, port: u16) -> RouteTarget {
-    let Some(held) = view.service(id).filter(|service| service.hold().is_some()) else {
-        return RouteTarget::Service { id: id.to_string(), port };
-    };
+    let serving = view.service(id).and_then(|service| match service.hold() {
+        Some(_) => Some(view.serving_spec(service)),
+        None if uses_old_ports(view, service)? && !route.is_preview => view.baseline_spec(service),
+        None => None,
+    });
+    let Some(serving) = serving else { return RouteTarget::Service { id: id.to_string(), port } };
     if route.is_preview {
         return RouteTarget::Service { id: preview_id(id), port };
     }
 
-    // The stable tasks keep listening on their own port.
-    let serving = view.serving_spec(held).web(view.label_dialect()).unwrap_or_default();
+    // The old tasks keep listening on their own port.
+    let serving = serving.web(view.label_dialect()).unwrap_or_default();
     let all = serving.routes.iter().chain(&serving.hostless);
     let same = all.filter(|it| it.host == route.host && it.path == route.path);
     let same = same.min_by_key(|it| (it.rule != route.rule, it.router != route.router));

@@ -31,12 +31,12 @@ pub use acme_file::{AcmeFileEntry, parse_acme_file};
 pub use catalog::check_client_ca;
 pub use checks::{check_api_name, check_service};
 pub use delegation::check_delegated_change;
-pub use delivery::{delivery_parts, has_preview_tasks, load_order};
+pub use delivery::{delivery_parts, has_preview_tasks, load_order, uses_old_ports};
 pub use keys::{KeyPolicy, WebAudience};
 pub use plan::{PlannedRoute, WebPlan, WebProblem};
 pub use port_holders::PortHolders;
 pub use preview::preview;
-pub use traefik_file::{load_traefik_file, parse_traefik_file};
+pub use traefik_file::{check_traefik_file_update, load_traefik_file, parse_traefik_file};
 pub use watch::WebWatch;
 pub use withdrawal::check_withdrawn_middlewares;
 

@@ -5,6 +5,8 @@ use state::Snapshot;
 use types::web::{TraefikFile, WebSettings};
 use types::{Labels, SecretOrConfigKind};
 
+use crate::WebProblem;
+
 /// Each value's key repeats those of its parents, so a small file could otherwise become huge.
 const KEY_BYTES_MAX: usize = 512;
 const VALUES_MAX: usize = 10_000;
@@ -48,6 +50,31 @@ pub fn parse_traefik_file(bytes: &[u8]) -> Result<TraefikFile, String> {
     let mut labels = Labels::new();
     flatten("traefik", &root, &mut labels)?;
     Ok(TraefikFile::from_labels(&labels))
+}
+
+/// Checks that new content of the `--traefik-file` config takes no route down. `after` is the
+/// state with that content.
+///
+/// # Errors
+/// Names the first route that is served now, and would no longer be.
+pub fn check_traefik_file_update(before: &Snapshot, after: &Snapshot) -> Result<(), String> {
+    let old = crate::WebPlan::new(before);
+    let new = crate::WebPlan::new(after);
+    for service in after.services() {
+        let known = old.problems(service.id);
+        let mut added = new.problems(service.id).iter().filter(|it| !known.contains(it));
+        let was_down = known.iter().filter(|it| it.code == WebProblem::NOT_SERVED).count();
+        let is_down =
+            new.problems(service.id).iter().filter(|it| it.code == WebProblem::NOT_SERVED);
+
+        // A route that is down already may be so for another reason afterwards.
+        if is_down.count() > was_down
+            && let Some(problem) = added.find(|it| it.code == WebProblem::NOT_SERVED)
+        {
+            return Err(format!("service {}: {}", service.spec.name, problem.message));
+        }
+    }
+    Ok(())
 }
 
 fn flatten(key: &str, value: &Value, labels: &mut Labels) -> Result<(), String> {

@@ -42,6 +42,8 @@ pub struct BuildOptions {
     /// otherwise a file.
     pub exporters: Vec<Exporter>,
     pub cache: CacheOptions,
+    /// The build fails if it needs a file that Git LFS has replaced with a pointer.
+    pub rejects_lfs_pointers: bool,
 }
 
 /// Builds over a connection that `POST /grpc` has upgraded, and returns the exporters' response.

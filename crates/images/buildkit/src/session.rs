@@ -33,6 +33,8 @@ pub struct FileFilter {
     /// Includes the targets of their symlinks. An empty list selects everything.
     pub paths: Vec<String>,
     pub exclude: Vec<String>,
+    /// The sender's own choice, which the receiver can't ask for.
+    pub rejects_lfs_pointers: bool,
 }
 
 impl ClientSession {

@@ -118,7 +118,14 @@ impl<'a> Contexts<'a> {
         };
         let paths =
             if paths.contains(".") { Vec::new() } else { Vec::from_iter(paths.iter().cloned()) };
-        build.receive(directory, &FileFilter { paths, exclude }, tree, vertex).await
+        build
+            .receive(
+                directory,
+                &FileFilter { paths, exclude, ..FileFilter::default() },
+                tree,
+                vertex,
+            )
+            .await
     }
 }
 
@@ -159,7 +166,7 @@ impl<'a> Build<'a> {
     ) -> Result<Tree> {
         self.receive(
             directory,
-            &FileFilter { paths, exclude: Vec::new() },
+            &FileFilter { paths, ..FileFilter::default() },
             Tree::scratch(self.runtime())?,
             vertex,
         )

@@ -14,7 +14,7 @@ use dockerfile::{GitSource, is_url, split_login};
 
 use self::command::{Git, GitError};
 use self::login::Login;
-pub use self::remote::GitRemote;
+pub use self::remote::{CheckedOut, GitRemote, MissingSubmodule};
 use crate::context::host_of;
 use crate::run::AgentSocket;
 use crate::tree::Tree;
@@ -103,7 +103,7 @@ impl Git<'_> {
             std::fs::copy(self.dir.join(".git/HEAD"), self.dir.join(".git/FETCH_HEAD"))?;
         }
         if !source.skip_submodules && self.dir.join(".gitmodules").is_file() {
-            self.check_out_submodules().await?;
+            self.check_out_submodules(".").await?;
         }
         Ok(())
     }
@@ -135,14 +135,14 @@ impl Git<'_> {
         listed.split_whitespace().next().is_some_and(|id| id.len() == 64)
     }
 
-    async fn check_out_submodules(&self) -> Result<()> {
+    async fn check_out_submodules(&self, pathspec: &str) -> std::result::Result<(), GitError> {
         let update = ["submodule", "-q", "update", "--init", "--recursive", "--force"];
-        if !self.succeeds(&[&update[..], &["--depth=1"]].concat()).await? {
+        if !self.succeeds(&[&update[..], &["--depth=1", "--", pathspec]].concat()).await? {
             // A shallow clone that lacks the pinned commit stays behind, and must be completed.
             let complete = "git config remote.origin.fetch '+refs/heads/*:refs/remotes/origin/*' \
                             && git fetch -q --unshallow || true";
             self.run(&["submodule", "-q", "foreach", "--recursive", complete]).await?;
-            self.run(&update).await?;
+            self.run(&[&update[..], &["--", pathspec]].concat()).await?;
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ pub use crate::cache::BuildCache;
 use crate::cache_key::key_of;
 pub use crate::context::UploadedContext;
 pub use crate::frontend::StepOrder;
-pub use crate::git::GitRemote;
+pub use crate::git::{CheckedOut, GitRemote, MissingSubmodule};
 
 /// The node's settings for builds.
 #[derive(Clone, Copy, Debug, Default)]

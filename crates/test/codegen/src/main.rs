@@ -20,6 +20,7 @@ fn main() -> Result<()> {
         .bytes(".")
         .btree_map(".")
         .boxed(".shoal.store.v1.NamedRecord.record.git_follow")
+        .boxed(".shoal.store.v1.Change.change.set_rollout")
         // The contents must never be logged, so the crate implements `Debug` without them.
         .skip_debug([".shoal.v1.PullImageRequest"])
         .compile_fds(descriptors)

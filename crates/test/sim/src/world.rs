@@ -365,14 +365,23 @@ impl World {
 
     /// Proposes as a user; `true` when it was acknowledged.
     async fn write(&self, change: Change) -> bool {
-        let store = self.leader().await;
-        let atoms = vec![ChangeSet::one(ChangeAuthor::Api, change)];
-        let proposal = Proposal::new(self.clock.now(), atoms);
-        let Ok(applied) = store.propose(proposal).await else { return false };
-        let rejection = applied.results.iter().find_map(|result| result.as_ref().err());
-        let is_invalid = matches!(rejection, Some(state::ApplyError::Invalid(_)));
+        let rejection = self.propose(change).await.map(Result::err);
+        let is_invalid = matches!(rejection, Some(Some(state::ApplyError::Invalid(_))));
         assert!(!is_invalid, "a simulated user's valid write was rejected: {rejection:?}");
-        rejection.is_none()
+        matches!(rejection, Some(None))
+    }
+
+    /// Adds the rollouts' transitions as the leader's API does. Returns `None` without a response.
+    async fn propose(&self, change: Change) -> Option<Result<(), state::ApplyError>> {
+        let store = self.leader().await;
+        let now = self.clock.now();
+        let change_set = ChangeSet::one(ChangeAuthor::Api, change);
+        let decided = match rollout::decide(&store.snapshot(), now, "", change_set) {
+            Ok(decided) => decided,
+            Err(rejection) => return Some(Err(rejection)),
+        };
+        let applied = store.propose(Proposal::new(now, vec![decided.change_set])).await.ok()?;
+        applied.results.into_iter().next()
     }
 
     async fn init_cluster(&mut self) {

@@ -103,6 +103,11 @@ fn print_service_change(view: &Snapshot, change: &Change) -> String {
         Change::RollBack { id, status, .. } => {
             format!("roll back {} {}", service_name(view, *id), status.message)
         }
+        Change::SetRollout(it) => {
+            let verb = if it.revert.is_some() { "roll back" } else { "rollout" };
+            let message = it.update.as_ref().map_or("", |status| &status.message);
+            format!("{verb} {} {message}", service_name(view, it.service))
+        }
         Change::RunJob(id) => format!("run {}", service_name(view, *id)),
         Change::SetJobRun { id, run } => {
             format!(

@@ -1,6 +1,7 @@
 //! Tests pre-deploy commands, canaries, blue-green updates and sleep. A service's version is the
 //! variable `SHOAL_TASK_NAME`, which `whoami` includes in its responses.
 
+mod bad_versions;
 mod goals;
 mod real_programs;
 

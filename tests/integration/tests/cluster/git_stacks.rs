@@ -18,7 +18,7 @@ const SKIPPED: &str = "set SHOAL_LONG_TESTS=1 to test more of stack follow";
 /// A cluster whose hosts each serve the same repository and registry on their loopback address.
 struct Site {
     servers: Vec<Child>,
-    _registry: Registry,
+    registry: Registry,
     lab: Lab,
 }
 
@@ -47,7 +47,7 @@ impl Site {
             lab.host(1).run(&format!("secret create {name} {dir}/{name}")).unwrap();
         }
 
-        let mut site = Self { servers: Vec::new(), _registry: registry, lab };
+        let mut site = Self { servers: Vec::new(), registry, lab };
         site.serve(8418, &format!("{GIT_HTTP} {dir} {LOGIN}"));
         site
     }
@@ -242,6 +242,37 @@ fn a_repository_is_built_over_ssh_only_with_a_known_host_key() {
     assert!(host.attempt(&follow).unwrap().err.contains("Host key verification failed"));
     host.run(&format!("{follow} --known-hosts {dir}/hosts")).unwrap();
     host.wait_for_running("shop_web", 1, LONG).unwrap();
+}
+
+#[test]
+fn a_sync_deploys_only_the_branch_and_only_what_exists() {
+    let site = Site::new(1);
+    let host = site.lab.host(1);
+    site.push(&compose("hostname: tagged"));
+    let submodule = "git config -f .gitmodules submodule.s.path deploy/s; git config -f \
+                     .gitmodules submodule.s.url http://127.0.0.1:8418/none; mkdir deploy/s; git \
+                     update-index --add --cacheinfo 160000,$(git rev-parse HEAD),deploy/s";
+    shell(&site.lab, &format!("cd repo; git tag main; {submodule}"));
+    let branch = site.push(&compose(""));
+    host.run(&format!("{FOLLOW} {URL} --git-secret git")).unwrap();
+    assert_eq!(status(host)["Commit"], branch);
+
+    let before = spec(host);
+    let pointer = r"version https://git-lfs.github.com/spec/v1\noid sha256:4d7a\nsize 9\n";
+    shell(&site.lab, &format!("printf '{pointer}' >repo/deploy/geo"));
+    for (text, reason) in [
+        (format!("configs: {{geo: {{file: geo}}}}\n{}", compose("configs: [geo]")), "Git LFS"),
+        (compose("env_file: [{path: s/a.env, required: false}]"), "cannot fetch the submodule"),
+        (compose("").replace("app:1", "app:2"), "waiting for image"),
+    ] {
+        site.push(&text);
+        let error = sync_error(host);
+        assert!(error.contains(reason), "{error}");
+        assert_eq!(spec(host), before);
+    }
+
+    site.registry.add_image(&site.lab.folder().join("app"), "team/app", "2").unwrap();
+    eventually("the new image", LONG, || Ok(spec(host).contains("app:2"))).unwrap();
 }
 
 #[test]

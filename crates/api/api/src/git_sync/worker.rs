@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use builder::GitRemote;
+use builder::{CheckedOut, GitRemote};
 use buildkit::BuildError;
 use docker_api::object::{CommitJob, DeploySteps};
 use manager::ClusterApi;
@@ -12,11 +12,11 @@ use manager::api::runs_pre_deploy;
 use state::Snapshot;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use types::git_follow::{GitDeploy, GitFollow};
+use types::git_follow::{FollowSettings, GitDeploy, GitFollow};
 use types::{ErrorCode, Fault, RedactedString, TaskState};
 
 use super::secrets::FollowSecrets;
-use super::{drift, is_relevant};
+use super::{drift, images, is_relevant};
 use crate::confined::ConfinedCli;
 use crate::dry_run;
 use crate::server::ApiServer;
@@ -40,7 +40,7 @@ pub(super) struct SyncWorker {
 
 struct Checkout {
     cli: ConfinedCli,
-    commit: String,
+    files: CheckedOut,
     secrets: FollowSecrets,
 }
 
@@ -63,7 +63,15 @@ impl SyncWorker {
     pub(super) async fn run(&self) {
         let mut changes = self.cluster.watch();
         let mut last_poll = LastPoll::default();
-        while let Some(follow) = self.record() {
+        let mut recovered = String::new();
+        while let Some(mut follow) = self.record() {
+            // Continuing the deploy sends what is left of it, and clears its error.
+            if follow.deploy.id != recovered && self.has_recovered(&follow) {
+                recovered.clone_from(&follow.deploy.id);
+                follow.deploy.is_running = true;
+                follow.deploy.error.clear();
+            }
+
             let next = Instant::now() + Duration::from_millis(follow.settings.period_ms);
             self.sync(&follow, &mut last_poll).await;
 
@@ -78,6 +86,14 @@ impl SyncWorker {
 
     fn record(&self) -> Option<GitFollow> {
         self.cluster.snapshot().git_follow(&self.stack).filter(|it| it.id == self.id).cloned()
+    }
+
+    /// `true` if the deploy has failed, but its services have converged since.
+    fn has_recovered(&self, follow: &GitFollow) -> bool {
+        !follow.deploy.error.is_empty()
+            && follow.error.is_empty()
+            && follow.requested <= follow.completed
+            && rollout::git::has_recovered(&self.cluster.snapshot(), follow, self.cluster.now())
     }
 
     async fn sync(&self, follow: &GitFollow, last_poll: &mut LastPoll) {
@@ -101,10 +117,10 @@ impl SyncWorker {
                     last_poll.references = None;
                 }
             }
-            Ok(None) => _ = self.store(follow, |it| it.accept(&checkout.commit)).await,
+            Ok(None) => _ = self.store(follow, |it| it.accept(&checkout.files.commit)).await,
             Err(fault) => {
-                self.reject(follow, &checkout.commit, &fault).await;
-                last_poll.rejected = Some(checkout);
+                self.reject(follow, &checkout.files.commit, &fault).await;
+                last_poll.rejected = checkout.files.missing.is_empty().then_some(checkout);
             }
         }
     }
@@ -128,25 +144,31 @@ impl SyncWorker {
         // An interrupted deploy comes first, unless its commit is gone or has been rejected since.
         if follow.deploy.is_running
             && follow.rejected_commit.is_empty()
-            && let Ok((cli, commit)) = self.check_out(&remote, &follow.commit).await
+            && let Ok((cli, files)) = self.check_out(&remote, &follow.commit, settings).await
         {
-            return Ok(Some(Checkout { cli, commit, secrets }));
+            return Ok(Some(Checkout { cli, files, secrets }));
         }
-        let (cli, commit) = self.check_out(&remote, reference).await?;
+        let (cli, files) = self.check_out(&remote, reference, settings).await?;
         last_poll.references = polled;
-        Ok(Some(Checkout { cli, commit, secrets }))
+        Ok(Some(Checkout { cli, files, secrets }))
     }
 
     async fn check_out(
         &self,
         remote: &GitRemote,
         reference: &str,
-    ) -> Result<(ConfinedCli, String), Fault> {
+        settings: &FollowSettings,
+    ) -> Result<(ConfinedCli, CheckedOut), Fault> {
         let cli = ConfinedCli::new(&self.server)?;
         let dir = cli.files();
         let runtime = &self.server.node().runtime;
-        let commit = within(FETCH_LIMIT, remote.check_out(reference, &dir, runtime)).await?;
-        Ok((cli, commit))
+        let files = within(FETCH_LIMIT, remote.check_out(reference, &dir, runtime)).await?;
+
+        // A build would copy whatever is there, without noticing what isn't.
+        if let Some(submodule) = files.missing.first().filter(|_| settings.builds) {
+            return Err(failed(submodule));
+        }
+        Ok((cli, files))
     }
 
     /// Changes nothing. Returns `None` if the commit needs no deploy.
@@ -157,18 +179,20 @@ impl SyncWorker {
         is_forced: bool,
     ) -> Result<Option<DeploySteps>, Fault> {
         let _turn = self.checks.acquire().await;
-        let printed = checkout.run(follow, None).await?;
+        let printed = checkout.run(follow, None, None).await?;
         let mut plan: DeploySteps = docker_api::decode_json(printed.as_bytes())?;
         // Only the build can tell whether a commit changes an image.
         if follow.settings.builds {
-            plan.digest.push_str(&checkout.commit);
+            plan.digest.push_str(&checkout.files.commit);
             checkout.cli.allow_builds()?;
         }
         if !is_forced && plan.digest == follow.deploy.digest {
             return Ok(None);
         }
 
-        dry_run::check(&self.cluster, follow.caller(&checkout.commit), &plan).await?;
+        let caller = follow.caller(&checkout.files.commit);
+        dry_run::check(&self.cluster, caller.clone(), &plan).await?;
+        images::check(&self.cluster.request(self.cluster.snapshot(), caller), &plan).await?;
         Ok(Some(plan))
     }
 
@@ -177,7 +201,8 @@ impl SyncWorker {
         let Candidate { follow, mut checkout, plan } = candidate;
         let follow = &follow;
         let mut deploy = follow.deploy.clone();
-        if !deploy.is_running || checkout.commit != follow.commit {
+        let is_resumed = deploy.is_running && checkout.files.commit == follow.commit;
+        if !is_resumed {
             self.wait_for_migrations(follow).await;
             deploy = GitDeploy {
                 id: self.cluster.new_id().to_string(),
@@ -189,18 +214,19 @@ impl SyncWorker {
             };
         }
         let begin = |stored: &mut GitFollow| {
-            stored.accept(&checkout.commit);
+            stored.accept(&checkout.files.commit);
             stored.deploy.clone_from(&deploy);
         };
         if !self.store(follow, begin).await {
             return None;
         }
 
-        tracing::info!(stack = self.stack, commit = checkout.commit, "deploying a commit");
+        tracing::info!(stack = self.stack, commit = checkout.files.commit, "deploying a commit");
         let begun = self.record()?;
+        let resumed = is_resumed.then(|| changed_since_start(&self.cluster.snapshot(), &begun));
         let outcome = tokio::select! {
             biased;
-            outcome = checkout.run(follow, Some(deploy.id.clone())) => outcome,
+            outcome = checkout.run(follow, Some(deploy.id.clone()), resumed) => outcome,
             Some(newer) = self.find_successor(&begun, &plan, polled) => return Some(newer),
         };
         if let Err(fault) = outcome {
@@ -287,7 +313,12 @@ impl SyncWorker {
 
 impl Checkout {
     /// Deploys the commit with this ID, or only plans it. Returns the command's output.
-    async fn run(&mut self, follow: &GitFollow, deploy: Option<String>) -> Result<String, Fault> {
+    async fn run(
+        &mut self,
+        follow: &GitFollow,
+        deploy: Option<String>,
+        resumed: Option<Vec<String>>,
+    ) -> Result<String, Fault> {
         let settings = &follow.settings;
         let (limit, resolve) = match deploy {
             Some(_) => (DEPLOY_LIMIT, "--resolve-image=changed"),
@@ -305,15 +336,32 @@ impl Checkout {
             age_keys: RedactedString(self.secrets.age.clone()),
             registry_logins: RedactedString(self.secrets.registry.clone()),
             deploy,
+            resumed,
         };
         let input = serde_json::to_vec(&job).map_err(failed)?;
-        let output = self.cli.run(follow.caller(&self.commit), &args, &input, limit).await?;
+        let output = self.cli.run(follow.caller(&self.files.commit), &args, &input, limit).await?;
         match output.stderr.trim() {
             _ if output.status.success() => Ok(output.stdout),
             "" => Err(failed(format!("the deploy command ended with {}", output.status))),
-            text => Err(failed(without_warnings(text))),
+            text => {
+                let error = without_warnings(text);
+                let used = self.files.missing.iter().find(|it| error.contains(&it.path));
+                Err(failed(used.map_or_else(|| error.to_owned(), |it| format!("{error}\n{it}"))))
+            }
         }
     }
+}
+
+/// Lists the objects whose changes a deploy would undo if it sent them again. The secrets and
+/// configs that the deploy itself has changed are listed too, but they need no further request.
+fn changed_since_start(view: &Snapshot, follow: &GitFollow) -> Vec<String> {
+    let services = rollout::git::overridden(view, follow);
+    let files = view.secrets_and_configs().filter(|it| {
+        it.meta.updated > follow.deploy.started
+            && it.spec.labels.get(types::labels::STACK) == Some(&follow.name)
+    });
+    let files = files.map(|it| format!("{} {}", it.kind.name(), it.spec.name));
+    services.iter().map(|name| format!("service {name}")).chain(files).collect()
 }
 
 /// Returns `true` if a deploy has sent its changes, and no job or pre-deploy command is under way.
@@ -342,10 +390,10 @@ fn without_warnings(stderr: &str) -> &str {
     stderr.strip_prefix("shoal: ").or(later).unwrap_or(stderr)
 }
 
-async fn within(
+async fn within<T>(
     limit: Duration,
-    git: impl Future<Output = Result<String, BuildError>>,
-) -> Result<String, Fault> {
+    git: impl Future<Output = Result<T, BuildError>>,
+) -> Result<T, Fault> {
     match timeout(limit, git).await {
         Ok(result) => result.map_err(|error| failed(error.message)),
         Err(_) => Err(failed(format!("git didn't finish within {limit:?}"))),

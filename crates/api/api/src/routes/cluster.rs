@@ -21,6 +21,7 @@ pub(crate) mod nodes;
 pub(crate) mod objects;
 pub(crate) mod overview;
 pub(crate) mod plugins;
+pub(crate) mod progress;
 pub(crate) mod secrets_and_configs;
 pub(crate) mod services;
 pub(crate) mod settings;

@@ -25,6 +25,7 @@ pub(crate) async fn run_build(
 ) -> Result<BTreeMap<String, String>, CliError> {
     let (mut options, _scratch) = request.options()?;
     options.logins = Some(logins());
+    options.rejects_lfs_pointers = crate::compose_files::is_git_checkout();
     let (_, stream) = daemon.hijack("/grpc", None).await?;
     let mut show = |event| display.handle_event(label, event);
     tokio::select! {

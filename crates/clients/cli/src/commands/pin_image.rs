@@ -7,7 +7,7 @@ use std::time::Duration;
 use docker_api::object::{Distribution, Image, familiar_name};
 use docker_api::percent_encode;
 use http::{HeaderValue, Method};
-use types::ImageName;
+use types::{FaultCause, ImageName};
 
 use super::image::login;
 use crate::args::service_options::Common;
@@ -52,14 +52,19 @@ pub(super) async fn resolve(
         return None;
     }
     let digest = look_up(daemon, image, login).await;
-    if digest.is_none() && shared.is_err() {
+    if digest == Err(LookupError::TagMissing) && shared.is_err() {
+        eprintln!(
+            "image {image} doesn't exist in its registry, so only nodes that already have it can \
+             run it\n"
+        );
+    } else if digest.is_err() && shared.is_err() {
         eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node \
              will access {image} independently,\npossibly leading to different nodes running \
              different\nversions of the image.\n"
         );
     }
-    Some(format!("{}@{}", familiar_name(&name.to_string()), digest?))
+    Some(format!("{}@{}", familiar_name(&name.to_string()), digest.ok()?))
 }
 
 /// `true` if the node has the image from an archive: then it was meant to need no registry.
@@ -68,9 +73,21 @@ async fn is_loaded(daemon: &mut Daemon, image: &str) -> bool {
     known.is_ok_and(|known| known.repo_digests.iter().all(|name| name.ends_with(&known.id)))
 }
 
-async fn look_up(daemon: &mut Daemon, image: &str, login: Option<&HeaderValue>) -> Option<String> {
+#[derive(PartialEq, Eq)]
+pub(super) enum LookupError {
+    /// The registry says that it doesn't have the image.
+    TagMissing,
+    NoAnswer,
+}
+
+pub(super) async fn look_up(
+    daemon: &mut Daemon,
+    image: &str,
+    login: Option<&HeaderValue>,
+) -> Result<String, LookupError> {
     let path = format!("/distribution/{}/json", percent_encode(image));
-    let mut requested = request(Method::GET, &path, docker_api::Body::default()).ok()?;
+    let mut requested = request(Method::GET, &path, docker_api::Body::default())
+        .map_err(|_| LookupError::NoAnswer)?;
     if let Some(login) = login {
         requested.headers_mut().insert(REGISTRY_LOGIN, login.clone());
     }
@@ -81,8 +98,11 @@ async fn look_up(daemon: &mut Daemon, image: &str, login: Option<&HeaderValue>) 
         let found: Distribution = crate::client::read_json(daemon.send(requested).await?).await?;
         Ok::<_, CliError>(found.descriptor.digest)
     };
-    let responded = tokio::time::timeout(REGISTRY_TIMEOUT, responded).await.ok()?.ok();
-    responded.filter(|digest| !digest.is_empty())
+    match tokio::time::timeout(REGISTRY_TIMEOUT, responded).await {
+        Ok(Ok(digest)) if !digest.is_empty() => Ok(digest),
+        Ok(Err(error)) if error.cause == FaultCause::TagMissing => Err(LookupError::TagMissing),
+        _ => Err(LookupError::NoAnswer),
+    }
 }
 
 /// Allows for a slow link and a login.

@@ -168,9 +168,9 @@ async fn update(daemon: &mut Daemon, kind: &str, args: &Update) -> Result<(), Cl
     for (service, before) in users.iter().zip(versions) {
         // A service that the update has not changed may have problems of its own.
         if current_version(daemon, &service.id).await != before {
-            let tracker = crate::wait::ConvergenceTracker::new(since);
+            let watch = crate::wait::ServiceWatch::new(since, types::delivery::WaitIntent::Update);
             let name = &service.spec.name;
-            failures.collect(wait_with(tracker, daemon, &service.id, name, &waiting).await);
+            failures.collect(wait_with(watch, daemon, &service.id, name, &waiting).await);
         }
     }
     failures.finish()

@@ -9,6 +9,7 @@ use docker_api::object::{self, Created, Network, SecretOrConfigObject, ServiceSt
 use docker_api::percent_encode;
 use http::{HeaderValue, Method};
 use serde_json::{Value as Json, json};
+use types::delivery::WaitIntent;
 use types::{ErrorCode, Service, ServiceMode, ServiceSpec};
 
 use super::batch::{self, IfMissing};
@@ -29,7 +30,7 @@ use crate::flags::spec;
 use crate::flags::values::parse_scale;
 use crate::output::ports::published_ports;
 use crate::output::{ListLayout, Row, human, pretty, row_of};
-use crate::wait::{ConvergenceTracker, Intent};
+use crate::wait::ServiceWatch;
 use crate::{records, service_progress};
 
 #[derive(Subcommand, Debug)]
@@ -164,11 +165,11 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Run(args) => super::one_off::run(daemon, &args).await,
         Command::Stop(args) => {
             let stop = |spec: &mut ServiceSpec| set_stopped(spec, true);
-            switch(daemon, &args, Intent::StopOrStart, stop).await
+            switch(daemon, &args, WaitIntent::StopOrStart, stop).await
         }
         Command::Start(args) => {
             let start = |spec: &mut ServiceSpec| set_stopped(spec, false);
-            switch(daemon, &args, Intent::StopOrStart, start).await
+            switch(daemon, &args, WaitIntent::StopOrStart, start).await
         }
         Command::Restart(args) => restart(daemon, &args).await,
         Command::Rebalance(args) => rebalance(daemon, &args).await,
@@ -464,13 +465,13 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
 
 async fn run_job(daemon: &mut Daemon, args: &Run) -> Result<(), CliError> {
     let id = find(daemon, &args.service).await?.id;
-    let tracker = ConvergenceTracker::for_run(super::now());
+    let watch = ServiceWatch::new(super::now(), WaitIntent::Run);
     daemon.execute(Method::POST, &format!("/shoal/services/{id}/run")).await?;
     print_line(&args.service)?;
     if args.waiting.detach {
         return Ok(());
     }
-    service_progress::wait_with(tracker, daemon, &id, &args.service, &args.waiting).await
+    service_progress::wait_with(watch, daemon, &id, &args.service, &args.waiting).await
 }
 
 fn set_stopped(spec: &mut ServiceSpec, stopped: bool) {
@@ -488,14 +489,15 @@ async fn restart(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {
             );
         }
     }
-    switch(daemon, args, Intent::Update, |spec: &mut ServiceSpec| spec.task.force_update += 1).await
+    switch(daemon, args, WaitIntent::Update, |spec: &mut ServiceSpec| spec.task.force_update += 1)
+        .await
 }
 
 /// Changes each service, then waits for all.
 async fn switch(
     daemon: &mut Daemon,
     args: &Switch,
-    intent: Intent,
+    intent: WaitIntent,
     edit: impl Fn(&mut ServiceSpec),
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
@@ -511,8 +513,8 @@ async fn switch(
         }
     }
     for (id, name) in changed.into_iter().filter(|_| !args.waiting.detach) {
-        let tracker = ConvergenceTracker::with_intent(super::now(), intent);
-        let waited = service_progress::wait_with(tracker, daemon, &id, name, &args.waiting).await;
+        let watch = ServiceWatch::new(super::now(), intent);
+        let waited = service_progress::wait_with(watch, daemon, &id, name, &args.waiting).await;
         failures.collect(waited);
     }
     failures.finish()
@@ -533,8 +535,12 @@ async fn rebalance(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {
             Some(Answer { moves: 0 }) => print_line(format!("{name} is already spread evenly"))?,
             Some(Answer { moves }) => {
                 print_line(format!("{name}: moving {moves} tasks"))?;
-                let id = find(daemon, name).await?.id;
-                failures.collect(wait(daemon, &id, name, &args.waiting).await);
+                if !args.waiting.detach {
+                    let watch = ServiceWatch::new(super::now(), WaitIntent::Rebalance);
+                    let waited =
+                        service_progress::wait_with(watch, daemon, name, name, &args.waiting);
+                    failures.collect(waited.await);
+                }
             }
         }
     }

@@ -147,5 +147,9 @@ pub(super) async fn roll_back(
         warn(&warnings);
     }
     print_line(name)?;
-    wait(daemon, id, name, waiting).await
+    if waiting.detach {
+        return Ok(());
+    }
+    let watch = crate::wait::ServiceWatch::new(now(), types::delivery::WaitIntent::Rollback);
+    crate::service_progress::wait_with(watch, daemon, id, name, waiting).await
 }

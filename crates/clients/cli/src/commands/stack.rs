@@ -2,6 +2,7 @@
 //! objects that carry its label. The cluster also stores its files and its expiry.
 
 mod bind_sources;
+mod check;
 mod csi_volumes;
 mod deploy;
 mod files;
@@ -12,10 +13,11 @@ mod redeploy;
 mod rollback;
 #[cfg(test)]
 mod tests;
+mod wait;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
+use base::Millis;
 use compose::Project;
 use compose::stack::NAMESPACE;
 use docker_api::object;
@@ -30,6 +32,7 @@ use crate::client::{Daemon, Host, ListFilters, connect};
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
 use crate::output::{ListLayout, row_of};
+use crate::polling::Poller;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
@@ -82,8 +85,8 @@ pub(crate) enum Command {
     },
     /// Print the files that a stack was deployed from, or validate and resolve local Compose files
     Config(files::Config),
-    /// List what Shoal would run differently from Docker Swarm, without deploying anything
-    Check(Files),
+    /// Check a stack without deploying it, and list what Shoal would run differently from Swarm
+    Check(files::Check),
 }
 
 #[derive(clap::Args, Debug)]
@@ -119,7 +122,7 @@ fn built_services(project: &Project) -> Vec<String> {
 pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
     match command {
         Command::Config(args) => files::config(host, &args).await,
-        Command::Check(args) => files::check(&args),
+        Command::Check(args) => files::check(host, &args).await,
         Command::Deploy(args) => deploy::deploy(host, &args, None).await,
         Command::FromGit(args) => deploy::from_git::run(host, &args).await,
         Command::Follow(args) => follow::follow(&mut connect(host).await?, args).await,
@@ -214,12 +217,13 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
         let stack = records.iter().find(|stack| stack.name == name);
         let git = stack.and_then(|stack| stack.git.as_ref());
         let drift = if git.is_some_and(|git| !git.drift.is_empty()) { ", drifted" } else { "" };
+        let waits = if git.is_some_and(|git| !git.waiting.is_empty()) { ", waiting" } else { "" };
         row_of(json!({
             "Name": name,
             "Services": count.to_string(),
             "Expires": stack.map_or("", |stack| stack.expires.as_str()),
             "Commit": git.map(|git| format!("{:.12}", git.commit)).unwrap_or_default(),
-            "Sync": git.map(|git| format!("{}{drift}", git.state.name())).unwrap_or_default(),
+            "Sync": format!("{}{waits}{drift}", git.map_or("", |git| git.state.name())),
         }))
     };
     let headers = &[
@@ -269,7 +273,7 @@ async fn wait_for_tasks(
     board: &ProgressBoard,
     services: &[Json],
 ) -> Result<(), CliError> {
-    let started = Instant::now();
+    let poller = Poller::new(Some(STOP_TIMEOUT));
     for service in services {
         let line = format!("service {}", plan::name_of(service));
         loop {
@@ -292,18 +296,17 @@ async fn wait_for_tasks(
                 }
                 break board.done(&line, "Removed");
             }
-            if started.elapsed() > STOP_TIMEOUT {
+            if poller.exceeded().is_some() {
                 board.failed(&line, "Tasks are still running");
                 let message =
                     format!("{line} was removed, but {} tasks are still stopping", tasks.len());
                 return Err(CliError::timed_out(message));
             }
             board.working(&line, &format!("Waiting for {} tasks to stop", tasks.len()));
-            tokio::time::sleep(POLL_PERIOD).await;
+            poller.pause().await;
         }
     }
     Ok(())
 }
 
-const POLL_PERIOD: Duration = Duration::from_millis(200);
-const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Millis = Millis::from_secs(120);

@@ -1,7 +1,8 @@
 //! `shoal status`: lists the cluster's current problems, and exits with 1 if there are any.
 
-use docker_api::object::Problem;
+use docker_api::object::{Problem, ServiceProgress};
 use serde_json::json;
+use types::delivery::ProgressState;
 
 use super::{print_line, terminal};
 use crate::args::ListFormat;
@@ -40,6 +41,9 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Status) -> Result<(), CliErr
         PROBLEMS.print(&ListFormat { format: args.format.clone(), quiet: false }, &rows)?;
     } else if !args.quiet {
         print_line(describe(&problems))?;
+        // These are no problems, so scripts that read the output don't see them.
+        let updates: Vec<ServiceProgress> = daemon.get("/shoal/progress").await.unwrap_or_default();
+        updates.iter().filter_map(describe_update).for_each(|line| eprintln!("{line}"));
     }
     terminal::exit_with(i32::from(!problems.is_empty()))
 }
@@ -54,4 +58,15 @@ fn describe(problems: &[Problem]) -> String {
         .iter()
         .map(|it| format!("- {}\n  {}", printable(&it.message), printable(&it.hint)));
     std::iter::once(heading).chain(lines).collect::<Vec<_>>().join("\n")
+}
+
+fn describe_update(progress: &ServiceProgress) -> Option<String> {
+    let ServiceProgress { name, state, message, .. } = progress;
+    let text = match state {
+        ProgressState::Done | ProgressState::Failed => return None,
+        ProgressState::AwaitingPromotion => progress.note.clone()?,
+        ProgressState::Working => format!("service {name} is being updated: {message}"),
+        ProgressState::Blocked => format!("the update of service {name} is blocked: {message}"),
+    };
+    Some(format!("note: {}", printable(&text)))
 }

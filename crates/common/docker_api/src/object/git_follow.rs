@@ -18,6 +18,8 @@ pub struct FollowStatus {
     pub error: String,
     /// `changed`, `added` or `removed`, by the name of the service.
     pub drift: BTreeMap<String, String>,
+    /// What the commit still waits for, such as a promotion.
+    pub waiting: Vec<String>,
     pub recipients: Vec<String>,
     pub requested: u64,
     pub completed: u64,
@@ -54,6 +56,9 @@ pub struct CommitJob {
     pub registry_logins: RedactedString,
     /// Without an ID, the command changes nothing and prints a [`DeploySteps`].
     pub deploy: Option<String>,
+    /// Set if the deploy continues. It lists what was changed since it began, and must be left
+    /// alone, such as `service web` or `secret key`.
+    pub resumed: Option<Vec<String>>,
 }
 
 /// The requests that a deploy would send, in their order.
@@ -69,4 +74,7 @@ pub struct DeploySteps {
     /// The services to remove once the others have converged.
     #[serde(default)]
     pub pruned_last: Vec<String>,
+    /// The new images that their registries say they don't have.
+    #[serde(default)]
+    pub missing_images: Vec<String>,
 }

@@ -18,6 +18,7 @@ mod network_check;
 mod network_options;
 mod node;
 pub mod plugin;
+mod progress;
 mod resource;
 mod secret_or_config;
 mod service;
@@ -51,12 +52,13 @@ pub use network_check::{CheckLine, CheckProgress, CheckedPath};
 pub use node::{
     CertificateInfo, Engine, Node, NodeDescription, NodeManager, NodeStatus, Plugin, keys_of,
 };
+pub use progress::{ServiceProgress, SlotProgress};
 pub use resource::{GenericResource, NodeResources, generic};
 pub use secret_or_config::{Driver, SecretOrConfigObject, SecretOrConfigRequest};
 pub use service::{
     Endpoint, JobStatus, Reason, Service, ServiceStatus, UpdateStatus, VirtualIp, with_defaults,
 };
-pub use stack::{Stack, StackDeployRequest, StackFiles};
+pub use stack::{Stack, StackCheck, StackDeployRequest, StackFiles};
 pub use swarm::{
     FloatingIpInfo, FloatingIpState, InitRequest, JoinRequest, JoinTokens, KeyLag,
     KeyRotationStatus, Swarm, SwarmSpec, UnlockKey,

@@ -42,3 +42,11 @@ pub struct StackDeployRequest {
     /// A [`super::DeploySteps`], which is only decoded if the caller has a quota.
     pub plan: Option<serde_json::Value>,
 }
+
+/// The response to a plan that the managers haven't rejected.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackCheck {
+    /// The caller may not deploy, so the plan wasn't tried.
+    pub skipped: bool,
+}

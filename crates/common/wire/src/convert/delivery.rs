@@ -3,8 +3,8 @@
 use base::Timestamp;
 use types::Fault;
 use types::delivery::{
-    DeliveryState, Hold, HoldCause, HoldDecision, HoldPhase, HoldStep, RequestCounts, ScaleCause,
-    ScaleState, StableVersion, TrafficComparison, Verdict,
+    Baseline, DeliveryState, Hold, HoldCause, HoldDecision, HoldPhase, HoldStep, RequestCounts,
+    ScaleCause, ScaleState, StableVersion, TrafficComparison, Verdict,
 };
 
 use super::{all, id, optional_id, required, unknown};
@@ -17,6 +17,9 @@ impl From<&DeliveryState> for v1::DeliveryState {
             hold: state.hold.as_ref().map(Into::into),
             decisions: state.decisions.iter().map(Into::into).collect(),
             scale: state.scale.map(Into::into),
+            baseline: state.baseline.map(|Baseline { version, revision, was_listening }| {
+                v1::Baseline { version, revision, was_listening }
+            }),
         }
     }
 }
@@ -29,6 +32,9 @@ impl TryFrom<v1::DeliveryState> for DeliveryState {
             hold: state.hold.map(TryInto::try_into).transpose()?,
             decisions: all(state.decisions)?,
             scale: state.scale.map(Into::into),
+            baseline: state.baseline.map(|v1::Baseline { version, revision, was_listening }| {
+                Baseline { version, revision, was_listening }
+            }),
         })
     }
 }

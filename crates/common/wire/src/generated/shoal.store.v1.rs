@@ -29,7 +29,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66, 67"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -172,6 +172,9 @@ pub mod change {
         /// needs format level 5
         #[prost(message, tag = "66")]
         SetScale(super::SetScale),
+        /// needs format level 6
+        #[prost(message, tag = "67")]
+        SetRollout(::prost::alloc::boxed::Box<super::SetRollout>),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -330,6 +333,38 @@ pub mod step_hold {
         #[prost(message, tag = "9")]
         Pause(super::super::super::v1::HoldVerdict),
     }
+}
+/// The leader's rollout decision. An index of 2^64 - 1 stands for that of the entry.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetRollout {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    /// The state that it was decided from.
+    #[prost(uint64, tag = "2")]
+    pub expect_spec_version: u64,
+    #[prost(message, optional, tag = "3")]
+    pub expect_delivery: ::core::option::Option<super::super::v1::DeliveryState>,
+    #[prost(string, tag = "4")]
+    pub expect_update_state: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub expect_ready_new_tasks: u64,
+    /// The spec and files of an automatic rollback.
+    #[prost(message, optional, tag = "6")]
+    pub revert_spec: ::core::option::Option<super::super::v1::ServiceSpec>,
+    #[prost(message, repeated, tag = "7")]
+    pub revert_files: ::prost::alloc::vec::Vec<FileRevision>,
+    #[prost(message, optional, tag = "8")]
+    pub delivery: ::core::option::Option<super::super::v1::DeliveryState>,
+    #[prost(message, optional, tag = "9")]
+    pub update: ::core::option::Option<super::super::v1::UpdateStatus>,
+    /// 0 unchanged, 1 nothing, 2 the stable version
+    #[prost(uint32, tag = "10")]
+    pub previous: u32,
+    /// 0 both sets, 1 the stable set, 2 the new set, 3 the new tasks in kept_slots
+    #[prost(uint32, tag = "11")]
+    pub kept: u32,
+    #[prost(uint32, repeated, tag = "12")]
+    pub kept_slots: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetScale {
@@ -795,7 +830,7 @@ pub struct AlertRecord {
 /// Tokens, certificates and other small records, from format level 4 on. Keys are in PEM format.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedRecord {
-    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 40")]
+    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 40")]
     pub record: ::core::option::Option<named_record::Record>,
 }
 /// Nested message and enum types in `NamedRecord`.
@@ -816,9 +851,19 @@ pub mod named_record {
         Stack(super::StackRecord),
         #[prost(message, tag = "7")]
         GitFollow(::prost::alloc::boxed::Box<super::GitFollowRecord>),
+        /// needs format level 6
+        #[prost(message, tag = "8")]
+        RemovedStack(super::RemovedStackRecord),
         #[prost(message, tag = "40")]
         CsiVolume(super::super::super::v1::CsiVolume),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedStackRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveRecord {

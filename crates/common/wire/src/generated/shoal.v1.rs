@@ -250,6 +250,18 @@ pub struct DeliveryState {
     pub decisions: ::prost::alloc::vec::Vec<HoldDecision>,
     #[prost(message, optional, tag = "3")]
     pub scale: ::core::option::Option<ScaleState>,
+    /// needs format level 6
+    #[prost(message, optional, tag = "4")]
+    pub baseline: ::core::option::Option<Baseline>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Baseline {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(bool, tag = "3")]
+    pub was_listening: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateHold {

@@ -56,13 +56,13 @@ pub(super) fn restore(
     Ok(())
 }
 
-fn files_to_wire(files: &FileRevisions) -> Vec<form::FileRevision> {
+pub(super) fn files_to_wire(files: &FileRevisions) -> Vec<form::FileRevision> {
     let files = files.iter();
     files
         .map(|(id, revision)| form::FileRevision { id: id_bytes(id.0), revision: *revision })
         .collect()
 }
 
-fn files_from_wire(files: &[form::FileRevision]) -> Result<FileRevisions, Fault> {
+pub(super) fn files_from_wire(files: &[form::FileRevision]) -> Result<FileRevisions, Fault> {
     files.iter().map(|file| Ok((id(&file.id, "file")?, file.revision))).collect()
 }

@@ -2,7 +2,7 @@
 
 use base::Timestamp;
 use bytes::Bytes;
-use types::stack::StackQuota;
+use types::stack::{RemovedStack, StackQuota};
 use types::{
     AccessRole, AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Permission,
     Record, RecordKey, RecordKind, RedactedString, WebCa, WebCertificate,
@@ -19,6 +19,9 @@ impl From<&Record> for form::NamedRecord {
             Record::GitFollow(it) => Form::GitFollow(Box::new(git_follows::to_wire(*it))),
             Record::CsiVolume(volume) => Form::CsiVolume((*volume).into()),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
+            Record::RemovedStack(RemovedStack { name, at }) => {
+                Form::RemovedStack(form::RemovedStackRecord { name, at: at.0 })
+            }
             Record::Certificate(it) => Form::Certificate(certificate_to_wire(it)),
             Record::AcmeAccount(AcmeAccount { directory, credentials }) => {
                 Form::AcmeAccount(form::AcmeAccountRecord { directory, credentials: credentials.0 })
@@ -44,6 +47,9 @@ impl TryFrom<form::NamedRecord> for Record {
             Form::GitFollow(it) => Self::GitFollow(Box::new(git_follows::from_wire(*it))),
             Form::CsiVolume(volume) => Self::CsiVolume(Box::new(volume.try_into()?)),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
+            Form::RemovedStack(it) => {
+                Self::RemovedStack(RemovedStack { name: it.name, at: Timestamp(it.at) })
+            }
             Form::Certificate(it) => Self::Certificate(certificate_from_wire(it)),
             Form::AcmeAccount(it) => Self::AcmeAccount(AcmeAccount {
                 directory: it.directory,

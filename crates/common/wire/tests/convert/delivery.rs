@@ -64,8 +64,12 @@ fn the_delivery_state_round_trips() {
             is_prepared: true,
         };
         let decision = HoldDecision { version: 8, at: Timestamp(9), phase, verdict: verdict() };
-        let state =
-            DeliveryState { hold: Some(hold), decisions: vec![decision], scale: Some(SCALE) };
+        let state = DeliveryState {
+            hold: Some(hold),
+            decisions: vec![decision],
+            scale: Some(SCALE),
+            baseline: None,
+        };
         assert_eq!(DeliveryState::try_from(v1::DeliveryState::from(&state)), Ok(state));
     }
 }

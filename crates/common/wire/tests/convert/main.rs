@@ -22,6 +22,8 @@ mod network_check;
 mod network_map;
 mod node;
 mod recorded;
+mod replay;
+mod rollout;
 mod secret_driver;
 mod spec;
 mod stack_records;

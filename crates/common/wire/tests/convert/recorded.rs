@@ -216,7 +216,7 @@ fn apply(view: &mut Snapshot, author: ChangeAuthor, change: Change) {
     assert!(done.is_ok(), "{text}: {done:?}");
 }
 
-fn snapshot_bytes(view: &Snapshot) -> Vec<u8> {
+pub(super) fn snapshot_bytes(view: &Snapshot) -> Vec<u8> {
     let mut bytes = Vec::new();
     let sink = |part: &[u8]| {
         bytes.extend_from_slice(part);

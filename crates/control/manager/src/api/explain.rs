@@ -28,6 +28,7 @@ impl ClusterRequest {
     pub async fn explain_service(&self, service: &Service) -> Vec<String> {
         let reasons = self.reachability_problems().reasons(service);
         let mut lines = service_lines(&self.view, service, reasons, self.api.now());
+        lines.extend(self.state_line(service));
         let live = self.api.live_load(service.id);
         lines.extend(hold_lines(&self.view, service, &live));
         lines.extend(scale_lines(service, &live));
@@ -118,7 +119,7 @@ fn task_to_blame<'a>(view: &'a Snapshot, service: &Service) -> Option<&'a Task> 
         let failed = view.tasks_of_service(service.id).filter(|task| task.status.has_failed());
         return failed.max_by_key(|task| task.status.at).map(|task| &**task);
     }
-    view.task(problems::hold_failure(service)?.task?).map(|task| &**task)
+    view.task(rollout::hold_failure(service)?.task?).map(|task| &**task)
 }
 
 /// The output of the health check that ended the last failed task, while that still matters.
@@ -193,7 +194,7 @@ fn service_lines(
             lines.extend(unsatisfiable_constraints(view, service));
             lines.extend(suitable_down_nodes(view, service));
         }
-        lines.extend(remedy(&reason.code).map(str::to_owned));
+        lines.extend(advice(view, service, reason));
     }
     if let Some(update) = &service.update {
         let since = match update.state.is_in_progress() {
@@ -257,6 +258,19 @@ fn suitable_down_nodes(view: &Snapshot, service: &Service) -> Vec<String> {
     let down = view.nodes().filter(|it| it.is_lost() && !it.is_drained() && revision.allows(it));
     let line = |name: &str| format!("node {name} meets its constraints, but is down");
     down.take(TASKS_SHOWN).map(|node| line(node.hostname())).collect()
+}
+
+fn advice(view: &Snapshot, service: &Service, reason: &ServiceReason) -> Option<String> {
+    let blamed = task_to_blame(view, service).filter(|_| reason.code == "task-failing");
+    match blamed.map(|task| task.status.state) {
+        // It has never had a container, and so has no logs.
+        Some(TaskState::Rejected) => Some(format!(
+            "no container has started: fix the cause above, or correct the service with `shoal \
+             service update {}`",
+            service.spec.name
+        )),
+        _ => remedy(&reason.code).map(str::to_owned),
+    }
 }
 
 /// Returns advice for the user on a reason, by its code; `None` if there is none.

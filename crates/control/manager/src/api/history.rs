@@ -52,13 +52,17 @@ impl ClusterRequest {
         Some(RollbackPreview { undoes, warning })
     }
 
-    /// Warns if the previous spec has a name that is taken now. That doesn't prevent a rollback,
-    /// which may be urgent.
+    /// Warns if a rollback undoes an access restriction, or returns to a name that is taken now.
+    /// Neither prevents it, since it may be urgent.
     #[must_use]
-    pub fn rollback_route_warning(&self, service: &Service) -> Option<String> {
-        let checked = self.check_routes(Some(service.id), service.previous.as_deref()?);
-        let conflict = checked.err().filter(|fault| fault.code == ErrorCode::Conflict)?;
-        Some(format!("{}: run `shoal web ls` to see which of the two serves it", conflict.message))
+    pub fn rollback_warnings(&self, service: &Service, target: RollbackTarget) -> Vec<String> {
+        let Ok((spec, _)) = self.view.resolve_rollback(service, target) else { return Vec::new() };
+        let checked = self.check_routes(Some(service.id), &spec);
+        let conflict = checked.err().filter(|fault| fault.code == ErrorCode::Conflict);
+        let taken = conflict.map(|fault| {
+            format!("{}: run `shoal web ls` to see which of the two serves it", fault.message)
+        });
+        rollout::rollback_warning(service, &spec).into_iter().chain(taken).collect()
     }
 
     /// Returns a service to a version in its history. `expect` is the version of the object that

@@ -9,7 +9,6 @@ use supervision::Restarts;
 use types::Fault;
 
 use super::ClusterApi;
-use crate::leader::proposal_fault;
 
 const BARRIER_RETRY: Duration = Duration::from_millis(200);
 const PROGRESS_POLL: Duration = Duration::from_millis(25);
@@ -59,12 +58,9 @@ impl ClusterApi {
         caller: &str,
         changes: Vec<Change>,
     ) -> Result<u64, Fault> {
-        let mut proposal = Proposal::new(self.now(), vec![ChangeSet { author, changes }]);
+        let mut proposal = Proposal::new(self.now(), Vec::new());
         caller.clone_into(&mut proposal.caller);
-        crate::proposals::dry_run(self.snapshot(), &proposal);
-        let applied = self.store.propose(proposal).await.map_err(|error| proposal_fault(&error))?;
-        applied.results.into_iter().try_for_each(|result| result.map_err(|it| it.to_fault()))?;
-        Ok(applied.index)
+        self.decide_and_propose(proposal, ChangeSet { author, changes }).await
     }
 
     /// Waits until all nodes have applied the network map up to `index`. Returns `false` if the

@@ -30,6 +30,7 @@ mod one_off;
 mod one_off_spec;
 mod plugins;
 mod problems;
+mod progress;
 mod promote;
 mod secrets_and_configs;
 mod services;
@@ -42,12 +43,13 @@ mod unknown_tasks;
 mod volumes;
 mod web;
 mod web_import;
+mod writes;
 
 use std::sync::Arc;
 
 use base::{Id, IdGenerator, Millis, Timestamp};
 use futures::future::BoxFuture;
-use interfaces::store::{ProposeError, Store};
+use interfaces::store::Store;
 use interfaces::{AnyClock, AnyStore, Clock, Latencies};
 use parking_lot::Mutex;
 use pki::NodeTls;
@@ -57,7 +59,7 @@ use types::{Caller, ConditionCode, ErrorCode, Fault, NodeCondition, limits};
 
 use crate::ca::CertificateSigner;
 use crate::dispatcher::DispatcherHandle;
-use crate::leader::{LeaderClient, not_leader, proposal_fault};
+use crate::leader::{LeaderClient, not_leader};
 
 pub use ::alerts::{DeliveryStatus, url_origin};
 pub use ::problems::{Problem, ProblemKind, runs_pre_deploy};
@@ -312,30 +314,20 @@ impl ClusterRequest {
         if let Some(older) = &self.legacy_leader {
             return older.write(changes).await;
         }
-        let atoms = vec![ChangeSet { author: ChangeAuthor::Api, changes }];
-        let mut proposal = Proposal::new(self.api.clock.now(), atoms);
+
+        let mut proposal = Proposal::new(self.api.clock.now(), Vec::new());
         if self.view.format_level() >= CALLER_LEVEL {
             proposal.caller.clone_from(&self.caller.name);
         }
         if self.view.format_level() >= limits::HISTORY_LEVEL {
             proposal.deploy.clone_from(&self.deploy);
         }
-        if let Some(state) = &self.dry_state {
-            let index = self.view.index() + 1;
-            let results = state.lock().apply_proposal(index, &proposal, &mut Vec::new());
-            results.into_iter().try_for_each(|result| result.map_err(|it| it.to_fault()))?;
-            return Ok(None);
+        let change_set = ChangeSet { author: ChangeAuthor::Api, changes };
+        match &self.dry_state {
+            Some(state) => writes::apply_to_copy(&mut state.lock(), proposal, change_set)?,
+            None => _ = self.api.decide_and_propose(proposal, change_set).await?,
         }
-
-        crate::proposals::dry_run(self.api.snapshot(), &proposal);
-        let applied = match self.api.store.propose(proposal).await {
-            Err(ProposeError::NotLeader { .. }) => return Err(self.api.leader.redirection().await),
-            result => result.map_err(|error| proposal_fault(&error))?,
-        };
-        match applied.results.into_iter().next() {
-            Some(Err(rejection)) => Err(rejection.to_fault()),
-            _ => Ok(None),
-        }
+        Ok(None)
     }
 }
 

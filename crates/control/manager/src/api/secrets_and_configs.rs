@@ -62,6 +62,7 @@ impl ClusterRequest {
             types::validate_secret_or_config(old.kind, &spec, self.view.format_level())?;
         }
         self.check_route_secret(id, Some(&spec.content.0))?;
+        self.check_routes_of_traefik_file(id, &change)?;
         self.write(vec![change]).await.map(drop)
     }
 

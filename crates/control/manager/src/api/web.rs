@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Timestamp;
-use state::{Change, Snapshot};
+use state::{Change, EntryStamp, Snapshot};
 use types::web::{CertificateSource, HTTP_CERT, TRAEFIK_LABELS, WebPreview, key_id};
 use types::{
     ClusterSpec, ErrorCode, Fault, Record, RecordKind, SecretOrConfigId, ServiceId, ServiceSpec,
@@ -55,6 +55,29 @@ impl ClusterRequest {
                 .map_err(|error| Fault::invalid(HTTP_CERT, format!("secret {name}: {error}")))?;
         }
         Ok(web.warnings)
+    }
+
+    /// Rejects a change to the `--traefik-file` config that would take a route down.
+    pub(super) fn check_routes_of_traefik_file(
+        &self,
+        id: SecretOrConfigId,
+        change: &Change,
+    ) -> Result<(), Fault> {
+        let config = self.view.data(id).filter(|it| it.kind == types::SecretOrConfigKind::Config);
+        let name = config.map(|config| &config.spec.name);
+        let Some(name) =
+            name.filter(|it| self.view.web_settings().traefik_file.as_ref() == Some(it))
+        else {
+            return Ok(());
+        };
+
+        let mut after = self.view.clone();
+        let stamp = EntryStamp { index: after.index() + 1, time: self.api.now().max(after.time()) };
+        after.preview(stamp, &self.deploy, change).map_err(|rejection| rejection.to_fault())?;
+        ::web::check_traefik_file_update(&self.view, &after).map_err(|reason| {
+            let message = format!("config {name} is in use as --traefik-file: {reason}");
+            Fault::new(ErrorCode::FailedPrecondition, message)
+        })
     }
 
     /// Checks that every route that reads this secret still works with `content`. `None` stands for

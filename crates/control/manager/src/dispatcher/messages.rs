@@ -196,6 +196,12 @@ fn served_tcp_ports(view: &Snapshot, service: &Service, task: &Task, node_level:
     let tcp = own.iter().filter(|port| port.protocol == PortProtocol::Tcp);
     let mut ports: BTreeSet<u16> = tcp.map(|port| port.target).collect();
 
+    // The new version's routes may name a port that the old tasks never had.
+    let is_old =
+        stable.is_none() && service.baseline().is_some_and(|it| task.revision <= it.revision);
+    let baseline = is_old.then(|| view.baseline_spec(service)).flatten();
+    let spec = baseline.as_ref().unwrap_or(spec);
+
     let dialect = view.label_dialect();
     // An older agent would keep waiting for a route's port after it has been corrected.
     if node_level >= limits::WEB_SAFETY_LEVEL && spec.uses_proxy(dialect) {

@@ -263,3 +263,19 @@ fn a_token_cannot_read_the_secret_of_a_csi_volume() {
         assert!(fault.message.contains("a CSI volume depends on it"), "{fault}");
     }
 }
+
+#[test]
+fn the_volumes_of_a_removed_stack_stay_out_of_reach() {
+    let with_volume = |stack: &str| {
+        let mut wanted = service(stack);
+        let mount = json!({ "Type": "volume", "Source": "shop_eu_data", "Target": "/a" });
+        wanted["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([mount]);
+        wanted
+    };
+    let mut view = cluster_with(with_volume("shop_eu"));
+    testkit::apply(&mut view, ChangeAuthor::Api, Change::RemoveService(service_id("other")));
+
+    let create = Change::CreateService { id: service_id("new"), spec: spec(with_volume("shop")) };
+    let fault = authorize_changes(&view, &deployer(), &[create]).unwrap_err();
+    assert!(fault.message.contains("for stack shop_eu"), "{fault}");
+}

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 use types::delivery::{ScaleCause, ScaleState, ServiceUse};
-use types::{NodeId, Service, TaskState};
+use types::{NodeId, Service};
 
 use super::Context;
 
@@ -59,10 +59,13 @@ impl IdleTimer {
     }
 }
 
-/// Sleep must neither interrupt an update or a slow start, nor hide that no task can start.
+/// Sleep must neither interrupt an update or a slow start, nor hide that no task can serve. After
+/// a paused update, the service would wake up with the version that has failed.
 fn is_settled(context: Context<'_>) -> bool {
-    let mut tasks = context.view.tasks_of_service(context.service.id);
-    context.service.hold().is_none()
+    let Context { view, service, .. } = context;
+    let mut tasks = view.tasks_of_service(service.id);
+    service.hold().is_none()
         && !context.is_updating()
-        && tasks.any(|task| task.is_active() && task.status.state == TaskState::Running)
+        && !service.update.as_ref().is_some_and(|update| update.state.is_paused())
+        && tasks.any(|task| view.is_ready(task) && !view.is_silent(task))
 }

@@ -43,6 +43,8 @@ struct DeliveryFacts {
     order: Option<LoadOrder>,
     hold_index: Option<u64>,
     has_preview_tasks: bool,
+    /// `None` unless an update changes the routes' ports.
+    uses_old_ports: Option<bool>,
 }
 
 impl DeliveryFacts {
@@ -51,6 +53,7 @@ impl DeliveryFacts {
             order: web::load_order(view, service),
             hold_index: service.hold().map(|hold| hold.index),
             has_preview_tasks: web::has_preview_tasks(service),
+            uses_old_ports: web::uses_old_ports(view, service),
         });
         facts.filter(|facts| *facts != Self::default())
     }
@@ -70,9 +73,11 @@ impl WebTable {
                 let facts = view.service(*id).and_then(|it| DeliveryFacts::of(view, it));
                 facts.as_ref() != self.deliveries.get(id)
             }
-            StateEvent::Task { service, .. } => {
-                self.deliveries.get(service).is_some_and(|facts| facts.has_preview_tasks)
-            }
+            StateEvent::Task { service, .. } => self.deliveries.get(service).is_some_and(|facts| {
+                let now = || web::uses_old_ports(view, view.service(*service)?);
+                facts.has_preview_tasks
+                    || facts.uses_old_ports.is_some() && facts.uses_old_ports != now()
+            }),
             _ => false,
         }
     }

@@ -9,7 +9,7 @@ use types::{SlotKey, Task, TaskState};
 use super::{has_come, is_overdue, missed_deadline};
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::job::Slots;
-use crate::slots::{SlotView, steady_from};
+use crate::slots::SlotView;
 use crate::{drain_and_rebalance, restart, update};
 
 pub(super) fn next_step(
@@ -25,7 +25,8 @@ pub(super) fn next_step(
             return Some(HoldStep::Fail(Verdict { detail, task: Some(task.id), ..failed }));
         }
 
-        if let Some(task) = slot.current().filter(|task| task.status.state < TaskState::Running)
+        let starting = slot.current().filter(|task| task.status.state < TaskState::Running);
+        if let Some(task) = starting.or(slot.silent())
             && is_overdue(decision, if is_starting { hold.since } else { task.meta.created })
         {
             let late = missed_deadline(update::why_not_running(decision, slot, task));
@@ -36,10 +37,11 @@ pub(super) fn next_step(
     let service = decision.service;
     let is_automatic =
         is_starting || hold.phase == HoldPhase::Preview && !service.awaits_promotion();
-    let mut tasks = slots.values().filter_map(SlotView::current);
+    let steady_from = |slot: &SlotView<'_>| slot.current().map(|task| slot.steady_from(task));
+    let mut times = slots.values().filter_map(steady_from);
     let is_ready = is_automatic
         && decision.view.are_new_tasks_ready(service)
-        && tasks.all(|task| steady_from(task).is_some_and(|from| has_come(decision, from)));
+        && times.all(|from| from.is_some_and(|from| has_come(decision, from)));
     is_ready.then_some(HoldStep::Advance)
 }
 

@@ -16,6 +16,9 @@ use crate::restart::is_given_up;
 /// gives the rest of them time to arrive.
 const DEPLOY_SETTLE_TIME: Millis = Millis::from_secs(2);
 
+/// Docker's CLI may look up an image between two requests, and doesn't mark them as one deploy.
+const LATE_JOB_WAIT: Millis = Millis::from_secs(30);
+
 pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Option<HoldStep> {
     let service = decision.service;
     let spec = &service.spec;
@@ -37,7 +40,8 @@ pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Opti
 
     decision.waits_for = command::unfinished(decision)
         .map(|task| waiting_for_task(decision.view, "an earlier pre-deploy command", task))
-        .or_else(|| others.iter().find_map(|other| unfinished(decision.view, hold, other)));
+        .or_else(|| others.iter().find_map(|other| unfinished(decision.view, hold, other)))
+        .or_else(|| others.iter().find_map(|other| awaited_update(decision, hold, other)));
     // The command needs its database as much as a first replica does.
     if decision.waits_for.is_none() && (spec.pre_deploy().is_none() || may_start(decision)) {
         return Some(HoldStep::Advance);
@@ -46,6 +50,23 @@ pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Opti
     decision.plan.wake(decision.now + POLL_PERIOD);
     let reason = decision.waits_for.clone()?;
     (is_update && is_overdue(decision, hold.since)).then(|| HoldStep::Fail(missed_deadline(reason)))
+}
+
+/// A job that still has the service's old image is probably about to be updated too.
+fn awaited_update(decision: &ServiceDecision<'_>, hold: &Hold, job: &Service) -> Option<String> {
+    let view = decision.view;
+    let service = decision.service;
+    let stable = view.stable_version(service)?;
+    let old = &stable.spec.task.container.image;
+
+    let is_unmarked = view.history(service).current().is_some_and(|it| it.deploy.is_empty());
+    let is_behind =
+        job.spec.task.container.image == *old && service.spec.task.container.image != *old;
+    let is_expected = job.run.as_ref().is_some_and(|run| run.started < hold.started)
+        && service.spec.stack().is_some()
+        && decision.now < hold.started + LATE_JOB_WAIT;
+    (is_unmarked && is_behind && is_expected)
+        .then(|| format!("waiting for an update of {}, which has the old image", job.spec.name))
 }
 
 /// A global job's run ends without the nodes that it has lost. Returns a task that such a run left

@@ -162,8 +162,21 @@ fn blue_green_switches_all_traffic_and_can_switch_back() {
 }
 
 #[test]
-fn a_deploy_after_the_switch_keeps_the_proven_set_as_stable() {
-    let mut scene = Scene::new(&[(BLUE_GREEN, "keep 10m")]);
+fn a_deploy_after_a_confirmed_switch_keeps_the_live_version() {
+    let mut scene = Scene::new(&[MIGRATION, (BLUE_GREEN, "keep 10m")]);
+    scene.deploy("v2");
+    scene.end(scene.commands()[0], TaskState::Complete);
+    let live = scene.serving();
+    assert_eq!(scene.replicas("v2"), live);
+
+    scene.deploy("v3");
+    scene.end(scene.commands()[0], TaskState::Failed);
+    assert_eq!((scene.phase(), scene.active(|_| true)), (None, live));
+}
+
+#[test]
+fn a_deploy_before_the_first_judgement_keeps_the_proven_set_as_stable() {
+    let mut scene = Scene::new(&[(types::web::HTTP, "shop.test"), (BLUE_GREEN, "keep 10m")]);
     let proven = scene.serving();
     scene.deploy("v2");
     scene.deploy("v3");

@@ -4,8 +4,7 @@
 use types::delivery::{HoldPhase, PRE_DEPLOY_TASK};
 use types::{Healthcheck, RestartCondition, Service, ServiceSpec, Slot, TaskId, TaskState};
 
-use super::hold::out_of_date;
-use super::{EntryStamp, TaskBatch};
+use super::{EntryStamp, TaskBatch, out_of_date};
 use crate::{ApplyError, Snapshot, StateEvent};
 
 impl Snapshot {

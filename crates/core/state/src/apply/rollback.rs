@@ -37,9 +37,9 @@ impl Snapshot {
         let stable = service.stable().map(|stable| stable.version);
         let number = match target {
             RollbackTarget::Previous => stable,
-            RollbackTarget::BeforeFailure => {
-                stable.or_else(|| self.version_before_scaled_update(service))
-            }
+            RollbackTarget::BeforeFailure => stable
+                .or_else(|| self.baseline_behind_previous(service))
+                .or_else(|| self.version_before_scaled_update(service)),
             RollbackTarget::Version(number) => Some(number),
         };
         let (spec, files) = match number {
@@ -53,7 +53,11 @@ impl Snapshot {
                     return Err(unproven_version(name, number));
                 }
 
+                let is_baseline = target == RollbackTarget::BeforeFailure
+                    && service.baseline().is_some_and(|it| it.version == number);
                 let running = self.stable_spec(service).filter(|_| stable == Some(number));
+                let running =
+                    running.or_else(|| self.baseline_spec(service).filter(|_| is_baseline));
                 let restored = || Arc::new(version.spec.restored_over(&service.spec));
                 (running.unwrap_or_else(restored), &version.files)
             }
@@ -81,6 +85,14 @@ impl Snapshot {
                 && other.spec.task.satisfies(&version.spec.task)
         });
         is_accepted(version.number) == Some(false) && !has_accepted_twin
+    }
+
+    /// After a second change, the previous spec belongs to the failing update too.
+    fn baseline_behind_previous(&self, service: &Service) -> Option<u64> {
+        let history = self.history(service);
+        let version = history.version(service.baseline()?.version)?;
+        let is_previous = |spec: &Arc<ServiceSpec>| version.matches(spec, &history.previous_files);
+        (!service.previous.as_ref().is_some_and(is_previous)).then_some(version.number)
     }
 
     /// If the service was scaled during an update, its previous spec is the failing one too.

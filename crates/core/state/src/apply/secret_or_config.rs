@@ -163,9 +163,7 @@ impl Snapshot {
                 service.previous = Some(Arc::clone(&old.spec));
             }
         })?;
-        self.deliver_change(stamp, (old, history), new, events)?;
-        self.release_revision((old.id, old.revision));
-        Ok(())
+        self.finish_change(stamp, old, history, new, events)
     }
 
     pub(super) fn remove_secret_or_config(

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use types::{
     ErrorCode, Fault, JobRun, Rebalance, RestartHistory, Revision, Service, ServiceHistory,
-    ServiceId, ServiceMode, ServiceReason, ServiceSpec, SlotKey, UpdateCause, UpdateState,
-    UpdateStatus, VersionCause, limits,
+    ServiceId, ServiceReason, ServiceSpec, SlotKey, Task, UpdateCause, UpdateState, UpdateStatus,
+    VersionCause, limits,
 };
 
 use crate::apply::{ChangeOrigin, EntryStamp, check_version, missing, new_meta, touch};
@@ -50,6 +50,7 @@ impl Snapshot {
             Change::StepHold { id, expect, step } => {
                 self.step_hold(stamp, (*id, *expect), step, events)
             }
+            Change::SetRollout(transition) => self.set_rollout(stamp, transition, events),
             Change::RunJob(id) => self.run_job(stamp, *id, events),
             Change::SetJobRun { id, run } => self.set_job_run(stamp, *id, run, events),
             Change::SetRebalance { id, balance } => {
@@ -123,6 +124,9 @@ impl Snapshot {
         self.net.reindex_service(None, Some(&service));
         self.services.insert(id, Arc::new(service));
         events.push(StateEvent::Service(id));
+        if origin.decided.covers(id) {
+            return Ok(());
+        }
         self.deliver_first_version(stamp, id, events)
     }
 
@@ -181,8 +185,8 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let id = old.id;
         let spec = &new.spec;
-        if let Some(action) = interruption(&old.spec, new) {
-            self.fail_dependants(stamp, id, action, new.origin.deploy, events)?;
+        if !new.origin.decided.covers(id) {
+            self.fail_interrupted_dependants(stamp, old, new, events)?;
         }
 
         let history = self.history(old);
@@ -210,8 +214,23 @@ impl Snapshot {
             change(s);
         })?;
         self.net.reindex_service(Some(old), self.services.get(&id).map(|new| &**new));
-        self.deliver_change(stamp, (old, &*history), new, events)?;
-        self.release_revision((id, old.revision));
+        self.finish_change(stamp, old, &history, new, events)
+    }
+
+    /// Completes a change of the spec or the files, unless a transition follows that does so.
+    /// `old` and `history` are from before the change.
+    pub(super) fn finish_change(
+        &mut self,
+        stamp: EntryStamp,
+        old: &Service,
+        history: &ServiceHistory,
+        new: &NewVersion<'_>,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        if !new.origin.decided.covers(old.id) {
+            self.deliver_change(stamp, (old, history), new, events)?;
+            self.release_revision((old.id, old.revision));
+        }
         Ok(())
     }
 
@@ -313,9 +332,29 @@ impl Snapshot {
         let mut service = (**found).clone();
         change(&mut service);
         touch(&mut service.meta, stamp);
+        if found.withholds_traffic_after() != service.withholds_traffic_after() {
+            self.announce_tasks(id, |task| task.status.is_not_listening(), events);
+        }
         self.services.insert(id, Arc::new(service));
         events.push(StateEvent::Service(id));
         Ok(())
+    }
+
+    /// Adds events for tasks that are unchanged, but may have gained or lost their traffic.
+    pub(super) fn announce_tasks(
+        &self,
+        service: ServiceId,
+        is_affected: fn(&Task) -> bool,
+        events: &mut Vec<StateEvent>,
+    ) {
+        let tasks = self.tasks_of_service(service).filter(|task| is_affected(task));
+        events.extend(tasks.map(|it| StateEvent::Task { task: it.id, service, node: it.node }));
+    }
+
+    pub(super) fn release_stable_revision(&mut self, old: &Service) {
+        if let Some(stable) = old.stable() {
+            self.release_revision((old.id, stable.revision));
+        }
     }
 
     pub(crate) fn remove_service(
@@ -335,6 +374,7 @@ impl Snapshot {
         self.release_revision((id, service.revision));
         self.release_stable_revision(&service);
         self.remove_history(id);
+        self.remember_removed_stack(stamp.time, &service.spec);
         events.push(StateEvent::Service(id));
         Ok(())
     }
@@ -368,20 +408,6 @@ impl Snapshot {
                 self.tallies.remove(&(service, slot));
             }
         }
-    }
-}
-
-/// Describes a change after which the service would no longer do the work that others wait for.
-/// The orchestrator judges a job's rollback, because a stack's rollback changes the dependants too.
-fn interruption(old: &ServiceSpec, new: &NewVersion<'_>) -> Option<&'static str> {
-    match (old.mode, new.spec.mode) {
-        _ if new.spec.is_stopped() && !old.is_stopped() => Some("stopped"),
-        _ if new.spec.is_scheduled() && !old.is_scheduled() => Some("given a schedule"),
-        (ServiceMode::ReplicatedJob(before), ServiceMode::ReplicatedJob(after)) => {
-            let has_fewer = after.total_completions < before.total_completions;
-            (has_fewer && new.cause == VersionCause::Update).then_some("scaled down")
-        }
-        _ => None,
     }
 }
 

@@ -14,7 +14,8 @@ pub struct FailedRequests {
     /// The time since the first failure.
     pub first_age: Millis,
     pub last_age: Millis,
-    /// The HTTP status of the last failure, or `None` if the client gave up waiting.
+    /// The HTTP status of the last failure, or `None` if the client gave up waiting. It is below
+    /// 500 if the response broke off.
     pub status: Option<u16>,
 }
 

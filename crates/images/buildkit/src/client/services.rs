@@ -25,6 +25,7 @@ pub(super) async fn serve(options: Arc<BuildOptions>, call: Call) -> Result<Repl
             let filter = FileFilter {
                 paths: values(&headers, method::FOLLOW),
                 exclude: values(&headers, method::EXCLUDE),
+                rejects_lfs_pointers: options.rejects_lfs_pointers,
             };
             let (packets, outgoing) = tokio::sync::mpsc::channel(files::PACKETS_MAX);
             let sent = files::send(dir, filter, std::future::ready(Ok(requests(call))), packets);

@@ -30,6 +30,7 @@ pub(crate) async fn send<P: Packets>(
     outgoing: Sender<Packet>,
 ) -> Result<P, Status> {
     let root = dir.clone();
+    let rejects_lfs_pointers = filter.rejects_lfs_pointers;
     let out = outgoing.clone();
     let listed = blocking(move || list(root.as_ref(), &filter, &out));
     let (mut incoming, entries) = futures::try_join!(incoming, listed)?;
@@ -39,7 +40,7 @@ pub(crate) async fn send<P: Packets>(
             let packet = next_packet(&mut incoming)?;
             match (packet.kind(), entries.get(packet.id as usize)) {
                 (PacketKind::Request, Some(entry)) => {
-                    send_content(&root, entry, packet.id, &outgoing)?
+                    send_content(&root, entry, packet.id, rejects_lfs_pointers, &outgoing)?
                 }
                 (PacketKind::Finish, _) => return put(&outgoing, packet).map(|()| incoming),
                 _ => {
@@ -129,6 +130,7 @@ fn send_content(
     root: &Root,
     (name, meta): &Entry,
     id: u32,
+    rejects_lfs_pointers: bool,
     outgoing: &Sender<Packet>,
 ) -> Result<(), Status> {
     let open = || safefs::open_regular(root.open_entry(name)?, OFlag::empty());
@@ -137,6 +139,10 @@ fn send_content(
         let mut piece = Vec::with_capacity(CHUNK_BYTES.min(meta.len() as usize));
         if file.take(CHUNK_BYTES as u64).read_to_end(&mut piece).map_err(path_error(name))? == 0 {
             break;
+        }
+        if rejects_lfs_pointers && piece.len() as u64 == meta.len() && base::lfs::is_pointer(&piece)
+        {
+            return Err(path_error(name)(std::io::Error::other(base::lfs::POINTER_PROBLEM)));
         }
         put(outgoing, Packet { data: piece.into(), ..Packet::of(PacketKind::Data, id) })?;
     }

@@ -101,7 +101,10 @@ impl Git<'_> {
         }
         if !status.success() {
             // A `.gitmodules` file can have logins of its own.
-            let message = dockerfile::redacted(stderr.trim());
+            let message = match self.login.as_ref().is_some_and(|it| it.is_refused(&stderr)) {
+                true => REFUSED.to_owned(),
+                false => dockerfile::redacted(stderr.trim()),
+            };
             return Err(GitError::Failed { command: args[0].into(), message });
         }
         Ok(stdout)
@@ -153,6 +156,8 @@ const ENV: [(&str, &str); 5] = [
 ];
 /// Part of git's message for a status from 300 to 309. Git runs without a locale.
 const REDIRECTED: &str = "returned error: 30";
+const REFUSED: &str = "the server refused the login: check the user name, and that the password \
+                       or token is valid and may read the repository";
 const CALL_LIMIT: Duration = Duration::from_secs(3_600);
 const DISK_CHECK_PERIOD: Duration = Duration::from_millis(10);
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024;

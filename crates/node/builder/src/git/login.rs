@@ -79,15 +79,20 @@ impl Login {
                 vec![helper, http("emptyAuth", "true"), rewrite]
             }
         };
-        let mut variables = vec![
-            ("GIT_CONFIG_COUNT".to_owned(), settings.len().to_string()),
+
+        // This is how git passes `-c` on. `GIT_CONFIG_COUNT` would need git 2.31.
+        let quoted = settings
+            .iter()
+            .map(|(key, value)| format!("'{}'", format!("{key}={value}").replace('\'', r"'\''")));
+        vec![
+            ("GIT_CONFIG_PARAMETERS".to_owned(), quoted.collect::<Vec<_>>().join(" ")),
             ("SHOAL_GIT_LOGIN".to_owned(), self.helper_response.clone()),
-        ];
-        for (at, (key, value)) in settings.into_iter().enumerate() {
-            variables.push((format!("GIT_CONFIG_KEY_{at}"), key));
-            variables.push((format!("GIT_CONFIG_VALUE_{at}"), value));
-        }
-        variables
+        ]
+    }
+
+    /// After a 401, git tries to ask the user for another login, and only reports that it can't.
+    pub(super) fn is_refused(&self, message: &str) -> bool {
+        message.contains(&format!("could not read Username for '{}'", self.origin))
     }
 }
 

@@ -9,7 +9,7 @@ use dockerfile::{GitSource, is_url};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use runtime::ContainerRuntime;
 
-use super::command::Git;
+use super::command::{Git, GitError};
 use super::login::Login;
 use crate::Result;
 
@@ -22,11 +22,25 @@ pub struct GitRemote {
     known_hosts: File,
 }
 
+pub struct CheckedOut {
+    pub commit: String,
+    pub missing: Vec<MissingSubmodule>,
+}
+
+/// A submodule that couldn't be fetched. An empty file takes its place, so that reading a path in
+/// it fails even where a missing file would be allowed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot fetch the submodule {path}: {reason}")]
+pub struct MissingSubmodule {
+    pub path: String,
+    reason: String,
+}
+
 impl GitRemote {
     /// `secret` is `USER:PASSWORD` or a token for HTTP, and a private key for SSH. It may be empty.
     pub fn new(url: &str, secret: &str, known_hosts: &str) -> io::Result<Self> {
         let secret = secret.trim();
-        let (user, password) = secret.split_once(':').unwrap_or(("x-access-token", secret));
+        let (user, password) = secret.split_once(':').unwrap_or((token_user(url), secret));
         let has_login = is_url(url) && !secret.is_empty();
         Ok(Self {
             url: url.to_owned(),
@@ -42,23 +56,39 @@ impl GitRemote {
         Ok(git.run(&["ls-remote", "--", &self.url, reference]).await?)
     }
 
-    /// Fills an empty directory with the files of a reference, and returns its commit.
+    /// Fills an empty directory with the files of a reference.
     pub async fn check_out(
         &self,
         reference: &str,
         dir: &Path,
         runtime: &ContainerRuntime,
-    ) -> Result<String> {
+    ) -> Result<CheckedOut> {
         let has_disk_space = || runtime.images().free_bytes() > 0;
         let git = self.git(dir, &has_disk_space);
-        let source = GitSource { reference: reference.to_owned(), ..GitSource::default() };
+        let reference = self.prefer_branch(reference).await?;
+        let source = GitSource { reference, skip_submodules: true, ..GitSource::default() };
         git.check_out(&self.url, &source).await?;
+        let missing = git.check_out_reachable_submodules().await?;
         let commit = git.run(&["rev-parse", "HEAD"]).await?;
 
         // In a build context, it would change the image at every commit.
         let git_dir = dir.join(".git");
         crate::blocking(move || Ok(safefs::remove(&git_dir)?)).await?;
-        Ok(commit.trim().to_owned())
+        Ok(CheckedOut { commit: commit.trim().to_owned(), missing })
+    }
+
+    /// Git would choose a tag of the same name, which branch protection doesn't cover.
+    async fn prefer_branch(&self, reference: &str) -> Result<String> {
+        let is_commit = matches!(reference.len(), 40 | 64)
+            && reference.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_commit || reference == "HEAD" || reference.starts_with("refs/") {
+            return Ok(reference.to_owned());
+        }
+
+        let branch = format!("refs/heads/{reference}");
+        let listed = self.poll(&branch).await?;
+        let exists = listed.lines().any(|line| line.split('\t').nth(1) == Some(&branch));
+        Ok(if exists { branch } else { reference.to_owned() })
     }
 
     fn git<'a>(&self, dir: &'a Path, has_disk_space: &'a (dyn Fn() -> bool + Sync)) -> Git<'a> {
@@ -71,6 +101,56 @@ impl GitRemote {
         );
         Git { dir, login: self.login.clone(), agent: None, ssh: Some(ssh), has_disk_space }
     }
+}
+
+impl Git<'_> {
+    /// A repository may have submodules that need another login, and that the stack doesn't use.
+    async fn check_out_reachable_submodules(&self) -> Result<Vec<MissingSubmodule>> {
+        if !self.dir.join(".gitmodules").is_file() {
+            return Ok(Vec::new());
+        }
+        let pattern = r"^submodule\..*\.path$";
+        let listed =
+            self.run(&["config", "-z", "-f", ".gitmodules", "--get-regexp", pattern]).await;
+
+        let mut missing = Vec::new();
+        for entry in listed.unwrap_or_default().split_terminator('\0') {
+            // Anyone who can push writes this file, so only the index proves a path to be safe.
+            let Some((_, path)) = entry.split_once('\n') else { continue };
+            let pathspec = format!(":(literal){path}");
+            let indexed = self.run(&["ls-files", "-z", "--stage", "--", &pathspec]).await;
+            let is_submodule = indexed.unwrap_or_default().split_once('\t').is_some_and(|it| {
+                it.0.starts_with(SUBMODULE_MODE) && it.1.strip_suffix('\0') == Some(path)
+            });
+            if !is_submodule {
+                continue;
+            }
+
+            match self.check_out_submodules(&pathspec).await {
+                Err(GitError::Failed { message: reason, .. }) => {
+                    missing.push(MissingSubmodule { path: path.to_owned(), reason });
+                }
+                result => result?,
+            }
+        }
+
+        let places: Vec<_> = missing.iter().map(|it| self.dir.join(&it.path)).collect();
+        crate::blocking(move || {
+            for place in places {
+                safefs::remove(&place)?;
+                File::create_new(&place)?;
+            }
+            Ok(missing)
+        })
+        .await
+    }
+}
+
+const SUBMODULE_MODE: &str = "160000 ";
+
+/// The user name that goes with a bare token. Other servers accept any.
+fn token_user(url: &str) -> &'static str {
+    if crate::context::host_of(url) == "bitbucket.org" { "x-token-auth" } else { "x-access-token" }
 }
 
 fn memory_file(text: &str) -> io::Result<File> {

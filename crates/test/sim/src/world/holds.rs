@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use base::Millis;
 use interfaces::Clock as _;
-use interfaces::store::Store as _;
-use state::{Change, ChangeAuthor, ChangeSet, Proposal};
+use state::Change;
 use tokio::time::sleep;
 use types::delivery::{BLUE_GREEN, CANARY, HoldCause, HoldPhase, HoldStep, PRE_DEPLOY, Verdict};
 use types::{Service, ServiceId, ServiceSpec, labels};
@@ -97,9 +96,8 @@ impl World {
     async fn judge(&self, service: &Service, step: HoldStep) {
         let Some(hold) = service.hold().filter(|hold| hold.phase.has_new_tasks()) else { return };
         let change = Change::StepHold { id: service.id, expect: hold.index, step };
-        let changes = vec![ChangeSet::one(ChangeAuthor::Api, change)];
         // The step is rejected if it comes too early or too late, which is part of the test.
-        let _ = self.leader().await.propose(Proposal::new(self.clock.now(), changes)).await;
+        self.propose(change).await;
     }
 
     /// Promotes or redeploys until no update is held, and every service has replicas.

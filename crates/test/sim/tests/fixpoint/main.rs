@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod deploys;
 mod generate;
 mod updates;
 
@@ -156,6 +157,12 @@ impl Board {
             }
         }
         Err(format!("{DECISIONS_MAX} decisions and no end"))
+    }
+
+    /// Makes a change as the leader's API does.
+    fn submit(&mut self, author: state::ChangeAuthor, change: Change) -> Result<(), String> {
+        let decided = rollout::decide(&self.view, self.now, "", ChangeSet::one(author, change));
+        self.apply(&decided.map_err(|rejection| rejection.to_string())?.change_set)
     }
 
     fn apply(&mut self, atom: &ChangeSet) -> Result<(), String> {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use base::{IdGenerator, Millis};
-use state::{Change, ChangeAuthor, ChangeSet};
+use state::{Change, ChangeAuthor};
 use testkit::{fixture, service_id};
 use types::delivery::{BLUE_GREEN, CANARY, HoldCause, HoldStep, Verdict};
 use types::{Node, Service, ServiceMode, ServiceSpec, Task, TaskState, TaskStatus, UpdateState};
@@ -242,7 +242,7 @@ impl Scene {
     }
 
     fn apply(&mut self, author: ChangeAuthor, change: Change) {
-        self.board.apply(&ChangeSet::one(author, change)).unwrap();
+        self.board.submit(author, change).unwrap();
     }
 
     fn assert_even(&self) {

@@ -36,6 +36,9 @@ pub(super) fn status(cluster: &ClusterRequest, follow: &GitFollow) -> FollowStat
     let ClusterRequest { view, caller, .. } = cluster;
     let mut error =
         if follow.error.is_empty() { &follow.deploy.error } else { &follow.error }.clone();
+    if error.is_empty() {
+        error = rollout::git::late_failure(view, follow).unwrap_or_default();
+    }
     // An error may quote a decrypted value.
     if !error.is_empty() && access::authorize_whole_stack(view, caller, &follow.name).is_err() {
         error = "only callers who may change the whole stack can see the reason".to_owned();
@@ -57,6 +60,7 @@ pub(super) fn status(cluster: &ClusterRequest, follow: &GitFollow) -> FollowStat
         rejected_commit: follow.rejected_commit.clone(),
         error,
         drift: drift::find(view, follow),
+        waiting: rollout::git::pending_steps(view, follow, cluster.api.now()),
         recipients: secrets::recipients(view, &follow.settings).unwrap_or_default(),
         requested: follow.requested,
         completed: follow.completed,

@@ -1,9 +1,11 @@
 //! A service's version history, and rollbacks of services and stacks to versions in it.
 
 use docker_api::object::{Decision, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
-use docker_api::{ApiRequest, ApiResult};
+use docker_api::{ApiRequest, ApiResult, Body};
+use http::Response;
 use manager::ClusterRequest;
 use manager::api::{StackRollbackStep, find, last_scaling, version_changes};
+use state::RollbackTarget;
 use types::delivery::HoldPhase;
 use types::{Fault, VersionCause};
 
@@ -20,6 +22,11 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
         let decision = service.delivery.decision_about(version.number).filter(|_| hold.is_none());
         let phase = hold.map(|hold| hold.phase.description().to_owned());
 
+        let failed = next.is_some_and(|next| next.cause == VersionCause::AutomaticRollback)
+            || decision.is_some_and(|it| it.verdict.cause.is_failure());
+        // A version can pass its hold, and fail in the rolling update that follows.
+        let outcome = decision.filter(|it| !failed || it.verdict.cause.is_failure());
+
         ServiceVersion {
             number: version.number,
             created_at: version.created,
@@ -27,9 +34,8 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
             image: version.spec.task.container.image.clone(),
             files: files(version),
             changes: version_changes(&history, version),
-            failed: next.is_some_and(|next| next.cause == VersionCause::AutomaticRollback)
-                || decision.is_some_and(|it| it.verdict.cause.is_failure()),
-            outcome: decision.map(|it| it.verdict.to_string()).or(phase).unwrap_or_default(),
+            failed,
+            outcome: outcome.map(|it| it.verdict.to_string()).or(phase).unwrap_or_default(),
             decision: decision.map(Decision::from),
         }
     });
@@ -61,8 +67,9 @@ pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> Api
     let number = number.ok_or_else(|| Fault::invalid("to", "specify a version number"))?;
     let expect = request.query.number("version")?.unwrap_or(service.meta.spec_version);
     super::imports::check_rollback(&cluster.view, &service.spec)?;
+    let warnings = cluster.rollback_warnings(service, RollbackTarget::Version(number));
     cluster.restore_version(service, expect, number).await?;
-    Ok(docker_api::no_content())
+    Ok(with_warnings(docker_api::no_content(), &warnings))
 }
 
 pub(crate) async fn roll_back_stack(mut cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -72,13 +79,35 @@ pub(crate) async fn roll_back_stack(mut cluster: ClusterRequest, request: ApiReq
         }
     }
 
-    let steps = cluster.roll_back_stack(&request.parameter).await?.into_iter();
-    Ok(docker_api::list(steps.map(|(id, name, step)| {
+    // The request's view stays as it was before the rollback.
+    let steps = cluster.roll_back_stack(&request.parameter).await?;
+    let mut warnings = Vec::new();
+    for (id, _, step) in &steps {
+        if let (Some(service), StackRollbackStep::Restore { version }) =
+            (cluster.view.service(*id), step)
+        {
+            warnings.extend(cluster.rollback_warnings(service, RollbackTarget::Version(*version)));
+        }
+    }
+
+    let response = docker_api::list(steps.into_iter().map(|(id, name, step)| {
         let (version, changed) = match step {
             StackRollbackStep::Restore { version } => (Some(version), true),
             StackRollbackStep::AlreadyAt { version } => (Some(version), false),
             StackRollbackStep::Created => (None, false),
         };
         StackRollback { id: id.to_string(), name, version, changed }
-    })))
+    }));
+    Ok(with_warnings(response, &warnings))
+}
+
+/// Clients limit the size of a header.
+const WARNINGS_MAX: usize = 10;
+
+fn with_warnings(response: Response<Body>, warnings: &[String]) -> Response<Body> {
+    let mut text = warnings[..warnings.len().min(WARNINGS_MAX)].join("; ");
+    if warnings.len() > WARNINGS_MAX {
+        text += &format!("; and {} more", warnings.len() - WARNINGS_MAX);
+    }
+    docker_api::with_warning(response, (!text.is_empty()).then(|| format!("WARNING: {text}")))
 }

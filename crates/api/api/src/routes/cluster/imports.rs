@@ -80,7 +80,7 @@ pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiRes
 }
 
 /// Returns the phase of the unfinished import that the service belongs to.
-pub(super) fn phase_of(view: &state::Snapshot, spec: &ServiceSpec) -> Option<Phase> {
+pub(crate) fn phase_of(view: &state::Snapshot, spec: &ServiceSpec) -> Option<Phase> {
     let mark = spec.labels.get(labels::IMPORT)?;
     let config = view.secrets_and_configs().find(|it| mark.starts_with(&it.id.to_string()))?;
     let (_, phase) = labels::import_progress(&config.spec.labels)?;
@@ -88,7 +88,7 @@ pub(super) fn phase_of(view: &state::Snapshot, spec: &ServiceSpec) -> Option<Pha
 }
 
 /// Only an import may create its services. Another one could run beside Swarm's, or lack its data.
-pub(super) fn check_create(view: &state::Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
+pub(crate) fn check_create(view: &state::Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
     let name = &spec.name;
     let is_reserved = view
         .secrets_and_configs()

@@ -100,9 +100,11 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
     };
     let schedule = spec.schedule().filter(|_| !spec.is_stopped());
     let next_run = schedule.and_then(|schedule| schedule.next_after(cluster.api.now()));
+    let progress = rollout::progress(view, service, more, <_>::default(), cluster.api.now());
     json!({
         "ID": service.id.to_string(),
         "Name": spec.name,
+        "Progress": progress.state,
         "Stack": spec.labels.get("com.docker.stack.namespace").map_or("", String::as_str),
         "Image": container.image.split('@').next(),
         "Mode": spec.mode.name(),

@@ -152,6 +152,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
     notes.extend(secret_env_warning(&cluster.view, &spec));
     notes.extend(delivery::scale_warning(&service, &spec));
+    notes.extend(rollout::superseding_warning(&service, &spec, cluster.api.now()));
     let mut warnings = warnings(&spec, kept, notes);
     if spec.is_scheduled() && spec.task.force_update != service.spec.task.force_update {
         let name = &spec.name;
@@ -164,7 +165,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
 
 async fn roll_back(cluster: &ClusterRequest, service: &Service, version: u64) -> ApiResult {
     let mut warnings = Vec::from_iter(cluster.preview_rollback(service).and_then(|it| it.warning));
-    warnings.extend(cluster.rollback_route_warning(service));
+    warnings.extend(cluster.rollback_warnings(service, state::RollbackTarget::Previous));
 
     cluster.roll_back_service(service.id, version).await?;
     Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))

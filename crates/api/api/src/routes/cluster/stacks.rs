@@ -1,11 +1,12 @@
 //! `/shoal/stacks`: the files, version and expiry of stacks.
 
-use docker_api::object::{DeploySteps, Stack, StackDeployRequest};
+use docker_api::object::{DeploySteps, Stack, StackCheck, StackDeployRequest};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use serde_json::Value;
+use manager::api::runs_pre_deploy;
+use state::Snapshot;
 use types::stack::StackRecord;
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, Permission, TaskState};
 
 use crate::dry_run;
 
@@ -29,7 +30,9 @@ pub(crate) async fn source(cluster: ClusterRequest, request: ApiRequest) -> ApiR
 
 pub(crate) async fn begin(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let mut deploy: StackDeployRequest = request.json().await?;
-    check_quota(&cluster, deploy.plan.take()).await?;
+    if let Some(plan) = deploy.plan.take() {
+        check_plan(&cluster, &docker_api::decode_value(plan)?).await?;
+    }
     cluster.begin_deploy(&request.parameter, &deploy).await?;
 
     let view = cluster.api.snapshot();
@@ -37,18 +40,43 @@ pub(crate) async fn begin(cluster: ClusterRequest, mut request: ApiRequest) -> A
     Ok(docker_api::json(&stored.unwrap_or_default()))
 }
 
-/// Rejects a deploy that the caller's quota would stop halfway.
-async fn check_quota(cluster: &ClusterRequest, plan: Option<Value>) -> Result<(), Fault> {
-    let token = cluster.caller.token_name().and_then(|name| cluster.view.token(name));
-    let has_quota = token.is_some_and(|token| token.quota.is_set());
-    let Some(plan) = plan.filter(|_| has_quota) else { return Ok(()) };
-
-    let plan: DeploySteps = docker_api::decode_value(plan)?;
-    match dry_run::check(&cluster.api, cluster.caller.clone(), &plan).await {
-        Err(fault) if fault.code == ErrorCode::PermissionDenied => Err(fault),
-        // The deploy reports other errors itself. Here, some would look like an older cluster's.
-        _ => Ok(()),
+/// Tries a deploy without changing anything.
+pub(crate) async fn check(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let plan: DeploySteps = request.json().await?;
+    let skipped = cluster.caller.role.permission < Permission::Deploy;
+    if !skipped {
+        check_plan(&cluster, &plan).await?;
     }
+    Ok(docker_api::json(&StackCheck { skipped }))
+}
+
+async fn check_plan(cluster: &ClusterRequest, plan: &DeploySteps) -> Result<(), Fault> {
+    let checked = dry_run::check(&cluster.api, cluster.caller.clone(), plan).await;
+    checked.and_then(|()| check_pruned(&cluster.view, &plan.pruned)).map_err(|fault| {
+        // To a client, these would look like a cluster that doesn't have the route.
+        let absent = [ErrorCode::NotFound, ErrorCode::Unimplemented, ErrorCode::FailedPrecondition];
+        let code = if absent.contains(&fault.code) { ErrorCode::Invalid } else { fault.code };
+        Fault { code, ..fault }
+    })
+}
+
+/// Removing a service would kill its migration halfway.
+fn check_pruned(view: &Snapshot, names: &[String]) -> Result<(), Fault> {
+    for service in names.iter().filter_map(|name| view.service_by_name(name)) {
+        let mut tasks = view.tasks_of_service(service.id);
+        let is_working = tasks.any(|it| it.is_active() && it.status.state == TaskState::Running);
+        let reason = match service.spec.mode.is_job() {
+            true if is_working => "the job is running",
+            false if runs_pre_deploy(view, service) => "its pre-deploy command is running",
+            _ => continue,
+        };
+
+        let name = &service.spec.name;
+        let hint = format!("try again when it has finished, or run `shoal service rm {name}`");
+        let message = format!("cannot prune service {name}: {reason}");
+        return Err(Fault::new(ErrorCode::Conflict, message).hint(hint));
+    }
+    Ok(())
 }
 
 pub(crate) async fn finish(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -199,6 +199,12 @@ pub(super) async fn find(node: &Node, name: &str) -> Result<ImageRecord, Fault> 
     })
 }
 
+/// Tells the leader whether this node could run an image without its registry.
+pub(crate) async fn is_present(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    let found = node.runtime.find_image(request.query.get("name")).await;
+    Ok(docker_api::json(&found.or_fault(FaultStyle::Node)?.is_some()))
+}
+
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let record = find_variant(&node, &request.parameter, platforms(&request)?).await?;
     let mut config = config(&record);
@@ -493,7 +499,12 @@ pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> ApiRes
                 Ok(Err(_)) | Err(_) => return Ok(docker_api::json(&of_worker)),
             }
         }
-        None => lookup.await.or_fault(FaultStyle::Node)?,
+        None => lookup.await.map_err(|error| match RuntimeError::from(error) {
+            missing @ RuntimeError::ImageMissing { .. } => {
+                FaultStyle::Node.fault(missing).cause(FaultCause::TagMissing)
+            }
+            other => FaultStyle::Node.fault(other),
+        })?,
     };
     let platform = |(architecture, os): (String, String)| {
         [("architecture".to_owned(), architecture), ("os".to_owned(), os)].into()

@@ -2,28 +2,23 @@
 
 pub(super) mod from_git;
 mod prune;
+mod send;
 
-use std::time::Instant;
-
-use base::Timestamp;
 use compose::Project;
-use docker_api::object::Created;
+use docker_api::object::DeploySteps;
 use serde_json::Value as Json;
-use types::delivery::HoldPhase;
-use types::labels::STACK_RULES;
 
+use self::send::PlanSender;
 use super::bind_sources::NewBindSources;
-use super::plan::{DeployPlan, Ids, PlanOptions, ResourceChange, ServiceChange, id_of, name_of};
+use super::check::{self, Skipped};
+use super::plan::{DeployPlan, PlanOptions, ResourceChange, ServiceChange, name_of};
 use super::record::{self, RecordOptions};
-use super::{Files, POLL_PERIOD};
+use super::{Files, wait};
 use crate::args::service_options::Waiting;
 use crate::client::{Daemon, Host, connect};
-use crate::commands::{now, print_line, terminal};
-use crate::error::CliError;
+use crate::commands::{print_line, terminal};
+use crate::error::{CliError, ExitKind};
 use crate::output::board::{Progress, ProgressBoard};
-use crate::service_progress::{self, with_hold_details};
-use crate::trial_progress::TrialProgress;
-use crate::wait::{ConvergenceTracker, Intent, Outcome};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Deploy {
@@ -60,12 +55,34 @@ impl ResourceChange {
     }
 }
 
+impl DeployPlan {
+    /// Takes out the objects that someone else has changed, and names those that it would undo.
+    fn leave_alone(&mut self, changed: &[String]) -> Vec<String> {
+        let mut undone = Vec::new();
+        self.resources.retain(|change| {
+            let is_changed = change.update.is_some() && changed.contains(&change.line());
+            undone.extend(is_changed.then(|| change.line()));
+            !is_changed
+        });
+        self.services.retain(|change| {
+            let line = format!("service {}", change.spec.name);
+            let is_changed = changed.contains(&line);
+            undone.extend(is_changed.then_some(line));
+            !is_changed
+        });
+        undone
+    }
+}
+
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
     let mut project = args.files.open(daemon).await?.load()?;
     if args.plan.keep_missing {
         super::redeploy::keep_missing(daemon, &mut project).await?;
     }
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
+    let skipped = check::on_managers(daemon, &project.name, &plan.steps(&args.plan)).await?;
+    skipped.iter().for_each(|reason| check::warn_of_skipped(reason));
+
     let mut lines = Vec::new();
     for change in &plan.resources {
         lines.push(match change.update {
@@ -151,7 +168,18 @@ async fn prepare(
     Ok((project, plan))
 }
 
-pub(super) async fn deploy(host: &Host, args: &Deploy, id: Option<&str>) -> Result<(), CliError> {
+/// The part of a deploy from Git that the leader decides.
+pub(super) struct GitDeploy {
+    id: String,
+    /// See [`docker_api::object::CommitJob::resumed`].
+    resumed: Option<Vec<String>>,
+}
+
+pub(super) async fn deploy(
+    host: &Host,
+    args: &Deploy,
+    git: Option<GitDeploy>,
+) -> Result<(), CliError> {
     let daemon = &mut connect(host).await?;
     let progress = if args.waiting.quiet { Progress::Quiet } else { Progress::Auto };
     let (project, mut plan) = prepare(host, daemon, args, progress).await?;
@@ -161,52 +189,45 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, id: Option<&str>) -> Resu
         bind_sources.warn_of_missing(&board);
     }
 
-    let since = now();
-    match id {
-        Some(id) => daemon.continue_deploy(id),
-        None => daemon.begin_deploy(),
-    }
-    let steps = plan.steps(&args.plan);
-    let is_recorded = record::begin(daemon, &board, &project, steps, &args.record).await?;
+    let unchecked = match &git {
+        // The leader has checked the commit.
+        Some(git) => {
+            daemon.continue_deploy(&git.id);
+            None
+        }
+        None => {
+            daemon.begin_deploy();
+            check_plan(daemon, &project, plan.steps(&args.plan)).await?
+        }
+    };
+    let is_recorded = record::begin(daemon, &board, &project, unchecked, &args.record).await?;
 
-    // First, because a renamed service wants its ports again.
     let mut orphans = pruned(&plan, &args.plan);
-    let deferred = match id {
+    let deferred = match git {
         Some(_) => prune::take_deferred(daemon, &plan, &mut orphans).await?,
         None => Vec::new(),
     };
-    prune::remove(daemon, &board, &orphans).await?;
-
-    for change in &plan.resources {
-        let ResourceChange { kind, body, update } = change;
-        let path = update.clone().unwrap_or_else(|| format!("/{kind}/create"));
-        let words = if update.is_some() { UPDATE } else { CREATE };
-        let created: Json = board.step(&change.line(), words, daemon.post(&path, body)).await?;
-        board.warn_from_response(&change.line(), &created);
-        plan.ids
-            .entry((kind, name_of(body).to_owned()))
-            .or_insert_with(|| id_of(&created).to_owned());
-    }
-    let mut results = Vec::new();
-    for mut change in plan.services {
-        change.login.take_if(|_| !args.with_registry_auth);
-        let name = change.spec.name.clone();
-        let is_new = |file: &types::FileReference| {
-            plan.resources.iter().any(|it| it.update.is_some() && name_of(&it.body) == file.name)
-        };
-        let has_new_content = change.spec.task.container.files().any(is_new);
-        let result = apply(daemon, &board, &plan.ids, change, has_new_content).await?;
-        results.push((name, result.to_owned()));
-    }
-    for id in &plan.relabelled {
-        set_rules(daemon, id, &project).await?;
+    let resumed = git.and_then(|git| git.resumed);
+    let left_alone = resumed.as_deref().map(|changed| plan.leave_alone(changed));
+    if !args.with_registry_auth {
+        plan.services.iter_mut().for_each(|change| change.login = None);
     }
 
+    let mut sender = PlanSender::new(&board, resumed.is_none());
+    let sent = interruptible(sender.send(daemon, &project, plan, &orphans)).await;
+    let awaited = sent.map_err(|error| sender.with_applied(error))?;
     if !args.waiting.detach {
-        let outcome = wait(daemon, &board, results, (since, &args.waiting), Intent::Update).await;
+        let outcome = interruptible(wait::wait(daemon, &board, awaited, &args.waiting)).await;
         bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
         outcome?;
     }
+    if let Some(names) = left_alone.filter(|names| !names.is_empty()) {
+        let names = names.join(", ");
+        let message =
+            format!("{names}: changed or rolled back during the deploy, and left as it is");
+        return Err(CliError::failed(message).hint("`shoal stack sync` deploys the commit again"));
+    }
+
     prune::remove(daemon, &board, &deferred).await?;
     if is_recorded {
         record::finish(daemon, &board, &project.name, &args.record).await?;
@@ -214,138 +235,31 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, id: Option<&str>) -> Resu
     Ok(())
 }
 
-/// Records the project's rules on a service that the deploy otherwise leaves alone.
-async fn set_rules(daemon: &mut Daemon, id: &str, project: &Project) -> Result<(), CliError> {
-    let live: docker_api::object::Service = daemon.get(&format!("/services/{id}")).await?;
-    let mut spec = (*live.spec).clone();
-    spec.labels.insert(STACK_RULES.to_owned(), super::plan::rules_of(project).to_owned());
-    let path = format!("/services/{id}/update?version={}", live.version.index);
-    let _: Json = daemon.post(&path, &spec).await?;
-    Ok(())
-}
-
-/// Returns the status to display.
-async fn apply(
+/// Returns the steps if the managers are too old to check them.
+async fn check_plan(
     daemon: &mut Daemon,
-    board: &ProgressBoard,
-    ids: &Ids,
-    ServiceChange { mut spec, old, differences, login }: ServiceChange,
-    has_new_content: bool,
-) -> Result<&'static str, CliError> {
-    let line = format!("service {}", spec.name);
-    let container = &mut spec.task.container;
-    for (kind, files) in [("secrets", &mut container.secrets), ("configs", &mut container.configs)]
-    {
-        for file in files {
-            let id = ids.get(&(kind, file.name.clone())).and_then(|id| id.parse().ok());
-            file.id =
-                id.ok_or_else(|| CliError::invalid_response(&format!("{} has no ID", file.name)))?;
-        }
+    project: &Project,
+    steps: DeploySteps,
+) -> Result<Option<DeploySteps>, CliError> {
+    let skipped =
+        check::on_managers(daemon, &project.name, &steps).await.map_err(|mut error| {
+            error.message += "; nothing was changed";
+            error
+        })?;
+    if skipped == Some(Skipped::TooLarge) {
+        check::warn_of_skipped(&Skipped::TooLarge);
     }
-    // Deploying the same spec again retries a pre-deploy command that has failed.
-    let hold = old.as_ref().and_then(|old| old.delivery.hold.as_ref());
-    let is_same = differences.is_empty()
-        && hold.is_none_or(|hold| hold.phase != HoldPhase::Paused.name())
-        && !old.as_ref().is_some_and(|old| starts_creating_sources(old, &spec));
-    // Deploying the good spec again clears the status, which scripts read as a failed deploy.
-    let status = old.as_ref().and_then(|old| old.update_status.as_ref());
-    let is_rolled_back =
-        status.is_some_and(|it| it.state == types::UpdateState::RollbackCompleted.name());
-
-    let (path, words) = match old {
-        None => ("/services/create".to_owned(), CREATE),
-        // A login may have been renewed, and no daemon shows the stored one. A job would run again.
-        Some(_) if is_same && (login.is_none() && !is_rolled_back || spec.mode.is_job()) => {
-            let result = if has_new_content { UPDATE.1 } else { UNCHANGED };
-            board.done(&line, result);
-            return Ok(result);
-        }
-        Some(old) => {
-            // New content of a secret has changed the service since the plan.
-            let path = format!("/services/{}", old.id);
-            let live: docker_api::object::Service = daemon.get(&path).await?;
-            let is_forced = spec.task.force_update != old.spec.task.force_update;
-            spec.task.force_update = live.spec.task.force_update.wrapping_add(u64::from(is_forced));
-            (format!("{path}/update?version={}", live.version.index), UPDATE)
-        }
-    };
-    let response: Created =
-        board.step(&line, words, daemon.post_with_login(&path, &spec, login.as_ref())).await?;
-    response
-        .warnings
-        .iter()
-        .flatten()
-        .for_each(|warning| board.warn(&format!("{line}: {warning}")));
-    Ok(words.1)
+    Ok((skipped == Some(Skipped::OlderRelease)).then_some(steps))
 }
 
-/// `true` if the deploy newly lets nodes create a bind source. That changes no running task, so it
-/// isn't listed as a difference, and is no reason to run a finished job again.
-fn starts_creating_sources(old: &docker_api::object::Service, new: &types::ServiceSpec) -> bool {
-    let is_finished = old.job_status.as_ref().is_some_and(|job| job.completed_at > Timestamp::ZERO);
-    !is_finished && super::plan::created_only_by(new, &old.spec).next().is_some()
-}
-
-pub(super) async fn wait(
-    daemon: &mut Daemon,
-    board: &ProgressBoard,
-    results: Vec<(String, String)>,
-    (since, waiting): (Timestamp, &Waiting),
-    intent: Intent,
-) -> Result<(), CliError> {
-    let started = Instant::now();
-    let mut open: Vec<_> = results
-        .into_iter()
-        .map(|result| (result, ConvergenceTracker::with_intent(since, intent)))
-        .collect();
-    let mut trials = TrialProgress::default();
-    while !open.is_empty() {
-        for ((name, result), mut judge) in std::mem::take(&mut open) {
-            let (service, tasks) = service_progress::observe(daemon, &name).await?;
-            // The first open service gets no extra time, so a cycle still ends the wait.
-            if !open.is_empty() && !service.spec.dependencies().is_empty() {
-                judge.reset_stuck_timer();
-            }
-
-            let mut verdict = judge.evaluate(&service, &tasks, started.elapsed());
-            trials.add_to(&mut verdict, daemon, &service).await;
-            let state = if service.spec.mode.is_job() { "completed" } else { "running" };
-            let count = format!("{result}, {}/{} {state}", verdict.done, verdict.desired);
-            let line = format!("service {name}");
-            let limit =
-                waiting.wait_timeout.filter(|limit| started.elapsed() >= limit.as_duration());
-            match (verdict.outcome, limit) {
-                (Outcome::Converged, _) => match judge.decision(&service) {
-                    Some(decision) => board.done(&line, &format!("{count}: {}", decision.verdict)),
-                    None => board.done(&line, &count),
-                },
-                (Outcome::Held(note), _) => {
-                    board.done(&line, &format!("{count}: {}", verdict.waits_for));
-                    board.warn(&note);
-                }
-                // Services come in their start order, and one may be stuck behind an earlier one.
-                (Outcome::Failed(reason), _) if open.is_empty() => {
-                    board.failed(&line, &reason);
-                    let is_login_missing = judge.is_login_missing(&service, &tasks);
-                    let error = service_progress::failed(&name, &reason, is_login_missing);
-                    return Err(with_hold_details(error, daemon, &judge, &service).await);
-                }
-                (_, Some(limit)) => {
-                    return Err(service_progress::timed_out(&name, limit, &verdict.waits_for));
-                }
-                (_, None) => {
-                    let cause =
-                        verdict.verify_secs.map_or(verdict.waits_for.as_str(), |_| "verifying");
-                    board.working(&line, &format!("{count}: {cause}"));
-                    open.push(((name, result), judge));
-                }
-            }
+async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => {
+            let exit = ExitKind::Program(130);
+            let error = CliError { exit, ..CliError::failed("interrupted") };
+            Err(error.hint("the changes that were sent continue in the background"))
         }
-        tokio::time::sleep(POLL_PERIOD).await;
+        result = Box::pin(work) => result,
     }
-    Ok(())
 }
-
-const CREATE: (&str, &str) = ("Creating", "Created");
-const UPDATE: (&str, &str) = ("Updating", "Updated");
-const UNCHANGED: &str = "Unchanged";

@@ -9,7 +9,7 @@ use compose::{ComposeError, DeployTarget, LoadOptions, Project};
 use docker_api::object;
 use types::labels::{STACK_RULES, STACK_RULES_SWARM};
 
-use super::{built_services, plan, record, stack_filter};
+use super::{built_services, check, plan, record, stack_filter};
 use crate::client::{Daemon, Host, connect};
 use crate::commands::{print, print_line};
 use crate::compose_files::{self, ProjectOptions};
@@ -53,6 +53,15 @@ pub(crate) struct Config {
     /// Print the stored files as JSON, with the stack's version
     #[arg(long, requires = "stack", conflicts_with = "compose_file")]
     json: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Check {
+    #[command(flatten)]
+    files: Files,
+    /// Check a deploy that removes the services that are no longer in the Compose files
+    #[arg(long)]
+    prune: bool,
 }
 
 /// Loads a stack's files, more than once if necessary.
@@ -107,12 +116,7 @@ impl StackReader {
         crate::supplied_inputs::check_mounts(&project)?;
         project.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
         compose_files::warn_of_fields(&project, DeployTarget::Stack);
-
-        // A service that is only built gets the image name that Compose gives it.
-        for name in built_services(&project) {
-            let image = project.image(&name);
-            project.root.entry("services").entry(&name).set("image", image.as_str());
-        }
+        name_built_images(&mut project);
         Ok(project)
     }
 
@@ -208,13 +212,13 @@ async fn print_resolved(host: &Host, args: &Config) -> Result<(), CliError> {
 
     let project = reader.load()?;
     if !args.skip_interpolation {
-        plan::specs(&project)?;
+        check_offline(&project)?;
     }
     print(&project.to_yaml())
 }
 
-pub(super) fn check(files: &Files) -> Result<(), CliError> {
-    let reader = files.open_offline()?;
+pub(super) async fn check(host: &Host, args: &Check) -> Result<(), CliError> {
+    let reader = args.files.open_offline()?;
     let project = reader.load()?;
     let mut found = reader.differences()?;
     found.extend(compose::swarm::migration_notes(&project));
@@ -223,8 +227,61 @@ pub(super) fn check(files: &Files) -> Result<(), CliError> {
         print_line(difference)?;
     }
 
-    plan::specs(&project)?;
+    check_offline(&project)?;
+    match tokio::time::timeout(LOOKUP_TIMEOUT, connect_to_cluster(host, &project.name)).await {
+        Ok(Ok(mut daemon)) => check_in_cluster(&mut daemon, reader, args).await?,
+        Ok(Err(error)) => check::warn_of_skipped(&error),
+        Err(_) => check::warn_of_skipped(&"the daemon didn't respond"),
+    }
     if found.is_empty() { print_line("No differences from Swarm.") } else { Ok(()) }
+}
+
+fn check_offline(project: &Project) -> Result<(), CliError> {
+    plan::specs(project)?.iter().try_for_each(|(name, spec)| {
+        let error =
+            |fault| project.root["services"][*name].error(format!("service {name}: {fault}"));
+        check::labels(spec).map_err(|fault| error(fault).into())
+    })
+}
+
+async fn connect_to_cluster(host: &Host, stack: &str) -> Result<Daemon, CliError> {
+    let mut daemon = connect(host).await?;
+    uses_swarm_rules(&mut daemon, stack).await?;
+    Ok(daemon)
+}
+
+async fn check_in_cluster(
+    daemon: &mut Daemon,
+    mut reader: StackReader,
+    args: &Check,
+) -> Result<(), CliError> {
+    // The files may be running under another name, and would then conflict with themselves.
+    let is_named = args.files.stack.is_some() || args.files.project_name.is_some();
+    let filter = stack_filter(&reader.options.name);
+    if !is_named && daemon.list::<object::Service>("/services", &filter).await?.is_empty() {
+        check::warn_of_skipped(&"pass the name of the stack");
+        return Ok(());
+    }
+
+    if args.files.swarm_rules.is_none() {
+        reader.options.uses_swarm_rules = uses_swarm_rules(daemon, &reader.options.name).await?;
+    }
+    let mut project = reader.load_as_written()?;
+    name_built_images(&mut project);
+
+    let options = plan::PlanOptions::without_registry(args.prune);
+    let plan = plan::DeployPlan::new(daemon, &project, &options, &[]).await?;
+    let skipped = check::on_managers(daemon, &project.name, &plan.steps(&options)).await?;
+    skipped.iter().for_each(|reason| check::warn_of_skipped(reason));
+    Ok(())
+}
+
+/// A service that is only built gets the image name that Compose gives it.
+fn name_built_images(project: &mut Project) {
+    for name in built_services(project) {
+        let image = project.image(&name);
+        project.root.entry("services").entry(&name).set("image", image.as_str());
+    }
 }
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,26 +1,23 @@
 //! `stack follow`, `sync`, `status` and `unfollow`, for stacks that the leader deploys from Git.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use base::Millis;
 use docker_api::object::{FollowStatus, SyncState};
 use http::Method;
 use serde_json::json;
-use types::ErrorCode;
 use types::git_follow::FollowSettings;
 
-use super::POLL_PERIOD;
 use super::record::{self, path};
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
 use crate::commands::{print_line, print_one};
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
+use crate::polling::Poller;
 
 /// Longer than the leader allows for a running deploy and the requested one.
-const WAIT_MAX: Duration = Duration::from_secs(13 * 3_600);
-const ELECTION_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Millis = Millis::from_secs(13 * 3_600);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Follow {
@@ -134,27 +131,17 @@ async fn wait(
     }
 
     let line = format!("stack {stack}");
-    let limit = waiting.wait_timeout.map_or(WAIT_MAX, Millis::as_duration);
-    let started = Instant::now();
-    let mut responded = started;
+    let poller = Poller::new(Some(waiting.wait_timeout.unwrap_or(WAIT_MAX)));
     let request = status.requested;
 
     // If the next deploy has already begun, it has replaced this one's result.
     while status.completed < request || status.state == SyncState::Syncing {
-        if started.elapsed() >= limit {
+        if poller.exceeded().is_some() {
             return Err(CliError::timed_out(format!("{line} is still syncing")));
         }
         board.working(&line, "Syncing");
-        tokio::time::sleep(POLL_PERIOD).await;
-        match daemon.get(&path(stack, "/follow")).await {
-            Ok(current) => {
-                status = current;
-                responded = Instant::now();
-            }
-            Err(CliError { code: Some(ErrorCode::Unavailable | ErrorCode::NoQuorum), .. })
-                if responded.elapsed() < ELECTION_MAX => {}
-            Err(error) => return Err(error),
-        }
+        poller.pause().await;
+        status = poller.get(daemon, &path(stack, "/follow")).await?;
     }
 
     if status.state != SyncState::Synced {
@@ -164,6 +151,7 @@ async fn wait(
         return Err(CliError::failed(format!("cannot sync {line}: {}", status.error)).hint(hint));
     }
     board.done(&line, &format!("Synced to {:.12}", status.commit));
+    status.waiting.iter().for_each(|step| board.warn(step));
     Ok(())
 }
 
@@ -184,6 +172,7 @@ pub(super) async fn status(daemon: &mut Daemon, args: &Status) -> Result<(), Cli
         ("Repository:", status.settings.url),
         ("State:", status.state.name().to_owned()),
         ("Commit:", status.commit),
+        ("Waiting:", status.waiting.join("; ")),
         ("Expires:", stored.expires),
         ("Drift:", drift.join(", ")),
         ("Recipient:", status.recipients.join(", ")),

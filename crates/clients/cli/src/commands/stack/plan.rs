@@ -33,6 +33,12 @@ pub(super) struct PlanOptions {
     resolve_image: String,
 }
 
+impl PlanOptions {
+    pub(super) fn without_registry(prune: bool) -> Self {
+        Self { prune, keep_missing: false, resolve_image: "never".to_owned() }
+    }
+}
+
 /// Ids by kind and name.
 pub(super) type Ids = BTreeMap<(&'static str, String), String>;
 
@@ -155,8 +161,9 @@ impl DeployPlan {
             let resolved = digests.get(image).cloned().flatten().filter(|_| resolves);
             *image = resolved.or(known).unwrap_or_else(|| image.clone());
             let mut differences = Vec::new();
+            let autoscaled = old.as_ref().and_then(|old| old.delivery.scale.as_ref()?.replicas);
             if let Some(old) = old_spec {
-                keep_live_settings(project, name, &mut spec, old)?;
+                keep_live_settings(project, name, &mut spec, old, autoscaled)?;
                 differences = plan.differences(old, &spec, has_only_jobs);
                 if plan.is_reordered(project.service(name)?, old, &spec) {
                     differences.push("Networks: order changed".to_owned());
@@ -185,8 +192,6 @@ impl DeployPlan {
     pub(super) fn steps(&self, options: &PlanOptions) -> object::DeploySteps {
         let is_changed = |it: &ServiceChange| it.old.is_none() || !it.differences.is_empty();
         object::DeploySteps {
-            digest: String::new(),
-            pruned_last: Vec::new(),
             pruned: if options.prune { self.orphans.clone() } else { Vec::new() },
             resources: self
                 .resources
@@ -194,6 +199,7 @@ impl DeployPlan {
                 .map(|it| (it.kind.to_owned(), it.body.clone()))
                 .collect(),
             services: self.services.iter().map(|it| (it.spec.clone(), is_changed(it))).collect(),
+            ..object::DeploySteps::default()
         }
     }
 
@@ -295,6 +301,7 @@ fn keep_live_settings(
     name: &str,
     spec: &mut ServiceSpec,
     old: &ServiceSpec,
+    autoscaled: Option<u64>,
 ) -> Result<(), CliError> {
     if spec.mode.name() != old.mode.name() {
         let text = format!("service {name} is {}, and its mode cannot be changed", old.mode.name());
@@ -312,7 +319,8 @@ fn keep_live_settings(
     // Swarm goes back to one replica.
     let keeps_count = project.replicas(name).is_none() && !project.uses_swarm_rules;
     if matches!(old.mode, ServiceMode::Replicated(_)) && keeps_count {
-        spec.mode = old.mode;
+        let last_count = autoscaled.filter(|_| spec.scale_policy().is_none());
+        spec.mode = last_count.map_or(old.mode, ServiceMode::Replicated);
     }
     Ok(())
 }

@@ -13,9 +13,6 @@ use crate::error::CliError;
 use crate::output::board::ProgressBoard;
 use crate::output::printable;
 
-/// A larger plan isn't checked in advance, so that the request stays within the daemon's limit.
-const PLAN_BYTES_MAX: usize = 4 << 20;
-
 #[derive(clap::Args, Debug)]
 pub(super) struct RecordOptions {
     /// Remove the stack this long after its last deploy, such as 3d; `never` cancels that
@@ -55,7 +52,7 @@ pub(super) async fn begin(
     daemon: &mut Daemon,
     board: &ProgressBoard,
     project: &Project,
-    mut steps: DeploySteps,
+    unchecked: Option<DeploySteps>,
     options: &RecordOptions,
 ) -> Result<bool, CliError> {
     let mut source = source_of(project);
@@ -63,15 +60,15 @@ pub(super) async fn begin(
         source = StackSource::default();
     }
 
+    // Older managers check the caller's quota here.
+    let mut steps = unchecked.unwrap_or_default();
     steps.services.retain(|(_, is_changed)| *is_changed);
-    let plan = serde_json::json!(steps);
-    let needs_check = !steps.services.is_empty() && plan.to_string().len() <= PLAN_BYTES_MAX;
     let request = StackDeployRequest {
         source,
         if_version: options.if_version,
         lifetime_ms: options.expires,
         removes_volumes: options.expire_volumes,
-        plan: needs_check.then_some(plan),
+        plan: (!steps.services.is_empty()).then(|| serde_json::json!(steps)),
     };
 
     let is_required = options.expires.is_some() || options.if_version.is_some();

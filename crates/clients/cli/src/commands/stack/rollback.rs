@@ -2,14 +2,15 @@
 
 use docker_api::object::StackRollback;
 use docker_api::percent_encode;
+use types::delivery::WaitIntent;
 
 use super::record;
+use super::wait::{AwaitedService, wait};
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
 use crate::commands::now;
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
-use crate::wait::Intent;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rollback {
@@ -37,7 +38,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
             }
         };
         board.done(&line, &result);
-        results.push((name, result));
+        results.push(AwaitedService::new(name, result, since, WaitIntent::Rollback));
     }
 
     if let Ok(Some(stack)) = record::find(daemon, &args.stack).await {
@@ -54,5 +55,5 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
     if args.waiting.detach {
         return Ok(());
     }
-    super::deploy::wait(daemon, &board, results, (since, &args.waiting), Intent::Rollback).await
+    wait(daemon, &board, results, &args.waiting).await
 }

@@ -130,8 +130,14 @@ impl Scene {
     }
 
     pub(super) fn act(&mut self, author: ChangeAuthor, change: Change) {
-        self.apply(&ChangeSet::one(author, change));
+        self.propose(author, change);
         self.settle();
+    }
+
+    pub(super) fn propose(&mut self, author: ChangeAuthor, change: Change) {
+        let deploy = if author == ChangeAuthor::Api { self.deploy_id.as_str() } else { "" };
+        let decided = rollout::decide(&self.view, self.now, deploy, ChangeSet::one(author, change));
+        self.apply(&decided.unwrap().change_set);
     }
 
     /// Lets half a minute pass.

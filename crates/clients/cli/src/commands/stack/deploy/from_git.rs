@@ -1,6 +1,8 @@
 //! The hidden `stack from-git`, which the leader runs in a confined checkout to plan or deploy it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use compose::Project;
 use docker_api::object::{CommitJob, DeploySteps};
@@ -8,10 +10,12 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use types::limits::{CONFINED_DIR, CONFINED_PREFIX};
 
-use super::Deploy;
-use crate::client::{Host, connect};
+use super::{Deploy, GitDeploy};
+use crate::client::{Daemon, Host, connect};
+use crate::commands::pin_image::{LookupError, look_up};
 use crate::commands::print_line;
-use crate::commands::stack::plan::{self, DeployPlan};
+use crate::commands::stack::built_services;
+use crate::commands::stack::plan::{self, DeployPlan, ServiceChange};
 use crate::compose_files::read_file;
 use crate::error::CliError;
 
@@ -32,8 +36,9 @@ async fn run_job(host: &Host, args: &Deploy) -> Result<(), CliError> {
     std::env::set_current_dir(directory).map_err(|error| {
         CliError::failed(format!("cannot open {} in the repository: {error}", job.directory))
     })?;
-    if job.deploy.is_some() {
-        return super::deploy(host, args, job.deploy.as_deref()).await;
+    crate::compose_files::mark_as_git_checkout();
+    if let Some(id) = job.deploy {
+        return super::deploy(host, args, Some(GitDeploy { id, resumed: job.resumed })).await;
     }
 
     let daemon = &mut connect(host).await?;
@@ -46,7 +51,37 @@ async fn run_job(host: &Host, args: &Deploy) -> Result<(), CliError> {
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
     let mut steps = DeploySteps { digest, ..plan.steps(&args.plan) };
     steps.pruned_last = super::prune::take_deferred(daemon, &plan, &mut steps.pruned).await?;
+    steps.missing_images = missing_images(daemon, &project, &plan, args.build).await;
     print_line(json!(steps))
+}
+
+/// A registry that is slow must not make the check of a commit time out.
+const LOOKUPS_MAX: Duration = Duration::from_secs(20);
+
+/// Lists the new images that their registries say they don't have.
+async fn missing_images(
+    daemon: &mut Daemon,
+    project: &Project,
+    plan: &DeployPlan,
+    builds: bool,
+) -> Vec<String> {
+    let built = if builds { built_services(project) } else { Vec::new() };
+    let mut known: BTreeSet<String> = built.iter().map(|name| project.image(name)).collect();
+    let started = Instant::now();
+
+    let mut missing = Vec::new();
+    for ServiceChange { spec, old, login, .. } in &plan.services {
+        let image = &spec.task.container.image;
+        let is_new = old.as_ref().is_none_or(|old| old.spec.task.container.image != *image);
+        if is_new
+            && started.elapsed() < LOOKUPS_MAX
+            && known.insert(image.clone())
+            && look_up(daemon, image, login.as_ref()).await == Err(LookupError::TagMissing)
+        {
+            missing.push(image.clone());
+        }
+    }
+    missing
 }
 
 /// Rejects a project that can't be deployed from a checkout, and identifies any other.

@@ -18,6 +18,15 @@ pub(super) async fn remove(
     board: &ProgressBoard,
     names: &[String],
 ) -> Result<(), CliError> {
+    check(daemon, names).await?;
+    for name in names {
+        remove_one(daemon, board, name).await?;
+    }
+    Ok(())
+}
+
+/// Nothing else checks this for a deploy from Git, or with older managers.
+pub(super) async fn check(daemon: &mut Daemon, names: &[String]) -> Result<(), CliError> {
     for name in names {
         let shown: Service = daemon.get(&format!("/services/{name}")).await?;
         let service = crate::records::service(shown)?;
@@ -27,13 +36,17 @@ pub(super) async fn remove(
             return Err(CliError::failed(message).hint(hint));
         }
     }
-
-    for name in names {
-        let line = format!("service {name}");
-        let path = format!("/services/{name}");
-        board.step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path)).await?;
-    }
     Ok(())
+}
+
+pub(super) async fn remove_one(
+    daemon: &mut Daemon,
+    board: &ProgressBoard,
+    name: &str,
+) -> Result<(), CliError> {
+    let line = format!("service {name}");
+    let path = format!("/services/{name}");
+    board.step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path)).await
 }
 
 /// Takes the services out of `pruned` that can keep running during the deploy.

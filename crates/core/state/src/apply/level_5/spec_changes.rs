@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use types::delivery::{Hold, HoldCause, HoldPhase, StableVersion, Verdict};
 use types::{
-    Service, ServiceHistory, ServiceId, ServiceSpec, ServiceVersion, TaskSpec, TaskState,
-    UpdateState, VersionCause, limits,
+    Service, ServiceHistory, ServiceId, ServiceMode, ServiceSpec, ServiceVersion, TaskSpec,
+    TaskState, UpdateState, VersionCause, limits,
 };
 
-use super::hold::{HoldEdit, TaskSet};
+use super::{HoldEdit, TaskSet};
 use crate::apply::EntryStamp;
 use crate::history::NewVersion;
 use crate::{ApplyError, Snapshot, StateEvent};
@@ -55,7 +55,7 @@ impl SpecChange<'_> {
 }
 
 impl Snapshot {
-    pub(super) fn deliver_first_version(
+    pub(in crate::apply) fn deliver_first_version(
         &mut self,
         stamp: EntryStamp,
         id: ServiceId,
@@ -74,8 +74,20 @@ impl Snapshot {
         })
     }
 
+    /// Call this before the service gets its new spec.
+    pub(in crate::apply) fn fail_interrupted_dependants(
+        &mut self,
+        stamp: EntryStamp,
+        old: &Service,
+        new: &NewVersion<'_>,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let Some(action) = interruption(&old.spec, new) else { return Ok(()) };
+        self.fail_dependants(stamp, old.id, action, new.origin.deploy, events)
+    }
+
     /// `old` and `history` are from before the change.
-    pub(super) fn deliver_change(
+    pub(in crate::apply) fn deliver_change(
         &mut self,
         stamp: EntryStamp,
         (old, history): (&Service, &ServiceHistory),
@@ -218,7 +230,7 @@ impl HoldEdit<'_> {
             self.begin(hold.stable.clone(), hold.first_revision);
         } else if hold.phase == HoldPhase::Switched
             && change.drops_trial()
-            && self.view.are_new_tasks_ready(change.old)
+            && self.view.are_new_tasks_running(change.old)
         {
             let detail = "its blue-green label was removed".to_owned();
             self.stop(TaskSet::Stable);
@@ -229,5 +241,19 @@ impl HoldEdit<'_> {
         } else {
             self.service.update.clone_from(&change.old.update);
         }
+    }
+}
+
+/// Describes a change after which the service would no longer do the work that others wait for.
+/// The orchestrator judges a job's rollback, because a stack's rollback changes the dependants too.
+fn interruption(old: &ServiceSpec, new: &NewVersion<'_>) -> Option<&'static str> {
+    match (old.mode, new.spec.mode) {
+        _ if new.spec.is_stopped() && !old.is_stopped() => Some("stopped"),
+        _ if new.spec.is_scheduled() && !old.is_scheduled() => Some("given a schedule"),
+        (ServiceMode::ReplicatedJob(before), ServiceMode::ReplicatedJob(after)) => {
+            let has_fewer = after.total_completions < before.total_completions;
+            (has_fewer && new.cause == VersionCause::Update).then_some("scaled down")
+        }
+        _ => None,
     }
 }

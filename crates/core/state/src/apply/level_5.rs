@@ -1,17 +1,22 @@
-//! Moves a held update through its phases.
+//! The rollout rules of format level 5, which `apply` itself follows. **They must never change,**
+//! since managers of different releases have to apply an entry identically.
 //!
-//! The entry that ends a hold also stops the tasks that lose. Afterwards, the orchestrator sees
-//! ordinary slots, and can't mistake a rejected task for the replacement of a stable one.
+//! They serve the entries that have no [`crate::Transition`] for their service: those of older
+//! leaders, and those of a cluster that is still at level 5. The `rollout` crate has the current
+//! rules. `wire`'s tests replay logs that a release of level 5 has recorded.
 
+mod spec_changes;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::delivery::{HoldCause, HoldDecision, HoldPhase, HoldStep, Verdict};
 use types::{
-    ErrorCode, Fault, Service, ServiceId, Task, TaskId, TaskState, UpdateCause, UpdateState,
+    ErrorCode, Fault, Service, ServiceId, Slot, Task, TaskId, TaskState, UpdateCause, UpdateState,
     UpdateStatus, limits,
 };
 
-use crate::apply::{ChangeOrigin, EntryStamp, missing};
+use crate::apply::{ChangeOrigin, EntryStamp, missing, out_of_date};
 use crate::{ApplyError, RollbackTarget, Snapshot, StateEvent};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -162,12 +167,7 @@ impl Snapshot {
         let is_switched =
             |it: &Service| it.hold().is_some_and(|it| it.phase == HoldPhase::Switched);
         if is_switched(&old) != is_switched(&service) {
-            let tasks = self.tasks_of_service(id).filter(|task| task.is_active());
-            events.extend(tasks.map(|it| StateEvent::Task {
-                task: it.id,
-                service: id,
-                node: it.node,
-            }));
+            self.announce_tasks(id, Task::is_active, events);
         }
 
         self.with_service(stamp, id, events, |stored| *stored = service)?;
@@ -178,10 +178,27 @@ impl Snapshot {
         Ok(())
     }
 
-    pub(super) fn release_stable_revision(&mut self, old: &Service) {
-        if let Some(stable) = old.stable() {
-            self.release_revision((old.id, stable.revision));
-        }
+    fn running_tasks(&self, id: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        self.tasks_of_service(id).filter(|task| {
+            task.is_active()
+                && task.status.state == TaskState::Running
+                && self.node_of(task).is_some_and(|node| !node.is_lost())
+        })
+    }
+
+    fn running_new_slots(&self, service: &Service) -> BTreeSet<Slot> {
+        let running = self.running_tasks(service.id).filter(|task| self.is_new_task(task));
+        running.map(|task| task.slot).collect()
+    }
+
+    fn are_new_tasks_running(&self, service: &Service) -> bool {
+        self.running_new_slots(service).len() as u64 >= service.wanted_new_tasks()
+    }
+
+    /// `true` if some new tasks are running, and no stable task could take over their traffic.
+    fn runs_only_new_tasks(&self, service: &Service) -> bool {
+        let mut running = self.running_tasks(service.id).peekable();
+        running.peek().is_some() && running.all(|task| self.is_new_task(task))
     }
 }
 
@@ -286,7 +303,7 @@ impl HoldEdit<'_> {
             HoldPhase::PreviewStarting | HoldPhase::Preview => self.enter(HoldPhase::Switched),
             HoldPhase::CanaryStarting | HoldPhase::Canary => {
                 // Each canary takes over its slot, and the rolling update replaces the rest.
-                let taken = self.view.ready_new_slots(&self.service);
+                let taken = self.view.running_new_slots(&self.service);
                 self.stop_if(TaskSet::Stable, |task| taken.contains(&task.slot));
                 self.stop_if(TaskSet::New, |task| !taken.contains(&task.slot));
                 self.release(verdict);
@@ -333,7 +350,7 @@ impl HoldEdit<'_> {
 
     /// A new task may have failed since the step was decided.
     fn check_new_tasks(&self) -> Result<(), ApplyError> {
-        match self.view.are_new_tasks_ready(&self.service) {
+        match self.view.are_new_tasks_running(&self.service) {
             true => Ok(()),
             false => Err(self.not_ready("some of its new tasks are not running")),
         }
@@ -345,8 +362,4 @@ impl HoldEdit<'_> {
         let hint = format!("try again later, or cancel it with `shoal service rollback {name}`");
         ApplyError::Invalid(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
     }
-}
-
-pub(super) fn out_of_date(service: &Service) -> ApplyError {
-    ApplyError::OutOfDate { what: format!("the update of service {}", service.spec.name) }
 }

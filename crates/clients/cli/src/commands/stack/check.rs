@@ -1,0 +1,57 @@
+//! Checks a whole deploy before anything changes.
+
+use docker_api::object::{DeploySteps, StackCheck};
+use types::web::LabelDialect;
+use types::{Fault, ServiceSpec, limits};
+
+use super::record;
+use crate::client::Daemon;
+use crate::error::CliError;
+
+/// A larger plan would exceed the daemon's limit for a request.
+const PLAN_BYTES_MAX: usize = 7 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Skipped {
+    #[error("the managers run an older release")]
+    OlderRelease,
+    #[error("you may not deploy this stack")]
+    Permission,
+    #[error("the changes are larger than 7 MiB")]
+    TooLarge,
+}
+
+/// Has the managers try the plan on a copy of their state. Returns the reason if they haven't.
+pub(super) async fn on_managers(
+    daemon: &mut Daemon,
+    stack: &str,
+    steps: &DeploySteps,
+) -> Result<Option<Skipped>, CliError> {
+    let plan = serde_json::json!(steps);
+    if plan.to_string().len() > PLAN_BYTES_MAX {
+        return Ok(Some(Skipped::TooLarge));
+    }
+
+    match daemon.post::<StackCheck>(&record::path(stack, "/check"), &plan).await {
+        Ok(check) => Ok(check.skipped.then_some(Skipped::Permission)),
+        Err(error) if error.is_unknown_route() => Ok(Some(Skipped::OlderRelease)),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) fn warn_of_skipped(reason: &dyn std::fmt::Display) {
+    eprintln!(
+        "WARNING: published ports, host names, external objects, quotas and permissions weren't \
+         checked against the cluster: {reason}"
+    );
+}
+
+/// The checks of labels that need no cluster. A deploy leaves them to the managers, which accept a
+/// fault that the running service already has.
+pub(super) fn labels(spec: &ServiceSpec) -> Result<(), Fault> {
+    spec.validate_delivery(limits::FORMAT_LEVEL, None)?;
+    spec.validate_volumes(limits::FORMAT_LEVEL)?;
+    spec.follow_tag_period()?;
+    // Whether Traefik's labels count is a setting of the cluster.
+    spec.web(LabelDialect::Shoal).map(drop)
+}

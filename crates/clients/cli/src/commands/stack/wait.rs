@@ -1,0 +1,90 @@
+//! Waits for the services of a stack, with one line of progress for each.
+
+use std::time::Instant;
+
+use base::Timestamp;
+use docker_api::object::ServiceProgress;
+use types::delivery::WaitIntent;
+
+use crate::args::service_options::Waiting;
+use crate::client::Daemon;
+use crate::error::CliError;
+use crate::output::board::ProgressBoard;
+use crate::polling::Poller;
+use crate::service_progress;
+use crate::wait::{Outcome, ServiceWatch};
+
+pub(super) struct AwaitedService {
+    name: String,
+    /// What the command has done to it, such as `Updated`.
+    result: String,
+    watch: ServiceWatch,
+}
+
+impl AwaitedService {
+    pub(super) fn new(name: String, result: String, since: Timestamp, intent: WaitIntent) -> Self {
+        Self { name, result, watch: ServiceWatch::new(since, intent) }
+    }
+
+    fn count(&self, progress: &ServiceProgress) -> String {
+        let state = if progress.is_job { "completed" } else { "running" };
+        format!("{}, {}/{} {state}", self.result, progress.ready, progress.wanted)
+    }
+
+    fn while_waiting(&self, progress: &ServiceProgress) -> String {
+        match &progress.summary {
+            _ if progress.verifying_ms.is_some() => format!("{}: verifying", self.count(progress)),
+            Some(summary) if progress.cause.is_empty() => summary.clone(),
+            Some(summary) => format!("{summary}: {}", progress.message),
+            None => format!("{}: {}", self.count(progress), progress.message),
+        }
+    }
+}
+
+/// `open` is in the order in which the services start.
+pub(super) async fn wait(
+    daemon: &mut Daemon,
+    board: &ProgressBoard,
+    mut open: Vec<AwaitedService>,
+    waiting: &Waiting,
+) -> Result<(), CliError> {
+    let poller = Poller::new(waiting.wait_timeout);
+    loop {
+        for mut service in std::mem::take(&mut open) {
+            let name = &service.name;
+            let progress = service.watch.poll(daemon, poller, name).await?;
+            // The first open service gets no extra time, so a cycle still ends the wait.
+            if !open.is_empty() && progress.has_dependencies {
+                service.watch.reset_stuck_timer();
+            }
+
+            let line = format!("service {name}");
+            match (service.watch.judge(&progress, Instant::now()), poller.exceeded()) {
+                (outcome @ (Outcome::Converged | Outcome::Held), _) => {
+                    let held = (outcome == Outcome::Held).then_some(&progress.message);
+                    let detail = held.or(progress.accepted.as_ref());
+                    let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
+                    board.done(&line, &format!("{}{detail}", service.count(&progress)));
+                    progress.note.iter().for_each(|note| board.warn(note));
+                }
+                // A later service may be stuck behind an earlier one.
+                (Outcome::Failed, _) if open.is_empty() => {
+                    board.failed(&line, &progress.message);
+                    return Err(service_progress::failed(daemon, name, &progress).await);
+                }
+                (_, Some(limit)) => {
+                    return Err(service_progress::timed_out(name, limit, &progress.message));
+                }
+                (_, None) => {
+                    board.working(&line, &service.while_waiting(&progress));
+                    open.push(service);
+                }
+            }
+        }
+
+        if open.is_empty() {
+            return Ok(());
+        }
+        poller.pause().await;
+    }
+}

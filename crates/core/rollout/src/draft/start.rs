@@ -1,0 +1,193 @@
+//! The actions that follow a change to a service: starting, retrying and ending its update.
+
+use state::{KeptTasks, Transition};
+use types::delivery::{Baseline, Hold, HoldCause, HoldPhase, StableVersion, Verdict};
+use types::{PortProtocol, Service, Task, TaskState, UpdateState};
+
+use super::Draft;
+use crate::event::{Event, SpecChange};
+use crate::table::Action;
+use crate::tasks::{monitor_period, runs_version};
+
+impl Draft<'_> {
+    pub(super) fn act_on_change(&mut self, action: Action, event: &Event, change: &SpecChange<'_>) {
+        let held = change.before.number;
+        match action {
+            Action::Cancel => self.cancel(held),
+            Action::Start => self.start(change),
+            Action::Supersede => {
+                self.record(held, Verdict::new(HoldCause::Ready));
+                self.end_update();
+                self.kept = KeptTasks::New;
+                if *event == Event::Deploy {
+                    self.start(change);
+                }
+            }
+            Action::Release(winners, verdict) => {
+                self.close_version(held);
+                self.release(winners, verdict);
+            }
+            Action::Retry => {
+                self.close_version(held);
+                self.kept = KeptTasks::Stable;
+                if let Some(hold) = change.old.hold() {
+                    self.begin(hold.stable.clone(), hold.first_revision);
+                }
+            }
+            Action::Interrupt => {
+                self.close_version(held);
+                self.kept = KeptTasks::Stable;
+                self.enter(HoldPhase::Waiting);
+            }
+            _ => self.stay(change),
+        }
+    }
+
+    fn stay(&mut self, change: &SpecChange<'_>) {
+        let held = change.before.number;
+        let Some(phase) = self.phase() else {
+            if self.has_proven_itself(change) {
+                self.service.delivery.baseline = None;
+            }
+            return;
+        };
+
+        self.close_version(held);
+        // The new version has the same tasks, so it is paused for the same reason.
+        if phase == HoldPhase::Paused
+            && held != self.version()
+            && let Some(pause) = change.old.delivery.decision_about(held)
+        {
+            self.record(self.version(), pause.verdict.clone());
+        }
+        self.service.update.clone_from(&change.old.update);
+    }
+
+    /// Records that another version has taken over the hold. A paused one keeps its verdict.
+    fn close_version(&mut self, held: u64) {
+        if held != self.version() && self.phase() != Some(HoldPhase::Paused) {
+            self.record(held, Verdict::new(HoldCause::Superseded));
+        }
+    }
+
+    fn start(&mut self, change: &SpecChange<'_>) {
+        let old = change.old;
+        let baseline = self.choose_baseline(change);
+        let history = self.view.history(&self.service);
+        let running = baseline.and_then(|it| history.version(it.version));
+        // If the baseline is deployed again, there is nothing to compare it with.
+        let is_return = running.is_some_and(|version| !change.replaces(version));
+        self.service.delivery.baseline = baseline.filter(|_| !is_return);
+
+        let spec = change.spec;
+        let has_command = spec.pre_deploy().is_some();
+        let wants_hold = has_command
+            || spec.canary().is_some()
+            || spec.blue_green().is_some()
+            || self.view.awaits_missing_job(spec)
+            || !self.view.update_prerequisites(spec).is_empty();
+
+        match running {
+            Some(_) if is_return => {}
+            Some(version) if wants_hold => {
+                let stable = StableVersion {
+                    version: version.number,
+                    revision: old.revision,
+                    pinned: Vec::new(),
+                };
+                return self.begin(Some(stable), self.service.revision);
+            }
+            None if has_command => return self.begin(None, self.service.revision),
+            _ => {}
+        }
+
+        // The orchestrator only starts an update if it finds outdated tasks.
+        if self.is_dormant(old) {
+            self.start_rolling();
+        }
+    }
+
+    pub(super) fn begin(&mut self, stable: Option<StableVersion>, first_revision: u64) {
+        self.service.delivery.hold = Some(Hold {
+            phase: HoldPhase::Waiting,
+            since: self.now,
+            index: Transition::THIS_ENTRY,
+            started: self.now,
+            first_revision,
+            stable,
+            command: None,
+            is_prepared: false,
+        });
+        self.enter(HoldPhase::Waiting);
+    }
+
+    /// Returns the version to compare a new one with, or `None` if the service is not running.
+    fn choose_baseline(&self, change: &SpecChange<'_>) -> Option<Baseline> {
+        let old = change.old;
+        let state = old.update.as_ref().map(|update| update.state);
+        let is_running = self.is_dormant(old)
+            || state.is_some_and(UpdateState::is_in_progress)
+            || self.tasks().any(|task| task.desired <= TaskState::Running);
+        if !is_running {
+            return None;
+        }
+
+        let history = self.view.history(&self.service);
+        let earlier = self.service.delivery.baseline;
+        let earlier = earlier.filter(|it| history.version(it.version).is_some());
+        // A deploy may change a config first. The version in between was never meant to run.
+        let is_continued = change.before.number == self.version();
+        if earlier.is_some() && (is_continued || !self.has_proven_itself(change)) {
+            return earlier;
+        }
+
+        // An update that was paused before format level 6 has no baseline.
+        let mut version = self.view.live_version_before(&self.service, self.version())?;
+        if state == Some(UpdateState::Paused) && version.number == change.before.number {
+            let before = self.view.live_version_before(&self.service, version.number);
+            version = before.unwrap_or(version);
+        }
+
+        let spec = &version.spec;
+        let has_ports = spec.uses_proxy(self.view.label_dialect())
+            || spec.ports().iter().any(|port| port.protocol == PortProtocol::Tcp);
+        let listens = |task: &Task| self.view.is_ready(task) && !task.status.is_not_listening();
+        let was_listening = has_ports && (self.is_dormant(old) || self.tasks().any(listens));
+        Some(Baseline { version: version.number, revision: old.revision, was_listening })
+    }
+
+    /// `true` if the version before the change can take the place of its own baseline.
+    fn has_proven_itself(&self, change: &SpecChange<'_>) -> bool {
+        let old = change.old;
+        let Some(baseline) = self.service.delivery.baseline else { return true };
+        let has_served = |task: &Task| {
+            self.view.is_ready(task)
+                && !(baseline.was_listening && task.status.is_not_listening())
+                && self.now.since(task.meta.updated) >= monitor_period(&old.spec)
+                && runs_version(self.view, task, old)
+        };
+
+        match old.update.as_ref().map(|update| update.state) {
+            Some(UpdateState::Paused) => false,
+            // Without tasks, the version had no update to pass.
+            None if self.tasks().all(|task| task.desired > TaskState::Running) => {
+                !self.is_dormant(old)
+            }
+            // The rest of a rolling update may still fail, and needs its baseline until then.
+            _ if !change.replaces(change.before) => false,
+            _ => self.tasks().any(has_served),
+        }
+    }
+
+    /// `true` if the service is asleep, or has been woken so recently that it has no tasks yet.
+    fn is_dormant(&self, old: &Service) -> bool {
+        old.is_asleep()
+            || old.spec.sleep_after().is_some()
+                && old.wanted_replicas().is_some_and(|count| count > 0)
+                && self.tasks().all(|task| task.desired > TaskState::Running)
+    }
+
+    fn tasks(&self) -> impl Iterator<Item = &Task> {
+        self.view.tasks_of_service(self.service.id).map(|task| &**task)
+    }
+}

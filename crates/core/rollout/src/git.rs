@@ -1,0 +1,111 @@
+//! Says what has become of the last deploy of a stack that follows Git.
+//!
+//! The record only has the result of the deploy command. A service may be promoted, recover or be
+//! rolled back after that.
+
+use std::sync::Arc;
+
+use base::Timestamp;
+use state::Snapshot;
+use types::delivery::{HoldCause, ProgressState};
+use types::git_follow::GitFollow;
+use types::{Service, ServiceVersion, VersionCause};
+
+use crate::event::has_tasks_of;
+use crate::{Progress, Wait, progress};
+
+/// Names the services that anyone else has changed or rolled back since the deploy began. A leader
+/// that continues the deploy must leave them alone.
+#[must_use]
+pub fn overridden(view: &Snapshot, follow: &GitFollow) -> Vec<String> {
+    let is_overridden = |service: &&Arc<Service>| {
+        let history = view.history(service);
+        let mut since = history.versions.iter().filter(|it| it.created > follow.deploy.started);
+        since.any(|version| version.deploy != follow.deploy.id)
+    };
+    let services = view.services_of_stack(&follow.name).filter(|it| !it.spec.is_one_off());
+    services.filter(is_overridden).map(|service| service.spec.name.clone()).collect()
+}
+
+/// Says why the deployed commit is no longer serving, although its deploy has succeeded.
+#[must_use]
+pub fn late_failure(view: &Snapshot, follow: &GitFollow) -> Option<String> {
+    services(view, follow).find_map(|service| {
+        let history = view.history(service);
+        let deployed = history.versions.iter().rfind(|it| it.deploy == follow.deploy.id)?;
+        let mut later = history.versions.iter().filter(|it| it.number > deployed.number);
+        let is_other = |it: &ServiceVersion| !has_tasks_of(&deployed.spec, &deployed.files, it);
+        let ended = later.find(|it| it.cause != VersionCause::Update || is_other(it));
+        // What happens to a version that was deployed by hand says nothing about the commit.
+        if ended.is_some_and(|it| it.cause == VersionCause::Update) {
+            return None;
+        }
+
+        let mut decisions = service.delivery.decisions.iter();
+        let decision = decisions.find(|it| {
+            it.version >= deployed.number
+                && (it.verdict.cause.is_failure() || it.verdict.cause == HoldCause::Cancelled)
+                && ended.is_some_and(|ended| it.version < ended.number)
+        });
+        let paused = service.update.as_ref().filter(|update| update.state.is_paused());
+        let reason = match (decision, ended.map(|version| version.cause), paused) {
+            (Some(decision), ..) => format!("update rolled back: {}", decision.verdict),
+            (_, Some(VersionCause::AutomaticRollback), _) => "update rolled back".to_owned(),
+            (_, None, Some(update)) => update.message.clone(),
+            _ => return None,
+        };
+        Some(format!("service {}: {reason}", service.spec.name))
+    })
+}
+
+/// Says what the deployed commit still waits for, with one line for each service.
+#[must_use]
+pub fn pending_steps(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> Vec<String> {
+    let step = |service: &Arc<Service>| {
+        let Progress { state, note, summary, message, .. } = verdict(view, service, now);
+        match state {
+            ProgressState::AwaitingPromotion => note,
+            ProgressState::Working | ProgressState::Blocked => {
+                Some(format!("service {} is {}: {message}", service.spec.name, summary?))
+            }
+            ProgressState::Done | ProgressState::Failed => None,
+        }
+    };
+    let is_updating = |service: &&Arc<Service>| {
+        service.update.as_ref().is_some_and(|update| update.state.is_in_progress())
+    };
+    services(view, follow).filter(is_updating).filter_map(step).collect()
+}
+
+/// `true` if all services of a deploy run as it has left them, so it could now be completed.
+#[must_use]
+pub fn has_recovered(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> bool {
+    let is_done = |service: &Arc<Service>| {
+        let state = verdict(view, service, now).state;
+        matches!(state, ProgressState::Done | ProgressState::AwaitingPromotion)
+    };
+    let is_deployed = |service: &Arc<Service>| {
+        view.history(service).current().is_some_and(|it| it.deploy == follow.deploy.id)
+    };
+    // Scaling or removing a service adds no version, but may be how a user has ended its failure.
+    let is_untouched = follow.services.iter().all(|(name, synced)| {
+        view.service_by_name(name).is_some_and(|it| it.meta.spec_version == synced.spec_version)
+    });
+    is_untouched
+        && services(view, follow).any(is_deployed)
+        && services(view, follow).all(is_done)
+        && overridden(view, follow).is_empty()
+}
+
+fn verdict(view: &Snapshot, service: &Service, now: Timestamp) -> Progress {
+    progress(view, service, &[], Wait::default(), now)
+}
+
+/// The services of the last deploy that has ended.
+fn services<'a>(
+    view: &'a Snapshot,
+    follow: &'a GitFollow,
+) -> impl Iterator<Item = &'a Arc<Service>> {
+    let names = follow.services.keys().filter(|_| !follow.deploy.is_running);
+    names.filter_map(|name| view.service_by_name(name))
+}

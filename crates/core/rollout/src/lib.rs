@@ -1,0 +1,19 @@
+//! Decides how a service moves from one version to the next, and says how it is doing.
+//!
+//! The leader passes every change set through [`decide`], which adds the resulting transitions.
+//! [`table`] has the rules: one action for each phase and event. [`progress`] is the verdict that
+//! waiting commands, `status`, `explain`, Git and the dashboard show.
+
+mod decide;
+mod draft;
+mod event;
+pub mod git;
+mod progress;
+mod restrictions;
+mod table;
+mod tasks;
+
+pub use decide::{Decided, decide};
+pub use progress::{Progress, ProgressCause, Wait, hold_failure, progress, superseding_warning};
+pub use restrictions::rollback_warning;
+pub use tasks::{crash_loop, is_up_to_date, last_exit};

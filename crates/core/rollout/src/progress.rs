@@ -1,0 +1,449 @@
+//! The one verdict on a service: working, blocked, awaiting promotion, done or failed, and why.
+//!
+//! It follows from the state alone, so every manager and every client gets the same one.
+
+mod held;
+mod tally;
+
+use base::{Millis, Timestamp};
+use state::Snapshot;
+use types::delivery::{ProgressState, Verdict, WaitIntent};
+use types::{
+    RestartCondition, Service, ServiceReason, Slot, Task, TaskCause, TaskId, TaskState,
+    UpdateState, UpdateStatus, VersionCause,
+};
+
+pub(crate) use self::held::is_switch_confirmed;
+pub use self::held::superseding_warning;
+use self::tally::Tally;
+use crate::event::has_tasks_of;
+use crate::tasks::{crash_loop, last_exit, monitor_period};
+
+/// Many times what the managers take to decide on a changed service.
+const DECISION_MAX: Millis = Millis::from_secs(2);
+
+/// A command that is waiting for the service. Without one, the verdict covers all that is stored.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Wait {
+    pub intent: WaitIntent,
+    /// When the command made its change.
+    pub since: Timestamp,
+    /// The version whose update it is waiting for, from its first [`Progress::version`].
+    pub version: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ProgressCause {
+    #[default]
+    None,
+    /// All tasks run, and are being watched.
+    Verifying,
+    /// The update is held. If the state is done, the old tasks are still kept.
+    Held,
+    NotListening,
+    /// Something keeps tasks from running, and the message says what.
+    Obstacle,
+    Paused,
+    RolledBack,
+    /// A user has rolled the version back, or deployed another one.
+    Withdrawn,
+    TasksFailing,
+    SetAside,
+    Stopped,
+}
+
+impl ProgressCause {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::None => "",
+            Self::Verifying => "verifying",
+            Self::Held => "held",
+            Self::NotListening => "not-listening",
+            Self::Obstacle => "obstacle",
+            Self::Paused => "paused",
+            Self::RolledBack => "rolled-back",
+            Self::Withdrawn => "withdrawn",
+            Self::TasksFailing => "tasks-failing",
+            Self::SetAside => "set-aside",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    pub state: ProgressState,
+    pub cause: ProgressCause,
+    /// What the service is waiting for, or why it has failed.
+    pub message: String,
+    /// Something that the user should know or do, although the wait is over.
+    pub note: Option<String>,
+    /// The tasks that are as wanted. During a hold, this and `wanted` are about the new set.
+    pub ready: u64,
+    pub wanted: u64,
+    /// During an update, how many tasks it has replaced and how many serve.
+    pub summary: Option<String>,
+    /// How much longer the tasks are watched.
+    pub verifying: Option<Millis>,
+    /// The number of the version that is being rolled out, if any.
+    pub version: Option<u64>,
+    /// Why a held update was accepted.
+    pub accepted: Option<Verdict>,
+    /// The task whose logs explain why a held update has failed.
+    pub failed_task: Option<TaskId>,
+    /// The latest failure came from a registry that wants a login.
+    pub is_login_missing: bool,
+}
+
+/// `live` are the reasons that only the leader's memory has, such as unreachable ports.
+#[must_use]
+pub fn progress(
+    view: &Snapshot,
+    service: &Service,
+    live: &[ServiceReason],
+    wait: Wait,
+    now: Timestamp,
+) -> Progress {
+    let tally = Tally::of(view, service, wait.intent);
+    let judge = Judge { view, service, live, wait, now: now.max(view.time()), tally };
+    let mut progress = judge
+        .withdrawn()
+        .or_else(|| judge.paused())
+        .or_else(|| judge.set_aside())
+        .or_else(|| judge.held())
+        .unwrap_or_else(|| judge.by_tasks());
+
+    if progress.state != ProgressState::Done {
+        let newest = judge.newest_failure(|task| {
+            task.revision == service.revision || task.meta.updated >= judge.since()
+        });
+        progress.is_login_missing =
+            newest.is_some_and(|task| task.status.cause() == TaskCause::RegistryDenied);
+    }
+    progress
+}
+
+/// The verdict that has paused or rolled back the service's last update, if that was held.
+#[must_use]
+pub fn hold_failure(service: &Service) -> Option<&Verdict> {
+    let update = service.update.as_ref()?;
+    let decision = service.delivery.decisions.last()?;
+    let has_failed = update.state.is_paused() || update.is_automatic_rollback();
+    let is_cause = decision.verdict.cause.is_failure() && decision.at >= update.started;
+    (has_failed && is_cause).then_some(&decision.verdict)
+}
+
+struct Judge<'a> {
+    view: &'a Snapshot,
+    service: &'a Service,
+    live: &'a [ServiceReason],
+    wait: Wait,
+    now: Timestamp,
+    tally: Tally,
+}
+
+impl Judge<'_> {
+    /// A request takes time to arrive, so the command's change may be a little older than it says.
+    fn since(&self) -> Timestamp {
+        self.wait.since - DECISION_MAX
+    }
+
+    fn verdict(&self, state: ProgressState, cause: ProgressCause, message: String) -> Progress {
+        let service = self.service;
+        let is_updating = service.hold().is_some()
+            || self.update_state() == Some(UpdateState::Updating)
+            || service.baseline().is_some() && self.tally.outdated > 0;
+        let current = self.view.history(service).current().map(|version| version.number);
+        let accepted =
+            service.delivery.decisions.last().filter(|decision| {
+                decision.verdict.cause.is_accepted() && decision.at >= self.since()
+            });
+
+        Progress {
+            state,
+            cause,
+            message,
+            ready: self.tally.ready,
+            wanted: self.tally.wanted,
+            summary: self.summary(is_updating),
+            version: current.filter(|_| is_updating),
+            accepted: accepted.map(|decision| decision.verdict.clone()),
+            failed_task: hold_failure(service).and_then(|verdict| verdict.task),
+            ..Progress::default()
+        }
+    }
+
+    fn summary(&self, is_updating: bool) -> Option<String> {
+        let Tally { ready, wanted, serving, .. } = self.tally;
+        let verb = match self.update_state() {
+            Some(UpdateState::RollbackStarted) => "rolling back",
+            // A first start replaces nothing, even if it is held.
+            _ if self.service.hold().is_some_and(|hold| hold.stable.is_none()) => return None,
+            _ if is_updating => "updating",
+            _ => return None,
+        };
+        Some(format!("{verb}: {ready} of {wanted} replaced, {serving} serving"))
+    }
+
+    fn update_state(&self) -> Option<UpdateState> {
+        self.service.update.as_ref().map(|update| update.state)
+    }
+
+    fn failed(&self, cause: ProgressCause, message: String) -> Progress {
+        self.verdict(ProgressState::Failed, cause, message)
+    }
+
+    /// The automatic rollback that the wait is about, if any.
+    fn rollback(&self) -> Option<&UpdateStatus> {
+        let update = self.service.update.as_ref().filter(|it| it.is_automatic_rollback())?;
+        let is_recent = update.state.is_in_progress() || update.completed >= self.since();
+        let is_wanted = matches!(self.wait.intent, WaitIntent::Rollback | WaitIntent::Rebalance);
+        (is_recent && !is_wanted).then_some(update)
+    }
+
+    fn withdrawn(&self) -> Option<Progress> {
+        if self.wait.intent != WaitIntent::Update || self.wait.since == Timestamp::ZERO {
+            return None;
+        }
+
+        // A user may roll back before the command has asked for the first time.
+        let history = self.view.history(self.service);
+        let rollback = history.current().filter(|current| {
+            current.cause == VersionCause::Rollback && current.created > self.wait.since
+        });
+        let undone = rollback.and_then(|current| history.before(current.number));
+        let number = self.wait.version.or(undone.map(|version| version.number))?;
+        let files = history.files();
+        let is_current =
+            history.version(number).is_some_and(|it| has_tasks_of(&self.service.spec, &files, it));
+        let reason = match history.current()?.cause {
+            _ if is_current => return None,
+            VersionCause::AutomaticRollback if self.service.update.is_some() => return None,
+            VersionCause::AutomaticRollback => "it has failed and was rolled back",
+            VersionCause::Rollback => "a user rolled the update back",
+            _ if self.rollback().is_some() => return None,
+            _ => "another deploy replaced this version",
+        };
+        Some(self.failed(ProgressCause::Withdrawn, format!("update withdrawn: {reason}")))
+    }
+
+    fn paused(&self) -> Option<Progress> {
+        let update = self.service.update.as_ref().filter(|it| it.state.is_paused())?;
+        self.stop_or_start_while_paused().or_else(|| {
+            let message = self.with_failure(update.message.clone(), update);
+            Some(self.failed(ProgressCause::Paused, message))
+        })
+    }
+
+    /// The tasks may look as wanted although their nodes have not been told.
+    fn set_aside(&self) -> Option<Progress> {
+        let reason = self.reasons().find(|reason| reason.code == ServiceReason::SET_ASIDE)?;
+        // The managers retry the failed step after a change, which may have fixed it.
+        let is_retrying = self.now < self.changed_at() + DECISION_MAX;
+        let state = if is_retrying { ProgressState::Working } else { ProgressState::Failed };
+        Some(self.verdict(state, ProgressCause::SetAside, reason.message.clone()))
+    }
+
+    fn changed_at(&self) -> Timestamp {
+        self.wait.since.max(self.service.meta.updated)
+    }
+
+    fn by_tasks(&self) -> Progress {
+        let service = self.service;
+        let is_unfinished_run = self.wait.intent == WaitIntent::Run
+            && !service.run.as_ref().is_some_and(|run| run.has_ended());
+        if is_unfinished_run && service.spec.is_stopped() {
+            let message = "the job was stopped before it completed".to_owned();
+            return self.failed(ProgressCause::Stopped, message);
+        }
+
+        let is_settled = self.tally.is_settled && !is_unfinished_run;
+        let is_job_over = is_settled && service.spec.mode.is_job();
+        if let Some(failure) = self.lasting_failure().filter(|_| !is_job_over) {
+            return self.failed(ProgressCause::TasksFailing, self.after_rollback(failure));
+        }
+        if is_settled { self.verified() } else { self.unsettled(is_unfinished_run) }
+    }
+
+    /// Describes a failure that restarts won't repair.
+    fn lasting_failure(&self) -> Option<String> {
+        let service = self.service;
+        if service.spec.task.restart.condition == RestartCondition::None {
+            let is_wanted = |it: &Task| it.desired <= TaskState::Running || service.run.is_some();
+            let task =
+                self.newest_failure(|it| it.revision == service.revision && is_wanted(it))?;
+            let failure = describe_failure(task);
+            return Some(format!("task {} will not be restarted: {failure}", self.name(task)));
+        }
+
+        let task = crash_loop(self.view, service, self.since(), self.now)?;
+        let failure =
+            last_exit(self.view, task).map_or_else(|| "it exited".into(), describe_failure);
+        Some(format!("task {} keeps failing: {failure}", self.name(task)))
+    }
+
+    fn verified(&self) -> Progress {
+        let left = self.watched_until().since(self.now);
+        if left > Millis::ZERO {
+            let state = ProgressState::Working;
+            let verifying = self.verdict(state, ProgressCause::Verifying, "verifying".to_owned());
+            return Progress { verifying: Some(left), ..verifying };
+        }
+        if let Some(update) = self.rollback() {
+            let message = self.with_failure(update.detail().summary, update);
+            return self.failed(ProgressCause::RolledBack, message);
+        }
+
+        let silent = self.tasks().find(|task| task.is_active() && self.view.is_silent(task));
+        let silent = silent.and_then(|task| task.status.message.as_deref());
+        let cause = silent.map_or(ProgressCause::None, |_| ProgressCause::NotListening);
+        let note = silent.map(|message| format!("service {} {message}", self.service.spec.name));
+        Progress { note, ..self.verdict(ProgressState::Done, cause, self.count()) }
+    }
+
+    /// Broken tasks often run for a moment, and nodes take a moment to apply a change.
+    fn watched_until(&self) -> Timestamp {
+        // A change of ports completes as soon as it is stored, before the nodes have applied it.
+        let update = self.service.update.as_ref().filter(|it| it.completed != it.started);
+        let was_watched = update.is_some_and(|it| {
+            it.completed > Timestamp::ZERO
+                && it.completed >= self.wait.since
+                && it.completed >= self.tally.last_start
+        });
+        let is_finished = self.tally.active == 0 && self.tally.ready > 0;
+        if was_watched || is_finished || self.service.spec.mode.is_job() {
+            return Timestamp::ZERO;
+        }
+        self.changed_at().max(self.tally.last_start) + monitor_period(&self.service.spec)
+    }
+
+    fn unsettled(&self, is_unfinished_run: bool) -> Progress {
+        if let Some(task) = self.silent_new_task() {
+            return self.verdict(ProgressState::Working, ProgressCause::NotListening, task);
+        }
+
+        let is_idle = is_unfinished_run && self.tally.active == 0;
+        let idle = is_idle.then(|| "the job has not completed, and no node runs it".to_owned());
+        let Some(obstacle) = self.obstacle().or(idle) else {
+            return self.verdict(ProgressState::Working, ProgressCause::None, self.count());
+        };
+        let cause = ProgressCause::Obstacle;
+        match self.is_moving() {
+            true => self.verdict(ProgressState::Working, cause, obstacle),
+            false => self.verdict(ProgressState::Blocked, cause, self.after_rollback(obstacle)),
+        }
+    }
+
+    fn silent_new_task(&self) -> Option<String> {
+        let task = self.tasks().find(|task| task.is_active() && self.view.awaits_port(task))?;
+        Some(format!("waiting for task {} to listen on its ports", self.name(task)))
+    }
+
+    /// `true` while a task is starting or stopping, since a pending one may be waiting for that.
+    fn is_moving(&self) -> bool {
+        let is_starting = |task: &Task| {
+            task.is_active()
+                && (TaskState::Assigned..TaskState::Running).contains(&task.status.state)
+        };
+        self.tasks().any(is_starting)
+            || self.is_shutting_down()
+            || self.reasons().any(|reason| reason.code == ServiceReason::WAITS_FOR_EXIT)
+    }
+
+    /// A lost node doesn't report the end of its tasks, so each only gets its grace period.
+    fn is_shutting_down(&self) -> bool {
+        const SLACK: Millis = Millis::from_secs(20);
+
+        let mut tasks = self.tasks().filter(|it| !it.is_active() && it.holds_resources());
+        tasks.any(|task| {
+            let revision = self.view.revision(task.service, task.revision);
+            let grace = revision.map_or(Millis::ZERO, |it| it.spec.container.stop_grace());
+            self.now < task.meta.updated + grace + SLACK
+        })
+    }
+
+    /// Why the service has not converged: its deciders' reasons, or else the newest failure.
+    fn obstacle(&self) -> Option<String> {
+        // Between the steps of an update, an unreachable port holds nothing up.
+        let is_pacing = self.tally.serving >= self.tally.active.max(self.tally.wanted);
+        let live = self.live.iter().filter(|_| !is_pacing);
+        let reasons = self.service.reasons.iter().chain(live);
+        let texts: Vec<&str> = reasons.map(|reason| reason.message.as_str()).collect();
+        if !texts.is_empty() {
+            return Some(texts.join("; "));
+        }
+        if let Some(update) = self.service.update.as_ref().filter(|it| it.detail().waits_for_disk) {
+            return Some(update.message.clone());
+        }
+
+        let task = self.newest_failure(|task| {
+            !is_pacing
+                && task.revision == self.service.revision
+                && task.meta.updated >= self.since()
+        })?;
+        Some(format!("task {}: {}", self.name(task), describe_failure(task)))
+    }
+
+    fn reasons(&self) -> impl Iterator<Item = &ServiceReason> {
+        self.service.reasons.iter().chain(self.live)
+    }
+
+    fn count(&self) -> String {
+        format!("{} of {} tasks running", self.tally.ready, self.tally.wanted)
+    }
+
+    /// Keeps the reason for a rollback in front of a problem with the restored version.
+    fn after_rollback(&self, problem: String) -> String {
+        match self.rollback() {
+            Some(update) => format!("{}; {problem}", update.detail().summary),
+            None => problem,
+        }
+    }
+
+    /// Appends the error of the task that has ended a rolling update.
+    fn with_failure(&self, message: String, update: &UpdateStatus) -> String {
+        let failed = self.newest_failure(|task| task.meta.updated >= update.started);
+        match failed.filter(|_| hold_failure(self.service).is_none()) {
+            Some(task) if !message.contains(&describe_failure(task)) => {
+                format!("{message}; task {}: {}", self.name(task), describe_failure(task))
+            }
+            _ => message,
+        }
+    }
+
+    /// The service's tasks, without its pre-deploy commands.
+    fn tasks(&self) -> impl Iterator<Item = &Task> {
+        let tasks = self.view.tasks_of_service(self.service.id).map(|task| &**task);
+        tasks.filter(|task| !self.view.is_pre_deploy(task))
+    }
+
+    fn newest_failure(&self, is_relevant: impl Fn(&Task) -> bool) -> Option<&Task> {
+        let has_failed =
+            |task: &Task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+        let failed = self.tasks().filter(|task| has_failed(task) && is_relevant(task));
+        failed.max_by_key(|task| task.status.at)
+    }
+
+    fn name(&self, task: &Task) -> String {
+        let service = &self.service.spec.name;
+        match (task.slot, task.node) {
+            (Slot::Replica(number), _) => format!("{service}.{number}"),
+            (Slot::Node, Some(node)) => format!("{service}.{}", self.view.node_name(node)),
+            (Slot::Node, None) => service.clone(),
+        }
+    }
+}
+
+fn describe_failure(task: &Task) -> String {
+    let status = &task.status;
+    match (status.error.as_deref(), status.failed_health_check(), status.exit_code) {
+        (Some(error), Some(check), _) => format!("{error} ({check})"),
+        (Some(error), None, _) => error.to_owned(),
+        (None, _, Some(code)) => format!("exit code {code}"),
+        (None, _, None) => status.state.name().to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

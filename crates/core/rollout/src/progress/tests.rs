@@ -1,0 +1,62 @@
+//! Tests the verdict on services that are not held. The simulation tests it during rollouts.
+
+use testkit::fixture;
+
+use super::*;
+
+fn verdict(lines: &str, intent: WaitIntent, seconds: u64) -> Progress {
+    let found = fixture(&format!("now 12:00:00\nnode a ready\nnode b down\n{lines}"));
+    let service = found.view.service_by_name("web").unwrap();
+    let wait = Wait { intent, since: found.now, version: None };
+    progress(&found.view, service, &[], wait, found.now + Millis::from_secs(seconds))
+}
+
+fn state(lines: &str, seconds: u64) -> ProgressState {
+    verdict(lines, WaitIntent::Update, seconds).state
+}
+
+#[test]
+fn running_tasks_are_watched_for_the_monitor_period() {
+    let running = "service web replicas=1\ntask web.1 @a running";
+    assert_eq!(verdict(running, WaitIntent::Update, 1).verifying, Some(Millis::from_secs(4)));
+    assert_eq!(state(running, 5), ProgressState::Done);
+}
+
+#[test]
+fn a_task_on_a_lost_node_is_not_running() {
+    let lost = verdict("service web replicas=1\ntask web.1 @b running", WaitIntent::Update, 60);
+    assert_eq!((lost.state, lost.ready, lost.wanted), (ProgressState::Working, 0, 1));
+}
+
+#[test]
+fn a_global_service_does_not_wait_for_a_lost_node() {
+    let lines = "service web global\ntask web.a @a running\ntask web.b @b running";
+    assert_eq!(state(lines, 60), ProgressState::Done);
+}
+
+#[test]
+fn a_task_that_is_not_restarted_ends_the_wait_at_once() {
+    let ended = |state: &str| format!("service web replicas=1 restart=none\ntask web.1 @a {state}");
+    assert_eq!(state(&ended("complete"), 0), ProgressState::Done);
+
+    let failed = verdict(&ended("failed"), WaitIntent::Update, 0);
+    assert_eq!(failed.state, ProgressState::Failed);
+    assert!(failed.message.starts_with("task web.1 will not be restarted"), "{failed:?}");
+}
+
+#[test]
+fn a_rebalance_waits_for_its_moves() {
+    let mut found = fixture("node a ready\nservice web replicas=1\ntask web.1 @a running");
+    let id = testkit::service_id("web");
+    let balance = Some(types::Rebalance { moves: 1, since: found.now });
+    let change = state::Change::SetRebalance { id, balance };
+    testkit::apply(&mut found.view, state::ChangeAuthor::Api, change);
+
+    let state = |intent| {
+        let wait = Wait { intent, ..Wait::default() };
+        let later = found.now + Millis::from_secs(60);
+        progress(&found.view, found.view.service(id).unwrap(), &[], wait, later).state
+    };
+    assert_eq!(state(WaitIntent::Rebalance), ProgressState::Working);
+    assert_eq!(state(WaitIntent::Update), ProgressState::Done);
+}

@@ -1,0 +1,252 @@
+//! Keeps a rollback from opening a service to clients that have been shut out.
+//!
+//! Labels and published ports take effect at once, whichever tasks are running. An automatic
+//! rollback therefore keeps those that aren't part of the failure, and a user's rollback warns.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use state::{ApplyError, Revert, RollbackTarget, Snapshot};
+use types::web::{
+    HTTP_ALLOW, HTTP_AUTH, HTTP_CLIENTS, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS,
+    HTTP_MAINTENANCE, HTTP_RATE_LIMIT,
+};
+use types::{FileRevisions, PortSpec, Service, ServiceSpec, ServiceVersion};
+
+use crate::event::has_tasks_of;
+
+const RESTRICTIONS: [&str; 7] = [
+    HTTP_ALLOW,
+    HTTP_AUTH,
+    HTTP_CLIENTS,
+    HTTP_FORWARD_AUTH,
+    HTTP_FORWARD_AUTH_HEADERS,
+    HTTP_MAINTENANCE,
+    HTTP_RATE_LIMIT,
+];
+
+const MIDDLEWARES: &str = "traefik.http.middlewares.";
+const RESTRICTING_MIDDLEWARES: [&str; 6] =
+    ["basicauth", "digestauth", "forwardauth", "ipallowlist", "ipwhitelist", "ratelimit"];
+
+pub(crate) struct PlannedRevert {
+    pub revert: Revert,
+    /// Continues the rollback's message. It is empty if the rollback simply undoes the update.
+    pub note: String,
+}
+
+/// Works out the spec and the files that a failed update returns to.
+pub(crate) fn plan_revert(view: &Snapshot, service: &Service) -> Result<PlannedRevert, ApplyError> {
+    let (restored, files) = view.resolve_rollback(service, RollbackTarget::BeforeFailure)?;
+    let restricted = with_restrictions(&restored, &service.spec);
+    let first = first_with_same_tasks(view, service);
+    let edited = first.map(|first| with_later_edits(&restricted, &first.spec, &service.spec));
+
+    // A kept label may not suit the old version, for example if it names the new version's port.
+    let mut candidates = edited.into_iter().chain([restricted]);
+    let spec = candidates.find(|spec| suits(view, service, spec, &restored));
+    let spec = spec.map_or_else(|| Arc::clone(&restored), Arc::new);
+
+    let kept = changed_restrictions(&restored, &spec);
+    let lost = changed_restrictions(&spec, &service.spec);
+    let mut note = String::new();
+    for (names, text) in [
+        (kept, "it keeps the current"),
+        (lost, "it undoes the change to"),
+        (rotated_files(view, service, &files), "it is back at the earlier content of"),
+    ] {
+        if !names.is_empty() {
+            note += &format!("; {text} {}", names.join(", "));
+        }
+    }
+    Ok(PlannedRevert { revert: Revert { spec, files }, note })
+}
+
+/// Warns if a rollback to `target` undoes an access restriction.
+#[must_use]
+pub fn rollback_warning(service: &Service, target: &ServiceSpec) -> Option<String> {
+    let lost = changed_restrictions(target, &service.spec);
+    (!lost.is_empty()).then(|| {
+        format!(
+            "this rollback undoes {} of service {}, so it may let in clients that are shut out \
+             now: to keep that, use `shoal service update --label-add`",
+            lost.join(", "),
+            service.spec.name
+        )
+    })
+}
+
+/// Returns the restrictions that `new` has and `old` doesn't, or has with another value.
+fn changed_restrictions(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let changed = new.labels.iter().filter(|(key, value)| old.labels.get(*key) != Some(value));
+    changed.map(|(key, _)| key).filter(|key| restricts(key, old)).cloned().collect()
+}
+
+/// `true` if the label can keep clients from one of the routes of `spec`.
+fn restricts(key: &str, spec: &ServiceSpec) -> bool {
+    if RESTRICTIONS.contains(&key) {
+        return spec.labels.contains_key(types::web::HTTP);
+    }
+
+    let key = key.to_ascii_lowercase();
+    let has_labels = |prefix: &str| {
+        spec.labels.keys().any(|other| other.to_ascii_lowercase().starts_with(prefix))
+    };
+    let Some(rest) = key.strip_prefix("traefik.http.routers.") else {
+        let middleware = middleware_of(&key);
+        return middleware.is_some_and(|it| it.restricts) && has_labels("traefik.");
+    };
+    rest.split_once('.').is_some_and(|(router, setting)| {
+        matches!(setting, "middlewares" | "tls.options")
+            && has_labels(&format!("traefik.http.routers.{router}."))
+    })
+}
+
+struct Middleware<'a> {
+    name: &'a str,
+    restricts: bool,
+}
+
+fn middleware_of(key: &str) -> Option<Middleware<'_>> {
+    let (prefix, rest) = key.split_at_checked(MIDDLEWARES.len())?;
+    let mut parts = rest.split('.').filter(|_| prefix.eq_ignore_ascii_case(MIDDLEWARES));
+    let name = parts.next()?;
+    let kind = parts.next()?.to_ascii_lowercase();
+    Some(Middleware { name, restricts: RESTRICTING_MIDDLEWARES.contains(&kind.as_str()) })
+}
+
+fn find_middleware<'a>(spec: &'a ServiceSpec, reference: &str) -> Option<Middleware<'a>> {
+    let name = reference.trim_end_matches("@swarm").trim_end_matches("@docker");
+    spec.labels.keys().filter_map(|key| middleware_of(key)).find(|it| it.name == name)
+}
+
+/// Adds the restrictions that are certainly stricter than those of `restored`. Any other change
+/// may have opened the service, or may only suit the version that has failed.
+fn with_restrictions(restored: &ServiceSpec, current: &ServiceSpec) -> ServiceSpec {
+    let mut spec = restored.clone();
+    for key in changed_restrictions(restored, current) {
+        let new = &current.labels[&key];
+        let old = restored.labels.get(&key);
+        let kept = if let Some(middleware) = middleware_of(&key) {
+            find_middleware(restored, middleware.name).is_none().then(|| new.clone())
+        } else if key.to_ascii_lowercase().ends_with(".middlewares") {
+            with_added_middlewares(old.map_or("", String::as_str), new, current)
+        } else {
+            let is_stricter = old.is_none_or(|old| key == HTTP_ALLOW && is_within(new, old));
+            is_stricter.then(|| new.clone())
+        };
+        spec.labels.extend(kept.map(|value| (key, value)));
+    }
+    spec
+}
+
+fn entries(list: &str) -> impl Iterator<Item = &str> {
+    list.split([',', ' ']).filter(|entry| !entry.is_empty())
+}
+
+/// A middleware that is defined elsewhere may well be a restriction.
+fn with_added_middlewares(old: &str, new: &str, current: &ServiceSpec) -> Option<String> {
+    let added = entries(new).filter(|name| {
+        entries(old).all(|known| known != *name)
+            && find_middleware(current, name).is_none_or(|it| it.restricts)
+    });
+    let added = Vec::from_iter(added);
+    (!added.is_empty()).then(|| Vec::from_iter(added.into_iter().chain(entries(old))).join(","))
+}
+
+/// `true` if the allow list `outer` admits every client that `inner` does.
+fn is_within(inner: &str, outer: &str) -> bool {
+    let parse = |text: &str| text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok();
+    let outer: Vec<IpNet> = entries(outer).filter_map(parse).collect();
+    entries(inner).all(|it| parse(it).is_some_and(|net| outer.iter().any(|it| it.contains(&net))))
+}
+
+/// Returns the version that has introduced the failing tasks. The later ones only edit it.
+fn first_with_same_tasks(view: &Snapshot, service: &Service) -> Option<Arc<ServiceVersion>> {
+    let history = view.history(service);
+    let files = history.files();
+    let versions = history.versions.iter().rev();
+    versions.take_while(|version| has_tasks_of(&service.spec, &files, version)).last().cloned()
+}
+
+/// Repeats the changes to labels, and the removals of ports, that have led from `first` to
+/// `current`.
+fn with_later_edits(
+    restored: &ServiceSpec,
+    first: &ServiceSpec,
+    current: &ServiceSpec,
+) -> ServiceSpec {
+    let mut spec = restored.clone();
+    spec.labels
+        .retain(|key, _| current.labels.contains_key(key) || !first.labels.contains_key(key));
+    let edited = current.labels.iter().filter(|(key, value)| first.labels.get(*key) != Some(value));
+    spec.labels.extend(edited.map(|(key, value)| (key.clone(), value.clone())));
+
+    let publishes = |spec: &ServiceSpec, port: &PortSpec| {
+        spec.ports().iter().any(|it| it.published == port.published && it.protocol == port.protocol)
+    };
+    if let Some(endpoint) = &mut spec.endpoint {
+        endpoint.ports.retain(|port| publishes(current, port) || !publishes(first, port));
+    }
+    spec
+}
+
+/// `true` if the tasks of `restored` can serve `spec`.
+fn suits(view: &Snapshot, service: &Service, spec: &ServiceSpec, restored: &ServiceSpec) -> bool {
+    let level = view.format_level();
+    let ports = |spec: &ServiceSpec| spec.web(view.label_dialect()).map(|web| web.target_ports());
+    let known: BTreeSet<u16> = ports(restored).unwrap_or_default();
+
+    spec == restored
+        || ports(spec).is_ok_and(|wanted| wanted.is_subset(&known))
+            && spec.validate(level).is_ok()
+            && spec.validate_delivery(level, Some(restored)).is_ok()
+            && view.check_scaling(service, spec).is_ok()
+}
+
+/// Names the secrets and configs whose newest content the rollback takes away from the service.
+fn rotated_files(view: &Snapshot, service: &Service, restored: &FileRevisions) -> Vec<String> {
+    let current = view.history(service).files();
+    let older = restored.iter().filter(|(id, old)| current.get(*id).is_some_and(|new| new > old));
+    let objects = older.filter_map(|(id, _)| view.data(*id));
+    objects.map(|it| format!("{} {}", it.kind.name(), it.spec.name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(labels: &str) -> ServiceSpec {
+        let labels = labels.replace("ROUTER", "traefik.http.routers.a").replace("MW.", MIDDLEWARES);
+        let pairs = labels.split(' ').filter_map(|label| label.split_once('='));
+        let mut spec = ServiceSpec::default();
+        spec.labels.extend(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        spec.labels.insert(types::web::HTTP.into(), "a.test".into());
+        spec.labels.insert("traefik.http.routers.a.rule".into(), "Host(`a.test`)".into());
+        spec
+    }
+
+    #[test]
+    fn a_failed_deploy_only_leaves_behind_what_is_stricter() {
+        let wide = "shoal.http-allow=10.0.0.0/8";
+        let narrow = "shoal.http-allow=10.1.0.0/16,10.2.0.1";
+        let strip = "ROUTER.middlewares=s MW.s.stripprefix.prefixes=/a";
+        let login = "ROUTER.middlewares=l MW.l.basicauth.users=x";
+        let both = "ROUTER.middlewares=l,s MW.l.basicauth.users=x MW.s.stripprefix.prefixes=/a";
+        for (old, failed, expected) in [
+            ("", wide, wide),
+            (wide, narrow, narrow),
+            (narrow, wide, narrow),
+            (wide, "", wide),
+            ("", strip, ""),
+            ("", both, login),
+            (strip, login, both),
+            (both, strip, both),
+        ] {
+            let found = with_restrictions(&spec(old), &spec(failed));
+            assert_eq!(found.labels, spec(expected).labels, "from {old} to {failed}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Questions about a service's tasks that the orchestrator, the problems and the verdict share.
+
+use std::sync::Arc;
+
+use base::{Millis, Timestamp};
+use state::Snapshot;
+use types::{FileReference, Revision, Service, ServiceSpec, Task, TaskState};
+
+/// This many short runs in a row are a crash loop, until a task has run for [`STABLE_RUN`].
+const CRASH_LOOP_FAILURES: usize = 3;
+const STABLE_RUN: Millis = Millis::from_secs(60);
+
+pub(crate) fn monitor_period(spec: &ServiceSpec) -> Millis {
+    spec.update.clone().unwrap_or_default().monitor.as_millis()
+}
+
+/// Returns the current task of a slot whose tasks keep exiting. Only exits after `since` count.
+#[must_use]
+pub fn crash_loop<'a>(
+    view: &'a Snapshot,
+    service: &Service,
+    since: Timestamp,
+    now: Timestamp,
+) -> Option<&'a Task> {
+    let is_looping = |task: &Task| {
+        let history = task.slot_key().and_then(|key| view.restart_history(service.id, key));
+        let Some(history) = history.filter(|it| it.revision == task.revision) else { return false };
+        let restarts = history.times.iter().filter(|at| **at >= since).count();
+        // The last failure only enters the history once its delay has passed.
+        let failures =
+            restarts.min(history.attempts as usize) + usize::from(task.status.has_failed());
+        let is_stable =
+            task.status.state == TaskState::Running && now.since(task.status.at) >= STABLE_RUN;
+        failures >= CRASH_LOOP_FAILURES && !is_stable
+    };
+
+    let tasks = view.tasks_of_service(service.id).map(|task| &**task);
+    let mut wanted = tasks.filter(|task| task.desired <= TaskState::Running);
+    wanted.find(|task| {
+        task.status.state != TaskState::Complete
+            && is_looping(task)
+            && view.is_replica(service, task)
+    })
+}
+
+/// Returns the newest task in the slot of `task` that has exited by itself or never started.
+#[must_use]
+pub fn last_exit<'a>(view: &'a Snapshot, task: &Task) -> Option<&'a Task> {
+    let of_slot = view.tasks_of_service(task.service).filter(|it| it.slot_key() == task.slot_key());
+    let ended =
+        of_slot.filter(|it| it.status.has_failed() || it.status.state == TaskState::Complete);
+    ended.max_by_key(|it| it.meta.spec_version).map(|it| &**it)
+}
+
+/// `true` if the task is up to date for this state of its service.
+pub(crate) fn runs_version(view: &Snapshot, task: &Task, service: &Service) -> bool {
+    view.revision(service.id, service.revision).is_some_and(|it| is_up_to_date(view, task, it))
+}
+
+/// `true` if the task is what `new` asks for, even if it was created from an earlier revision.
+#[must_use]
+pub fn is_up_to_date(view: &Snapshot, task: &Task, new: &Revision) -> bool {
+    if task.revision == new.number {
+        return true;
+    }
+    let node = view.node_of(task).map(|node| &**node);
+    let Some(old) = view.revision(task.service, task.revision) else { return false };
+    let mut files = old.spec.container.sorted_files().zip(new.spec.container.sorted_files());
+    if !files.all(|(had, wanted)| has_content(view, task, had, wanted)) {
+        return false;
+    }
+    match with_file_ids_of(old, new) {
+        Some(old) => old.satisfies(new, node),
+        None => old.satisfies(new, node),
+    }
+}
+
+/// `true` if the file that the task was given has the wanted content. New content creates a
+/// revision with the same template.
+fn has_content(view: &Snapshot, task: &Task, had: &FileReference, wanted: &FileReference) -> bool {
+    let Some(content) = view.content(wanted.id).filter(|_| !wanted.in_place) else {
+        return had.id == wanted.id;
+    };
+    view.content_at(had.id, task.revision).is_some_and(|given| {
+        // A task that started after the content was replaced may have received the new one.
+        let was_replaced =
+            view.content(had.id).is_none_or(|now| now.revision() != given.revision());
+        let started = task.status.ran_since;
+        let is_certain =
+            !was_replaced || started > Timestamp::ZERO && started <= given.meta.updated;
+        is_certain && given.id == content.id && given.has_same_content(content)
+    })
+}
+
+/// Returns `old` with the IDs by which `new` refers to its files, or `None` if they are the same.
+/// An old content has an ID of its own.
+fn with_file_ids_of(old: &Revision, new: &Revision) -> Option<Revision> {
+    let wanted = || new.spec.container.sorted_files().map(|file| file.id);
+    if old.spec.container.sorted_files().map(|file| file.id).eq(wanted()) {
+        return None;
+    }
+    let mut old = old.clone();
+    let container = &mut Arc::make_mut(&mut old.spec).container;
+    container.sort_files();
+    for (file, id) in container.secrets.iter_mut().chain(&mut container.configs).zip(wanted()) {
+        file.id = id;
+    }
+    Some(old)
+}

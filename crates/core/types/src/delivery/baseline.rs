@@ -1,0 +1,45 @@
+//! The last version that worked, which an update is compared with and returns to if it fails.
+
+use crate::{FailureAction, Service, UpdateOrder, UpdateState};
+
+/// It stays the same through further deploys, until one of them has served. Needs format level 6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Baseline {
+    /// Its number in the service's history.
+    pub version: u64,
+    /// Tasks of later revisions belong to the update.
+    pub revision: u64,
+    /// The version has published or proxied ports, and its tasks listened on all of them.
+    pub was_listening: bool,
+}
+
+impl Service {
+    /// The baseline of an update that has neither completed nor been rolled back.
+    #[must_use]
+    pub fn baseline(&self) -> Option<Baseline> {
+        let state = self.update.as_ref().map(|update| update.state);
+        let is_open = matches!(state, None | Some(UpdateState::Updating | UpdateState::Paused));
+        self.delivery.baseline.filter(|_| is_open)
+    }
+
+    /// If new tasks only count as running once they listen, returns the last old revision.
+    #[must_use]
+    pub fn must_listen_after(&self) -> Option<u64> {
+        let baseline = self.baseline().filter(|it| it.was_listening)?;
+        let action = self.spec.update.as_ref().map(|config| config.failure_action);
+        let is_protected =
+            self.hold().is_some() || self.starts_first() || action == Some(FailureAction::Rollback);
+        is_protected.then_some(baseline.revision)
+    }
+
+    /// Like [`Self::must_listen_after`], if the old tasks take all traffic until then. A canary
+    /// gets its share anyway, since refused connections end its trial long before the deadline.
+    #[must_use]
+    pub fn withholds_traffic_after(&self) -> Option<u64> {
+        self.must_listen_after().filter(|_| self.hold().is_none() && self.starts_first())
+    }
+
+    fn starts_first(&self) -> bool {
+        self.spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst)
+    }
+}

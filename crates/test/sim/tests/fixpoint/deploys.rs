@@ -1,0 +1,351 @@
+//! Combines each kind of update, sleep, autoscaling and a migration with each kind of bad version,
+//! and with an interruption. The deciders and the load monitor are real, and the nodes and clients
+//! are simulated. `SHOAL_SEEDS=FIRST..END` chooses other seeds.
+
+use std::sync::Arc;
+
+use base::{IdGenerator, Millis};
+use dispatch::LoadMonitor;
+use rollout::Wait;
+use state::{Change, ChangeAuthor, RollbackTarget};
+use testkit::{fixture, service_id};
+use types::delivery::{
+    BLUE_GREEN, CANARY, LoadReport, PRE_DEPLOY, ProgressState, RequestCounts, SCALE, SLEEP_AFTER,
+    WaitIntent,
+};
+use types::web::{HTTP, HTTP_ALLOW};
+use types::{
+    NetworkId, NetworkSpec, Service, ServiceSpec, Task, TaskCause, TaskState, TaskStatus,
+    UpdateCause, UpdateState, UpdateStatus,
+};
+
+use crate::Board;
+use crate::generate::Generator;
+
+const TICK: Millis = Millis::from_secs(2);
+/// Longer than two updates take, including their deadlines.
+const TICKS: u64 = 1_000;
+
+#[test]
+fn a_deploy_works_or_changes_nothing() {
+    let chosen = std::env::var("SHOAL_SEEDS").unwrap_or_default();
+    let seeds = match chosen.split_once("..") {
+        Some((first, end)) => first.parse().unwrap()..end.parse().unwrap(),
+        None => 1..if testkit::is_long_run() { 2_001 } else { 61 },
+    };
+    let failures = seeds.filter_map(|seed| {
+        let mut scene = Scene::generate(seed);
+        scene.play().err().map(|problem| format!("seed {seed}: {problem}\n{}", scene.story))
+    });
+    let failures: Vec<_> = failures.take(5).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+/// An image's name starts with its behavior: `good`, `crashes`, `silent`, `errs` or `unmigratable`.
+struct Scene {
+    board: Board,
+    monitor: LoadMonitor,
+    draw: Generator,
+    story: String,
+    labels: Vec<(&'static str, &'static str)>,
+    /// The behaviors that this kind of update must not let through.
+    bad: Vec<&'static str>,
+    /// Old tasks only stop once new ones work.
+    is_seamless: bool,
+    has_traffic: bool,
+    /// The command that is waiting for its image.
+    waiting: Option<(Wait, String)>,
+    is_restricted: bool,
+    /// The image that a user's rollback has withdrawn.
+    withdrawn: Option<String>,
+}
+
+impl Scene {
+    fn generate(seed: u128) -> Self {
+        let mut draw = Generator(IdGenerator::new(seed));
+        let kind = draw.one(&["start-first", "stop-first", "canary", "blue-green"]);
+        let order = if kind == "stop-first" { kind } else { "start-first" };
+        let action =
+            if kind == "stop-first" { "rollback" } else { draw.one(&["rollback", "pause"]) };
+        let replicas = 1 + draw.0.random_below(3);
+
+        let mut labels = vec![(HTTP, "app.test:80")];
+        let mut bad = vec!["crashes", "silent"];
+        labels.extend((kind == "canary").then_some((CANARY, "1 for 40s")));
+        labels.extend((kind == "blue-green").then_some((BLUE_GREEN, "keep 1m")));
+        bad.extend((labels.len() > 1).then_some("errs"));
+        labels.extend((draw.0.random_below(3) == 0).then_some((SLEEP_AFTER, "1m")));
+        labels.extend((draw.0.random_below(3) == 0).then_some((SCALE, "2-4 requests=5")));
+        if draw.0.random_below(3) == 0 {
+            labels.push((PRE_DEPLOY, "migrate"));
+            bad.push("unmigratable");
+        }
+
+        let text = format!(
+            "node a ready\nnode b ready\nnode c ready\nservice web \
+             replicas={replicas} update.order={order} update.action={action}"
+        );
+        let found = fixture(&text);
+        Self {
+            board: Board::new(found.view, found.now),
+            monitor: LoadMonitor::default(),
+            draw,
+            story: format!("{text}\n{labels:?}"),
+            labels,
+            bad,
+            is_seamless: kind != "stop-first",
+            has_traffic: true,
+            waiting: None,
+            is_restricted: false,
+            withdrawn: None,
+        }
+    }
+
+    fn play(&mut self) -> Result<(), String> {
+        self.board.mark_all();
+        let name = "ingress".into();
+        let spec = NetworkSpec { name, ingress: true, ipv4: true, ..NetworkSpec::default() }.into();
+        self.board.submit(
+            ChangeAuthor::Api,
+            Change::CreateNetwork { id: NetworkId(self.draw.0.generate()), spec },
+        )?;
+
+        let labels = self.labels.clone();
+        self.edit(|spec| spec.task.container.image = "good".into())?;
+        self.pass(20)?;
+        self.edit(|spec| spec.labels.extend(labels.iter().map(|it| (it.0.into(), it.1.into()))))?;
+        self.pass(20)?;
+
+        // Without traffic, the service is asleep by the time of the deploy, if it can be.
+        self.has_traffic = self.draw.0.random_below(2) == 0;
+        self.pass(50)?;
+        self.deploy()?;
+        let delay = 1 + self.draw.0.random_below(30);
+        self.pass(delay)?;
+        self.interrupt()?;
+        for _ in 0..TICKS / 50 {
+            self.pass(50)?;
+            if self.waiting.is_none() && self.verdict(Wait::default()) != ProgressState::Working {
+                break;
+            }
+        }
+
+        self.pass(50)?;
+        self.has_traffic = true;
+        self.pass(60)?;
+        match (&self.waiting, self.has_good_task()) {
+            (Some(_), _) => Err(format!("the command never ends: {:?}", self.web().update)),
+            (None, false) => Err(format!("nothing serves in the end: {:?}", self.web().update)),
+            (None, true) => Ok(()),
+        }
+    }
+
+    fn deploy(&mut self) -> Result<(), String> {
+        // Only clients can tell that a version answers with errors.
+        let behavior = self.draw.one(&[&self.bad[..], &["good"]].concat());
+        self.has_traffic |= behavior == "errs";
+        let image = format!("{behavior}:{}", self.board.view.index());
+        self.note(&format!("deploy {image}, with traffic: {}", self.has_traffic));
+
+        self.edit(|spec| spec.task.container.image.clone_from(&image))?;
+        let wait = Wait { intent: WaitIntent::Update, since: self.board.now, version: None };
+        self.waiting = Some((wait, image));
+        Ok(())
+    }
+
+    fn interrupt(&mut self) -> Result<(), String> {
+        let interruption = self.draw.one(&["nothing", "new leader", "deploy", "rollback", "label"]);
+        self.note(interruption);
+        match interruption {
+            "new leader" => {
+                self.monitor = LoadMonitor::default();
+                self.board.mark_all();
+                Ok(())
+            }
+            "deploy" => self.deploy(),
+            "rollback" => self.roll_back(),
+            "label" => {
+                self.is_restricted = true;
+                self.edit(|spec| _ = spec.labels.insert(HTTP_ALLOW.into(), "10.0.0.0/8".into()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn roll_back(&mut self) -> Result<(), String> {
+        let web = self.web();
+        let image = &web.spec.task.container.image;
+        if image == "good"
+            || self.board.view.resolve_rollback(&web, RollbackTarget::Previous).is_err()
+        {
+            return Ok(());
+        }
+
+        let state = UpdateState::RollbackStarted;
+        let status = UpdateStatus::new(state, self.board.now, UpdateCause::Other, "by hand");
+        let expect = web.meta.spec_version;
+        self.withdrawn = Some(image.clone());
+        let change = Change::RollBack { id: web.id, expect, status, forget: false };
+        self.board.submit(ChangeAuthor::Api, change)
+    }
+
+    fn pass(&mut self, ticks: u64) -> Result<(), String> {
+        for _ in 0..ticks {
+            self.poll()?;
+            let was_served = self.has_good_task();
+            self.board.go_to(self.board.now + TICK);
+            self.board.settle()?;
+            self.play_nodes()?;
+            self.play_clients()?;
+            self.board.settle()?;
+            self.check(was_served)?;
+        }
+        Ok(())
+    }
+
+    fn play_nodes(&mut self) -> Result<(), String> {
+        let view = self.board.view.clone();
+        for task in view.tasks().filter(|it| it.holds_resources() && it.node.is_some()) {
+            let is_command = view.is_pre_deploy(task);
+            let state = match (task.status.state, task.desired) {
+                _ if self.draw.0.random_below(4) == 0 => continue,
+                (TaskState::Running, TaskState::Running | TaskState::Complete) if is_command => {
+                    let fails = self.image(task).starts_with("unmigratable");
+                    if fails { TaskState::Failed } else { TaskState::Complete }
+                }
+                (state, desired) if state >= desired => continue,
+                (_, TaskState::Running) if self.image(task).starts_with("crashes") => {
+                    TaskState::Failed
+                }
+                (_, TaskState::Complete) => TaskState::Running,
+                (_, desired) => desired.min(TaskState::Shutdown),
+            };
+
+            let mut status = TaskStatus { state, at: self.board.now, ..TaskStatus::default() };
+            if state == TaskState::Running && !is_command && self.image(task).starts_with("silent")
+            {
+                status.stated_cause = Some(TaskCause::NotListening);
+                status.message = Some("did not listen on port 80".into());
+            }
+            let change = Change::ReportTasks(vec![(task.id, status)]);
+            self.board.submit(ChangeAuthor::Dispatch, change)?;
+        }
+        Ok(())
+    }
+
+    fn play_clients(&mut self) -> Result<(), String> {
+        let view = self.board.view.clone();
+        let web = self.web();
+        if !LoadMonitor::is_needed_for(&view, &web) {
+            self.monitor.forget_service(web.id);
+            return Ok(());
+        }
+
+        let now = Millis(self.board.now.0);
+        for node in view.nodes() {
+            let mut report = LoadReport::default();
+            for task in self.serving().iter().filter(|_| self.has_traffic) {
+                let errors = if self.image(task).starts_with("good") { 0 } else { 5 };
+                report.requests.insert(task.id, RequestCounts { attempts: 5, errors });
+            }
+            report.in_progress_milli.insert(web.id, if self.has_traffic { 6_000 } else { 0 });
+            self.monitor.record_load(&view, node.id, report, now);
+            self.monitor.record_use(&view, node.id, [(web.id, self.has_traffic)].into(), now);
+        }
+        match self.monitor.decide(&view, &web, now, self.board.now) {
+            Some(change) => self.board.submit(ChangeAuthor::Orchestrator, change),
+            None => Ok(()),
+        }
+    }
+
+    /// Plays the command that waits for the last deploy.
+    fn poll(&mut self) -> Result<(), String> {
+        let Some((mut wait, image)) = self.waiting.take() else { return Ok(()) };
+        let progress = rollout::progress(&self.board.view, &self.web(), &[], wait, self.board.now);
+        wait.version = wait.version.or(progress.version);
+        if matches!(progress.state, ProgressState::Working | ProgressState::Blocked) {
+            self.waiting = Some((wait, image));
+            return Ok(());
+        }
+
+        self.note(&format!("the command ends: {:?}: {}", progress.state, progress.message));
+        let is_serving = self.serving().iter().all(|task| self.image(task) == image);
+        match (progress.state == ProgressState::Done, image.starts_with("good")) {
+            (true, false) => Err(format!("the deploy of {image} has succeeded")),
+            (true, true) if !is_serving => Err(format!("{image} is done, but not serving")),
+            (false, true) if self.withdrawn.is_none() => Err(format!("{image} has failed")),
+            _ => Ok(()),
+        }
+    }
+
+    fn check(&self, was_served: bool) -> Result<(), String> {
+        let web = self.web();
+        let is_rolled_back = self.withdrawn.is_some();
+        if self.is_restricted && !web.spec.labels.contains_key(HTTP_ALLOW) {
+            Err("the allow list is gone".into())
+        } else if self.withdrawn.as_ref() == Some(&web.spec.task.container.image) {
+            Err("the user's rollback was undone".into())
+        } else if was_served
+            && self.is_seamless
+            && !is_rolled_back
+            && !web.is_asleep()
+            && !self.has_good_task()
+        {
+            Err(format!("the last good task has stopped: {:?}", web.update))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The running tasks of the sets that get traffic.
+    fn serving(&self) -> Vec<Arc<Task>> {
+        let view = &self.board.view;
+        let web = self.web();
+        let is_on_trial = web.hold().is_some_and(|hold| hold.phase.serves_new_tasks());
+        let tasks = view.tasks().filter(|task| {
+            let gets_traffic = view.is_replica(&web, task)
+                || is_on_trial && view.is_new_task(task) && web.spec.canary().is_some();
+            Self::is_running(task) && !view.is_pre_deploy(task) && gets_traffic
+        });
+        tasks.cloned().collect()
+    }
+
+    /// A kept set counts, since a failed blue-green update switches back to it.
+    fn has_good_task(&self) -> bool {
+        let view = &self.board.view;
+        let mut tasks = view.tasks().filter(|it| Self::is_running(it) && !view.is_pre_deploy(it));
+        tasks.any(|task| self.image(task).starts_with("good"))
+    }
+
+    fn is_running(task: &Task) -> bool {
+        task.is_active() && task.status.state == TaskState::Running
+    }
+
+    fn image(&self, task: &Task) -> String {
+        self.board.view.revision(task.service, task.revision).unwrap().spec.container.image.clone()
+    }
+
+    fn web(&self) -> Arc<Service> {
+        Arc::clone(self.board.view.service(service_id("web")).unwrap())
+    }
+
+    fn verdict(&self, wait: Wait) -> ProgressState {
+        rollout::progress(&self.board.view, &self.web(), &[], wait, self.board.now).state
+    }
+
+    fn edit(&mut self, change: impl FnOnce(&mut ServiceSpec)) -> Result<(), String> {
+        let web = self.web();
+        let mut spec = ServiceSpec::clone(&web.spec);
+        change(&mut spec);
+        spec.validate_delivery(self.board.view.format_level(), None)
+            .map_err(|it| it.to_string())?;
+
+        let expect = web.meta.spec_version;
+        let change = Change::UpdateService { id: web.id, expect, spec: spec.into() };
+        self.board.submit(ChangeAuthor::Api, change)
+    }
+
+    fn note(&mut self, event: &str) {
+        self.story += &format!("\n{}: {event}", self.board.now);
+    }
+}
