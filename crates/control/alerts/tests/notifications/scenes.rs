@@ -138,7 +138,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ProblemKind::UpdatePaused => nodes_and(&format!("{WEB}update web paused since=11:59:00")),
         ProblemKind::CrashLoop => nodes_and(
             "service web
-             tally web.1 attempts=3
+             tally web.1 attempts=3 times=3
              task web.1 @a failed desired=shutdown exit=1
              task web.1 @a ready desired=ready",
         ),
