@@ -3,11 +3,12 @@
 
 use docker_api::decode_value;
 use docker_api::object::{DeploySteps, NetworkRequest, SecretOrConfigRequest};
-use manager::api::find;
+use manager::api::{find, runs_pre_deploy};
 use manager::{ClusterApi, ClusterRequest};
 use serde_json::Value;
+use state::Snapshot;
 use types::SecretOrConfigKind::{Config, Secret};
-use types::{Caller, Fault, Permission, ServiceSpec};
+use types::{Caller, Fault, Permission, Service, ServiceSpec, TaskState};
 
 use crate::routes::cluster::imports;
 
@@ -36,6 +37,16 @@ pub(crate) async fn check(
         }
     }
     remove_services(&mut request, &plan.pruned_last).await
+}
+
+/// Says what a deploy would cut off if it replaced or removed the service now.
+pub(crate) fn running_work(view: &Snapshot, service: &Service) -> Option<&'static str> {
+    if !service.spec.mode.is_job() {
+        return runs_pre_deploy(view, service).then_some("its pre-deploy command is running");
+    }
+    let mut tasks = view.tasks_of_service(service.id);
+    let is_running = tasks.any(|it| it.is_active() && it.status.state == TaskState::Running);
+    is_running.then_some("the job is running")
 }
 
 async fn remove_services(request: &mut ClusterRequest, names: &[String]) -> Result<(), Fault> {

@@ -363,9 +363,13 @@ pub trait ContainerBackend: Send + Sync + 'static {
         false
     }
 
-    /// Waits until all these TCP ports are listening in the container's network namespace. Never
-    /// returns if the container is not running.
-    fn wait_until_listening(&self, id: &str, ports: &[u16]) -> impl Future<Output = ()> + Send;
+    /// Waits until one of these TCP ports has a listener in the container's network namespace, and
+    /// returns those that have none yet. Never returns if the container is not running.
+    fn wait_until_listening(
+        &self,
+        id: &str,
+        ports: &[u16],
+    ) -> impl Future<Output = Vec<u16>> + Send;
 
     /// Starts a created container and returns once its program has been executed.
     /// A container that runs or has ended is left alone.

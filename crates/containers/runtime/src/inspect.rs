@@ -80,6 +80,14 @@ pub struct ContainerInfo {
     pub log_path: PathBuf,
 }
 
+impl ContainerInfo {
+    /// The service whose task this is. A standalone container may have the same label.
+    #[must_use]
+    pub fn service(&self) -> Option<types::ServiceId> {
+        self.labels.get("com.docker.swarm.service.id").filter(|_| !self.standalone)?.parse().ok()
+    }
+}
+
 /// A bind mount, volume or tmpfs of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountInfo {

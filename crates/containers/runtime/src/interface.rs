@@ -113,7 +113,7 @@ impl ContainerBackend for ContainerRuntime {
             || !matches!(sandbox, Ok(Sandbox::Plain | Sandbox::UserNamespace(_)))
     }
 
-    async fn wait_until_listening(&self, id: &str, ports: &[u16]) {
+    async fn wait_until_listening(&self, id: &str, ports: &[u16]) -> Vec<u16> {
         match self.container(id) {
             Ok(container) => listening_ports::wait_for_listeners(&container, ports).await,
             Err(_) => std::future::pending().await,

@@ -24,9 +24,9 @@ const LATE_POLL_PERIOD: Duration = Duration::from_secs(3);
 /// `TCP_LISTEN` of the kernel's `tcp_states.h`, as the tables print it.
 const LISTEN: &str = "0A";
 
-/// Returns once all of these ports have a listener. It does not return while the container is not
-/// running.
-pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) {
+/// Waits until one of these ports has a listener, and returns those that have none. It does not
+/// return while the container is not running.
+pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) -> Vec<u16> {
     let wanted: BTreeSet<u16> = ports.iter().copied().collect();
     let mut period = Backoff::new(POLL_PERIOD_MIN, POLL_PERIOD_MAX);
     let started = Instant::now();
@@ -35,8 +35,8 @@ pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) {
             Ok(listening_ports(pid))
         })
         .await;
-        if found.is_ok_and(|found| wanted.is_subset(&found)) {
-            return;
+        if let Some(found) = found.ok().filter(|found| !wanted.is_disjoint(found)) {
+            return wanted.difference(&found).copied().collect();
         }
         sleep(period.delay()).await;
         if started.elapsed() > PATIENCE {

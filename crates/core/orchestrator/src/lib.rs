@@ -38,7 +38,9 @@ use types::ServiceId;
 
 pub use drain_and_rebalance::rebalance_moves;
 pub use single_writer::writer_warnings;
-pub use stack_rollback::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
+pub use stack_rollback::{
+    StackRollbackError, StackRollbackStep, left_by_unfinished_deploys, plan_stack_rollback,
+};
 
 /// The decider for the tasks of each service.
 #[derive(Debug)]

@@ -84,10 +84,9 @@ impl<'a> SlotView<'a> {
 
     /// A rollback ends the wait for the port, but the task must still not displace one that works.
     fn is_withdrawn_and_silent(&self, task: &Task) -> bool {
-        let listens = |it: &Arc<Task>| self.view.is_ready(it) && !self.view.is_silent(it);
-        self.view.is_silent(task)
+        self.view.misses_port(task)
             && self.view.service(task.service).is_some_and(|it| it.revision != task.revision)
-            && self.surplus().any(listens)
+            && self.surplus().any(|other| self.view.is_listening(other))
     }
 }
 

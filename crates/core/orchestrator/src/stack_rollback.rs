@@ -69,6 +69,30 @@ pub fn plan_stack_rollback<'a>(
     }
 }
 
+/// Names the services that a rollback leaves alone, although they were changed after the last
+/// successful deploy, by one that failed or was interrupted.
+#[must_use]
+pub fn left_by_unfinished_deploys(view: &Snapshot, stack: &str) -> Vec<String> {
+    let record = view.stack(stack);
+    let Some((current, previous)) =
+        record.and_then(|it| it.current.as_ref().zip(it.previous.as_ref()))
+    else {
+        return Vec::new();
+    };
+    let histories = Vec::from_iter(view.services_of_stack(stack).map(|it| view.history(it)));
+    let versions = histories.iter().flat_map(|history| &history.versions);
+    let succeeded = versions.filter(|it| it.deploy == previous.id).map(|it| it.created).max();
+
+    let is_left = |service: &&Arc<Service>| {
+        view.history(service).current().is_some_and(|version| {
+            version.cause == VersionCause::Update
+                && succeeded.is_some_and(|at| version.created > at)
+                && !["", current.id.as_str()].contains(&version.deploy.as_str())
+        })
+    };
+    view.services_of_stack(stack).filter(is_left).map(|it| it.spec.name.clone()).collect()
+}
+
 fn last_requested(view: &Snapshot, service: &Service) -> Option<Arc<ServiceVersion>> {
     let history = view.history(service);
     let is_requested = |version: &&Arc<ServiceVersion>| {

@@ -231,9 +231,15 @@ pub(crate) fn why_not_running(
     task: &Task,
 ) -> String {
     let slot = format!("{}.{}", decision.service.spec.name, slot_text(decision, slot));
-    if let Some(message) = task.status.message.as_deref().filter(|_| task.status.is_not_listening())
-    {
-        return format!("task {slot} {message}, or before the update's deadline");
+    if task.status.is_not_listening() {
+        let ports = task.status.silent_ports.iter().flat_map(|ports| ports.iter());
+        let ports = Vec::from_iter(ports.map(u16::to_string));
+        let which = match ports.len() {
+            0 => "all of its published ports".to_owned(),
+            1 => format!("port {}", ports[0]),
+            _ => format!("ports {}", ports.join(", ")),
+        };
+        return format!("task {slot} did not listen on {which} before the update's deadline");
     }
 
     let waits_for = decision.service.reasons.iter().find(|reason| reason.decider != "orchestrator");

@@ -61,7 +61,7 @@ impl<'a> Draft<'a> {
     pub(crate) fn handle_change(mut self, change: &SpecChange<'_>) -> Transition {
         self.service.delivery.scale = self.service.scale_after_deploy(self.now);
         // The change may have cleared the status that shows that the baseline's update is over.
-        self.service.delivery.baseline = change.old.baseline();
+        self.service.delivery.baseline = change.old.baseline().cloned();
 
         let event = change.event();
         let action = table::next(self.phase(), event.clone(), &self.facts(change.old));
@@ -236,7 +236,10 @@ impl<'a> Draft<'a> {
         if self.service.delivery.hold.take().is_some() {
             self.kept = KeptTasks::Stable;
         }
-        self.service.delivery.baseline = None;
+        // The next deploy may come before the restored tasks have shown that they listen.
+        if !is_rolled_back(&self.service) {
+            self.service.delivery.baseline = None;
+        }
     }
 
     fn too_early(&self, reason: &str) -> ApplyError {
@@ -270,4 +273,10 @@ impl<'a> Draft<'a> {
             kept: self.kept,
         }
     }
+}
+
+/// `true` if the last update of the service is a rollback, which may still be running.
+fn is_rolled_back(service: &Service) -> bool {
+    let state = service.update.as_ref().map(|update| update.state);
+    matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted))
 }

@@ -12,6 +12,7 @@ use types::git_follow::GitFollow;
 use types::{Service, ServiceVersion, VersionCause};
 
 use crate::event::has_tasks_of;
+use crate::progress::is_switch_pending;
 use crate::{Progress, Wait, progress};
 
 /// Names the services that anyone else has changed or rolled back since the deploy began. A leader
@@ -32,12 +33,19 @@ pub fn overridden(view: &Snapshot, follow: &GitFollow) -> Vec<String> {
 pub fn late_failure(view: &Snapshot, follow: &GitFollow) -> Option<String> {
     services(view, follow).find_map(|service| {
         let history = view.history(service);
-        let deployed = history.versions.iter().rfind(|it| it.deploy == follow.deploy.id)?;
+        // A deploy that leaves the service unchanged takes over the version of an earlier one.
+        let is_from_git = |it: &&Arc<ServiceVersion>| {
+            it.deploy == follow.deploy.id || it.caller.starts_with(GitFollow::CALLER_PREFIX)
+        };
+        let deployed = history.versions.iter().rfind(is_from_git)?;
         let mut later = history.versions.iter().filter(|it| it.number > deployed.number);
         let is_other = |it: &ServiceVersion| !has_tasks_of(&deployed.spec, &deployed.files, it);
         let ended = later.find(|it| it.cause != VersionCause::Update || is_other(it));
         // What happens to a version that was deployed by hand says nothing about the commit.
-        if ended.is_some_and(|it| it.cause == VersionCause::Update) {
+        // Neither does a version that had already ended before this deploy.
+        if ended.is_some_and(|it| {
+            it.cause == VersionCause::Update || it.created < follow.deploy.started
+        }) {
             return None;
         }
 
@@ -74,7 +82,15 @@ pub fn pending_steps(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> Vec
     let is_updating = |service: &&Arc<Service>| {
         service.update.as_ref().is_some_and(|update| update.state.is_in_progress())
     };
-    services(view, follow).filter(is_updating).filter_map(step).collect()
+    let mut steps = Vec::from_iter(services(view, follow).filter(is_updating).filter_map(step));
+
+    if services(view, follow).any(|service| is_updating(&service)) {
+        let names = unpruned(view, follow).map(|service| &service.spec.name);
+        steps.extend(
+            names.map(|name| format!("service {name} is pruned once all updates have succeeded")),
+        );
+    }
+    steps
 }
 
 /// `true` if all services of a deploy run as it has left them, so it could now be completed.
@@ -87,14 +103,48 @@ pub fn has_recovered(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> boo
     let is_deployed = |service: &Arc<Service>| {
         view.history(service).current().is_some_and(|it| it.deploy == follow.deploy.id)
     };
-    // Scaling or removing a service adds no version, but may be how a user has ended its failure.
-    let is_untouched = follow.services.iter().all(|(name, synced)| {
-        view.service_by_name(name).is_some_and(|it| it.meta.spec_version == synced.spec_version)
-    });
-    is_untouched
+    is_untouched(view, follow)
         && services(view, follow).any(is_deployed)
         && services(view, follow).all(is_done)
-        && overridden(view, follow).is_empty()
+}
+
+/// `true` if a deploy has kept services for the sake of held updates, which have now succeeded.
+#[must_use]
+pub fn is_prune_due(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> bool {
+    let is_done = |service: &Arc<Service>| {
+        service.hold().is_none() && verdict(view, service, now).state == ProgressState::Done
+    };
+    unpruned(view, follow).next().is_some()
+        && is_untouched(view, follow)
+        && services(view, follow).all(is_done)
+}
+
+/// `true` if a version has taken all traffic, but a deploy would still discard it as unproven.
+#[must_use]
+pub fn has_unconfirmed_switch(view: &Snapshot, stack: &str, now: Timestamp) -> bool {
+    view.services_of_stack(stack).any(|service| is_switch_pending(service, now))
+}
+
+/// Scaling or removing a service adds no version, but may be how a user has ended its failure.
+fn is_untouched(view: &Snapshot, follow: &GitFollow) -> bool {
+    let is_same = follow.services.iter().all(|(name, synced)| {
+        view.service_by_name(name).is_some_and(|it| it.meta.spec_version == synced.spec_version)
+    });
+    is_same && overridden(view, follow).is_empty()
+}
+
+/// The services that the last deploy was to remove, but that still exist.
+fn unpruned<'a>(
+    view: &'a Snapshot,
+    follow: &'a GitFollow,
+) -> impl Iterator<Item = &'a Arc<Service>> {
+    let has_ended = follow.settings.prunes && !follow.deploy.is_running;
+    view.services_of_stack(&follow.name).filter(move |service| {
+        has_ended
+            && service.meta.created < follow.deploy.started
+            && !service.spec.is_one_off()
+            && !follow.services.contains_key(&service.spec.name)
+    })
 }
 
 fn verdict(view: &Snapshot, service: &Service, now: Timestamp) -> Progress {

@@ -10,11 +10,11 @@ use state::Snapshot;
 use types::delivery::{ProgressState, Verdict, WaitIntent};
 use types::{
     RestartCondition, Service, ServiceReason, Slot, Task, TaskCause, TaskId, TaskState,
-    UpdateState, UpdateStatus, VersionCause,
+    UpdateState, UpdateStatus, VersionCause, limits,
 };
 
-pub(crate) use self::held::is_switch_confirmed;
 pub use self::held::superseding_warning;
+pub(crate) use self::held::{is_switch_confirmed, is_switch_pending};
 use self::tally::Tally;
 use crate::event::has_tasks_of;
 use crate::tasks::{crash_loop, last_exit, monitor_period};
@@ -315,7 +315,25 @@ impl Judge<'_> {
         if was_watched || is_finished || self.service.spec.mode.is_job() {
             return Timestamp::ZERO;
         }
-        self.changed_at().max(self.tally.last_start) + monitor_period(&self.service.spec)
+        let watched =
+            self.changed_at().max(self.tally.last_start) + monitor_period(&self.service.spec);
+        watched.max(self.moved_ports_checked())
+    }
+
+    /// If running tasks get their requests on another port now, returns when their nodes will have
+    /// reported whether it has a listener.
+    fn moved_ports_checked(&self) -> Timestamp {
+        let spec = &self.service.spec;
+        let has_moved = self.service.previous.as_ref().is_some_and(|old| {
+            let before = self.view.served_ports(old);
+            let after = self.view.served_ports(spec);
+            old.task == spec.task && !after.is_subset(&before) && !before.is_subset(&after)
+        });
+        if has_moved {
+            self.changed_at() + limits::LISTEN_TIMEOUT + DECISION_MAX
+        } else {
+            Timestamp::ZERO
+        }
     }
 
     fn unsettled(&self, is_unfinished_run: bool) -> Progress {

@@ -4,14 +4,12 @@
 //! rollback therefore keeps those that aren't part of the failure, and a user's rollback warns.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use state::{ApplyError, Revert, RollbackTarget, Snapshot};
 use types::web::{
     HTTP_ALLOW, HTTP_AUTH, HTTP_CLIENTS, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS,
-    HTTP_MAINTENANCE, HTTP_RATE_LIMIT,
+    HTTP_MAINTENANCE, HTTP_RATE_LIMIT, items, parse_subnet,
 };
 use types::{FileRevisions, PortSpec, Service, ServiceSpec, ServiceVersion};
 
@@ -40,12 +38,11 @@ pub(crate) struct PlannedRevert {
 /// Works out the spec and the files that a failed update returns to.
 pub(crate) fn plan_revert(view: &Snapshot, service: &Service) -> Result<PlannedRevert, ApplyError> {
     let (restored, files) = view.resolve_rollback(service, RollbackTarget::BeforeFailure)?;
-    let restricted = with_restrictions(&restored, &service.spec);
-    let first = first_with_same_tasks(view, service);
-    let edited = first.map(|first| with_later_edits(&restricted, &first.spec, &service.spec));
+    let edited = with_edits_during_update(view, service, &restored);
 
     // A kept label may not suit the old version, for example if it names the new version's port.
-    let mut candidates = edited.into_iter().chain([restricted]);
+    let mut candidates =
+        [&edited, &*restored].map(|it| with_restrictions(it, &service.spec)).into_iter();
     let spec = candidates.find(|spec| suits(view, service, spec, &restored));
     let spec = spec.map_or_else(|| Arc::clone(&restored), Arc::new);
 
@@ -142,33 +139,43 @@ fn with_restrictions(restored: &ServiceSpec, current: &ServiceSpec) -> ServiceSp
     spec
 }
 
-fn entries(list: &str) -> impl Iterator<Item = &str> {
-    list.split([',', ' ']).filter(|entry| !entry.is_empty())
-}
-
 /// A middleware that is defined elsewhere may well be a restriction.
 fn with_added_middlewares(old: &str, new: &str, current: &ServiceSpec) -> Option<String> {
-    let added = entries(new).filter(|name| {
-        entries(old).all(|known| known != *name)
+    let added = items(new).filter(|name| {
+        items(old).all(|known| known != *name)
             && find_middleware(current, name).is_none_or(|it| it.restricts)
     });
     let added = Vec::from_iter(added);
-    (!added.is_empty()).then(|| Vec::from_iter(added.into_iter().chain(entries(old))).join(","))
+    (!added.is_empty()).then(|| Vec::from_iter(added.into_iter().chain(items(old))).join(","))
 }
 
 /// `true` if the allow list `outer` admits every client that `inner` does.
 fn is_within(inner: &str, outer: &str) -> bool {
-    let parse = |text: &str| text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok();
-    let outer: Vec<IpNet> = entries(outer).filter_map(parse).collect();
-    entries(inner).all(|it| parse(it).is_some_and(|net| outer.iter().any(|it| it.contains(&net))))
+    let outer = Vec::from_iter(items(outer).flat_map(parse_subnet));
+    let mut inner = items(inner).map(parse_subnet);
+    inner.all(|subnet| subnet.is_ok_and(|subnet| outer.iter().any(|it| it.contains(&subnet))))
 }
 
-/// Returns the version that has introduced the failing tasks. The later ones only edit it.
-fn first_with_same_tasks(view: &Snapshot, service: &Service) -> Option<Arc<ServiceVersion>> {
+/// Repeats the edits that replaced no tasks, from all versions since the last one that worked.
+fn with_edits_during_update(
+    view: &Snapshot,
+    service: &Service,
+    restored: &ServiceSpec,
+) -> ServiceSpec {
     let history = view.history(service);
-    let files = history.files();
-    let versions = history.versions.iter().rev();
-    versions.take_while(|version| has_tasks_of(&service.spec, &files, version)).last().cloned()
+    let working = service.stable().map(|it| it.version).or(service.baseline().map(|it| it.version));
+    let mut runs: Vec<_> =
+        history.versions.chunk_by(|old, new| has_tasks_of(&new.spec, &new.files, old)).collect();
+
+    // Each run of versions starts with a deploy, and the others only edit it.
+    let last = runs.pop();
+    let is_failing = |run: &[Arc<ServiceVersion>]| working.is_some_and(|it| run[0].number > it);
+    let earlier = runs.into_iter().filter(|run| is_failing(run));
+    let earlier = earlier.map(|run| (&run[0].spec, &run[run.len() - 1].spec));
+
+    // The current spec may have another scale and ports than its version.
+    let edits = earlier.chain(last.map(|run| (&run[0].spec, &service.spec)));
+    edits.fold(restored.clone(), |spec, (first, edited)| with_later_edits(&spec, first, edited))
 }
 
 /// Repeats the changes to labels, and the removals of ports, that have led from `first` to
@@ -232,12 +239,14 @@ mod tests {
     fn a_failed_deploy_only_leaves_behind_what_is_stricter() {
         let wide = "shoal.http-allow=10.0.0.0/8";
         let narrow = "shoal.http-allow=10.1.0.0/16,10.2.0.1";
+        let lines = "shoal.http-allow=10.1.0.0/16\n10.2.0.1";
         let strip = "ROUTER.middlewares=s MW.s.stripprefix.prefixes=/a";
         let login = "ROUTER.middlewares=l MW.l.basicauth.users=x";
         let both = "ROUTER.middlewares=l,s MW.l.basicauth.users=x MW.s.stripprefix.prefixes=/a";
         for (old, failed, expected) in [
             ("", wide, wide),
             (wide, narrow, narrow),
+            (wide, lines, lines),
             (narrow, wide, narrow),
             (wide, "", wide),
             ("", strip, ""),

@@ -208,6 +208,8 @@ pub const UNKNOWN_TASKS_PER_NODE_MAX: usize = 10_000;
 pub const REPORTED_DEVICES_MAX: usize = 1_000;
 /// Restart times remembered per slot: enough for every `--restart-max-attempts` up to it.
 pub const RESTART_TIMES_MAX: usize = 100;
+/// How long a node waits for a task to listen, before it reports the task as running anyway.
+pub const LISTEN_TIMEOUT: Millis = Millis::from_secs(5);
 /// Longest delay between restarts of a slot that keeps failing.
 pub const RESTART_BACKOFF_MAX: Millis = Millis::from_secs(300);
 /// How long a removed node's certificate stays revoked.

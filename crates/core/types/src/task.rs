@@ -146,6 +146,8 @@ pub struct TaskStatus {
     pub missing_binds: Option<Arc<Vec<u32>>>,
     /// It has exited, and its node has seen all of its TCP connections close.
     pub has_closed_connections: bool,
+    /// The published or proxied ports without a listener. An older node doesn't name them.
+    pub silent_ports: Option<Arc<Vec<u16>>>,
 }
 
 impl TaskStatus {

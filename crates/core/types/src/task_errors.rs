@@ -26,6 +26,7 @@ impl TaskStatus {
             missing_binds: self.missing_binds.filter(|_| level >= limits::BIND_SOURCES_LEVEL),
             has_closed_connections: self.has_closed_connections
                 && level >= limits::CLOSED_CONNECTIONS_LEVEL,
+            silent_ports: self.silent_ports.filter(|_| level >= limits::ROLLOUT_LEVEL),
             ..self
         }
     }

@@ -22,7 +22,7 @@ pub use self::access_labels::{
 };
 pub use self::labels::{
     HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_COMPRESS, HTTP_HEADERS, HTTP_PREVIEW,
-    HTTP_PRIORITY, HTTP_PROTOCOL, HTTP_REDIRECT, HTTP_STICKY, HTTP_STRIP, LEVEL_5_LABELS,
+    HTTP_PRIORITY, HTTP_PROTOCOL, HTTP_REDIRECT, HTTP_STICKY, HTTP_STRIP, LEVEL_5_LABELS, items,
 };
 pub use self::matcher::{Matcher, compile_pattern};
 pub use self::middleware::{
@@ -32,7 +32,7 @@ pub use self::middleware::{
 pub use self::migration::{
     CertificateOutlook, ImportOutcome, ImportedName, RouterOutlook, WebPreview,
 };
-pub use self::names::{host_matches, hosts_overlap, is_private_name, parse_host};
+pub use self::names::{host_matches, hosts_overlap, is_private_name, parse_host, parse_subnet};
 pub use self::parts::{
     ANY_HOST, EntryPoints, Passthrough, ProxyRoute, RouteTarget, WebChanges, WebPart, key_id,
 };

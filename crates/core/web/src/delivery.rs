@@ -77,8 +77,7 @@ pub fn uses_old_ports(view: &Snapshot, service: &Service) -> Option<bool> {
     let ports = |spec: &ServiceSpec| spec.web(dialect).unwrap_or_default().target_ports();
 
     let mut new = view.tasks_of_service(service.id).filter(|it| it.revision > baseline.revision);
-    (ports(&old) != ports(&service.spec))
-        .then(|| !new.any(|task| view.is_ready(task) && !view.is_silent(task)))
+    (ports(&old) != ports(&service.spec)).then(|| !new.any(|task| view.is_listening(task)))
 }
 
 /// Returns the target of a route that forwards to `port` according to the service's newest spec.

@@ -2,18 +2,18 @@
 //!
 //! A task that doesn't listen in time runs anyway, and its status says so until it does.
 
+use std::sync::Arc;
+
 use base::Millis;
 use interfaces::Clock;
 use interfaces::runtime::ContainerBackend;
 use tokio::sync::watch;
+use types::limits::LISTEN_TIMEOUT;
 use types::task_errors::NOT_LISTENING;
 use types::{TaskState, TaskStatus};
 use wire::v1;
 
 use crate::task::TaskContext;
-
-/// Programs that take longer need a health check.
-const LISTEN_TIMEOUT: Millis = Millis::from_secs(5);
 
 /// Returns the ports that a task should listen on.
 pub(crate) fn assigned_ports(network: Option<&v1::AssignedNetwork>) -> Vec<u16> {
@@ -37,7 +37,10 @@ impl PortReadiness {
     pub(crate) fn new(assigned: watch::Receiver<Vec<u16>>, status: &TaskStatus) -> Self {
         let is_late = status.is_not_listening();
         let is_settled = status.state >= TaskState::Running && !is_late;
-        let ports = if is_settled { Vec::new() } else { assigned.borrow().clone() };
+        let mut ports = if is_settled { Vec::new() } else { assigned.borrow().clone() };
+        if let Some(silent) = &status.silent_ports {
+            ports.retain(|port| silent.contains(port));
+        }
         Self { assigned, ports, until: None, is_late }
     }
 
@@ -58,13 +61,17 @@ impl PortReadiness {
             .then(|| format!("{NOT_LISTENING} ({}) within {seconds} s", ports.join(", ")))
     }
 
+    pub(crate) fn silent_ports(&self) -> Arc<Vec<u16>> {
+        Arc::new(self.ports.clone())
+    }
+
     /// Returns `true` if a running task's status no longer tells the truth about its ports.
     pub(crate) fn contradicts(&self, status: &TaskStatus) -> bool {
         let reported = status.message.as_deref().filter(|_| status.is_not_listening());
         status.state == TaskState::Running && reported != self.missed().as_deref()
     }
 
-    /// Waits until the task listens, the timeout expires or the ports change. Cancel-safe.
+    /// Waits until another port listens, the timeout expires or the ports change. Cancel-safe.
     pub(crate) async fn wait<R: ContainerBackend, N, C: Clock>(
         &mut self,
         node: &TaskContext<R, N, C>,
@@ -79,8 +86,8 @@ impl PortReadiness {
                 self.ports = self.assigned.borrow_and_update().clone();
                 self.until = None;
             }
-            () = node.runtime.wait_until_listening(id, &self.ports), if self.is_watched() => {
-                self.ports.clear();
+            silent = node.runtime.wait_until_listening(id, &self.ports), if self.is_watched() => {
+                self.ports = silent;
             }
             () = node.clock.sleep_until(until), if self.is_awaited() => {
                 let ports = &self.ports;

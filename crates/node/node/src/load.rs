@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use runtime::ContainerRuntime;
 use tokio::time::{Instant, sleep_until};
+use types::TaskId;
 use types::delivery::{LoadOrder, LoadOrders, LoadReport};
-use types::{ServiceId, TaskId};
 
 use crate::Node;
 
@@ -67,9 +67,8 @@ async fn read_cpu_times(runtime: &ContainerRuntime, orders: &LoadOrders) -> CpuT
 }
 
 fn measured_task(container: &runtime::ContainerInfo, orders: &LoadOrders) -> Option<TaskId> {
-    let service: ServiceId = container.labels.get("com.docker.swarm.service.id")?.parse().ok()?;
     let task = container.labels.get("com.docker.swarm.task.id")?.parse().ok()?;
-    (orders.get(&service)?.measures_cpu && !container.standalone).then_some(task)
+    orders.get(&container.service()?)?.measures_cpu.then_some(task)
 }
 
 /// Returns billionths of a core. A task without two comparable readings is left out.

@@ -107,14 +107,13 @@ impl UsageSampler {
     }
 
     async fn counters(&self, facts: &ContainerInfo) -> Option<ContainerCounters> {
-        let service =
-            facts.labels.get("com.docker.swarm.service.id").filter(|_| !facts.standalone)?;
+        let service = facts.service()?;
         let ContainerState::Running { pid, started_at, .. } = facts.state else { return None };
         let usage = self.runtime.usage(&facts.id).await.ok()??;
         let connections = spawn_blocking(move || observe_connections(pid)).await.ok()?;
         let traffic = usage.interfaces.values().map(|item| item.received[0] + item.sent[0]);
         Some(ContainerCounters {
-            service: service.clone(),
+            service: service.to_string(),
             started: started_at,
             cpu_ns: usage.cpu_ns,
             memory_bytes: docker_api::object::stats::without_cache(

@@ -276,6 +276,70 @@ fn a_sync_deploys_only_the_branch_and_only_what_exists() {
 }
 
 #[test]
+fn a_sync_reports_a_refused_login_and_retries_a_paused_update() {
+    let site = Site::new(1);
+    let host = site.lab.host(1);
+    site.push(&compose(""));
+    shell(&site.lab, "echo ci:wrong >wrong");
+    host.run(&format!("secret create wrong {}/wrong", site.lab.folder().display())).unwrap();
+    let refused = host.attempt(&format!("{FOLLOW} {URL} --git-secret wrong")).unwrap();
+    assert!(refused.failure().unwrap().contains("refused the login"));
+    host.run(&format!("{FOLLOW} {URL} --git-secret git --role admin")).unwrap();
+
+    let late = site.lab.folder().join("late");
+    let mount = format!("volumes: [{{type: bind, source: {}, target: /a}}]", late.display());
+    let commit = site.push(&compose(&mount));
+    wait_for_state(host, "failed", &commit);
+    std::fs::create_dir(&late).unwrap();
+    host.run("stack sync shop").unwrap();
+    wait_for_state(host, "synced", &commit);
+}
+
+#[test]
+fn a_commit_that_awaits_promotion_prunes_nothing_and_can_still_fail() {
+    let site = Site::new(1);
+    let host = site.lab.host(1);
+    site.push(&format!("{}  cache: {{image: '{APP}'}}", compose("")));
+    host.run(&format!("{FOLLOW} {URL} --git-secret git --prune")).unwrap();
+    let has_cache = || host.run("service ls").unwrap().contains("shop_cache");
+
+    let manual = "labels: {shoal.canary: 1 manual}, update_config";
+    let commit = site.push(&compose("hostname: held").replace("update_config", manual));
+    for command in ["stack sync shop", "stack sync shop", "stack status shop"] {
+        let output = host.attempt(command).unwrap();
+        let text = output.out + &output.err;
+        assert!(text.contains("service promote") && has_cache(), "{text}");
+    }
+
+    host.run("service rollback -q shop_web").unwrap();
+    wait_for_state(host, "failed", &commit);
+    host.run("stack sync shop").unwrap();
+    assert!(has_cache());
+    host.run("service promote -q shop_web").unwrap();
+    eventually("the prune", LONG, || Ok(!has_cache())).unwrap();
+}
+
+#[test]
+fn a_waiting_sync_does_not_undo_a_rollback() {
+    let site = Site::new(1);
+    let host = site.lab.host(1);
+    site.push(&compose(""));
+    host.run(&format!("{FOLLOW} {URL} --git-secret git")).unwrap();
+    let canary = "labels: {shoal.canary: 1 for 10m}, update_config";
+    site.push(&compose("hostname: held").replace("update_config", canary));
+    eventually("the canary", LONG, || Ok(spec(host).contains("held"))).unwrap();
+
+    let requested = status(host)["Requested"].clone();
+    std::thread::scope(|scope| {
+        let sync = scope.spawn(|| sync_error(host));
+        eventually("the request", LONG, || Ok(status(host)["Requested"] != requested)).unwrap();
+        host.run("service rollback -d shop_web").unwrap();
+        assert!(sync.join().unwrap().contains("shop_web"));
+    });
+    assert!(!spec(host).contains("held"));
+}
+
+#[test]
 fn the_next_leader_finishes_a_deploy_from_git() {
     if !testkit::is_long_run() {
         return testkit::skip(SKIPPED);

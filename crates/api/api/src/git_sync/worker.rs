@@ -13,7 +13,7 @@ use state::Snapshot;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use types::git_follow::{FollowSettings, GitDeploy, GitFollow};
-use types::{ErrorCode, Fault, RedactedString, TaskState};
+use types::{ErrorCode, Fault, RedactedString, ServiceSpec};
 
 use super::secrets::FollowSecrets;
 use super::{drift, images, is_relevant};
@@ -63,11 +63,11 @@ impl SyncWorker {
     pub(super) async fn run(&self) {
         let mut changes = self.cluster.watch();
         let mut last_poll = LastPoll::default();
-        let mut recovered = String::new();
+        let mut continued = None;
         while let Some(mut follow) = self.record() {
             // Continuing the deploy sends what is left of it, and clears its error.
-            if follow.deploy.id != recovered && self.has_recovered(&follow) {
-                recovered.clone_from(&follow.deploy.id);
+            if continued.as_ref() != Some(&follow.deploy) && self.can_continue(&follow) {
+                continued = Some(follow.deploy.clone());
                 follow.deploy.is_running = true;
                 follow.deploy.error.clear();
             }
@@ -88,17 +88,24 @@ impl SyncWorker {
         self.cluster.snapshot().git_follow(&self.stack).filter(|it| it.id == self.id).cloned()
     }
 
-    /// `true` if the deploy has failed, but its services have converged since.
-    fn has_recovered(&self, follow: &GitFollow) -> bool {
-        !follow.deploy.error.is_empty()
-            && follow.error.is_empty()
+    /// `true` if the deploy has failed or put off a prune, but has converged since.
+    fn can_continue(&self, follow: &GitFollow) -> bool {
+        let view = &self.cluster.snapshot();
+        let now = self.cluster.now();
+        follow.error.is_empty()
             && follow.requested <= follow.completed
-            && rollout::git::has_recovered(&self.cluster.snapshot(), follow, self.cluster.now())
+            && match follow.deploy.error.is_empty() {
+                true => rollout::git::is_prune_due(view, follow, now),
+                false => rollout::git::has_recovered(view, follow, now),
+            }
     }
 
     async fn sync(&self, follow: &GitFollow, last_poll: &mut LastPoll) {
-        let is_forced = follow.requested > follow.completed || follow.deploy.is_running;
-        if is_forced || !follow.error.is_empty() && last_poll.rejected.is_none() {
+        let is_requested = follow.requested > follow.completed;
+        let is_forced =
+            is_requested && follow.requested > follow.deploy.request || follow.deploy.is_running;
+        let retries_fetch = !follow.error.is_empty() && last_poll.rejected.is_none();
+        if is_requested || is_forced || retries_fetch {
             *last_poll = LastPoll::default();
         }
         let mut checkout = match self.fetch(follow, last_poll).await {
@@ -117,7 +124,13 @@ impl SyncWorker {
                     last_poll.references = None;
                 }
             }
-            Ok(None) => _ = self.store(follow, |it| it.accept(&checkout.files.commit)).await,
+            Ok(None) => {
+                let accept = |stored: &mut GitFollow| {
+                    stored.accept(&checkout.files.commit);
+                    stored.completed = stored.completed.max(follow.requested);
+                };
+                self.store(follow, accept).await;
+            }
             Err(fault) => {
                 self.reject(follow, &checkout.files.commit, &fault).await;
                 last_poll.rejected = checkout.files.missing.is_empty().then_some(checkout);
@@ -203,7 +216,7 @@ impl SyncWorker {
         let mut deploy = follow.deploy.clone();
         let is_resumed = deploy.is_running && checkout.files.commit == follow.commit;
         if !is_resumed {
-            self.wait_for_migrations(follow).await;
+            self.wait_until_safe(follow, &plan).await;
             deploy = GitDeploy {
                 id: self.cluster.new_id().to_string(),
                 digest: plan.digest.clone(),
@@ -239,20 +252,29 @@ impl SyncWorker {
             stored.completed = stored.completed.max(deploy.request);
             stored.deploy.clone_from(&deploy);
             stored.services.clone_from(&services);
+            // A sync that was requested meanwhile only looks for a newer commit. Repeating this one
+            // would run a failed migration twice, or undo a user's rollback.
+            if !deploy.error.is_empty() {
+                stored.deploy.request = stored.requested;
+            }
         };
         self.store(follow, finish).await;
         None
     }
 
-    /// Waits for migrations that a user, or a worker with earlier settings, has started. Jobs only
-    /// count before the first deploy, so that scheduled ones don't delay every commit.
-    async fn wait_for_migrations(&self, follow: &GitFollow) {
+    /// Waits for migrations and blue-green switches that a deploy would interrupt.
+    async fn wait_until_safe(&self, follow: &GitFollow, plan: &DeploySteps) {
         let deadline = Instant::now() + DEPLOY_LIMIT;
-        let counts_jobs = follow.deploy.digest.is_empty();
-        let is_busy = || has_migration(&self.cluster.snapshot(), &self.stack, counts_jobs);
+        let is_busy =
+            || has_migration(&self.cluster.snapshot(), follow, plan) || self.is_switching();
         while is_busy() && Instant::now() < deadline {
             sleep(WAITING_CHECK_PERIOD).await;
         }
+    }
+
+    fn is_switching(&self) -> bool {
+        let view = self.cluster.snapshot();
+        rollout::git::has_unconfirmed_switch(&view, &self.stack, self.cluster.now())
     }
 
     /// Polls while a deploy only waits for its tasks, until a valid commit changes the project.
@@ -376,13 +398,17 @@ fn is_only_waiting(view: &Snapshot, begun: &GitFollow, plan: &DeploySteps) -> bo
     })
 }
 
-fn has_migration(view: &Snapshot, stack: &str, counts_jobs: bool) -> bool {
-    view.services_of_stack(stack).any(|service| {
-        let is_job = counts_jobs && service.spec.mode.is_job() && !service.spec.is_one_off();
-        let mut tasks = view.tasks_of_service(service.id);
-        runs_pre_deploy(view, service)
-            || is_job && tasks.any(|task| task.status.state == TaskState::Running)
-    })
+/// After the first deploy, a job only counts if the plan removes it, so that scheduled jobs don't
+/// delay every commit.
+fn has_migration(view: &Snapshot, follow: &GitFollow, plan: &DeploySteps) -> bool {
+    let counts = |spec: &ServiceSpec| {
+        let mut pruned = plan.pruned.iter().chain(&plan.pruned_last);
+        !spec.mode.is_job()
+            || follow.deploy.digest.is_empty() && !spec.is_one_off()
+            || pruned.any(|name| *name == spec.name)
+    };
+    let mut services = view.services_of_stack(&follow.name);
+    services.any(|service| counts(&service.spec) && dry_run::running_work(view, service).is_some())
 }
 
 fn without_warnings(stderr: &str) -> &str {

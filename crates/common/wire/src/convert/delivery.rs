@@ -17,8 +17,11 @@ impl From<&DeliveryState> for v1::DeliveryState {
             hold: state.hold.as_ref().map(Into::into),
             decisions: state.decisions.iter().map(Into::into).collect(),
             scale: state.scale.map(Into::into),
-            baseline: state.baseline.map(|Baseline { version, revision, was_listening }| {
-                v1::Baseline { version, revision, was_listening }
+            baseline: state.baseline.as_ref().map(|it| v1::Baseline {
+                version: it.version,
+                revision: it.revision,
+                was_listening: it.was_listening,
+                idle_ports: super::task::ports_to_wire(&it.idle_ports),
             }),
         }
     }
@@ -32,8 +35,11 @@ impl TryFrom<v1::DeliveryState> for DeliveryState {
             hold: state.hold.map(TryInto::try_into).transpose()?,
             decisions: all(state.decisions)?,
             scale: state.scale.map(Into::into),
-            baseline: state.baseline.map(|v1::Baseline { version, revision, was_listening }| {
-                Baseline { version, revision, was_listening }
+            baseline: state.baseline.map(|it| Baseline {
+                version: it.version,
+                revision: it.revision,
+                was_listening: it.was_listening,
+                idle_ports: super::task::ports_from_wire(&it.idle_ports),
             }),
         })
     }

@@ -63,6 +63,11 @@ impl From<&TaskStatus> for v1::TaskStatus {
                 .as_ref()
                 .map(|it| v1::MountIndexes { indexes: it.to_vec() }),
             has_closed_connections: status.has_closed_connections,
+            silent_ports: status
+                .silent_ports
+                .as_deref()
+                .map(|it| ports_to_wire(it))
+                .unwrap_or_default(),
         }
     }
 }
@@ -87,8 +92,18 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
             ran_since: Timestamp(status.ran_since),
             missing_binds: status.missing_binds.map(|it| Arc::new(it.indexes)),
             has_closed_connections: status.has_closed_connections,
+            silent_ports: (!status.silent_ports.is_empty())
+                .then(|| Arc::new(ports_from_wire(&status.silent_ports))),
         })
     }
+}
+
+pub(super) fn ports_to_wire(ports: &[u16]) -> Vec<u32> {
+    ports.iter().copied().map(u32::from).collect()
+}
+
+pub(super) fn ports_from_wire(ports: &[u32]) -> Vec<u16> {
+    ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect()
 }
 
 pub(crate) fn state(number: i32, field: &str) -> Result<TaskState, Fault> {

@@ -254,7 +254,7 @@ pub struct DeliveryState {
     #[prost(message, optional, tag = "4")]
     pub baseline: ::core::option::Option<Baseline>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Baseline {
     #[prost(uint64, tag = "1")]
     pub version: u64,
@@ -262,6 +262,8 @@ pub struct Baseline {
     pub revision: u64,
     #[prost(bool, tag = "3")]
     pub was_listening: bool,
+    #[prost(uint32, repeated, tag = "4")]
+    pub idle_ports: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateHold {
@@ -1341,6 +1343,9 @@ pub struct TaskStatus {
     /// stored from format level 6
     #[prost(bool, tag = "12")]
     pub has_closed_connections: bool,
+    /// stored from format level 6
+    #[prost(uint32, repeated, tag = "13")]
+    pub silent_ports: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {

@@ -1,4 +1,4 @@
-//! The recorded form of a rollout's transition.
+//! The recorded forms of what rollouts and stacks store at format level 6.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,12 +9,17 @@ use state::{
     TransitionBasis,
 };
 use types::delivery::{Baseline, DeliveryState};
-use types::{SecretOrConfigId, ServiceId, Slot, UpdateCause, UpdateState, UpdateStatus};
+use types::stack::RemovedStack;
+use types::{
+    Record, SecretOrConfigId, ServiceId, Slot, TaskId, TaskStatus, UpdateCause, UpdateState,
+    UpdateStatus,
+};
 use wire::{decode_proposal, encode_proposal};
 
 #[test]
 fn a_recorded_transition_is_read_whole() {
-    let baseline = Some(Baseline { version: 3, revision: 2, was_listening: true });
+    let idle_ports = vec![9000];
+    let baseline = Some(Baseline { version: 3, revision: 2, was_listening: true, idle_ports });
     let delivery = DeliveryState { baseline, ..DeliveryState::default() };
     let state = UpdateState::RollbackStarted;
     let transition = Transition {
@@ -34,14 +39,30 @@ fn a_recorded_transition_is_read_whole() {
         previous: PreviousSpec::Stable,
         kept: KeptTasks::NewInSlots(vec![Slot::Replica(2), Slot::Node]),
     };
-    let change = Change::SetRollout(Box::new(transition));
+    assert_recorded("transition", Change::SetRollout(Box::new(transition)));
+}
+
+#[test]
+fn a_recorded_removed_stack_is_read_whole() {
+    let stack = RemovedStack { name: "shop".into(), at: Timestamp(4) };
+    assert_recorded("removed-stack", Change::SetRecord(Record::RemovedStack(stack).into()));
+}
+
+#[test]
+fn recorded_silent_ports_are_read_whole() {
+    let status = TaskStatus { silent_ports: Some(vec![9000].into()), ..TaskStatus::default() };
+    assert_eq!(status.clone().at_level(5).silent_ports, None);
+    assert_recorded("silent-ports", Change::ReportTasks(vec![(TaskId::MAX, status)]));
+}
+
+fn assert_recorded(name: &str, change: Change) {
     let proposal = Proposal::new(Timestamp(5), vec![ChangeSet::one(ChangeAuthor::Api, change)]);
 
     if let Ok(dir) = std::env::var("SHOAL_RECORD_DIR") {
-        std::fs::write(Path::new(&dir).join("transition"), encode_proposal(&proposal)).unwrap();
+        std::fs::write(Path::new(&dir).join(name), encode_proposal(&proposal)).unwrap();
         return testkit::skip("it has written a new recording instead");
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded/level-6/transition");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded/level-6").join(name);
     let stored = std::fs::read(path).unwrap();
     assert_eq!(decode_proposal(&stored).unwrap(), proposal);
     assert_eq!(encode_proposal(&proposal), stored);

@@ -65,6 +65,19 @@ impl ClusterRequest {
         rollout::rollback_warning(service, &spec).into_iter().chain(taken).collect()
     }
 
+    /// Warns if the rollback of a stack leaves it with a mix of versions.
+    #[must_use]
+    pub fn unfinished_deploy_warning(&self, stack: &str) -> Option<String> {
+        let left = orchestrator::left_by_unfinished_deploys(&self.view, stack);
+        (!left.is_empty()).then(|| {
+            format!(
+                "this doesn't undo an earlier deploy that didn't finish: to do that, run `shoal \
+                 service rollback` for {}",
+                left.join(", ")
+            )
+        })
+    }
+
     /// Returns a service to a version in its history. `expect` is the version of the object that
     /// the user has seen.
     pub async fn restore_version(

@@ -142,8 +142,8 @@ impl Dispatcher {
             // A status that was stored at an older format level lacks the newer fields.
             let stated_cause = known.stated_cause.and(status.stated_cause);
             let TaskStatus { ran_since, has_closed_connections, .. } = *known;
-            *known
-                == TaskStatus { ran_since, stated_cause, has_closed_connections, ..status.clone() }
+            let status = status.clone().at_level(self.view.format_level());
+            *known == TaskStatus { ran_since, stated_cause, has_closed_connections, ..status }
         };
         !self.batch.has_report_on(task)
             && self.view.task(task).is_some_and(|task| is_same(&task.status))

@@ -67,5 +67,5 @@ fn is_settled(context: Context<'_>) -> bool {
     service.hold().is_none()
         && !context.is_updating()
         && !service.update.as_ref().is_some_and(|update| update.state.is_paused())
-        && tasks.any(|task| view.is_ready(task) && !view.is_silent(task))
+        && tasks.any(|task| view.is_ready(task) && !view.serves_no_port(task))
 }

@@ -1,10 +1,12 @@
 //! The actions that follow a change to a service: starting, retrying and ending its update.
 
+use std::collections::BTreeSet;
+
 use state::{KeptTasks, Transition};
 use types::delivery::{Baseline, Hold, HoldCause, HoldPhase, StableVersion, Verdict};
-use types::{PortProtocol, Service, Task, TaskState, UpdateState};
+use types::{Service, Task, TaskState, UpdateState};
 
-use super::Draft;
+use super::{Draft, is_rolled_back};
 use crate::event::{Event, SpecChange};
 use crate::table::Action;
 use crate::tasks::{monitor_period, runs_version};
@@ -74,7 +76,7 @@ impl Draft<'_> {
         let old = change.old;
         let baseline = self.choose_baseline(change);
         let history = self.view.history(&self.service);
-        let running = baseline.and_then(|it| history.version(it.version));
+        let running = baseline.as_ref().and_then(|it| history.version(it.version));
         // If the baseline is deployed again, there is nothing to compare it with.
         let is_return = running.is_some_and(|version| !change.replaces(version));
         self.service.delivery.baseline = baseline.filter(|_| !is_return);
@@ -133,7 +135,7 @@ impl Draft<'_> {
         }
 
         let history = self.view.history(&self.service);
-        let earlier = self.service.delivery.baseline;
+        let earlier = self.service.delivery.baseline.clone();
         let earlier = earlier.filter(|it| history.version(it.version).is_some());
         // A deploy may change a config first. The version in between was never meant to run.
         let is_continued = change.before.number == self.version();
@@ -148,21 +150,41 @@ impl Draft<'_> {
             version = before.unwrap_or(version);
         }
 
-        let spec = &version.spec;
-        let has_ports = spec.uses_proxy(self.view.label_dialect())
-            || spec.ports().iter().any(|port| port.protocol == PortProtocol::Tcp);
-        let listens = |task: &Task| self.view.is_ready(task) && !task.status.is_not_listening();
-        let was_listening = has_ports && (self.is_dormant(old) || self.tasks().any(listens));
-        Some(Baseline { version: version.number, revision: old.revision, was_listening })
+        let idle_ports = self.idle_ports(old, &self.view.served_ports(&version.spec));
+        Some(Baseline {
+            version: version.number,
+            revision: old.revision,
+            was_listening: idle_ports.is_some(),
+            idle_ports: idle_ports.unwrap_or_default(),
+        })
+    }
+
+    /// Returns the ports that the best task doesn't listen on, or `None` if it listens on none.
+    fn idle_ports(&self, old: &Service, served: &BTreeSet<u16>) -> Option<Vec<u16>> {
+        let ready = Vec::from_iter(self.tasks().filter(|task| self.view.is_ready(task)));
+        let observed = ready.iter().filter_map(|task| match task.status.is_not_listening() {
+            true => task.status.silent_ports.as_deref().cloned(),
+            false => Some(Vec::new()),
+        });
+        let observed = observed.filter(|idle| served.iter().any(|port| !idle.contains(port)));
+
+        // Tasks that are still starting show nothing, but a restored version has served before.
+        let restored = old.delivery.baseline.as_ref().filter(|it| it.was_listening);
+        let restored = restored.filter(|_| is_rolled_back(old)).map(|it| it.idle_ports.clone());
+        // So has a service that fell asleep, although any of its ports may have been idle.
+        let has_slept = old.spec.sleep_after().is_some() && ready.is_empty();
+        let asleep = has_slept.then(|| served.iter().copied().collect());
+
+        observed.chain(restored).chain(asleep).min_by_key(Vec::len).filter(|_| !served.is_empty())
     }
 
     /// `true` if the version before the change can take the place of its own baseline.
     fn has_proven_itself(&self, change: &SpecChange<'_>) -> bool {
         let old = change.old;
-        let Some(baseline) = self.service.delivery.baseline else { return true };
+        let Some(baseline) = &self.service.delivery.baseline else { return true };
         let has_served = |task: &Task| {
             self.view.is_ready(task)
-                && !(baseline.was_listening && task.status.is_not_listening())
+                && !(baseline.was_listening && self.view.misses_port(task))
                 && self.now.since(task.meta.updated) >= monitor_period(&old.spec)
                 && runs_version(self.view, task, old)
         };

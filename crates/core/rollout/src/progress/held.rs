@@ -26,13 +26,17 @@ pub(crate) fn is_switch_confirmed(service: &Service, now: Timestamp) -> bool {
     })
 }
 
+pub(crate) fn is_switch_pending(service: &Service, now: Timestamp) -> bool {
+    service.hold().is_some_and(|hold| hold.phase == HoldPhase::Switched)
+        && !is_switch_confirmed(service, now)
+}
+
 /// Warns if new tasks would replace a version that has switched, but hasn't been judged yet.
 #[must_use]
 pub fn superseding_warning(service: &Service, new: &ServiceSpec, now: Timestamp) -> Option<String> {
-    let is_switched = service.hold().is_some_and(|hold| hold.phase == HoldPhase::Switched);
     let is_replaced = !service.spec.task.satisfies(&new.task);
     let stable = service.stable()?.version;
-    (is_switched && is_replaced && !is_switch_confirmed(service, now)).then(|| {
+    (is_replaced && is_switch_pending(service, now)).then(|| {
         format!(
             "the last version of {} has only just switched: version {stable} serves until the next \
              switch, and stays if this update fails",

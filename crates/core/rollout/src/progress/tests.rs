@@ -60,3 +60,11 @@ fn a_rebalance_waits_for_its_moves() {
     assert_eq!(state(WaitIntent::Rebalance), ProgressState::Working);
     assert_eq!(state(WaitIntent::Update), ProgressState::Done);
 }
+
+#[test]
+fn an_update_counts_the_old_tasks_that_still_serve() {
+    let lines = "service web replicas=2\nchange web image=new\nupdate web updating since=11:59:00
+                 task web.1 @a running rev=old\ntask web.2 @a running rev=old";
+    let summary = verdict(lines, WaitIntent::Update, 0).summary;
+    assert_eq!(summary.as_deref(), Some("updating: 0 of 2 replaced, 2 serving"));
+}

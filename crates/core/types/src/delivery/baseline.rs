@@ -1,25 +1,37 @@
 //! The last version that worked, which an update is compared with and returns to if it fails.
 
-use crate::{FailureAction, Service, UpdateOrder, UpdateState};
+use crate::{FailureAction, Service, TaskStatus, UpdateOrder, UpdateState};
 
 /// It stays the same through further deploys, until one of them has served. Needs format level 6.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Baseline {
     /// Its number in the service's history.
     pub version: u64,
     /// Tasks of later revisions belong to the update.
     pub revision: u64,
-    /// The version has published or proxied ports, and its tasks listened on all of them.
+    /// The version has published or proxied ports, and its tasks listened on at least one of them.
     pub was_listening: bool,
+    /// The ports that they may not have listened on, such as an unused one for a debugger.
+    pub idle_ports: Vec<u16>,
+}
+
+impl Baseline {
+    /// `true` if the task is silent on a port that wasn't idle in this version.
+    #[must_use]
+    pub fn is_better_than(&self, status: &TaskStatus) -> bool {
+        let is_idle = |port: &u16| self.idle_ports.contains(port);
+        status.is_not_listening()
+            && status.silent_ports.as_ref().is_none_or(|ports| !ports.iter().all(is_idle))
+    }
 }
 
 impl Service {
     /// The baseline of an update that has neither completed nor been rolled back.
     #[must_use]
-    pub fn baseline(&self) -> Option<Baseline> {
+    pub fn baseline(&self) -> Option<&Baseline> {
         let state = self.update.as_ref().map(|update| update.state);
         let is_open = matches!(state, None | Some(UpdateState::Updating | UpdateState::Paused));
-        self.delivery.baseline.filter(|_| is_open)
+        self.delivery.baseline.as_ref().filter(|_| is_open)
     }
 
     /// If new tasks only count as running once they listen, returns the last old revision.
@@ -27,8 +39,12 @@ impl Service {
     pub fn must_listen_after(&self) -> Option<u64> {
         let baseline = self.baseline().filter(|it| it.was_listening)?;
         let action = self.spec.update.as_ref().map(|config| config.failure_action);
+        // The rolling update after a hold is as strict as the hold.
+        let is_held = self.hold().is_some()
+            || self.spec.pre_deploy().is_some()
+            || self.spec.canary().is_some();
         let is_protected =
-            self.hold().is_some() || self.starts_first() || action == Some(FailureAction::Rollback);
+            is_held || self.starts_first() || action == Some(FailureAction::Rollback);
         is_protected.then_some(baseline.revision)
     }
 

@@ -201,7 +201,8 @@ fn add_route(routes: &mut Vec<WebRoute>, route: WebRoute, label: &str) -> Result
     Ok(())
 }
 
-pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+/// Splits the value of a label that is a list.
+pub fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', '\n']).map(str::trim).filter(|item| !item.is_empty())
 }
 

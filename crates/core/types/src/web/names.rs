@@ -74,7 +74,9 @@ pub(super) fn check_path(path: &str) -> Result<(), String> {
     Err(format!("`{path}` is not a path such as /api: use letters, digits and -._~@+="))
 }
 
-pub(super) fn parse_subnet(text: &str) -> Result<IpNet, String> {
+/// # Errors
+/// The text is neither an address nor a subnet.
+pub fn parse_subnet(text: &str) -> Result<IpNet, String> {
     let parsed = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     parsed.map_err(|_| format!("`{text}` is not an address or a subnet, such as 10.0.0.0/8"))
 }

@@ -17,6 +17,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let mut status = TaskStatus { ports, missing_binds, ..status };
 
         let missed = self.listening.missed().filter(|_| status.state == TaskState::Running);
+        status.silent_ports = missed.as_ref().map(|_| self.listening.silent_ports());
         let missed = missed.map(|message| (TaskCause::NotListening, message));
         let unhealthy = || Some((TaskCause::HealthCheckFailed, self.failed_check(&status)?));
         if let Some((cause, message)) = missed.or_else(unhealthy) {

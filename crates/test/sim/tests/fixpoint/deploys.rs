@@ -1,13 +1,15 @@
-//! Combines each kind of update, sleep, autoscaling and a migration with each kind of bad version,
-//! and with an interruption. The deciders and the load monitor are real, and the nodes and clients
-//! are simulated. `SHOAL_SEEDS=FIRST..END` chooses other seeds.
+//! Combines each kind of update, sleep, autoscaling, a migration and Git with each kind of bad
+//! version, and with an interruption. The deciders and the load monitor are real, and the nodes and
+//! clients are simulated. `SHOAL_SEEDS=FIRST..END` chooses other seeds.
+
+mod git;
 
 use std::sync::Arc;
 
 use base::{IdGenerator, Millis};
 use dispatch::LoadMonitor;
 use rollout::Wait;
-use state::{Change, ChangeAuthor, RollbackTarget};
+use state::{Change, ChangeAuthor, ChangeSet, RollbackTarget};
 use testkit::{fixture, service_id};
 use types::delivery::{
     BLUE_GREEN, CANARY, LoadReport, PRE_DEPLOY, ProgressState, RequestCounts, SCALE, SLEEP_AFTER,
@@ -16,7 +18,7 @@ use types::delivery::{
 use types::web::{HTTP, HTTP_ALLOW};
 use types::{
     NetworkId, NetworkSpec, Service, ServiceSpec, Task, TaskCause, TaskState, TaskStatus,
-    UpdateCause, UpdateState, UpdateStatus,
+    UpdateCause, UpdateState, UpdateStatus, limits,
 };
 
 use crate::Board;
@@ -25,6 +27,7 @@ use crate::generate::Generator;
 const TICK: Millis = Millis::from_secs(2);
 /// Longer than two updates take, including their deadlines.
 const TICKS: u64 = 1_000;
+const LATER_CLIENTS: &str = "10.0.0.0/8";
 
 #[test]
 fn a_deploy_works_or_changes_nothing() {
@@ -53,11 +56,15 @@ struct Scene {
     /// Old tasks only stop once new ones work.
     is_seamless: bool,
     has_traffic: bool,
+    /// The port of a second route, which no version listens on.
+    idle_port: Option<u16>,
     /// The command that is waiting for its image.
     waiting: Option<(Wait, String)>,
     is_restricted: bool,
     /// The image that a user's rollback has withdrawn.
     withdrawn: Option<String>,
+    /// Set if the deploys come from Git.
+    sync: Option<git::Sync>,
 }
 
 impl Scene {
@@ -69,20 +76,28 @@ impl Scene {
             if kind == "stop-first" { "rollback" } else { draw.one(&["rollback", "pause"]) };
         let replicas = 1 + draw.0.random_below(3);
 
-        let mut labels = vec![(HTTP, "app.test:80")];
+        // Before the upgrade, nothing waits for a port or protects a sleeping service.
+        let level = if draw.0.random_below(6) == 0 { 5 } else { limits::FORMAT_LEVEL };
+        let idle_port = (level > 5 && draw.0.random_below(4) == 0).then_some(9000);
+        let routes = idle_port.map_or("app.test:80", |_| "app.test:80,debug.test:9000");
+
+        let mut labels = vec![(HTTP, routes), (HTTP_ALLOW, "192.168.0.0/16")];
         let mut bad = vec!["crashes", "silent"];
         labels.extend((kind == "canary").then_some((CANARY, "1 for 40s")));
         labels.extend((kind == "blue-green").then_some((BLUE_GREEN, "keep 1m")));
-        bad.extend((labels.len() > 1).then_some("errs"));
-        labels.extend((draw.0.random_below(3) == 0).then_some((SLEEP_AFTER, "1m")));
+        bad.extend((labels.len() > 2).then_some("errs"));
+        labels.extend((level > 5 && draw.0.random_below(3) == 0).then_some((SLEEP_AFTER, "1m")));
         labels.extend((draw.0.random_below(3) == 0).then_some((SCALE, "2-4 requests=5")));
         if draw.0.random_below(3) == 0 {
             labels.push((PRE_DEPLOY, "migrate"));
             bad.push("unmigratable");
         }
 
+        bad.retain(|behavior| level > 5 || *behavior != "silent");
+        let sync = (draw.0.random_below(3) == 0).then(git::Sync::default);
+
         let text = format!(
-            "node a ready\nnode b ready\nnode c ready\nservice web \
+            "level {level}\nnode a ready\nnode b ready\nnode c ready\nservice web \
              replicas={replicas} update.order={order} update.action={action}"
         );
         let found = fixture(&text);
@@ -90,14 +105,16 @@ impl Scene {
             board: Board::new(found.view, found.now),
             monitor: LoadMonitor::default(),
             draw,
-            story: format!("{text}\n{labels:?}"),
+            story: format!("{text}\n{labels:?}, from Git: {}", sync.is_some()),
             labels,
             bad,
             is_seamless: kind != "stop-first",
             has_traffic: true,
+            idle_port,
             waiting: None,
             is_restricted: false,
             withdrawn: None,
+            sync,
         }
     }
 
@@ -111,7 +128,10 @@ impl Scene {
         )?;
 
         let labels = self.labels.clone();
-        self.edit(|spec| spec.task.container.image = "good".into())?;
+        self.edit(|spec| {
+            spec.labels.insert(types::labels::STACK.into(), git::STACK.into());
+            spec.task.container.image = "good".into();
+        })?;
         self.pass(20)?;
         self.edit(|spec| spec.labels.extend(labels.iter().map(|it| (it.0.into(), it.1.into()))))?;
         self.pass(20)?;
@@ -119,6 +139,10 @@ impl Scene {
         // Without traffic, the service is asleep by the time of the deploy, if it can be.
         self.has_traffic = self.draw.0.random_below(2) == 0;
         self.pass(50)?;
+        let may_sleep = !self.has_traffic && self.web().spec.sleep_after().is_some();
+        if may_sleep != self.web().is_asleep() {
+            return Err(format!("it should be asleep: {may_sleep}"));
+        }
         self.deploy()?;
         let delay = 1 + self.draw.0.random_below(30);
         self.pass(delay)?;
@@ -147,29 +171,43 @@ impl Scene {
         let image = format!("{behavior}:{}", self.board.view.index());
         self.note(&format!("deploy {image}, with traffic: {}", self.has_traffic));
 
-        self.edit(|spec| spec.task.container.image.clone_from(&image))?;
+        let id = self.sync.as_mut().map(|sync| sync.begin(&image, self.board.now));
+        self.edit_in(&id.unwrap_or_default(), |spec| spec.task.container.image.clone_from(&image))?;
         let wait = Wait { intent: WaitIntent::Update, since: self.board.now, version: None };
         self.waiting = Some((wait, image));
         Ok(())
     }
 
     fn interrupt(&mut self) -> Result<(), String> {
-        let interruption = self.draw.one(&["nothing", "new leader", "deploy", "rollback", "label"]);
+        if self.board.view.format_level() < limits::FORMAT_LEVEL {
+            self.note("upgrade");
+            self.board
+                .submit(ChangeAuthor::Cluster, Change::RaiseFormatLevel(limits::FORMAT_LEVEL))?;
+            return self.change_leader();
+        }
+
+        let kinds = ["nothing", "new leader", "deploy", "rollback", "label", "label and deploy"];
+        let interruption = self.draw.one(&kinds);
         self.note(interruption);
         match interruption {
-            "new leader" => {
-                self.monitor = LoadMonitor::default();
-                self.board.mark_all();
-                Ok(())
-            }
+            "new leader" => self.change_leader(),
             "deploy" => self.deploy(),
-            "rollback" => self.roll_back(),
-            "label" => {
-                self.is_restricted = true;
-                self.edit(|spec| _ = spec.labels.insert(HTTP_ALLOW.into(), "10.0.0.0/8".into()))
-            }
+            "rollback" => self.roll_back().and_then(|()| self.resume_sync()),
+            "label" => self.restrict(),
+            "label and deploy" => self.restrict().and_then(|()| self.deploy()),
             _ => Ok(()),
         }
+    }
+
+    fn restrict(&mut self) -> Result<(), String> {
+        self.is_restricted = true;
+        self.edit(|spec| _ = spec.labels.insert(HTTP_ALLOW.into(), LATER_CLIENTS.into()))
+    }
+
+    fn change_leader(&mut self) -> Result<(), String> {
+        self.monitor = LoadMonitor::default();
+        self.board.mark_all();
+        self.resume_sync()
     }
 
     fn roll_back(&mut self) -> Result<(), String> {
@@ -192,13 +230,14 @@ impl Scene {
     fn pass(&mut self, ticks: u64) -> Result<(), String> {
         for _ in 0..ticks {
             self.poll()?;
-            let was_served = self.has_good_task();
+            self.check_sync()?;
+            let served = self.good_images();
             self.board.go_to(self.board.now + TICK);
             self.board.settle()?;
             self.play_nodes()?;
             self.play_clients()?;
             self.board.settle()?;
-            self.check(was_served)?;
+            self.check(&served)?;
         }
         Ok(())
     }
@@ -222,10 +261,12 @@ impl Scene {
             };
 
             let mut status = TaskStatus { state, at: self.board.now, ..TaskStatus::default() };
-            if state == TaskState::Running && !is_command && self.image(task).starts_with("silent")
-            {
+            let silent = self.image(task).starts_with("silent").then_some(80);
+            let silent = Vec::from_iter(silent.into_iter().chain(self.idle_port));
+            if state == TaskState::Running && !is_command && !silent.is_empty() {
                 status.stated_cause = Some(TaskCause::NotListening);
-                status.message = Some("did not listen on port 80".into());
+                status.message = Some("did not listen".into());
+                status.silent_ports = Some(silent.into());
             }
             let change = Change::ReportTasks(vec![(task.id, status)]);
             self.board.submit(ChangeAuthor::Dispatch, change)?;
@@ -269,6 +310,7 @@ impl Scene {
         }
 
         self.note(&format!("the command ends: {:?}: {}", progress.state, progress.message));
+        self.finish_sync(&progress);
         let is_serving = self.serving().iter().all(|task| self.image(task) == image);
         match (progress.state == ProgressState::Done, image.starts_with("good")) {
             (true, false) => Err(format!("the deploy of {image} has succeeded")),
@@ -278,14 +320,18 @@ impl Scene {
         }
     }
 
-    fn check(&self, was_served: bool) -> Result<(), String> {
+    /// `served` has the good images that were running before the last step.
+    fn check(&self, served: &[String]) -> Result<(), String> {
         let web = self.web();
-        let is_rolled_back = self.withdrawn.is_some();
-        if self.is_restricted && !web.spec.labels.contains_key(HTTP_ALLOW) {
-            Err("the allow list is gone".into())
+        // As in Swarm, a rollback has its own order, which is stop-first by default.
+        let is_returning = web.update.as_ref().is_some_and(UpdateStatus::is_automatic_rollback)
+            && !served.contains(&web.spec.task.container.image);
+        let is_rolled_back = self.withdrawn.is_some() || is_returning;
+        if self.is_restricted && web.spec.labels[HTTP_ALLOW] != LATER_CLIENTS {
+            Err("the earlier allow list is back".into())
         } else if self.withdrawn.as_ref() == Some(&web.spec.task.container.image) {
             Err("the user's rollback was undone".into())
-        } else if was_served
+        } else if !served.is_empty()
             && self.is_seamless
             && !is_rolled_back
             && !web.is_asleep()
@@ -310,11 +356,15 @@ impl Scene {
         tasks.cloned().collect()
     }
 
-    /// A kept set counts, since a failed blue-green update switches back to it.
     fn has_good_task(&self) -> bool {
+        !self.good_images().is_empty()
+    }
+
+    /// A kept set counts, since a failed blue-green update switches back to it.
+    fn good_images(&self) -> Vec<String> {
         let view = &self.board.view;
-        let mut tasks = view.tasks().filter(|it| Self::is_running(it) && !view.is_pre_deploy(it));
-        tasks.any(|task| self.image(task).starts_with("good"))
+        let tasks = view.tasks().filter(|it| Self::is_running(it) && !view.is_pre_deploy(it));
+        tasks.map(|task| self.image(task)).filter(|image| image.starts_with("good")).collect()
     }
 
     fn is_running(task: &Task) -> bool {
@@ -334,6 +384,14 @@ impl Scene {
     }
 
     fn edit(&mut self, change: impl FnOnce(&mut ServiceSpec)) -> Result<(), String> {
+        self.edit_in("", change)
+    }
+
+    fn edit_in(
+        &mut self,
+        deploy: &str,
+        change: impl FnOnce(&mut ServiceSpec),
+    ) -> Result<(), String> {
         let web = self.web();
         let mut spec = ServiceSpec::clone(&web.spec);
         change(&mut spec);
@@ -342,7 +400,7 @@ impl Scene {
 
         let expect = web.meta.spec_version;
         let change = Change::UpdateService { id: web.id, expect, spec: spec.into() };
-        self.board.submit(ChangeAuthor::Api, change)
+        self.board.submit_in(deploy, ChangeSet::one(ChangeAuthor::Api, change))
     }
 
     fn note(&mut self, event: &str) {

@@ -10,9 +10,7 @@ mod updates;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{IdGenerator, Timestamp};
-use state::{
-    Change, ChangeSet, Decider, DecisionContext, EntryStamp, Snapshot, StateEvent, verify,
-};
+use state::{Change, ChangeSet, Decider, DecisionContext, Proposal, Snapshot, StateEvent, verify};
 use testkit::fixture;
 use types::{ServiceMode, TaskState};
 
@@ -153,7 +151,7 @@ impl Board {
                 .or_else(|| self.scheduler.decide(&view, now, ids));
             let Some(plan) = plan else { return Ok(()) };
             for atom in plan.change_sets {
-                self.apply(&atom)?;
+                self.apply("", &atom)?;
             }
         }
         Err(format!("{DECISIONS_MAX} decisions and no end"))
@@ -161,15 +159,22 @@ impl Board {
 
     /// Makes a change as the leader's API does.
     fn submit(&mut self, author: state::ChangeAuthor, change: Change) -> Result<(), String> {
-        let decided = rollout::decide(&self.view, self.now, "", ChangeSet::one(author, change));
-        self.apply(&decided.map_err(|rejection| rejection.to_string())?.change_set)
+        self.submit_in("", ChangeSet::one(author, change))
     }
 
-    fn apply(&mut self, atom: &ChangeSet) -> Result<(), String> {
+    /// Makes changes as a step of the `stack deploy` with this ID.
+    fn submit_in(&mut self, deploy: &str, changes: ChangeSet) -> Result<(), String> {
+        let decided = rollout::decide(&self.view, self.now, deploy, changes);
+        self.apply(deploy, &decided.map_err(|rejection| rejection.to_string())?.change_set)
+    }
+
+    fn apply(&mut self, deploy: &str, atom: &ChangeSet) -> Result<(), String> {
         let before = self.view.clone();
-        let stamp = EntryStamp { index: before.index() + 1, time: self.now };
+        let proposal =
+            Proposal { deploy: deploy.into(), ..Proposal::new(self.now, vec![atom.clone()]) };
         let mut events = Vec::new();
-        let applied = self.view.apply(stamp, atom, &mut events);
+        let applied =
+            self.view.apply_proposal(before.index() + 1, &proposal, &mut events).remove(0);
         applied.map_err(|rejection| format!("{atom:?} is refused: {rejection}"))?;
         verify(&self.view)?;
         check_forward(&before, &self.view)?;

@@ -287,8 +287,9 @@ impl ContainerBackend for FakeHost {
         std::future::pending().await
     }
 
-    async fn wait_until_listening(&self, _: &str, _: &[u16]) {
+    async fn wait_until_listening(&self, _: &str, _: &[u16]) -> Vec<u16> {
         self.work(200).await;
+        Vec::new()
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {

@@ -81,7 +81,7 @@ pub(crate) async fn roll_back_stack(mut cluster: ClusterRequest, request: ApiReq
 
     // The request's view stays as it was before the rollback.
     let steps = cluster.roll_back_stack(&request.parameter).await?;
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(cluster.unfinished_deploy_warning(&request.parameter));
     for (id, _, step) in &steps {
         if let (Some(service), StackRollbackStep::Restore { version }) =
             (cluster.view.service(*id), step)

@@ -3,10 +3,9 @@
 use docker_api::object::{DeploySteps, Stack, StackCheck, StackDeployRequest};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use manager::api::runs_pre_deploy;
 use state::Snapshot;
 use types::stack::StackRecord;
-use types::{ErrorCode, Fault, Permission, TaskState};
+use types::{ErrorCode, Fault, Permission};
 
 use crate::dry_run;
 
@@ -63,13 +62,7 @@ async fn check_plan(cluster: &ClusterRequest, plan: &DeploySteps) -> Result<(), 
 /// Removing a service would kill its migration halfway.
 fn check_pruned(view: &Snapshot, names: &[String]) -> Result<(), Fault> {
     for service in names.iter().filter_map(|name| view.service_by_name(name)) {
-        let mut tasks = view.tasks_of_service(service.id);
-        let is_working = tasks.any(|it| it.is_active() && it.status.state == TaskState::Running);
-        let reason = match service.spec.mode.is_job() {
-            true if is_working => "the job is running",
-            false if runs_pre_deploy(view, service) => "its pre-deploy command is running",
-            _ => continue,
-        };
+        let Some(reason) = dry_run::running_work(view, service) else { continue };
 
         let name = &service.spec.name;
         let hint = format!("try again when it has finished, or run `shoal service rm {name}`");

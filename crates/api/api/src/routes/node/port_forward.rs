@@ -34,9 +34,7 @@ pub(crate) async fn connect(node: Arc<Node>, mut request: ApiRequest) -> ApiResu
     let mut server =
         node.runtime.connect_to_port(&facts.id, port).await.or_fault(FaultStyle::Node)?;
 
-    let service = facts.labels.get("com.docker.swarm.service.id").and_then(|id| id.parse().ok());
-    let service = service.filter(|_| !facts.standalone);
-    let awake = service.map(|service| node.network.web().keep_awake(service));
+    let awake = facts.service().map(|service| node.network.web().keep_awake(service));
 
     let (response, taken) = hijack.accept("application/octet-stream");
     tokio::spawn(async move {

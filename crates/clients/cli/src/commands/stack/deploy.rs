@@ -7,6 +7,7 @@ mod send;
 use compose::Project;
 use docker_api::object::DeploySteps;
 use serde_json::Value as Json;
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::send::PlanSender;
 use super::bind_sources::NewBindSources;
@@ -228,7 +229,7 @@ pub(super) async fn deploy(
         return Err(CliError::failed(message).hint("`shoal stack sync` deploys the commit again"));
     }
 
-    prune::remove(daemon, &board, &deferred).await?;
+    prune::remove_deferred(daemon, &board, &project.name, &deferred).await?;
     if is_recorded {
         record::finish(daemon, &board, &project.name, &args.record).await?;
     }
@@ -252,14 +253,16 @@ async fn check_plan(
     Ok((skipped == Some(Skipped::OlderRelease)).then_some(steps))
 }
 
+/// A CI system cancels a job with SIGTERM.
 async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    tokio::select! {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let status = tokio::select! {
         biased;
-        _ = tokio::signal::ctrl_c() => {
-            let exit = ExitKind::Program(130);
-            let error = CliError { exit, ..CliError::failed("interrupted") };
-            Err(error.hint("the changes that were sent continue in the background"))
-        }
-        result = Box::pin(work) => result,
-    }
+        _ = tokio::signal::ctrl_c() => 130,
+        _ = terminate.recv() => 143,
+        result = Box::pin(work) => return result,
+    };
+
+    let error = CliError { exit: ExitKind::Program(status), ..CliError::failed("interrupted") };
+    Err(error.hint("the changes that were sent continue in the background"))
 }

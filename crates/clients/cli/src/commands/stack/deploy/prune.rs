@@ -10,14 +10,28 @@ use types::delivery::HoldPhase;
 
 use crate::client::Daemon;
 use crate::commands::stack::plan::DeployPlan;
+use crate::commands::stack::stack_filter;
 use crate::error::CliError;
 use crate::output::board::ProgressBoard;
 
-pub(super) async fn remove(
+/// While an update is held, its stable version may still need these services. They stay, and the
+/// leader continues the deploy once the hold has ended.
+pub(super) async fn remove_deferred(
     daemon: &mut Daemon,
     board: &ProgressBoard,
+    stack: &str,
     names: &[String],
 ) -> Result<(), CliError> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let services: Vec<Service> = daemon.list("/services", &stack_filter(stack)).await?;
+    for service in services.into_iter().filter(|it| !names.contains(&it.spec.name)) {
+        if crate::records::service(service)?.hold().is_some() {
+            return Ok(());
+        }
+    }
+
     check(daemon, names).await?;
     for name in names {
         remove_one(daemon, board, name).await?;
@@ -83,8 +97,8 @@ fn claims(spec: &ServiceSpec) -> BTreeSet<String> {
 
     for (key, value) in &spec.labels {
         if key == types::web::HTTP {
-            let routes = value.split([',', ' ']).filter_map(|it| it.split(':').next());
-            claims.extend(routes.filter(|it| !it.is_empty()).map(|it| format!("route {it}")));
+            let routes = types::web::items(value).filter_map(|it| it.split(':').next());
+            claims.extend(routes.map(|it| format!("route {it}")));
         } else if key.starts_with("traefik.http.") {
             claims.insert(key.split('.').take(4).collect::<Vec<_>>().join("."));
         }
