@@ -24,6 +24,7 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("a_container_of_gvisor_is_supervised", || block_on(is_supervised(GVISOR))),
     ("another_runtime_applies_the_filter_and_limits", || block_on(confinement_holds())),
     ("a_checks_timeout_excludes_the_runtimes_delay", || block_on(slow_checks_pass())),
+    ("a_slow_runtime_has_the_whole_lease_to_start", || block_on(slow_start_ends_with_lease())),
     ("a_runtime_that_breaks_a_guarantee_starts_nothing", || block_on(bad_runtimes_fail())),
 ];
 
@@ -40,6 +41,7 @@ pub(crate) fn settings() -> SandboxSettings {
         ("missing", runtime("/no/such/runtime".into())),
         ("hidden", runtime(script_path("hidden"))),
         ("slow", runtime(script_path("slow"))),
+        ("late", runtime(script_path("late"))),
     ];
     let runtimes = runtimes.into_iter().map(|(name, runtime)| (name.to_owned(), runtime)).collect();
     SandboxSettings { runtimes, ..SandboxSettings::default() }
@@ -282,6 +284,24 @@ async fn slow_checks_pass() {
     let checks = || host.runtime.inspect("a").unwrap().checks;
     eventually("a check ends", async || !checks().is_empty()).await;
     assert_eq!(checks()[0].code, 0, "{}", checks()[0].output);
+}
+
+async fn slow_start_ends_with_lease() {
+    let host = TestHost::new().await;
+    if !is_available(&host, "real-runc") {
+        return;
+    }
+    write_script("late", r#"case " $* " in *" create "*) sleep 2 ;; esac; exec runc "$@""#);
+
+    for (id, lease_ms, starts) in [("a", 600_000, true), ("b", 1_500, false)] {
+        let config = with(inside("late", shell(id, "sleep 1000")), |c| {
+            c.spec.labels.insert(types::labels::ISOLATION_STOP.into(), "15s".into());
+        });
+        host.runtime.create(&config).await.unwrap();
+        host.runtime.extend_isolation_deadline(id, Millis(since_boot() + lease_ms)).await;
+        let started = host.runtime.start(id).await;
+        assert_eq!(started.is_ok(), starts, "{started:?}");
+    }
 }
 
 async fn bad_runtimes_fail() {

@@ -42,6 +42,11 @@ impl Lease {
         instant_of(self.until)
     }
 
+    /// When the lease expires, in milliseconds of `CLOCK_BOOTTIME`.
+    pub(super) fn until(&self) -> u64 {
+        self.until
+    }
+
     /// When the container must be gone, in milliseconds of `CLOCK_BOOTTIME`.
     pub(super) fn kill_at(&self) -> u64 {
         let grace = if self.is_signalled { 0 } else { self.plan.grace_ms.max(GRACE_MIN_MS) };
@@ -73,7 +78,11 @@ pub(super) fn deadline_from_env(variable: &str) -> Option<u64> {
 pub(super) fn instant_of(until: u64) -> Instant {
     // `Instant` stands still during a suspend, so wake up at least once a second to read
     // `CLOCK_BOOTTIME` again.
-    Instant::now() + Duration::from_millis(until.saturating_sub(now()).min(1_000))
+    Instant::now() + time_until(until).min(Duration::from_secs(1))
+}
+
+pub(super) fn time_until(until: u64) -> Duration {
+    Duration::from_millis(until.saturating_sub(now()))
 }
 
 pub(super) fn now() -> u64 {

@@ -203,9 +203,8 @@ impl Shim {
                 false => Ok(()),
             })
             .and_then(|()| self.open_log());
-        let lease_ends =
-            [self.lease.as_ref().map(Lease::deadline), self.kill_at.map(lease::instant_of)];
-        let lease_end = lease_ends.into_iter().flatten().min();
+        let until = self.lease.as_ref().map(Lease::until).into_iter().chain(self.kill_at).min();
+        let lease_end = until.map(|until| Instant::now() + lease::time_until(until));
         let start = || {
             start::start(&self.dir, &self.launch, self.userns.as_ref(), &self.cgroups, lease_end)
         };
