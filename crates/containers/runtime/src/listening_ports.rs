@@ -1,15 +1,15 @@
 //! Waits until a container listens on given TCP ports.
 //!
-//! It polls the kernel's socket tables, and reads only the listening sockets, however many
-//! connections there are.
+//! It polls the kernel for listening sockets only, however many connections there are.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use interfaces::runtime_errors::blocking;
+use linux_net::{netns, sock_diag};
 use supervision::Backoff;
 use tokio::time::{Instant, sleep};
 
@@ -49,28 +49,33 @@ pub(crate) async fn wait_for_listeners(container: &Container, ports: &[u16]) -> 
 
 /// Returns nothing if the process is gone.
 fn listening_ports(pid: u32) -> BTreeSet<u16> {
-    let mut found = BTreeSet::new();
-    for table in ["tcp", "tcp6"] {
-        if let Ok(file) = File::open(format!("/proc/{pid}/net/{table}")) {
-            found.extend(parse_table(BufReader::new(file)));
-        }
-    }
-    found
+    let namespace = File::open(format!("/proc/{pid}/ns/net"));
+    let listed = namespace.and_then(|it| netns::enter(&it.into(), sock_diag::listeners));
+    reachable_ports(listed.unwrap_or_else(|_| listeners_in_proc(pid)))
+}
+
+/// No client outside the container can reach a listener on its loopback interface.
+fn reachable_ports(listeners: impl IntoIterator<Item = SocketAddr>) -> BTreeSet<u16> {
+    let reachable = listeners.into_iter().filter(|it| !it.ip().to_canonical().is_loopback());
+    reachable.map(|it| it.port()).collect()
+}
+
+/// For kernels without sock_diag. Each read walks the connection table of the whole host.
+fn listeners_in_proc(pid: u32) -> Vec<SocketAddr> {
+    let tables = ["tcp", "tcp6"].map(|table| File::open(format!("/proc/{pid}/net/{table}")));
+    tables.into_iter().flatten().flat_map(|file| parse_table(BufReader::new(file))).collect()
 }
 
 /// The kernel prints a header, then all listeners, then the connections (`tcp_seq_next` in
 /// `net/ipv4/tcp_ipv4.c`).
-fn parse_table(table: impl BufRead) -> impl Iterator<Item = u16> {
-    let listeners = table.lines().skip(1).map_while(io::Result::ok).map_while(|line| {
+fn parse_table(table: impl BufRead) -> impl Iterator<Item = SocketAddr> {
+    table.lines().skip(1).map_while(io::Result::ok).map_while(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let local = fields.next()?;
         let state = fields.nth(1)?;
         let (address, port) = local.rsplit_once(':').filter(|_| state == LISTEN)?;
-        Some((parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
-    });
-
-    // No client outside the container can reach a listener on its loopback interface.
-    listeners.filter(|(address, _)| !address.to_canonical().is_loopback()).map(|(_, port)| port)
+        Some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
+    })
 }
 
 /// The kernel prints each 32-bit word of an address in the host's byte order.
@@ -96,11 +101,11 @@ mod tests {
    2: 0100007F:01BB 0100007F:D431 01 00000000:00000000 00:00000000 00000000
    3: 00000000:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000
 ";
-        assert_eq!(parse_table(table.as_bytes()).collect::<Vec<_>>(), [80, 8080]);
+        assert_eq!(reachable_ports(parse_table(table.as_bytes())), [80, 8080].into());
         let v6 = "title
    0: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 0:0
 ";
-        assert_eq!(parse_table(v6.as_bytes()).collect::<Vec<_>>(), [80]);
+        assert_eq!(reachable_ports(parse_table(v6.as_bytes())), [80].into());
         assert_eq!(parse_table(&b"title\n garbage \xff\n"[..]).count(), 0);
     }
 
@@ -112,7 +117,7 @@ mod tests {
    2: 0000000000000000FFFF00000100007F:0052 0:0 0A
    3: 00000000:0053 0:0 0A
 ";
-        assert_eq!(parse_table(table.as_bytes()).collect::<Vec<_>>(), [83]);
+        assert_eq!(reachable_ports(parse_table(table.as_bytes())), [83].into());
     }
 
     #[test]
@@ -120,6 +125,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         assert!(listening_ports(std::process::id()).contains(&port));
+        assert!(reachable_ports(listeners_in_proc(std::process::id())).contains(&port));
         drop(listener);
         assert!(!listening_ports(std::process::id()).contains(&port));
     }

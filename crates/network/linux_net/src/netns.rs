@@ -140,8 +140,10 @@ fn run_elsewhere<T>(
     leave: impl FnOnce() -> nix::Result<()>,
     work: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    let _home = NamespaceGuard(own_namespace()?);
+    let home = own_namespace()?;
     leave()?;
+    // A thread that may not leave may not return either, so the guard would abort the process.
+    let _guard = NamespaceGuard(home);
     work()
 }
 

@@ -71,6 +71,12 @@ pub fn are_all_closed() -> io::Result<bool> {
     Ok(list(STATES & !(1 << LISTEN | 1 << FIN_WAIT_2), parse)?.is_empty())
 }
 
+/// Lists the addresses that have a listener. The kernel keeps those apart from the connections, so
+/// this is much cheaper than the other listings.
+pub fn listeners() -> io::Result<Vec<SocketAddr>> {
+    list(1 << LISTEN, |response| parse(response).map(|it| SocketAddr::new(it.local, it.port)))
+}
+
 /// Lists the connections that still expect something from one of these peers.
 pub fn waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<Vec<(Tuple, HalfOpen)>> {
     list(WAITING_STATES, |response| {
@@ -264,6 +270,7 @@ mod tests {
             let _both = server.accept()?;
             assert_eq!(open_to(&loopback("127.0.0.1"))?, 1);
             assert_eq!(open_to(&loopback("::1"))?, 1);
+            assert_eq!(listeners()?, [server.local_addr()?]);
             // Only one side has closed, so the response may still come.
             over_v4.write_all(b"question")?;
             over_v4.shutdown(Shutdown::Write)?;
