@@ -47,12 +47,26 @@ impl Connection {
     }
 }
 
-/// Returns `true` if no connection is tracked here. This is cheap, while every listing walks the
-/// whole conntrack table.
-pub fn is_empty(socket: &mut NetlinkSocket) -> io::Result<bool> {
+/// How full a namespace's table is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TableUsage {
+    pub entries: u32,
+    /// Zero means no limit.
+    pub limit: u32,
+}
+
+/// This is cheap, while every listing walks the whole conntrack table.
+pub fn usage(socket: &mut NetlinkSocket) -> io::Result<TableUsage> {
     let response = socket.query(message(GET_STATISTICS, 0))?;
-    let entries = response.get(4..).and_then(|rest| attribute(rest, GLOBAL_ENTRIES));
-    Ok(entries.is_some_and(|entries| entries == [0; 4]))
+    let number =
+        |kind: u16| Some(u32::from_be_bytes(*attribute(response.get(4..)?, kind)?.first_chunk()?));
+    let entries = number(GLOBAL_ENTRIES).ok_or(io::ErrorKind::InvalidData)?;
+    Ok(TableUsage { entries, limit: number(GLOBAL_ENTRIES_MAX).unwrap_or_default() })
+}
+
+/// Returns `true` if no connection is tracked here.
+pub fn is_empty(socket: &mut NetlinkSocket) -> io::Result<bool> {
+    Ok(usage(socket)?.entries == 0)
 }
 
 /// Lists the TCP connections that were balanced to these addresses.
@@ -214,6 +228,7 @@ const GET: u16 = 1;
 const DELETE: u16 = 2;
 const GET_STATISTICS: u16 = 5;
 const GLOBAL_ENTRIES: u16 = 1;
+const GLOBAL_ENTRIES_MAX: u16 = 2;
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const PROTOCOL_INFO: u16 = 4;

@@ -2,27 +2,34 @@
 //!
 //! A sysctl that this kernel does not have is skipped.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+
+use nix::dir::Dir;
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::Mode;
 
 use super::nft::expression::Family;
 
 /// Configures one of Shoal's forwarding namespaces. Call it before adding links, which copy the
 /// defaults.
 pub fn router() {
-    for (name, value) in ROUTER {
-        set(name, value);
-    }
+    restore_router(std::iter::empty());
 }
 
 /// Like [`router`], for a namespace that already has these links.
 pub fn restore_router<'a>(links: impl Iterator<Item = &'a String>) {
-    router();
+    let mut reader = BulkReader::default();
+    for (name, value) in ROUTER {
+        reader.set(name, value);
+    }
     for link in links {
-        set(&format!("net/ipv4/conf/{link}/forwarding"), "1");
+        reader.set(&format!("net/ipv4/conf/{link}/forwarding"), "1");
     }
 }
 
@@ -175,12 +182,6 @@ pub fn raise_tracked_connections() {
     }
 }
 
-/// Returns the number of tracked connections here, and their limit.
-pub fn tracked_connections() -> Option<(u64, u64)> {
-    let number = |name| read(&path(name)).ok()?.parse().ok();
-    Some((number("net/netfilter/nf_conntrack_count")?, number(TRACKED_MAX)?))
-}
-
 /// A hash of the sysctls that a new namespace inherits from the one that creates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SysctlDigest(u64);
@@ -189,16 +190,53 @@ pub struct SysctlDigest(u64);
 /// which are inherited (see `Documentation/admin-guide/sysctl/net.rst`). By default, IPv6 uses the
 /// kernel's defaults.
 pub fn inherited() -> SysctlDigest {
-    let mut hasher = DefaultHasher::new();
-    for name in INHERITED {
-        read(&path(name)).unwrap_or_default().hash(&mut hasher);
-    }
+    let mut reader = BulkReader::default();
+    let mut names: Vec<String> = INHERITED.iter().map(ToString::to_string).collect();
     for dir in INHERITED_DIRS {
-        for switch in fs::read_dir(path(dir)).into_iter().flatten().flatten() {
-            (switch.file_name(), read(&switch.path()).unwrap_or_default()).hash(&mut hasher);
-        }
+        names.extend(reader.list(dir).unwrap_or_default());
+    }
+
+    let mut hasher = DefaultHasher::new();
+    for name in names {
+        (reader.read(&name).unwrap_or_default(), name).hash(&mut hasher);
     }
     SysctlDigest(hasher.finish())
+}
+
+/// Reads many sysctls of one namespace, and opens each directory under `net` only once.
+///
+/// Every namespace has its own `net/ipv4`, and the kernel finds it by trying all of them
+/// (`proc_sys_compare`). With a few hundred containers, that is most of the cost of a read.
+#[derive(Default)]
+struct BulkReader(BTreeMap<String, File>);
+
+impl BulkReader {
+    fn set(&mut self, name: &str, value: &str) {
+        if self.read(name).is_ok_and(|now| now != value) {
+            write(name, value);
+        }
+    }
+
+    fn read(&mut self, name: &str) -> io::Result<String> {
+        Ok(io::read_to_string(File::from(self.open(name)?))?.trim().to_owned())
+    }
+
+    /// Returns the full names of a directory's sysctls.
+    fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
+        let entries = Dir::from_fd(self.open(dir)?)?.into_iter().flatten();
+        let files = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        let files = files.filter(|file| !file.starts_with('.'));
+        Ok(files.map(|file| format!("{dir}/{file}")).collect())
+    }
+
+    fn open(&mut self, name: &str) -> io::Result<OwnedFd> {
+        let parts = name.strip_prefix("net/").and_then(|name| name.split_once('/'));
+        let (protocol, rest) = parts.ok_or(io::ErrorKind::InvalidInput)?;
+        if !self.0.contains_key(protocol) {
+            self.0.insert(protocol.to_owned(), File::open(path("net").join(protocol))?);
+        }
+        Ok(openat(&self.0[protocol], rest, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?)
+    }
 }
 
 fn set(name: &str, value: &str) {

@@ -5,8 +5,10 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use linux_net::conntrack::{self, TableUsage};
 use linux_net::netns::enter;
 use linux_net::sysctl;
+use netplan::NamespaceId;
 use types::limits::CONDITION_PORTS_MAX;
 use types::{ConditionCode, NodeCondition, PortBinding};
 
@@ -35,24 +37,7 @@ impl DataPathState {
         ports.truncate(CONDITION_PORTS_MAX);
         let drops = self.foreign_drops()?;
         let clear = self.clear_text()?;
-        let mut full = Vec::new();
-        let mut namespaces = vec![(String::from("this host"), self.namespace.try_clone()?)];
-        for name in self.sandboxes.list()? {
-            if let Ok(namespace) = self.sandboxes.open_one(&name) {
-                namespaces.push((format!("the namespace {name}"), namespace));
-            }
-        }
-        for (name, namespace) in namespaces {
-            let counts = enter(&namespace, || Ok(sysctl::tracked_connections()))?;
-            if let Some((count, most)) = counts
-                && count.saturating_mul(100) > most.saturating_mul(TRACKED_PERCENT_MAX)
-            {
-                full.push(format!(
-                    "the connection tracking table in {name} is over {TRACKED_PERCENT_MAX} % full \
-                     (limit {most}): raise net.netfilter.nf_conntrack_max"
-                ));
-            }
-        }
+        let full = self.full_conntrack_tables();
         let failures = [self.network_failures(), self.repair_failures(), self.closed_uplinks()?];
         let found = [
             (ConditionCode::PortTaken, taken),
@@ -67,6 +52,28 @@ impl DataPathState {
             ..NodeCondition::new(code, texts.join("; "))
         };
         Ok(found.map(condition).collect())
+    }
+
+    fn full_conntrack_tables(&mut self) -> Vec<String> {
+        let mut full = Vec::new();
+        for scope in self.scopes() {
+            let socket = self.handle(scope).and_then(|handle| handle.filter());
+            let usage = socket.and_then(|socket| conntrack::usage(socket.raw()).ok());
+            let Some(TableUsage { entries, limit }) = usage else { continue };
+            if limit == 0 || u64::from(entries) * 100 <= u64::from(limit) * TRACKED_PERCENT_MAX {
+                continue;
+            }
+
+            let name = match scope {
+                NamespaceId::Host => String::from("this host"),
+                scope => format!("the namespace {}", Self::sandbox_name(scope)),
+            };
+            full.push(format!(
+                "the connection tracking table in {name} is over {TRACKED_PERCENT_MAX} % full \
+                 (limit {limit}): raise net.netfilter.nf_conntrack_max"
+            ));
+        }
+        full
     }
 
     /// The uplinks belong to the administrator, so this setting is reported and not repaired.

@@ -154,6 +154,22 @@ fn tracks_nothing(lab: &Lab, host: usize) -> bool {
 }
 
 #[test]
+fn the_usage_of_conntrack_matches_its_sysctls() {
+    in_lab(1, async |lab| {
+        let _server = start_udp_flow(lab).await;
+        enter(&overlay_of(lab, 0), || {
+            let usage = conntrack::usage(&mut NetlinkSocket::open(libc::NETLINK_NETFILTER)?)?;
+            for (name, value) in [("count", usage.entries), ("max", usage.limit)] {
+                let file = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+                assert_eq!(std::fs::read_to_string(file)?.trim(), value.to_string());
+            }
+            Ok(())
+        })
+        .unwrap();
+    });
+}
+
+#[test]
 fn probes_are_not_tracked() {
     in_lab(2, async |lab| {
         let network = lab.add_network(1);
