@@ -12,11 +12,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
 use reqwest::{Client, RequestBuilder, Url};
-use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use tokio::runtime::Handle;
 
 use crate::invalid_data;
+use crate::s3_listing::{ListingPage, NextPage};
 use crate::target::{FILE_BYTES_MAX, ListedFile};
 
 /// The endpoint of a server, and the credentials for it.
@@ -138,30 +138,36 @@ impl S3Bucket {
     pub(crate) fn remove(&self, path: &str) -> io::Result<()> {
         let url =
             self.bucket.delete_object(Some(&self.key), &self.object(path)).sign(SIGNATURE_LIFETIME);
-        self.send_with_retries(|| self.client.delete(url.clone())).map(drop)
+        match self.send_with_retries(|| self.client.delete(url.clone())) {
+            // Unlike Amazon S3, Google Cloud Storage reports a missing object.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map(drop),
+        }
     }
 
     /// The objects whose paths begin with `start`.
     pub(crate) fn list(&self, start: &str) -> io::Result<Vec<ListedFile>> {
-        let mut action = self.bucket.list_objects_v2(Some(&self.key));
         let mut files = Vec::new();
-        action.with_prefix(self.object(start));
+        let mut next: Option<NextPage> = None;
         for _ in 0..PAGES_MAX {
-            let page =
-                self.send_with_retries(|| self.client.get(action.sign(SIGNATURE_LIFETIME)))?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
-            let page = page.map_err(|error| {
-                invalid_data(format!("invalid object listing from the server: {error}"))
-            })?;
-            files.extend(page.contents.iter().map(|object| ListedFile {
-                name: object.key.rsplit('/').next().unwrap_or_default().to_owned(),
-                size: object.size.unwrap_or(0),
-                modified: object.last_modified.as_ref().and_then(|time| time.parse().ok()),
-            }));
-            match page.next_continuation_token.filter(|token| !token.is_empty()) {
-                Some(token) => action.with_continuation_token(token),
-                None => return Ok(files),
+            let mut action = self.bucket.list_objects_v2(Some(&self.key));
+            action.with_prefix(self.object(start));
+            if let Some(next) = &next {
+                action.query_mut().insert(next.parameter, next.value.clone());
             }
+
+            let url = action.sign(SIGNATURE_LIFETIME);
+            let body = self.send_with_retries(|| self.client.get(url.clone()))?;
+            let page = ListingPage::parse(&body)?;
+            files.extend(page.files);
+            if page.next.is_none() {
+                return Ok(files);
+            }
+            // The server has ignored the parameter, and would repeat this page forever.
+            if page.next == next {
+                break;
+            }
+            next = page.next;
         }
         Err(invalid_data("the server's object listing does not end"))
     }

@@ -12,6 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
+use tokio::runtime::Runtime;
 
 #[derive(Default)]
 struct Server {
@@ -38,7 +39,10 @@ impl Server {
                 self.objects.insert(path.to_owned(), body);
                 (200, Vec::new())
             }
-            "DELETE" => (204, self.objects.remove(path).map(|_| Vec::new()).unwrap()),
+            "DELETE" => match self.objects.remove(path) {
+                Some(_) => (204, Vec::new()),
+                None => (404, b"<Code>NoSuchKey</Code>".to_vec()),
+            },
             _ if path.is_empty() => (200, self.list(query).into_bytes()),
             _ => {
                 self.pack_reads += usize::from(path.starts_with("data/"));
@@ -53,15 +57,23 @@ impl Server {
         }
     }
 
+    /// Uses Google's namespace and version 1 of the listing, with two objects on each page.
     fn list(&self, query: &str) -> String {
-        let prefix = query.split('&').find_map(|pair| pair.strip_prefix("prefix=")).unwrap();
-        let prefix = prefix.replace("%2F", "/");
+        let parameter = |name: &str| {
+            let value = query.split('&').find_map(|pair| pair.strip_prefix(name));
+            value.unwrap_or_default().replace("%2F", "/")
+        };
+        let prefix = parameter("prefix=");
+        let marker = parameter("marker=");
+        let mut rest =
+            self.objects.iter().filter(|(key, _)| key.starts_with(&prefix) && **key > marker);
+
         let mut xml =
-            r#"<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#.to_owned();
-        for (key, object) in self.objects.iter().filter(|(key, _)| key.starts_with(&prefix)) {
+            r#"<ListBucketResult xmlns="http://doc.s3.amazonaws.com/2006-03-01">"#.to_owned();
+        for (key, object) in rest.by_ref().take(2) {
             xml += &format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", object.len());
         }
-        xml + "</ListBucketResult>"
+        xml + &format!("<IsTruncated>{}</IsTruncated></ListBucketResult>", rest.next().is_some())
     }
 }
 
@@ -79,8 +91,7 @@ fn serve(server: &Mutex<Server>, mut stream: TcpStream) {
     stream.write_all(&body).unwrap();
 }
 
-#[test]
-fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
+fn start(runtime: &Runtime) -> (Arc<Mutex<Server>>, BackupTarget) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let secret = format!(
         "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\nAWS_ENDPOINT_URL=http://{}",
@@ -89,13 +100,34 @@ fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
     let server = Arc::new(Mutex::new(Server::default()));
     let shared = Arc::clone(&server);
     std::thread::spawn(move || listener.incoming().for_each(|item| serve(&shared, item.unwrap())));
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+
     let access = S3Credentials::parse(&secret).unwrap();
-    rustls::crypto::ring::default_provider().install_default().unwrap();
+    let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
     let bucket = S3Bucket::new("vault", access, client, runtime.handle().clone()).unwrap();
-    let repository =
-        Repository::open_or_create(BackupTarget::S3(Box::new(bucket)), "word").unwrap();
+    (server, BackupTarget::S3(Box::new(bucket)))
+}
+
+#[test]
+fn a_listing_has_every_page_and_a_missing_object_can_be_removed() {
+    let runtime = Runtime::new().unwrap();
+    let (_server, target) = start(&runtime);
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        target.put(&format!("locks/{name}"), vec![1]).unwrap();
+    }
+    for _ in 0..2 {
+        target.remove("locks/c").unwrap();
+    }
+
+    let names: Vec<_> = target.list("locks").unwrap().into_iter().map(|it| it.name).collect();
+    assert_eq!(names, ["a", "b", "d", "e", "f"]);
+}
+
+#[test]
+fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
+    let runtime = Runtime::new().unwrap();
+    let (server, target) = start(&runtime);
+    let repository = Repository::open_or_create(target, "word").unwrap();
 
     let dir = tempfile::tempdir().unwrap();
     let file =

@@ -278,7 +278,9 @@ const CDI_FILES: [&str; 2] = [
         [{"hookName": "createContainer", "path": "/bin/x"}]}}]}"#,
 ];
 
-const BACKUP_DOCUMENTS: [&str; 2] = [
+const BACKUP_DOCUMENTS: [&str; 3] = [
+    "<ListBucketResult><EncodingType>url</EncodingType><IsTruncated>true</IsTruncated>\
+     <Contents><Key>keys/a+%2B</Key><Size>1</Size></Contents></ListBucketResult>",
     r#"{"nodes":[{"name":"a\\xff\\u00e9\\n","type":"file","mtime":"2026-01-02T03:04:05.6Z"}]}"#,
     "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY='b'\nAWS_ENDPOINT_URL=http://127.0.0.1:1",
 ];

@@ -258,6 +258,7 @@ fn copy_frame(bytes: &[u8]) {
 
 fn backup_documents(bytes: &[u8]) {
     let _ = backup::validate_directory(bytes);
+    let _ = backup::ListingPage::parse(bytes);
     let _ = backup::S3Credentials::parse(&String::from_utf8_lossy(bytes));
 }
 
