@@ -82,6 +82,7 @@ volumes:
     labels:
       shoal.copies: "1"
       shoal.max-loss: 30s
+      # Mount a network share at /mnt/backup on every node.
       shoal.backup: /mnt/backup/reader
       shoal.backup-schedule: "@hourly"
       shoal.backup-keep: 24h 7d 4w 12m

@@ -3,6 +3,7 @@
 //! A repository is created only in a place that has no trace of another one.
 
 use std::io::{self, Read};
+use std::path::Path;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -120,6 +121,12 @@ impl Repository {
         }
         let file = self.key.to_key_file(password)?;
         self.target.put(&format!("{KEYS}/{}", ContentId::of(&file)), file)
+    }
+
+    /// Returns `true` if the repository is on the same file system as this directory.
+    #[must_use]
+    pub fn is_beside(&self, directory: &Path) -> bool {
+        self.target.is_beside(directory)
     }
 
     /// The ID that the repository had when it was opened; `None` if its configuration is damaged.

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -35,7 +35,10 @@ impl BackupTarget {
         self.with_path(
             path,
             match self {
-                Self::Directory(root) => on_share(root, path, move |path| write(path, &bytes)),
+                Self::Directory(root) => {
+                    let top = root.clone();
+                    on_share(root, path, move |path| write(&top, path, &bytes))
+                }
                 Self::S3(bucket) => bucket.put(path, bytes),
             },
         )
@@ -97,6 +100,13 @@ impl BackupTarget {
         )
     }
 
+    /// Returns `true` if the target is known to be on the same file system as this directory.
+    pub(crate) fn is_beside(&self, directory: &Path) -> bool {
+        let Self::Directory(root) = self else { return false };
+        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev());
+        on_share(root, "", device).is_ok_and(|own| device(directory).is_ok_and(|it| it == own))
+    }
+
     /// The target in a normalized form, which is the same however the user wrote it.
     #[must_use]
     pub fn name(&self) -> String {
@@ -135,7 +145,15 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn write(root: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // It is probably on a share that isn't mounted.
+    if let Some(parent) = root.parent().filter(|it| matches!(it.try_exists(), Ok(false))) {
+        return Err(io::Error::other(format!(
+            "{} does not exist: mount the share on this node, or create that directory",
+            parent.display()
+        )));
+    }
+
     let dir = path.parent().unwrap_or(path);
     let new = dir.ancestors().take_while(|dir| !dir.exists()).count();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;

@@ -118,6 +118,33 @@ fn a_group_is_backed_up_and_restored_at_one_moment_and_only_in_its_own_repositor
 }
 
 #[test]
+fn a_backup_that_would_stay_on_the_volumes_disk_fails_or_warns() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let share = lab.folder().join("share");
+    run(host, &format!("volume create --label shoal.backup={}/db data", share.display()));
+    wait_for_status(host, "share does not exist: mount the share");
+    assert!(!share.exists());
+
+    fs::create_dir(&share).unwrap();
+    let warning = "is on the volume's own file system";
+    let back_up = |options: &[&str]| {
+        let output = host.shoal(&[&["volume", "backup", "data"], options].concat()).unwrap();
+        let stderr = output.stderr.clone();
+        assert!(!output.ok().unwrap().contains(warning));
+        stderr
+    };
+    assert!(back_up(&[]).contains(warning));
+    wait_for_status(host, warning);
+
+    let other_disk = tempfile::tempdir_in("/dev/shm").unwrap();
+    fs::remove_dir_all(&share).unwrap();
+    std::os::unix::fs::symlink(other_disk.path(), &share).unwrap();
+    assert_eq!(back_up(&["--new-repository"]), "");
+    assert!(!host.volume_column("data", "Status").unwrap().concat().contains(warning));
+}
+
+#[test]
 fn a_check_command_sees_the_restored_group_and_cannot_touch_the_live_data() {
     let check = "shoal.backup-verify-command=test -s /log/n && test ! -e /said/starts \
                  && : >/data/touched && read word </data/word && echo found $word \

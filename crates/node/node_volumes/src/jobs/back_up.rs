@@ -162,14 +162,26 @@ impl PreparedBackup<'_> {
             message += &format!("; old backups were not pruned: {error}");
         }
         message.extend(warning.iter().map(|warning| format!("; {warning}")));
+        let warnings = warning.into_iter().chain(self.same_disk_warning());
         let mut findings = member.findings.lock();
         findings.repository = Some(RepositoryId::new(target, &id));
         findings.data_created = Some(self.created);
         findings.backup_time = Some(Timestamp(saved.snapshot.time_ms));
         findings.is_read_back = saved.is_read_back;
         findings.prune = prune.as_ref().map(prune_result);
-        findings.warning = warning;
+        findings.warning = warnings.reduce(|text, next| format!("{text}; {next}"));
         Ok(message)
+    }
+
+    fn same_disk_warning(&self) -> Option<String> {
+        let directory = self.member.worker.host.runtime.volumes().path(self.member.name());
+        self.repository.is_beside(&directory).then(|| {
+            format!(
+                "{} is on the volume's own file system, so the backups would be lost with it: \
+                 mount a share there, or use S3",
+                self.target
+            )
+        })
     }
 }
 

@@ -44,7 +44,12 @@ pub(crate) async fn use_retained(cluster: ClusterRequest, request: ApiRequest) -
 }
 
 pub(crate) async fn backup(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    run_job(&cluster, request, VolumeAction::Backup).await
+    let name = request.parameter.clone();
+    let response = run_job(&cluster, request, VolumeAction::Backup).await?;
+
+    let view = cluster.api.snapshot();
+    let warning = view.volume(&name).and_then(|volume| volume.backups.warning.as_ref());
+    Ok(docker_api::with_warning(response, warning.map(|text| format!("WARNING: {text}"))))
 }
 
 pub(crate) async fn cancel(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
