@@ -77,6 +77,7 @@ impl VolumeWorker {
         self.create_directory().await?;
         self.blocking(|worker| {
             let _dir = worker.shared.directory_lock.lock();
+            worker.host.runtime.check_volume_idle(&worker.shared.name)?;
             worker.host.runtime.volumes().mark_as_new(&worker.shared.name, worker.own_mark())?;
             let mut status = worker.shared.status();
             status.failure = None;

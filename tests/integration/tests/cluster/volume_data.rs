@@ -176,6 +176,28 @@ fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metric
 }
 
 #[test]
+fn a_start_without_data_does_not_take_a_directory_that_is_in_use() {
+    let lab = joined(1, 1).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    ok(manager, "node update --availability pause h1");
+    create(&lab, worker, &["shoal.follow-volume=on"]);
+    wait_for_starts(worker, 1);
+    let other = format!("run -d --name other -v data:/data {MACHINE_MOUNT} {MACHINE_IMAGE}");
+    ok(manager, &format!("{other} /bin/sleep 999"));
+
+    worker.kill().unwrap();
+    ok(manager, "node rm --force h2");
+    ok(manager, "node update --availability active h1");
+    std::thread::scope(|scope| {
+        scope.spawn(|| manager.shoal(&["volume", "start", "data", "--accept-loss"]));
+        wait_for_column(manager, "Status", "container other");
+        assert!(!file(manager, "data", "log").exists());
+        ok(manager, "rm -f other");
+    });
+    wait_for_starts(manager, 1);
+}
+
+#[test]
 fn a_full_standby_says_so_and_catches_up_later() {
     let lab = joined(1, 1).unwrap();
     let primary = lab.host(1);
