@@ -123,14 +123,18 @@ fn a_backup_that_would_stay_on_the_volumes_disk_fails_or_warns() {
     let host = lab.host(1);
     let share = lab.folder().join("share");
     run(host, &format!("volume create --label shoal.backup={}/db data", share.display()));
-    wait_for_status(host, "share does not exist: mount the share");
+    eventually("the first attempt", LONG, || {
+        let error = host.shoal(&["volume", "backup", "data"])?.failure()?;
+        Ok(error.contains("share does not exist: mount the share"))
+    })
+    .unwrap();
     assert!(!share.exists());
 
     fs::create_dir(&share).unwrap();
     let warning = "is on the volume's own file system";
     let back_up = |options: &[&str]| {
         let output = host.shoal(&[&["volume", "backup", "data"], options].concat()).unwrap();
-        let stderr = output.stderr.clone();
+        let stderr = output.err.clone();
         assert!(!output.ok().unwrap().contains(warning));
         stderr
     };
