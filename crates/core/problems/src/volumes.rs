@@ -2,7 +2,7 @@
 
 use base::{Millis, Timestamp};
 use state::{Snapshot, StoredObject};
-use types::{NodeId, Schedule, Volume, VolumePhase};
+use types::{NodeId, Schedule, Service, Volume, VolumePhase, VolumePolicy};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
@@ -18,9 +18,29 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
         view.isolate("problems", StoredObject::Volume(volume.name.clone()), || {
             found.extend(standby(view, facts, volume));
             found.extend(volume_backup(view, volume, now));
+            let namesakes = view.unprotected_namesakes_of(volume);
+            found.extend(namesakes.map(|(service, policy)| unprotected(volume, service, &policy)));
         });
     }
     found
+}
+
+fn unprotected(volume: &Volume, service: &Service, policy: &VolumePolicy) -> Problem {
+    let (kind, lack) = match policy.backup {
+        Some(_) => (ProblemKind::BackupFailed, "backed up"),
+        None => (ProblemKind::StandbyStale, "replicated"),
+    };
+    let name = &volume.name;
+    let message = format!(
+        "volume {name} of service {} is not {lack}, because another service has a different \
+         volume with that name",
+        service.spec.name
+    );
+    let hint = format!(
+        "copy its files to a volume with another name, and mount that; any backups or copies of \
+         {name} have the other service's data"
+    );
+    Problem::new(kind, Subject::named("volume", name), message, hint).about(&service.id.to_string())
 }
 
 fn if_lost(view: &Snapshot, node: Option<NodeId>) -> Option<NodeId> {

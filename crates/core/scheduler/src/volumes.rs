@@ -87,18 +87,19 @@ fn place_of(
     let mut place = VolumePlacement::Anywhere;
     for (name, _) in group.service.spec.followed_volumes(task.slot) {
         let Some(volume) = view.volume(&name) else { return VolumePlacement::Later };
-        if volume.unrelated_services.contains(&task.service) {
-            continue;
-        }
-        if volume.phase == VolumePhase::Missing {
-            return VolumePlacement::Nowhere(format!("the data of its volume {name} is missing"));
-        }
         // A node prepares the task while the volume opens.
         let is_usable = volume.phase.admits_tasks() || volume.phase == VolumePhase::Opening;
-        if !is_usable || !volume.services.contains(&task.service) {
+        let node = if volume.unrelated_services.contains(&task.service) {
+            node_with_own_data(view, group, volume)
+        } else if volume.phase == VolumePhase::Missing {
+            return VolumePlacement::Nowhere(format!("the data of its volume {name} is missing"));
+        } else if !is_usable || !volume.services.contains(&task.service) {
             return VolumePlacement::Later;
-        }
-        match (volume.primary.or_else(|| first_node(view, volume, pairs)), &place) {
+        } else {
+            volume.primary.or_else(|| first_node(view, volume, pairs))
+        };
+
+        match (node, &place) {
             (Some(primary), VolumePlacement::Primary(other, first)) if primary != *other => {
                 return VolumePlacement::Nowhere(format!(
                     "its volumes {first} and {name} are on different nodes"
@@ -109,6 +110,16 @@ fn place_of(
         }
     }
     place
+}
+
+/// The node where a service last ran with its own volume of this name. Anywhere else, it would get
+/// an empty volume or the other service's. A constraint that excludes the node still moves it.
+fn node_with_own_data(view: &Snapshot, group: &TaskGroup<'_>, volume: &Volume) -> Option<NodeId> {
+    let service = view.namesakes_of(volume).find(|it| it.id == group.service.id)?;
+    let tasks = view.tasks_of_service(service.id).filter(|task| task.status.ran_since.0 > 0);
+    let tasks = tasks.filter(|task| view.mounts_volume(task, &volume.name));
+    let node = tasks.max_by_key(|task| task.status.ran_since)?.node?;
+    group.revision.allows(view.node(node)?).then_some(node)
 }
 
 /// The node that is about to become the primary, because another task of the volume was placed

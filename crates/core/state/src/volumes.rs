@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use types::{Fault, NodeId, Service, ServiceSpec, Task, Volume, VolumePhase, limits};
+use types::{Fault, NodeId, Service, ServiceSpec, Task, Volume, VolumePhase, VolumePolicy, limits};
 
 use crate::ApplyError;
 use crate::{Snapshot, StateEvent};
@@ -35,6 +35,28 @@ impl Snapshot {
         records
             .filter(|volume| !volume.unrelated_services.contains(&service.id))
             .find_map(|volume| volume.primary)
+    }
+
+    /// The services that have other data under the name of a volume that tasks follow. That data
+    /// has no record, so it can't be moved, replicated or backed up.
+    pub fn namesakes_of<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Service> {
+        // Without followers, the volume is a share, or following is turned off.
+        let ids = volume.unrelated_services.iter().filter(|_| !volume.services.is_empty());
+        ids.filter_map(|id| Some(&**self.service(*id)?))
+    }
+
+    /// The namesakes whose mounts ask for a copy or a backup, with their policies.
+    pub fn unprotected_namesakes_of<'a>(
+        &'a self,
+        volume: &'a Volume,
+    ) -> impl Iterator<Item = (&'a Service, VolumePolicy)> {
+        self.namesakes_of(volume).filter_map(|service| {
+            let tasks = self.tasks_of_service(service.id);
+            let mut mounts = tasks.flat_map(|task| service.spec.followed_volumes(task.slot));
+            let (_, mount) = mounts.find(|(name, _)| *name == volume.name)?;
+            let policy = VolumePolicy::parse(mount.volume_labels()).ok()?;
+            policy.protection().is_some().then_some((service, policy))
+        })
     }
 
     /// Rejects an update that would give each replica its own empty volume in place of one that is

@@ -306,7 +306,11 @@ fn bind_services(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingS
             .filter(|(label, _)| VolumePolicy::is_known_label(label))
             .collect()
     };
-    let own = users.iter().filter(|(service, _)| !volume.unrelated_services.contains(&service.id));
+    let sharing = sharing_services(input, volume, users);
+    let own = users.iter().filter(|(service, _)| {
+        !volume.unrelated_services.contains(&service.id)
+            && (sharing.contains(&service.id) || is_spread(view, service, &name))
+    });
     let mount_labels: Labels = own.flat_map(|(_, labels)| read(labels)).collect();
     let before = volume.policy();
     if !mount_labels.is_empty() {
@@ -325,15 +329,7 @@ fn bind_services(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingS
     volume.unrelated_services.retain(is_user);
     for (service, _) in users.iter().filter(|(service, _)| !is_spread(view, service, &name)) {
         let was_apart = volume.unrelated_services.contains(&service.id);
-        let follows = policy.follows
-            && !is_shared
-            && match (running_on(view, service, &name), volume.primary) {
-                (Some(node), primary) => Some(node) == primary && (local.is_some() || !was_apart),
-                (None, _) if was_apart => false,
-                (None, _) if volume.services.is_empty() => true,
-                (None, Some(primary)) => allows(view, service, primary),
-                (None, None) => can_share_a_node(view, volume, service),
-            };
+        let follows = policy.follows && !is_shared && sharing.contains(&service.id);
         if volume.services.contains(&service.id) {
             continue;
         }
@@ -346,10 +342,31 @@ fn bind_services(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingS
     }
 }
 
-/// `true` if some node suits both the service and those that follow the volume.
-fn can_share_a_node(view: &Snapshot, volume: &Volume, service: &Service) -> bool {
-    let others = || volume.services.iter().filter_map(|id| view.service(*id));
-    view.nodes().any(|node| {
-        allows(view, service, node.id) && others().all(|other| allows(view, other, node.id))
-    })
+/// The services whose data is this volume, and not another node's volume of the same name.
+fn sharing_services(
+    input: VolumeInput<'_>,
+    volume: &Volume,
+    users: &[MountingService<'_>],
+) -> Vec<ServiceId> {
+    let view = input.view;
+    let name = &volume.name;
+    let has_data = input.local(name, volume.primary).is_some();
+    let (followers, others): (Vec<&Service>, Vec<&Service>) =
+        users.iter().map(|(service, _)| *service).partition(|it| volume.services.contains(&it.id));
+
+    let mut sharing = followers;
+    for service in others.into_iter().filter(|service| !is_spread(view, service, name)) {
+        let was_apart = volume.unrelated_services.contains(&service.id);
+        let shares = match (running_on(view, service, name), volume.primary) {
+            (Some(node), primary) => Some(node) == primary && (has_data || !was_apart),
+            (None, _) if was_apart => false,
+            (None, _) if sharing.is_empty() => true,
+            (None, Some(primary)) => allows(view, service, primary),
+            (None, None) => view.nodes().any(|node| {
+                sharing.iter().chain([&service]).all(|other| allows(view, other, node.id))
+            }),
+        };
+        sharing.extend(shares.then_some(service));
+    }
+    sharing.iter().map(|service| service.id).collect()
 }

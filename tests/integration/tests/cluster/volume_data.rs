@@ -198,6 +198,36 @@ fn a_start_without_data_does_not_take_a_directory_that_is_in_use() {
 }
 
 #[test]
+fn a_service_neither_mounts_nor_backs_up_another_services_volume_of_the_same_name() {
+    let lab = joined(1, 1).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    create(&lab, manager, &[]);
+    wait_for_starts(manager, 1);
+    let mount = format!(
+        "--mount=source=data,target=/data,volume-label=shoal.backup={}/backups",
+        lab.folder().display()
+    );
+    let words = "service create -d --name db --no-resolve-image --constraint node.hostname==h2";
+    let rest = [&mount, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", PROGRAM];
+    manager.shoal(&words.split(' ').chain(rest).collect::<Vec<_>>()).unwrap().ok().unwrap();
+    wait_for_starts(worker, 1);
+
+    refused(manager, "volume backup data", "service db asks for backups");
+    let status = manager.shoal(&["status"]).unwrap().out;
+    assert!(status.contains("volume data of service db is not backed up"), "{status}");
+
+    ok(manager, "node update --availability pause h2");
+    ok(manager, "service update -d --force --constraint-rm node.hostname==h2 db");
+    eventually("the task to wait", LONG, || {
+        Ok(ok(manager, "explain service db").contains("its volume data is on h2"))
+    })
+    .unwrap();
+    ok(manager, "node update --availability active h2");
+    wait_for_starts(worker, 2);
+    wait_for_starts(manager, 1);
+}
+
+#[test]
 fn a_full_standby_says_so_and_catches_up_later() {
     let lab = joined(1, 1).unwrap();
     let primary = lab.host(1);
