@@ -48,7 +48,7 @@ pub use crate::in_root::resolve;
 pub use crate::platform::{fd_path, join_device, read_link, split_device};
 pub use crate::remove::{remove, remove_at};
 pub use crate::root::Root;
-pub use crate::walk::{Cursor, Mounts, Step, Walk, size};
+pub use crate::walk::{Cursor, Mounts, Step, Walk, size, size_without_holes};
 
 /// Why a tree was refused. It reaches callers inside an [`io::Error`].
 #[derive(Debug, thiserror::Error)]

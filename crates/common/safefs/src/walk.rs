@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::libc::{dev_t, ino_t};
-use nix::sys::stat::{Mode, SFlag, fstat, fstatat};
+use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat};
 
 use crate::entry::check_name;
 use crate::platform::open_on_same_mount;
@@ -190,6 +190,17 @@ impl Walk {
 /// Adds up the sizes of the regular files below a directory. Unreadable parts count as zero.
 #[must_use]
 pub fn size(dir: &Path) -> u64 {
+    add_up(dir, |stat| stat.st_size.unsigned_abs())
+}
+
+/// Like [`size`], but leaves out the holes of sparse files.
+#[must_use]
+pub fn size_without_holes(dir: &Path) -> u64 {
+    // `st_blocks` is in units of 512 bytes on every file system.
+    add_up(dir, |stat| stat.st_size.min(stat.st_blocks.saturating_mul(512)).unsigned_abs())
+}
+
+fn add_up(dir: &Path, size_of_file: fn(&FileStat) -> u64) -> u64 {
     let Ok(mut walk) = Root::open(dir).and_then(|top| Walk::new(top, Mounts::Enter)) else {
         return 0;
     };
@@ -203,7 +214,7 @@ pub fn size(dir: &Path) -> u64 {
             SFlag::S_IFDIR => drop(walk.enter(&name)),
             // A file with several names counts once.
             SFlag::S_IFREG if stat.st_nlink > 1 && !linked.insert((stat.st_dev, stat.st_ino)) => {}
-            SFlag::S_IFREG => bytes = bytes.saturating_add(stat.st_size.unsigned_abs()),
+            SFlag::S_IFREG => bytes = bytes.saturating_add(size_of_file(&stat)),
             _ => {}
         }
     }

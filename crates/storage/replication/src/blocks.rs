@@ -4,6 +4,7 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::LazyLock;
 
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
@@ -15,6 +16,9 @@ pub(crate) const BLOCK: usize = BLOCK_BYTES as usize;
 
 /// Stands in for the hash of a block whose contents at the receiver are unknown.
 pub(crate) const UNKNOWN_HASH: u64 = 0;
+
+/// The bytes of every hole. It is never written to, so it takes no memory.
+static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; PIECE_BYTES as usize]);
 
 /// An open regular file.
 pub(crate) struct BlockFile {
@@ -28,8 +32,6 @@ pub(crate) struct BlockFile {
 pub(crate) struct BlockReader {
     seed: u64,
     buffer: Vec<u8>,
-    /// Never written to, so that it takes no memory.
-    zeros: Vec<u8>,
     zero_hash: u64,
 }
 
@@ -64,12 +66,7 @@ impl BlockFile {
 
 impl BlockReader {
     pub(crate) fn new(seed: u64) -> Self {
-        Self {
-            seed,
-            buffer: Vec::new(),
-            zeros: vec![0; PIECE_BYTES as usize],
-            zero_hash: hash(seed, &[0; BLOCK]),
-        }
+        Self { seed, buffer: Vec::new(), zero_hash: hash(seed, &[0; BLOCK]) }
     }
 
     /// Reads blocks of one piece of a file of `size` bytes. `None` if the file is shorter by now.
@@ -82,7 +79,7 @@ impl BlockReader {
         let offset = (blocks.start * BLOCK) as u64;
         let length = (blocks.len() * BLOCK).min(size.saturating_sub(offset) as usize);
         if file.is_hole(offset..offset + length as u64) {
-            let bytes = &self.zeros[..length];
+            let bytes = &ZEROS[..length];
             let mut all = vec![self.zero_hash; length / BLOCK];
             all.extend(hashes(self.seed, &bytes[..length % BLOCK]));
             return Ok(Some(Piece { bytes, hashes: all }));
@@ -95,6 +92,11 @@ impl BlockReader {
             Ok(()) => Ok(Some(Piece { hashes: hashes(self.seed, bytes).collect(), bytes })),
         }
     }
+}
+
+/// It recognizes a hole by its address, because looking at a terabyte of zeros takes minutes.
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
+    ZEROS.as_ptr_range().contains(&bytes.as_ptr()) || bytes.iter().all(|byte| *byte == 0)
 }
 
 pub(crate) fn hash(seed: u64, block: &[u8]) -> u64 {

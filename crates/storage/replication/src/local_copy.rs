@@ -16,7 +16,7 @@ use nix::unistd::syncfs;
 use prost::Message;
 use safefs::Root;
 
-use crate::blocks::hash;
+use crate::blocks::{hash, is_zero};
 use crate::listing::Listing;
 use crate::tree::fsync_all;
 use crate::{Scanner, WrittenRanges, free_bytes};
@@ -102,7 +102,7 @@ impl LocalCopy {
         let objects = objects.as_path();
         scanner.read_due(root, &mut |object, offset, bytes| {
             let length = lengths.get(&object).copied().unwrap_or(0);
-            let is_hole = offset >= length && bytes.iter().all(|byte| *byte == 0);
+            let is_hole = offset >= length && is_zero(bytes);
             if bytes.is_empty() || is_hole {
                 return Ok(());
             }
