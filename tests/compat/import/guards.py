@@ -154,7 +154,52 @@ def a_replaced_volume_stops_the_import(hosts: Hosts) -> None:
     stack.shell.check("shoal stack rm lost")
 
 
+def only_a_plan_that_can_work_is_ready(hosts: Hosts) -> None:
+    stack = Stack(hosts, "site")
+    shell, apply = stack.shell, f"{IMPORT} --apply site"
+    directory = "/var/lib/docker/volumes/site/_data"
+    shell.check(f"truncate -s 500G {directory}/sparse && ln -s {directory} /tmp/link")
+
+    bind = "-o type=none -o o=bind -o device=/tmp/link"
+    shell.check(f"docker volume create {bind} public")
+    shell.check(f"docker run -d --name reader -v public:/www {IMAGE} sh -c '{IDLE}'")
+    stack.fails(apply, "container reader on node1 also uses volume site")
+    shell.check("docker rm -f reader")
+
+    update = "docker service update -d --no-resolve-image --update-order start-first"
+    state = "docker service inspect -f '{{.UpdateStatus.State}}' site_app"
+    shell.check(f"{update} --entrypoint /missing site_app")
+    wait_until("the update pauses", lambda: shell.run(state)[1] == ["paused"])
+    stack.fails(apply, "docker service rollback site_app")
+    shell.check("docker service rollback -d site_app")
+    wait_until("it is rolled back", lambda: shell.run(state)[1] == ["rollback_completed"])
+
+    stack.move("apply")
+    shell.check("docker service update -d --no-resolve-image --env-add REPAIRED=1 site_app")
+    stack.move("back")
+    assert "REPAIRED=1" in shell.check("docker service inspect -f '{{json .Spec}}' site_app")
+    shell.check("docker service rm site_app")
+
+
+def a_completed_service_can_be_triggered_again(hosts: Hosts) -> None:
+    shell = hosts.manager
+    runs = hosts.witness / "runs"
+    runs.write_text("")
+    options = "--restart-condition none --mount type=bind,source=/mnt/witness,target=/witness"
+    create = f"docker service create -d --no-resolve-image --name nightly {options} {IMAGE}"
+    shell.check(f"{create} sh -c 'echo ran >>/witness/runs'")
+    wait_until("it completes", lambda: "Complete" in shell.check("docker service ps nightly"))
+
+    shell.check(f"{IMPORT} --apply nightly && {IMPORT} --finish nightly")
+    assert runs.read_text() == "ran\n"
+    shell.check(f"{CLIENTS[1]} service update -d --no-resolve-image --force --replicas 1 nightly")
+    wait_until("it runs again", lambda: runs.read_text() == "ran\nran\n")
+    shell.check("shoal service rm nightly")
+
+
 GUARDS = [
+    only_a_plan_that_can_work_is_ready,
+    a_completed_service_can_be_triggered_again,
     a_deploy_keeps_replicas_with_their_data,
     an_unsafe_move_back_is_refused,
     nothing_starts_during_a_slow_stop,

@@ -27,8 +27,8 @@ const ON_CLUSTERS: &str = "
     traefik-file traefik-middlewares worker-images cluster-name
 ";
 const SET_BY_SHOAL: &str = "
-    import import-phase import-ports import-run keep-follow-volume maintenance maintenance-expires
-    one-off pre-deploy-task rebooting
+    import import-phase import-ports import-replicas import-run keep-follow-volume maintenance
+    maintenance-expires one-off pre-deploy-task rebooting
 ";
 /// The labels that users set, and where they belong.
 const HOMES: [(&str, &str); 6] = [

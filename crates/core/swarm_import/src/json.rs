@@ -54,6 +54,16 @@ pub(crate) fn container_of(spec: &Json) -> &Json {
     &spec["TaskTemplate"]["ContainerSpec"]
 }
 
+/// `true` for the 64 digits that name an image or an anonymous volume.
+pub(crate) fn is_docker_id(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+#[must_use]
+pub fn image_of(spec: &Json) -> &str {
+    text(&container_of(spec)["Image"])
+}
+
 /// Returns the name of the mount's volume, which may be a template.
 pub(crate) fn named_source(mount: &Json) -> Option<&str> {
     mount["Source"].as_str().filter(|source| mount["Type"] == "volume" && !source.is_empty())

@@ -17,7 +17,7 @@ mod updates;
 pub use node_request::{
     DockerContainer, DockerVolume, NodeInventory, NodeRequest, SyncRequest, VolumeRequest,
 };
-pub use obstacles::{find_closed_node, find_left_behind};
+pub use obstacles::{find_changed_mounts, find_closed_node, find_left_behind};
 pub use phase::{Goal, Phase, Side, Step, decide_fallback, decide_step};
 pub use plan::{ClusterObjects, GroupPlan, PlanInput, decide_plan, pair_nodes};
 pub use record::{

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
+use types::Labels;
 
 use crate::Side;
 
@@ -16,7 +17,7 @@ pub enum NodeRequest {
     Inventory,
     /// Returns the IDs of Shoal's tasks that have an anonymous volume.
     FindAnonymousData,
-    /// Returns each running [`DockerContainer`], without its volumes.
+    /// Returns each running [`DockerContainer`], without resolving its mounts.
     Containers,
     /// The node reads a secret from a running task, and the leader stores it with this spec.
     CopySecret {
@@ -24,6 +25,11 @@ pub enum NodeRequest {
         spec: Json,
     },
     LoadImage(String),
+    /// Loads Docker's image with this ID, and gives it a name.
+    LoadImageAs {
+        id: String,
+        name: String,
+    },
     PullImage(String),
     /// Creates a volume with the mount options of Docker's volume of the same name.
     DefineVolume(String),
@@ -64,13 +70,15 @@ pub struct NodeInventory {
     pub shoal_socket: String,
     pub docker_free_bytes: u64,
     pub shoal_free_bytes: u64,
+    /// Docker runs with `userns-remap`, so its files have shifted owners.
+    pub remaps_users: bool,
     pub volumes: BTreeMap<String, DockerVolume>,
     pub shoal_volumes: BTreeSet<String>,
     /// Docker's running containers.
     pub containers: Vec<DockerContainer>,
     /// The IDs of the secrets that can be read here.
     pub secrets: BTreeSet<String>,
-    /// The IDs of Docker's images, by tag and by ID.
+    /// The IDs of Docker's images, by tag, by ID and by `@DIGEST`.
     pub images: BTreeMap<String, String>,
 }
 
@@ -80,6 +88,10 @@ pub struct DockerVolume {
     pub is_from_plugin: bool,
     /// It mounts a network share, a device or another directory.
     pub has_options: bool,
+    /// `None` if the node runs a release that doesn't report them.
+    pub options: Option<Labels>,
+    /// The directory with its files, without symlinks. It is empty for a network share.
+    pub directory: String,
     /// A file system is mounted on its directory.
     pub has_own_disk: bool,
     pub bytes: u64,
@@ -93,5 +105,7 @@ pub struct DockerContainer {
     pub service: String,
     /// The volumes that it mounts, by name or through their directories.
     pub volumes: BTreeSet<String>,
+    /// The volumes that it mounts through their directories.
+    pub reached_volumes: BTreeSet<String>,
     pub networks: BTreeSet<String>,
 }

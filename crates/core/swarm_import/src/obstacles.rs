@@ -1,9 +1,13 @@
 //! Finds the changes to either cluster that make a planned move unsafe. Each reason has its fix.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value as Json;
 use types::labels::{STACK, STOPPED};
 
-use crate::json::{has_slot_volumes, id_of, name_of, networks_of, text, volumes_of};
+use crate::json::{
+    container_of, has_slot_volumes, id_of, items, name_of, networks_of, text, volumes_of,
+};
 use crate::{ImportRecord, ImportedService, NodePair, ObjectKind, Side};
 
 /// Reports a node that has the group's data, but wouldn't start its task in this cluster.
@@ -22,6 +26,26 @@ pub fn find_closed_node(record: &ImportRecord, side: Side, nodes: &[Json]) -> Op
 
     let closed = services.find_map(|it| it.data_nodes.iter().find(|pair| !is_active(pair)))?;
     Some(format!("node {} accepts no tasks in {}: make it active", closed.hostname, side.name()))
+}
+
+/// Reports a service in Swarm whose mounts no longer lead to the data that a move back returns.
+#[must_use]
+pub fn find_changed_mounts(record: &ImportRecord, services: &[Json]) -> Option<String> {
+    // The Docker CLI sorts the mounts whenever it updates a service.
+    let mounts = |spec: &Json| -> BTreeSet<String> {
+        let all = items(&container_of(spec)["Mounts"]).iter();
+        all.map(|it| format!("{}:{}", text(&it["Source"]), text(&it["Target"]))).collect()
+    };
+    let changed = record.moving_services().into_iter().find(|service| {
+        let current = services.iter().find(|it| name_of(it) == service.name);
+        current.is_some_and(|it| mounts(&it["Spec"]) != mounts(&service.spec))
+    })?;
+
+    let original = Vec::from_iter(mounts(&changed.spec)).join(", ");
+    Some(format!(
+        "the mounts of {} have changed in Swarm: restore them to [{original}]",
+        changed.name
+    ))
 }
 
 /// Reports a service or volume in Shoal that a move back would cut off from the group.

@@ -1,8 +1,11 @@
 //! Computes the plan from both clusters' objects: which services move together, what they need,
 //! and what prevents a move.
 
+mod images;
+mod mounts;
 mod objects;
 mod placement;
+mod resources;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +38,8 @@ pub struct PlanInput {
     pub inventories: BTreeMap<String, Result<NodeInventory, String>>,
     /// The names of the secrets that the user supplies.
     pub supplied_secrets: BTreeSet<String>,
+    /// The images that their registries no longer have, as the services name them.
+    pub deleted_images: BTreeSet<String>,
     /// The user accepts losing the files in anonymous volumes.
     pub drops_anonymous_volumes: bool,
 }
@@ -71,7 +76,8 @@ pub fn decide_plan(input: &PlanInput, validate: fn(Json) -> Result<(), Fault>) -
         }
         planner.check_nodes_are_up();
         planner.check_other_containers();
-        planner.check_binds_into_volumes();
+        planner.check_mounts_into_volumes();
+        planner.check_resources();
         planner.check_disk_space();
 
         // A move that fails must be able to start the tasks in Swarm again.
@@ -132,20 +138,21 @@ impl Planner<'_> {
         if is_job && is_busy {
             self.block(format!("job {name} is running: wait until it ends"));
         } else if service.is_finished {
-            self.note(format!("{name} has completed, so it stays stopped in Shoal"));
+            self.note(format!(
+                "{name} has completed, so it stays stopped in Shoal until you run it again"
+            ));
         }
-        if ["updating", "rollback_started"].contains(&text(&object["UpdateStatus"]["State"])) {
-            self.block(format!("{name} is being updated: wait until the update ends"));
-        }
+        self.check_update(object, &service, &tasks);
         if specs::is_marked(spec) {
             self.block(format!("an earlier import has changed {name}: deploy it on Swarm again"));
         }
 
         let replicas = self.locate(&service, &tasks);
         self.add_mounts(&mut service, &replicas);
+        self.check_owners(&service);
         self.add_networks(&mut service);
         self.add_files(&service);
-        self.add_image(&service, &replicas);
+        self.add_image(&mut service, &replicas);
         self.check_conflicts(&service);
 
         let ids = placeholder_ids(&self.plan.record);
@@ -153,6 +160,33 @@ impl Planner<'_> {
             self.block(format!("{name}: {fault}"));
         }
         self.plan.record.services.push(service);
+    }
+
+    /// After a failed update, the old tasks may be all that works. The import would stop them, and
+    /// replace the spec that Swarm can roll back to.
+    fn check_update(&mut self, object: &Json, service: &ImportedService, tasks: &[&Json]) {
+        let name = name_of(object);
+        let state = text(&object["UpdateStatus"]["State"]);
+        let is_outdated = |task: &&Json| {
+            let template = &object["Spec"]["TaskTemplate"];
+            // A new placement leaves a task running if its node still matches.
+            let differs = |field: &&str| task["Spec"][*field] != template[*field];
+            is_running(task) && ["ContainerSpec", "Resources", "LogDriver"].iter().any(differs)
+        };
+
+        // An update also stays paused after its task has recovered, or has simply completed.
+        let wanted = service.spec["Mode"]["Replicated"]["Replicas"].as_u64().unwrap_or(1);
+        let is_down = !service.is_finished && (service.running as u64) < wanted;
+        let is_paused = ["paused", "rollback_paused"].contains(&state);
+
+        if ["updating", "rollback_started"].contains(&state) {
+            self.block(format!("{name} is being updated: wait until the update ends"));
+        } else if is_paused && is_down || tasks.iter().any(is_outdated) {
+            self.block(format!(
+                "the last update of {name} has failed: deploy a version that works, or run \
+                 `docker service rollback {name}`"
+            ));
+        }
     }
 
     fn check_conflicts(&mut self, service: &ImportedService) {

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use types::{Labels, labels};
 
 use crate::Side;
-use crate::json::{container_of, is_live, text};
+use crate::json::{container_of, is_live, is_running, text};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -55,6 +55,8 @@ pub struct ImportedService {
     pub data_nodes: Vec<NodePair>,
     /// Each replica has its own volume, on the entry of `data_nodes` with the same number.
     pub is_placed_by_slot: bool,
+    /// The name of its image in Shoal, if the one in its spec would not be found there.
+    pub renamed_image: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +85,8 @@ pub struct ImportedImage {
     pub node: NodePair,
     /// It comes from the node's Docker daemon instead of a registry.
     pub is_local: bool,
+    /// Its ID in Docker, if it has no such name there.
+    pub docker_id: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +169,29 @@ impl ImportedService {
         Duration::from_nanos(nanos).clamp(MONITOR_MIN, MONITOR_MAX)
     }
 
+    /// Returns a task whose slot won't run however long one waits: it isn't restarted again, or
+    /// its node keeps rejecting it. A crash alone doesn't count, since a database may be starting.
+    #[must_use]
+    pub fn find_final_failure<'a>(&self, tasks: &[&'a Json]) -> Option<&'a Json> {
+        let policy = &self.spec["TaskTemplate"]["RestartPolicy"];
+        let restarts_max = match policy["MaxAttempts"].as_u64() {
+            _ if policy["Condition"] == "none" => 0,
+            Some(attempts @ 1..) if policy["Window"].as_u64().unwrap_or(0) == 0 => attempts,
+            _ => u64::MAX,
+        };
+
+        tasks.iter().copied().filter(|task| !is_live(task)).find(|task| {
+            let slot = if task["Slot"].as_u64().unwrap_or(0) > 0 { "Slot" } else { "NodeID" };
+            let attempts = || tasks.iter().filter(|other| other[slot] == task[slot]);
+            let count =
+                |state: &str| attempts().filter(|it| it["Status"]["State"] == state).count();
+            let is_given_up = (count("failed") + count("rejected")) as u64 > restarts_max
+                && !attempts().any(|other| is_live(other));
+            is_given_up
+                || count("rejected") >= REJECTIONS_MAX && !attempts().any(|it| is_running(it))
+        })
+    }
+
     /// `true` if the task is on a node whose data the import doesn't copy for it.
     #[must_use]
     pub fn is_misplaced(&self, side: Side, task: &Json) -> bool {
@@ -196,6 +223,8 @@ impl ImportedObject {
     }
 }
 
+/// A node may reject a task once or twice because a share or a plugin isn't ready yet.
+const REJECTIONS_MAX: usize = 3;
 const STOP_GRACE_DEFAULT: Duration = Duration::from_secs(10);
 const MONITOR_MIN: Duration = Duration::from_secs(5);
 const MONITOR_MAX: Duration = Duration::from_secs(60);

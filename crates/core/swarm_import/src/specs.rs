@@ -45,6 +45,9 @@ pub fn translate(
         }
     }
 
+    if let Some(image) = &service.renamed_image {
+        spec["TaskTemplate"]["ContainerSpec"]["Image"] = json!(image);
+    }
     if !items(&service.ports).is_empty() {
         spec["EndpointSpec"]["Ports"] = service.ports.clone();
     }
@@ -140,8 +143,14 @@ pub fn start_in_shoal(service: &ImportedService, current: &Json, count: usize, m
 /// Starts a service in Swarm on the first `count` nodes that have its data. `nodes` are the IDs of
 /// all of Swarm's nodes, because its constraints have no "or".
 #[must_use]
-pub fn start_in_swarm(service: &ImportedService, nodes: &[&str], count: usize, mark: &str) -> Json {
-    let mut spec = service.spec.clone();
+pub fn start_in_swarm(
+    service: &ImportedService,
+    current: &Json,
+    nodes: &[&str],
+    count: usize,
+    mark: &str,
+) -> Json {
+    let mut spec = restore_in_swarm(service, current);
     spec["Labels"][IMPORT] = json!(mark);
 
     let allowed = &service.data_nodes[..count];
@@ -151,6 +160,29 @@ pub fn start_in_swarm(service: &ImportedService, nodes: &[&str], count: usize, m
         }
     }
     limit_slots(service, &mut spec, count);
+    spec
+}
+
+/// Restores the parts of Swarm's spec that an import changes. A user may have repaired the rest.
+#[must_use]
+pub fn restore_in_swarm(service: &ImportedService, current: &Json) -> Json {
+    let mut spec = current.clone();
+    remove(&mut spec["Labels"], IMPORT);
+    spec["Mode"] = service.spec["Mode"].clone();
+    spec["EndpointSpec"] = service.spec["EndpointSpec"].clone();
+    spec["TaskTemplate"]["Placement"] = service.spec["TaskTemplate"]["Placement"].clone();
+    spec
+}
+
+/// Keeps a completed service from running again in Shoal until an update asks for that.
+#[must_use]
+pub fn await_next_run(current: &Json) -> Json {
+    let mut spec = current.clone();
+    // With no replicas, scaling it back is a change that starts it.
+    let replicas = spec.pointer_mut("/Mode/Replicated/Replicas");
+    let replicas = replicas.map(|count| std::mem::replace(count, json!(0)));
+    spec["Labels"][SAVED_REPLICAS] = json!(replicas.unwrap_or(json!(0)).to_string());
+    spec["Labels"][STOPPED] = json!("true");
     spec
 }
 
@@ -219,6 +251,8 @@ const CONSTRAINTS: &str = "/TaskTemplate/Placement/Constraints";
 const NO_NODE: &str = "node.id==moved-to-shoal";
 /// The label that holds the ports of a service that is parked in Shoal.
 pub(crate) const SAVED_PORTS: &str = "shoal.import-ports";
+/// The label that holds the replica count of a completed service until its next run.
+pub(crate) const SAVED_REPLICAS: &str = "shoal.import-replicas";
 /// The label that says that [`FOLLOW`] comes from an import, and not from a stack file.
 pub(crate) const ADDED_FOLLOW: &str = "shoal.keep-follow-volume";
 pub(crate) const PIN_SUFFIX: &str = "node.id==pinned-by-import";

@@ -1,10 +1,12 @@
 //! Tests of the plan, the rewritten specs and the order of the steps.
 
+mod readiness;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 use types::volume_policy::FOLLOW;
-use types::{Fault, ServiceSpec, labels};
+use types::{Fault, ServiceMode, ServiceSpec, labels};
 
 use super::*;
 
@@ -189,7 +191,7 @@ fn each_replica_returns_to_the_node_with_its_own_volume() {
     let record = plan(&input).record;
     let cache = &record.services[0];
 
-    let first = specs::start_in_swarm(cache, &["swarm-a", "swarm-b"], 1, "1");
+    let first = specs::start_in_swarm(cache, &cache.spec, &["swarm-a", "swarm-b"], 1, "1");
     assert_eq!(specs::constraints(&first), [json!("node.id!=swarm-a")]);
     assert_eq!(first["Mode"]["Replicated"]["Replicas"], 1);
 
@@ -296,7 +298,7 @@ fn replicas_on_separate_nodes_never_come_to_share_a_volume() {
 
     let moved = specs::start_in_shoal(cache, &cache.spec, 2, "1");
     assert_eq!(limit(&moved), Some(1));
-    assert_eq!(limit(&specs::start_in_swarm(cache, &[], 2, "1")), Some(1));
+    assert_eq!(limit(&specs::start_in_swarm(cache, &cache.spec, &[], 2, "1")), Some(1));
     assert_eq!(limit(&specs::release(cache, &moved)), None);
 }
 

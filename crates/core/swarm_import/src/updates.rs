@@ -2,12 +2,12 @@
 //!
 //! A deploy replaces the whole spec, and the stack file has none of the import's settings.
 
-use types::labels::IMPORT;
+use types::labels::{IMPORT, STOPPED};
 use types::volume_policy::FOLLOW;
-use types::{ErrorCode, Fault, ServiceSpec};
+use types::{ErrorCode, Fault, ServiceMode, ServiceSpec};
 
 use crate::Phase;
-use crate::specs::{ADDED_FOLLOW, PIN_SUFFIX, SAVED_PORTS};
+use crate::specs::{ADDED_FOLLOW, PIN_SUFFIX, SAVED_PORTS, SAVED_REPLICAS};
 
 /// Copies the import's settings from `old` to `new`, or rejects an update that would start the
 /// service in the middle of a move. `phase` is that of the service's import, if it has one.
@@ -24,11 +24,12 @@ pub fn keep_import_settings(
         }
     }
 
+    let starts_next_run = start_next_run(old, new);
     let is_open = phase.is_some_and(|phase| phase != Phase::Finishing);
     let Some(mark) = old.labels.get(IMPORT).filter(|_| is_open) else { return Ok(()) };
     let is_replaced = !new.labels.contains_key(IMPORT);
     let is_started_by_user = new.labels.contains_key(SAVED_PORTS) && !new.is_stopped();
-    if is_moving(old, phase) && (is_replaced || is_started_by_user) {
+    if is_moving(old, phase) && (is_replaced || is_started_by_user || starts_next_run) {
         return Err(being_moved(&old.name));
     }
 
@@ -43,6 +44,24 @@ pub fn keep_import_settings(
         }
     }
     Ok(())
+}
+
+/// Starts a service that had completed in Swarm, if the update would have run it again there.
+/// Outside schedulers such as swarm-cronjob do that with a forced update.
+fn start_next_run(old: &ServiceSpec, new: &mut ServiceSpec) -> bool {
+    let is_requested =
+        !new.is_stopped() || new.task.force_update != old.task.force_update || new.mode != old.mode;
+    let is_waiting = old.labels.contains_key(SAVED_REPLICAS);
+    if !is_waiting || !is_requested {
+        return false;
+    }
+    let Some(saved) = new.labels.remove(SAVED_REPLICAS) else { return false };
+
+    new.labels.remove(STOPPED);
+    if let ServiceMode::Replicated(count @ 0) = &mut new.mode {
+        *count = saved.parse().unwrap_or(1);
+    }
+    true
 }
 
 /// Rejects a rollback in the middle of a move, because it could start the service.

@@ -11,7 +11,7 @@ use swarm_import::DOCKER_SOCKET;
 use swarm_import::json::{items, text};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-use types::Fault;
+use types::{Fault, Labels};
 
 use crate::failed;
 
@@ -52,13 +52,18 @@ pub(crate) fn has_options(volume: &Json) -> bool {
     volume["Options"]["device"].is_string()
 }
 
-/// `true` if the container mounts the volume, by name or through its directory.
+/// `true` if the container mounts the volume, by name or through its directory. It resolves no
+/// path, so a share that hangs can't prolong a service's downtime.
 pub(crate) fn uses(container: &Json, volume: &Json) -> bool {
     let directory = text(&volume["Mountpoint"]);
     items(&container["Mounts"]).iter().any(|mount| {
         mount["Name"] == volume["Name"]
             || !directory.is_empty() && Path::new(text(&mount["Source"])).starts_with(directory)
     })
+}
+
+pub(crate) fn string_map(object: &Json) -> Labels {
+    serde_json::from_value(object.clone()).unwrap_or_default()
 }
 
 pub(crate) fn container_name(container: &Json) -> &str {

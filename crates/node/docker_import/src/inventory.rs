@@ -15,6 +15,7 @@ use swarm_import::json::{id_of, items, name_of, text};
 use swarm_import::{DockerContainer, DockerVolume, NodeInventory};
 use types::{Fault, SensitiveBytes};
 
+use crate::directories::VolumeDirectories;
 use crate::{blocking, dockerd, failed};
 
 pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventory, Fault> {
@@ -26,6 +27,7 @@ pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventor
     blocking(move || {
         let root = text(&info["DockerRootDir"]);
         let volumes = items(&volumes["Volumes"]);
+        let directories = VolumeDirectories::resolve(volumes);
         let own = runtime.volumes().list().map_err(|error| failed(error.to_string()))?;
         let socket = runtime.options().run_dir.join(runtime::API_SOCKET);
 
@@ -35,9 +37,10 @@ pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventor
             shoal_socket: socket.display().to_string(),
             docker_free_bytes: free_bytes(&Path::new(root).join("volumes"))?,
             shoal_free_bytes: free_bytes(runtime.volumes().dir())?,
-            volumes: volumes.iter().filter_map(describe_volume).collect(),
+            remaps_users: items(&info["SecurityOptions"]).iter().any(|it| it == "name=userns"),
+            volumes: volumes.iter().filter_map(|it| describe_volume(it, &directories)).collect(),
             shoal_volumes: own.into_iter().map(|volume| volume.name).collect(),
-            containers: items(&containers).iter().map(|it| describe(it, volumes)).collect(),
+            containers: items(&containers).iter().map(|it| describe(it, &directories)).collect(),
             secrets: secret_files(&info, &containers).into_keys().collect(),
             images: items(&images).iter().flat_map(image_names).collect(),
         })
@@ -48,7 +51,7 @@ pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventor
 /// Unlike the inventory, this measures no volumes, so it is fast enough for polling.
 pub async fn observe_containers() -> Result<Vec<DockerContainer>, Fault> {
     let containers = dockerd::get("/containers/json").await?;
-    Ok(items(&containers).iter().map(|it| describe(it, &[])).collect())
+    Ok(items(&containers).iter().map(|it| describe(it, &VolumeDirectories::default())).collect())
 }
 
 /// Returns the IDs of Shoal's tasks that have an anonymous volume, even an empty one.
@@ -100,32 +103,41 @@ fn secret_files(info: &Json, containers: &Json) -> BTreeMap<String, PathBuf> {
 
 /// Returns each name of an image, with the image's ID.
 fn image_names(image: &Json) -> Vec<(String, String)> {
-    let names = items(&image["RepoTags"]).iter().chain([&image["Id"]]);
-    names.map(|name| (text(name).to_owned(), id_of(image).to_owned())).collect()
+    let names = items(&image["RepoTags"]).iter().chain(items(&image["RepoDigests"]));
+    // With the containerd image store, `RepoTags` also has names such as `NAME:TAG@sha256:…`.
+    let names = names.chain([&image["Id"]]).map(text);
+    let names = names.map(|name| name.find('@').map_or(name, |at| &name[at..]));
+    names.map(|name| (name.to_owned(), id_of(image).to_owned())).collect()
 }
 
 /// Leaves out a volume whose directory is missing.
-fn describe_volume(volume: &Json) -> Option<(String, DockerVolume)> {
+fn describe_volume(
+    volume: &Json,
+    directories: &VolumeDirectories,
+) -> Option<(String, DockerVolume)> {
+    let name = name_of(volume);
+    let directory = directories.get(name);
     let mut described = DockerVolume {
         is_from_plugin: volume["Driver"] != "local",
         has_options: dockerd::has_options(volume),
+        options: Some(dockerd::string_map(&volume["Options"])),
+        directory: directory.map(|it| it.display().to_string()).unwrap_or_default(),
         ..DockerVolume::default()
     };
     if dockerd::is_plain(volume) {
-        let directory = fs::canonicalize(text(&volume["Mountpoint"])).ok()?;
-        described.has_own_disk = safefs::mount::is_mounted(&directory);
-        described.bytes = safefs::size(&directory);
+        described.has_own_disk = safefs::mount::is_mounted(directory?);
+        described.bytes = safefs::size_without_holes(directory?);
     }
-    Some((name_of(volume).to_owned(), described))
+    Some((name.to_owned(), described))
 }
 
-fn describe(container: &Json, volumes: &[Json]) -> DockerContainer {
-    let used = volumes.iter().filter(|volume| dockerd::uses(container, volume));
+fn describe(container: &Json, directories: &VolumeDirectories) -> DockerContainer {
     let networks = container["NetworkSettings"]["Networks"].as_object();
     DockerContainer {
         name: dockerd::container_name(container).to_owned(),
         service: text(&container["Labels"]["com.docker.swarm.service.name"]).to_owned(),
-        volumes: used.map(|volume| name_of(volume).to_owned()).collect(),
+        volumes: directories.used_by(container),
+        reached_volumes: directories.reached_by(container),
         networks: networks.into_iter().flat_map(|all| all.keys().cloned()).collect(),
     }
 }

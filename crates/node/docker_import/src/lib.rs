@@ -3,6 +3,7 @@
 //!
 //! All paths come from that daemon, never from a request.
 
+mod directories;
 mod dockerd;
 mod inventory;
 mod transfer;

@@ -12,8 +12,9 @@ use serde_json::Value as Json;
 use swarm_import::json::{items, text};
 use swarm_import::{Side, SyncRequest, VolumeRequest};
 use tokio::sync::Mutex;
-use types::{Fault, Labels};
+use types::Fault;
 
+use crate::dockerd::string_map;
 use crate::transfer::{PendingCopy, Transfer, TransferError};
 use crate::{blocking, dockerd, failed};
 
@@ -155,8 +156,4 @@ fn older_data_hint(import: &str) -> String {
         "to return to Docker's older data instead, remove the services and config {import} from \
          Shoal, and deploy them on Swarm again"
     )
-}
-
-fn string_map(object: &Json) -> Labels {
-    serde_json::from_value(object.clone()).unwrap_or_default()
 }

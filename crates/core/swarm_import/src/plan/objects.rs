@@ -1,10 +1,10 @@
-//! Plans a service's networks, secrets, configs and image.
+//! Plans a service's networks, secrets and configs.
 
 use serde_json::Value as Json;
 
-use super::{Planner, Replica};
+use super::Planner;
 use crate::json::{container_of, id_of, is_running, items, name_of, networks_of, text};
-use crate::{ImportedImage, ImportedObject, ImportedService, NodePair, ObjectKind};
+use crate::{ImportedObject, ImportedService, NodePair, ObjectKind};
 
 impl Planner<'_> {
     pub(super) fn add_networks(&mut self, service: &mut ImportedService) {
@@ -91,47 +91,6 @@ impl Planner<'_> {
         };
         let mut hosts = self.hosts.iter().filter(|it| it.inventory.secrets.contains(id_of(secret)));
         hosts.find(|host| has_task(&host.node)).map(|host| host.node.clone())
-    }
-
-    /// Each host gets the image before its task stops, so that no download adds to the downtime.
-    pub(super) fn add_image(&mut self, service: &ImportedService, replicas: &[Replica<'_>]) {
-        let name = text(&container_of(&service.spec)["Image"]);
-        let tags = [name.to_owned(), format!("{name}:latest")];
-        let hosts = self.hosts;
-        let mut needs_source = true;
-        for host in hosts {
-            let tag = tags.iter().find(|tag| host.inventory.images.contains_key(tag.as_str()));
-            let runs_it = replicas.iter().any(|(_, other)| other.node == host.node);
-            let is_source =
-                needs_source && tag.is_some() && (host.node.is_manager || replicas.is_empty());
-            if !runs_it && !is_source {
-                continue;
-            }
-
-            // Shoal shares a manager's image, which could start an old version on current data.
-            if let Some(tag) = tag.filter(|_| !replicas.is_empty()) {
-                let id = host.inventory.images.get(tag);
-                if replicas.iter().all(|(_, other)| other.inventory.images.get(tag) != id) {
-                    self.block(format!(
-                        "image {tag} on {} is not the one that {} runs: remove it from Docker",
-                        host.node.hostname, service.name
-                    ));
-                }
-            }
-
-            needs_source = false;
-            if tag.is_some() && !host.node.is_manager {
-                self.note(format!("image {name} is loaded on worker {}", host.node.hostname));
-            }
-            let image = ImportedImage {
-                name: tag.unwrap_or(&tags[0]).clone(),
-                node: host.node.clone(),
-                is_local: tag.is_some(),
-            };
-            if !self.plan.record.images.contains(&image) {
-                self.plan.record.images.push(image);
-            }
-        }
     }
 
     fn add_object(&mut self, object: ImportedObject) {

@@ -6,7 +6,7 @@
 use serde_json::Value as Json;
 
 use super::{Host, Planner, Replica};
-use crate::json::{container_of, id_of, items, named_source, text};
+use crate::json::{container_of, id_of, is_docker_id, items, named_source, text};
 use crate::{ImportedService, ImportedVolume, ObjectKind, specs};
 
 impl<'a> Planner<'a> {
@@ -132,6 +132,7 @@ impl<'a> Planner<'a> {
         let Some(found) = host.inventory.volumes.get(&name) else {
             return self.block(format!("Docker has no volume {name} on {node}: check its disks"));
         };
+        self.check_mount_options(mount, &name, found, host);
         if found.is_from_plugin {
             let names_plugin = mount["VolumeOptions"]["DriverConfig"]["Name"].is_string();
             if !names_plugin && !host.inventory.shoal_volumes.contains(&name) {
@@ -167,26 +168,6 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A bind mount would stay on Docker's directory, while the other services use the copy.
-    pub(super) fn check_binds_into_volumes(&mut self) {
-        let record = self.plan.record.clone();
-        let hosts = self.hosts;
-        for volume in record.volumes.iter().filter(|volume| volume.is_copied) {
-            let Some(host) = hosts.iter().find(|host| host.node == volume.node) else { continue };
-            let directory = format!("{}/volumes/{}/", host.inventory.docker_root, volume.name);
-            let is_inside = |it: &Json| format!("{}/", text(&it["Source"])).starts_with(&directory);
-
-            for service in &record.services {
-                if items(&container_of(&service.spec)["Mounts"]).iter().any(is_inside) {
-                    self.block(format!(
-                        "{} mounts the directory of volume {}: mount the volume by name",
-                        service.name, volume.name
-                    ));
-                }
-            }
-        }
-    }
-
     /// Finds the containers that stay behind with the group's volumes or networks, and the
     /// anonymous volumes that Swarm deletes along with a task.
     pub(super) fn check_other_containers(&mut self) {
@@ -202,15 +183,18 @@ impl<'a> Planner<'a> {
                 let planned =
                     record.volumes.iter().find(|it| it.name == *name && it.node == host.node);
                 // An empty volume counts too, because a program may save its data when it stops.
-                let is_lost = is_member && planned.is_none() && is_anonymous(name);
+                let is_lost = is_member && planned.is_none() && is_docker_id(name);
                 if is_lost && !self.input.drops_anonymous_volumes {
                     self.block(format!(
                         "{user} has an anonymous volume, which Swarm deletes: save its files, \
                          and add --drop-anonymous-volumes"
                     ));
                 }
-                if !is_member && planned.is_some_and(|volume| volume.is_copied) {
+                let is_copied = planned.is_some_and(|volume| volume.is_copied);
+                if is_copied && !is_member {
                     self.block(format!("{user} also uses volume {name}: stop it"));
+                } else if is_copied && container.reached_volumes.contains(name) {
+                    self.block_on_directory(&container.service, name);
                 }
             }
 
@@ -244,10 +228,6 @@ fn pin(service: &mut ImportedService, host: &Host<'_>) {
     if !service.data_nodes.contains(&host.node) {
         service.data_nodes.push(host.node.clone());
     }
-}
-
-fn is_anonymous(volume: &str) -> bool {
-    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns the slot for which `source` expands to `volume`.

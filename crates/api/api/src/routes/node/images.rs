@@ -325,7 +325,7 @@ pub(super) async fn complete_variants(
 }
 
 pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let image = find(&node, &request.parameter).await?;
+    find(&node, &request.parameter).await?;
     let repository = request.query.get("repo");
     let tag = request.query.get("tag");
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
@@ -333,12 +333,17 @@ pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         let message = "refusing to create an ambiguous tag using digest algorithm as name";
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
-    let whole_name = parse_name(&name)?.to_string();
-    complete_variants(&node, &request.parameter, &[]).await?;
-    node.runtime.images().tag_image(&request.parameter, &name).await.or_fault(FaultStyle::Node)?;
-    emit_with_labels(&node, "tag", &image, &whole_name);
+    add_name(&node, &request.parameter, &name).await
+}
+
+pub(crate) async fn add_name(node: &Arc<Node>, reference: &str, name: &str) -> ApiResult {
+    let image = find(node, reference).await?;
+    let whole_name = parse_name(name)?.to_string();
+    complete_variants(node, reference, &[]).await?;
+    node.runtime.images().tag_image(reference, name).await.or_fault(FaultStyle::Node)?;
+    emit_with_labels(node, "tag", &image, &whole_name);
     let warning =
-        image_sharing::announce(&node, &[whole_name], node.image_sharing.origin_of_image(&image))
+        image_sharing::announce(node, &[whole_name], node.image_sharing.origin_of_image(&image))
             .await;
     let mut response = docker_api::empty();
     *response.status_mut() = http::StatusCode::CREATED;

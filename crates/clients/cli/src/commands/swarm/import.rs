@@ -57,6 +57,15 @@ pub(crate) struct Import {
     force: bool,
 }
 
+impl Import {
+    async fn login(&self, reference: &str) -> Result<Option<http::HeaderValue>, CliError> {
+        match self.with_registry_auth {
+            true => crate::commands::image::login(reference).await,
+            false => Ok(None),
+        }
+    }
+}
+
 /// The secrets that the user supplies, by name.
 type SuppliedSecrets = BTreeMap<String, SensitiveBytes>;
 

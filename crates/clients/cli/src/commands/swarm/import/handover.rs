@@ -3,6 +3,7 @@
 //! Invariant: a service with data starts only while it is parked in the other cluster, and has no
 //! live task there.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -60,19 +61,23 @@ impl Migration<'_> {
             self.park_all(side.other()).await?;
         }
 
+        let mut earlier = BTreeSet::new();
         for service in record.moving_services() {
+            earlier.append(&mut self.ended_tasks(side, service).await?);
             if service.has_data || service.uses_host {
                 self.wait_until_stopped(side.other(), service).await?;
             }
             self.start_service(side, service).await?;
         }
         report("Waiting until the services are healthy");
-        self.wait_until_healthy(side).await?;
+        self.wait_until_healthy(side, &earlier).await?;
 
         // Swarm keeps a task whose node still meets the constraints, so this restarts nothing.
         if side == Side::Swarm {
             for service in record.moving_services() {
-                let restore = |spec: &Json| specs::is_marked(spec).then(|| service.spec.clone());
+                let restore = |spec: &Json| {
+                    specs::is_marked(spec).then(|| specs::restore_in_swarm(service, spec))
+                };
                 self.rewrite(side, &service.name, &restore).await?;
             }
         }
@@ -95,8 +100,9 @@ impl Migration<'_> {
 
             let current = self.clusters.require(Side::Shoal, "service", &service.name).await?;
             if specs::has_saved_ports(&current["Spec"]) {
+                let earlier = self.ended_tasks(Side::Shoal, service).await?;
                 self.start_service(Side::Shoal, service).await?;
-                self.wait_until_healthy(Side::Shoal).await?;
+                self.wait_until_healthy(Side::Shoal, &earlier).await?;
             }
             self.wait_for_ports(&service.name).await?;
         }
@@ -225,7 +231,7 @@ impl Migration<'_> {
                 specs::start_in_shoal(service, spec, count, &mark)
             }
             Side::Swarm if specs::is_marked(spec) => {
-                specs::start_in_swarm(service, &nodes, count, &mark)
+                specs::start_in_swarm(service, spec, &nodes, count, &mark)
             }
             // It was never stopped. The write only makes an earlier command's write fail.
             _ => spec.clone(),
@@ -306,8 +312,22 @@ impl Migration<'_> {
         }
     }
 
-    /// Waits until the same tasks have been running for long enough to count as healthy.
-    async fn wait_until_healthy(&self, side: Side) -> Result<(), CliError> {
+    async fn ended_tasks(
+        &self,
+        side: Side,
+        service: &ImportedService,
+    ) -> Result<BTreeSet<String>, CliError> {
+        let tasks = self.clusters.tasks(side, &service.name).await?;
+        Ok(tasks.iter().filter(|it| !is_live(it)).map(|it| id_of(it).to_owned()).collect())
+    }
+
+    /// Waits until the same tasks have been running for long enough to count as healthy. `earlier`
+    /// has the tasks that ended before this start, whose failures don't count.
+    async fn wait_until_healthy(
+        &self,
+        side: Side,
+        earlier: &BTreeSet<String>,
+    ) -> Result<(), CliError> {
         let periods = self.journal.record.services.iter().map(ImportedService::monitor_period);
         let stable_run = match side {
             Side::Shoal => periods.max().unwrap_or_default(),
@@ -326,7 +346,12 @@ impl Migration<'_> {
                 if specs::is_marked(&current["Spec"]) {
                     check_placement(side, service, &tasks)?;
                 }
-                problem = problem.or_else(|| shortfall(side, service, &current, &tasks));
+                let missing = shortfall(side, service, &current, &tasks);
+                // A move back has nowhere better to go, so it always gets its whole time.
+                if missing.is_some() && side == Side::Shoal {
+                    check_can_recover(service, &tasks, earlier)?;
+                }
+                problem = problem.or(missing);
                 let counted = tasks.iter().filter(|it| service.running > 0 && is_running(it));
                 running.extend(counted.map(|task| id_of(task).to_owned()));
             }
@@ -375,6 +400,17 @@ pub(super) fn shortfall(
     })
 }
 
+fn check_can_recover(
+    service: &ImportedService,
+    tasks: &[Json],
+    earlier: &BTreeSet<String>,
+) -> Result<(), CliError> {
+    let new: Vec<&Json> = tasks.iter().filter(|task| !earlier.contains(id_of(task))).collect();
+    let Some(task) = service.find_final_failure(&new) else { return Ok(()) };
+    let message = format!("{} cannot run in Shoal: {}", service.name, text(&task["Status"]["Err"]));
+    Err(CliError::failed(printable(&message)))
+}
+
 fn check_placement(side: Side, service: &ImportedService, tasks: &[Json]) -> Result<(), CliError> {
     if !tasks.iter().any(|task| service.is_misplaced(side, task)) {
         return Ok(());
@@ -389,7 +425,7 @@ fn check_placement(side: Side, service: &ImportedService, tasks: &[Json]) -> Res
 
 const PASSES_MAX: usize = 10;
 const SHORT_PASS: Duration = Duration::from_secs(1);
-/// Swarm has run the same specs before, so a short check is enough.
+/// Swarm has run these services before, so a short check is enough.
 const STABLE_RUN_IN_SWARM: Duration = Duration::from_secs(2);
 /// Polling slowly leaves the CPU to the services that are starting, and adds no downtime.
 const HEALTH_POLL_DELAY: Duration = Duration::from_millis(200);

@@ -1,8 +1,10 @@
 //! Reads both clusters, and prints the plan.
 
-use futures::StreamExt;
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value as Json, json};
-use swarm_import::json::{id_of, is_live, name_of, networks_of, text};
+use swarm_import::json::{id_of, image_of, is_live, name_of, networks_of, text};
 use swarm_import::{
     ClusterObjects, GroupPlan, ImportRecord, NodeInventory, NodePair, NodeRequest, Phase,
     PlanInput, Side, decide_plan, pair_nodes,
@@ -13,6 +15,7 @@ use types::{Fault, ServiceSpec};
 use super::clusters::Clusters;
 use super::journal::Journal;
 use super::{Import, SuppliedSecrets};
+use crate::commands::pin_image::{LookupError, look_up};
 use crate::commands::{print, print_line};
 use crate::error::CliError;
 use crate::output::{align, human, printable};
@@ -93,12 +96,33 @@ async fn observe(
     let inventories =
         nodes.map(|node| observe_node(clusters, node)).buffer_unordered(NODES_AT_ONCE);
     Ok(PlanInput {
+        deleted_images: find_deleted_images(clusters, args, &swarm).await?,
         swarm,
         shoal,
         inventories: inventories.collect().await,
         supplied_secrets: secrets.keys().cloned().collect(),
         drops_anonymous_volumes: args.drop_anonymous_volumes,
     })
+}
+
+/// Asks the registries about the images with a digest. Any other failure is left to the pull.
+async fn find_deleted_images(
+    clusters: &Clusters,
+    args: &Import,
+    swarm: &ClusterObjects,
+) -> Result<BTreeSet<String>, CliError> {
+    let images = swarm.services.iter().map(|service| image_of(&service["Spec"]));
+    let pinned: BTreeSet<String> =
+        images.filter(|image| image.contains('@')).map(str::to_owned).collect();
+    let checks = futures::stream::iter(pinned).map(|image: String| async move {
+        let login = args.login(&image).await.unwrap_or_default();
+        let found = look_up(&mut clusters.open(Side::Shoal).await?, &image, login.as_ref()).await;
+        Ok::<_, CliError>((found == Err(LookupError::TagMissing)).then_some(image))
+    });
+
+    let deleted: Vec<Option<String>> =
+        checks.buffer_unordered(IMAGES_AT_ONCE).try_collect().await?;
+    Ok(deleted.into_iter().flatten().collect())
 }
 
 async fn observe_cluster(clusters: &Clusters, side: Side) -> Result<ClusterObjects, CliError> {
@@ -197,3 +221,4 @@ fn print_table(rows: &[Row]) -> Result<(), CliError> {
 }
 
 const NODES_AT_ONCE: usize = 16;
+const IMAGES_AT_ONCE: usize = 16;

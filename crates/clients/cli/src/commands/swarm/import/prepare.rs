@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use docker_api::object::Created;
-use http::HeaderValue;
 use serde_json::{Value as Json, json};
-use swarm_import::json::{id_of, text};
+use swarm_import::json::{id_of, image_of};
 use swarm_import::{ImportedObject, ImportedService, NodeRequest, ObjectKind, Side, specs};
 use types::{ErrorCode, labels};
 
 use super::migration::{Migration, report};
-use crate::commands::{image, print_warnings};
+use crate::commands::print_warnings;
 use crate::error::CliError;
 
 impl Migration<'_> {
@@ -33,10 +32,14 @@ impl Migration<'_> {
         report("Fetching the images");
         for image in &record.images {
             let name = image.name.clone();
-            if image.is_local {
+            if let Some(id) = image.docker_id.clone() {
+                self.clusters
+                    .ask(&image.node, &NodeRequest::LoadImageAs { id, name }, None)
+                    .await?;
+            } else if image.is_local {
                 self.clusters.ask(&image.node, &NodeRequest::LoadImage(name), None).await?;
             } else {
-                let login = self.login(&name).await?;
+                let login = self.args.login(&name).await?;
                 let request = NodeRequest::PullImage(name);
                 let pulled = self.clusters.ask(&image.node, &request, login.as_ref()).await;
                 let hint = "for a private image, run `shoal login` and add --with-registry-auth";
@@ -154,24 +157,17 @@ impl Migration<'_> {
         // Even a stopped service is pinned, or it could follow another node's volume of that name.
         spec = specs::start_in_shoal(service, &spec, service.data_nodes.len(), &mark);
         if service.is_finished {
-            spec["Labels"][labels::STOPPED] = json!("true");
+            spec = specs::await_next_run(&spec);
         } else {
             spec = specs::park(Side::Shoal, &spec, &mark);
         }
 
-        let login = self.login(text(&spec["TaskTemplate"]["ContainerSpec"]["Image"])).await?;
+        let login = self.args.login(image_of(&spec)).await?;
         self.journal.check(self.clusters).await?;
         let mut shoal = self.clusters.open(Side::Shoal).await?;
         let created: Created =
             shoal.post_with_login("/services/create", &spec, login.as_ref()).await?;
         print_warnings(&created);
         Ok(())
-    }
-
-    async fn login(&self, reference: &str) -> Result<Option<HeaderValue>, CliError> {
-        match self.args.with_registry_auth {
-            true => image::login(reference).await,
-            false => Ok(None),
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that a move back loses nothing that was added in Shoal, before anything is changed.
 
 use swarm_import::json::{hostname_of, id_of, is_live, is_ready, items, text};
-use swarm_import::{NodePair, NodeRequest, Side, find_left_behind};
+use swarm_import::{NodePair, NodeRequest, Side, find_changed_mounts, find_left_behind};
 
 use super::migration::{Migration, report};
 use crate::error::CliError;
@@ -12,7 +12,9 @@ impl Migration<'_> {
         let record = &self.journal.record;
         let services = self.clusters.list(Side::Shoal, "/services").await?;
         let networks = self.clusters.list(Side::Shoal, "/networks").await?;
-        if let Some(reason) = find_left_behind(record, &services, &networks) {
+        let in_swarm = self.clusters.list(Side::Swarm, "/services").await?;
+        let left = find_left_behind(record, &services, &networks);
+        if let Some(reason) = left.or_else(|| find_changed_mounts(record, &in_swarm)) {
             return Err(CliError::failed(printable(&reason)));
         }
 
@@ -28,7 +30,7 @@ impl Migration<'_> {
             self.check_anonymous_volumes().await?;
         }
 
-        report("Swarm gets its original service definitions, without any changes made in Shoal.");
+        report("Swarm uses its own service definitions, without any changes made in Shoal.");
         Ok(())
     }
 

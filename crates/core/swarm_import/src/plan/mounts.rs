@@ -1,0 +1,108 @@
+//! Finds the mounts that work in Swarm, but would fail or lead to other files in Shoal.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::Value as Json;
+use types::Labels;
+
+use super::{Host, Planner};
+use crate::json::{container_of, items, name_of, named_source, text, volumes_of};
+use crate::{DockerVolume, ImportedService};
+
+impl Planner<'_> {
+    /// Docker ignores a mount's driver and options if the volume exists, and Shoal rejects them.
+    pub(super) fn check_mount_options(
+        &mut self,
+        mount: &Json,
+        name: &str,
+        found: &DockerVolume,
+        host: &Host<'_>,
+    ) {
+        let driver = &mount["VolumeOptions"]["DriverConfig"];
+        let wanted: Labels = serde_json::from_value(driver["Options"].clone()).unwrap_or_default();
+        let names_plugin = !["", "local"].contains(&text(&driver["Name"]));
+
+        let is_rejected = if names_plugin || found.is_from_plugin {
+            names_plugin != found.is_from_plugin && (names_plugin || !wanted.is_empty())
+        } else if found.has_options {
+            !wanted.is_empty() && found.options.as_ref().is_some_and(|own| *own != wanted)
+        } else {
+            // A copy has no options, even if Docker's volume has a size.
+            !wanted.is_empty()
+        };
+        if is_rejected {
+            self.block(format!(
+                "volume {name} on {} can't be mounted with the service's driver options: remove \
+                 them from the mount in Swarm",
+                host.node.hostname
+            ));
+        }
+    }
+
+    /// The nodes resolve the mounts of running containers. This also covers services without one.
+    pub(super) fn check_mounts_into_volumes(&mut self) {
+        let input = self.input;
+        let record = self.plan.record.clone();
+        let all = || input.swarm.services.iter().chain(&input.shoal.services);
+        let named: BTreeSet<&str> =
+            input.swarm.services.iter().flat_map(|it| volumes_of(&it["Spec"])).collect();
+
+        for host in self.hosts {
+            for (name, volume) in &host.inventory.volumes {
+                let mut planned = record.volumes.iter().filter(|it| it.node == host.node);
+                let is_own = planned.any(|it| it.is_copied && it.name == *name);
+                let is_plain = !volume.has_options && !volume.is_from_plugin;
+                if !(is_own || is_plain && named.contains(name.as_str())) {
+                    continue;
+                }
+
+                // A reader in another group must not move first, or no plan would see it again.
+                for service in all().filter(|it| is_own || record.contains(name_of(it))) {
+                    let mounts = items(&container_of(&service["Spec"])["Mounts"]);
+                    if mounts.iter().any(|mount| leads_into(mount, name, volume, host)) {
+                        self.block_on_directory(name_of(service), name);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The mount would stay on Docker's directory, while the other services use the copy.
+    pub(super) fn block_on_directory(&mut self, service: &str, volume: &str) {
+        self.block(format!(
+            "{service} mounts the directory of volume {volume}: mount the volume by name"
+        ));
+    }
+
+    pub(super) fn check_owners(&mut self, service: &ImportedService) {
+        let hosts = self.hosts;
+        for host in hosts.iter().filter(|it| it.inventory.remaps_users) {
+            if service.data_nodes.contains(&host.node) {
+                self.block(format!(
+                    "Docker on {} uses userns-remap, so the files of {} have owners that it can't \
+                     use in Shoal: move this service by hand, and shift the owners back",
+                    host.node.hostname, service.name
+                ));
+            }
+        }
+    }
+}
+
+/// `true` if a mount reaches the volume's files without naming it.
+fn leads_into(mount: &Json, name: &str, volume: &DockerVolume, host: &Host<'_>) -> bool {
+    let source = Path::new(directory_of(mount, host));
+    let listed = format!("{}/volumes/{name}", host.inventory.docker_root);
+    let is_inside = source.starts_with(listed)
+        || !volume.directory.is_empty() && source.starts_with(&volume.directory);
+    is_inside && named_source(mount) != Some(name)
+}
+
+/// Returns the host's directory that a mount leads to, or an empty string.
+fn directory_of<'a>(mount: &'a Json, host: &Host<'a>) -> &'a str {
+    let Some(name) = named_source(mount) else { return text(&mount["Source"]) };
+    match host.inventory.volumes.get(name) {
+        Some(existing) => &existing.directory,
+        None => text(&mount["VolumeOptions"]["DriverConfig"]["Options"]["device"]),
+    }
+}

@@ -1,0 +1,217 @@
+//! Tests that a service is only `ready` if it will run on its own data.
+
+use super::*;
+
+fn assert_blocked(input: &PlanInput, expected: &str) {
+    let blockers = decide_plan(input, |_| Ok(())).into_iter().flat_map(|plan| plan.blockers);
+    let blockers: Vec<_> = blockers.collect();
+    assert!(blockers.iter().any(|it| it.contains(expected)), "{expected}: {blockers:?}");
+}
+
+fn assert_ready(input: &PlanInput) {
+    assert_eq!(plan(input).blockers, [].into());
+}
+
+/// Changes the template of the first service, which is `db`, and of its task.
+fn with_template(change: impl Fn(&mut Json)) -> PlanInput {
+    let mut input = shop();
+    change(&mut input.swarm.services[0]["Spec"]["TaskTemplate"]);
+    change(&mut input.swarm.tasks[0]["Spec"]);
+    input
+}
+
+#[test]
+fn an_update_that_left_the_old_tasks_running_blocks_the_group() {
+    for state in ["paused", "rollback_paused"] {
+        let mut input = shop();
+        input.swarm.services[0]["UpdateStatus"]["State"] = json!(state);
+        assert_ready(&input);
+        input.swarm.tasks[0]["Status"]["State"] = json!("failed");
+        assert_blocked(&input, "docker service rollback db");
+    }
+
+    // This is the result of `--update-failure-action continue`.
+    let mut input = shop();
+    input.swarm.services[0]["UpdateStatus"]["State"] = json!("completed");
+    assert_ready(&input);
+    input.swarm.services[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Args"] = json!(["new"]);
+    assert_blocked(&input, "docker service rollback db");
+}
+
+#[test]
+fn a_mount_that_leads_into_a_copied_volume_blocks_the_group() {
+    let inside = "/disk/data/public";
+    let options = json!({ "DriverConfig": { "Options": { "device": inside } } });
+    for mount in [
+        json!({ "Type": "bind", "Source": inside }),
+        json!({ "Type": "volume", "Source": "d-1" }),
+        json!({ "Type": "volume", "Source": "new", "VolumeOptions": options }),
+    ] {
+        let mut input = shop();
+        let volumes = &mut worker(&mut input).volumes;
+        volumes.get_mut("data").unwrap().directory = "/disk/data".into();
+        volumes.get_mut("d-1").unwrap().directory = inside.into();
+        assert_ready(&input);
+
+        add_service(&mut input, "report", &json!({ "Mounts": [mount] }), &[]);
+        input.swarm.services[2]["Spec"]["TaskTemplate"]["Networks"] = json!([]);
+        let expected = "report mounts the directory of volume data: mount the volume by name";
+        let plans = decide_plan(&input, |_| Ok(()));
+        assert_eq!(plans.iter().filter(|it| it.blockers.contains(expected)).count(), 2);
+    }
+
+    let mut input = shop();
+    add_container(&mut input, "web", "data");
+    worker(&mut input).containers[0].reached_volumes = ["data".to_owned()].into();
+    assert_blocked(&input, "web mounts the directory of volume data");
+}
+
+#[test]
+fn driver_options_must_be_those_that_the_volume_has_in_shoal() {
+    let with_driver = |driver: Json| {
+        with_template(|template| {
+            template["ContainerSpec"]["Mounts"][0]["VolumeOptions"]["DriverConfig"] =
+                driver.clone();
+        })
+    };
+    assert_ready(&with_driver(json!({ "Name": "local" })));
+    assert_blocked(&with_driver(json!({ "Name": "rexray" })), "driver options");
+
+    let mut input = with_driver(json!({ "Options": { "device": ":/new" } }));
+    assert_blocked(&input, "driver options");
+    for (device, is_same) in [(":/old", false), (":/new", true)] {
+        let volume = worker(&mut input).volumes.get_mut("data").unwrap();
+        volume.has_options = true;
+        volume.options = Some([("device".to_owned(), device.to_owned())].into());
+        assert_eq!(plan(&input).blockers.is_empty(), is_same);
+    }
+}
+
+#[test]
+fn shifted_owners_block_only_the_services_with_data() {
+    let mut input = shop();
+    input.inventories.get_mut("a").unwrap().as_mut().unwrap().remaps_users = true;
+    assert_ready(&input);
+    worker(&mut input).remaps_users = true;
+    assert_blocked(&input, "Docker on b uses userns-remap");
+}
+
+#[test]
+fn a_task_needs_its_reservations_on_the_node_with_its_data() {
+    let gpu = json!([{ "DiscreteResourceSpec": { "Kind": "gpu", "Value": 1 } }]);
+    let wanted = json!({ "MemoryBytes": 6, "GenericResources": gpu });
+    let mut input = with_template(|it| it["Resources"]["Reservations"] = wanted.clone());
+    input.shoal.nodes[0]["Description"]["Resources"] = wanted.clone();
+    input.shoal.nodes[1]["Description"]["Resources"]["MemoryBytes"] = json!(10);
+    assert_blocked(&input, "db reserves more gpu than b has left");
+
+    let gpu = json!([{ "NamedResourceSpec": { "Kind": "gpu", "Value": "UUID1" } }]);
+    input.shoal.nodes[1]["Description"]["Resources"]["GenericResources"] = gpu;
+    assert_ready(&input);
+
+    let spec = json!({ "Resources": { "Reservations": { "MemoryBytes": 5 } } });
+    input.shoal.tasks.push(json!({ "NodeID": "shoal-b", "Spec": spec }));
+    assert_blocked(&input, "db reserves more memory than b has left");
+
+    input.swarm.tasks[1]["Spec"]["Resources"]["Reservations"]["NanoCPUs"] = json!(1);
+    assert_blocked(&input, "no node in Shoal has the resources that web reserves");
+}
+
+#[test]
+fn an_image_that_cannot_be_pulled_is_loaded_under_a_new_name() {
+    let digest = format!("sha256:{}", "ab".repeat(32));
+    let pinned = format!("hub:5000/db:1@{digest}");
+    for (image, key, renamed) in [
+        (&pinned, format!("@{digest}"), "hub:5000/db:imported-abababababab"),
+        (&digest, digest.clone(), "localhost/unnamed:imported-abababababab"),
+    ] {
+        let mut input = with_template(|it| it["ContainerSpec"]["Image"] = json!(image));
+        input.deleted_images.insert(pinned.clone());
+        assert_blocked(&input, "neither a registry nor Docker has image");
+
+        worker(&mut input).images.insert(key, "id".into());
+        assert_ready(&input);
+        let record = plan(&input).record;
+        let loaded = &record.images[0];
+        assert_eq!((&*loaded.name, loaded.docker_id.as_deref()), (renamed, Some("id")));
+        let spec = specs::translate(&record, &record.services[0], &BTreeMap::new());
+        assert_eq!(json::image_of(&spec), renamed);
+    }
+}
+
+#[test]
+fn an_image_with_a_digest_is_pulled_even_if_docker_lists_that_name() {
+    let mut input = with_template(|it| it["ContainerSpec"]["Image"] = json!("db:1@sha256:ab"));
+    for key in ["db:1@sha256:ab", "@sha256:ab"] {
+        worker(&mut input).images.insert(key.into(), "id".into());
+    }
+    let image = plan(&input).record.images.remove(0);
+    assert_eq!((&*image.name, image.is_local), ("db:1@sha256:ab", false));
+}
+
+#[test]
+fn a_move_back_keeps_a_repair_that_was_made_in_swarm() {
+    let db = with_cache("d-1", &["b"]).services.remove(0);
+    let mut parked = specs::park(Side::Swarm, &db.spec, "1");
+    parked["TaskTemplate"]["ContainerSpec"]["Image"] = json!("repaired");
+    let started = specs::start_in_swarm(&db, &parked, &["swarm-a", "swarm-b"], 1, "2");
+    assert_eq!(specs::constraints(&started), [json!("node.id!=swarm-a")]);
+
+    let mut expected = typed(&db.spec);
+    expected.task.container.image = "repaired".into();
+    assert_eq!(json!(typed(&specs::restore_in_swarm(&db, &started))), json!(expected));
+}
+
+#[test]
+fn a_move_back_needs_the_original_mounts_in_swarm() {
+    let record = plan(&shop()).record;
+    assert_eq!(find_changed_mounts(&record, &shop().swarm.services), None);
+    let changed = with_template(|it| it["ContainerSpec"]["Mounts"][0]["Source"] = json!("new"));
+    let reason = find_changed_mounts(&record, &changed.swarm.services).unwrap();
+    assert!(reason.contains("the mounts of db have changed"), "{reason}");
+}
+
+#[test]
+fn a_completed_service_runs_again_after_the_updates_that_would_run_it_in_swarm() {
+    let original = &shop().swarm.services[1]["Spec"];
+    let waiting = typed(&specs::await_next_run(original));
+    let replicas_after = |change: fn(&mut ServiceSpec)| {
+        let mut new = waiting.clone();
+        change(&mut new);
+        keep_import_settings(&waiting, &mut new, None).unwrap();
+        (!new.is_stopped()).then_some(new.mode)
+    };
+
+    let replicated = |count| Some(ServiceMode::Replicated(count));
+    assert_eq!(replicas_after(|it| it.task.container.image = "new".into()), None);
+    assert_eq!(replicas_after(|it| it.task.force_update += 1), replicated(1));
+    assert_eq!(replicas_after(|it| it.mode = ServiceMode::Replicated(2)), replicated(2));
+    assert_eq!(replicas_after(|it| drop(it.labels.remove(labels::STOPPED))), replicated(1));
+
+    let mut moving = waiting;
+    moving.labels.insert(labels::IMPORT.into(), "1".into());
+    let mut forced = moving.clone();
+    forced.task.force_update += 1;
+    assert!(keep_import_settings(&moving, &mut forced, Some(Phase::Preparing)).is_err());
+}
+
+#[test]
+fn only_a_failure_that_waiting_cannot_fix_is_final() {
+    for (policy, states, is_final) in [
+        (json!({}), "failed failed failed failed ready", false),
+        (json!({}), "rejected rejected ready", false),
+        (json!({}), "rejected rejected rejected ready", true),
+        (json!({}), "rejected rejected rejected running", false),
+        (json!({ "Condition": "none" }), "failed", true),
+        (json!({ "MaxAttempts": 1 }), "failed", false),
+        (json!({ "MaxAttempts": 1 }), "failed failed", true),
+        (json!({ "MaxAttempts": 1, "Window": 1 }), "failed failed", false),
+    ] {
+        let spec = json!({ "TaskTemplate": { "RestartPolicy": policy } });
+        let service = ImportedService { spec, ..ImportedService::default() };
+        let task = |it| json!({ "Slot": 1, "DesiredState": "running", "Status": { "State": it } });
+        let tasks: Vec<_> = states.split(' ').map(task).collect();
+        let found = service.find_final_failure(&Vec::from_iter(&tasks));
+        assert_eq!(found.is_some(), is_final, "{policy} {states}");
+    }
+}
