@@ -142,7 +142,7 @@ fn a_backup_that_would_stay_on_the_volumes_disk_fails_or_warns() {
     wait_for_status(host, warning);
 
     let other_disk = tempfile::tempdir_in("/dev/shm").unwrap();
-    fs::remove_dir_all(&share).unwrap();
+    fs::rename(&share, lab.folder().join("first")).unwrap();
     std::os::unix::fs::symlink(other_disk.path(), &share).unwrap();
     assert_eq!(back_up(&["--new-repository"]), "");
     assert!(!host.volume_column("data", "Status").unwrap().concat().contains(warning));
