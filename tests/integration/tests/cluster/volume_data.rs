@@ -185,14 +185,19 @@ fn a_start_without_data_does_not_take_a_directory_that_is_in_use() {
     let other = format!("run -d --name other -v data:/data {MACHINE_MOUNT} {MACHINE_IMAGE}");
     ok(manager, &format!("{other} /bin/sleep 999"));
 
+    let record =
+        || fs::read_to_string(manager.data_dir().join("volumes/data/volume.json")).unwrap();
+    let original = record();
+
     worker.kill().unwrap();
     ok(manager, "node rm --force h2");
     ok(manager, "node update --availability active h1");
     std::thread::scope(|scope| {
         scope.spawn(|| manager.shoal(&["volume", "start", "data", "--accept-loss"]));
         wait_for_column(manager, "Status", "container other");
-        assert!(!file(manager, "data", "log").exists());
+        let while_in_use = (record(), file(manager, "data", "log").exists());
         ok(manager, "rm -f other");
+        assert_eq!(while_in_use, (original, false));
     });
     wait_for_starts(manager, 1);
 }
