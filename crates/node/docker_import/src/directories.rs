@@ -37,12 +37,6 @@ impl VolumeDirectories {
         self.by_name.get(volume)
     }
 
-    /// Returns the volumes that a container mounts, by name or through their directories.
-    pub(crate) fn used_by(&self, container: &Json) -> BTreeSet<String> {
-        let names = items(&container["Mounts"]).iter().filter_map(|it| it["Name"].as_str());
-        names.map(str::to_owned).chain(self.reached_by(container)).collect()
-    }
-
     /// Returns the volumes that a container reaches through a mount with another name, or none.
     pub(crate) fn reached_by(&self, container: &Json) -> BTreeSet<String> {
         let mut reached = BTreeSet::new();

@@ -133,11 +133,14 @@ fn describe_volume(
 
 fn describe(container: &Json, directories: &VolumeDirectories) -> DockerContainer {
     let networks = container["NetworkSettings"]["Networks"].as_object();
+    let names = items(&container["Mounts"]).iter().filter_map(|it| it["Name"].as_str());
+    let reached_volumes = directories.reached_by(container);
+
     DockerContainer {
         name: dockerd::container_name(container).to_owned(),
         service: text(&container["Labels"]["com.docker.swarm.service.name"]).to_owned(),
-        volumes: directories.used_by(container),
-        reached_volumes: directories.reached_by(container),
+        volumes: names.map(str::to_owned).chain(reached_volumes.iter().cloned()).collect(),
+        reached_volumes,
         networks: networks.into_iter().flat_map(|all| all.keys().cloned()).collect(),
     }
 }
