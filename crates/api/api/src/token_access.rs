@@ -230,7 +230,8 @@ pub(crate) fn sees_problem(cluster: &ClusterRequest, problem: &Problem) -> bool 
         "stack" => caller.role.covers(name),
         "token" => caller.token_name() == Some(name),
         "volume" => {
-            view.volume(name).is_some_and(|volume| own.any(|it| volume.services.contains(&it.id)))
+            let volume = view.volume(&problem.subject.id);
+            volume.is_some_and(|volume| own.any(|it| volume.services.contains(&it.id)))
         }
         "certificate" => own.any(|service| {
             let routes = service.spec.web(view.label_dialect()).unwrap_or_default().routes;

@@ -156,8 +156,11 @@ fn volumes(cluster: &ClusterApi) -> Vec<metrics::VolumeMetrics> {
     all.filter(|(item, _)| item.followed || item.copied || item.backup_target.is_some())
         .map(|(item, primary)| {
             let round = primary.and_then(|primary| Some((primary.pause?.0, primary.sync_bytes)));
+            let is_on_node = |node: types::NodeId| view.node_name(node) == item.node;
+            let record =
+                view.volumes_named(&item.name).find(|it| it.primary.is_some_and(is_on_node));
             metrics::VolumeMetrics {
-                loss: view.volume(&item.name).and_then(|volume| Some(volume.handover?.loss?.0)),
+                loss: record.and_then(|volume| Some(volume.handover?.loss?.0)),
                 name: item.name,
                 node: item.node,
                 copy_age: item.copy_age_ms,

@@ -79,14 +79,23 @@ function backupList(name) {
   return [unreadable && warning(`These backups cannot be read: ${unreadable}`), loaded(backups, (all) => table('Backups', BACKUPS, all.toReversed(), 'No backups yet.'))];
 }
 
+/** @param {string} volume The argument that selects it in a command. */
+const backUpButton = (volume) => changeButton(simple('Back up', volume, ['volume', 'backup', volume], 'The volume will be backed up now.', 'was backed up'));
+
 /** @param {string} name */
 function volumeScreen(name) {
   const { value } = loadDetails();
-  const target = value?.find(({ Name, BackupTarget }) => Name === name && BackupTarget)?.BackupTarget;
+  const backedUp = value?.filter(({ Name, BackupTarget }) => Name === name && BackupTarget) ?? [];
+  const data = panel('Data', command(['volume', 'ls', '--cluster']), detailTable(({ Name }) => Name === name));
+  if (backedUp.length > 1) {
+    return [heading(name, 'Several nodes have a different volume with this name.'), data, backedUp.map(({ Node }) =>
+      panel(`Backups of the volume on ${Node}`, backUpButton(`${name}@${Node}`), isAdmin() && backupList(`${name}@${Node}`)))];
+  }
+
+  const target = backedUp[0]?.BackupTarget;
   return [
-    heading(name, target ? `Backed up to ${target}` : 'Volume',
-      target && changeButton(simple('Back up', name, ['volume', 'backup', name], 'The volume will be backed up now.', 'was backed up'))),
-    panel('Data', command(['volume', 'ls', '--cluster']), detailTable(({ Name }) => Name === name)),
+    heading(name, target ? `Backed up to ${target}` : 'Volume', target && backUpButton(name)),
+    data,
     value && isAdmin() && panel('Backups', command(['volume', 'backups', name]),
       target ? backupList(name) : note(prose('This volume has no backups. To turn them on, give it a `shoal.backup` label.'))),
   ];

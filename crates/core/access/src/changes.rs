@@ -354,10 +354,8 @@ impl<'a> Deployer<'a> {
         for name in volumes(spec) {
             self.check_name("volume", name, stack)?;
 
-            let record = self.view.volume(name);
-            if record
-                .is_some_and(|it| it.labels.contains_key(labels::STACK) && !self.owns(&it.labels))
-            {
+            let mut records = self.view.volumes_named(name);
+            if records.any(|it| it.labels.contains_key(labels::STACK) && !self.owns(&it.labels)) {
                 return Err(format!("cannot use volume {name}, which another stack has created"));
             }
         }

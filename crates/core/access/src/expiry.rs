@@ -66,7 +66,9 @@ fn add_volumes(view: &Snapshot, stack: &str, service: &Service, removal: &mut St
         let of_slot = service.spec.followed_volumes(task.slot);
         names.extend(of_slot.filter(|(_, mount)| is_private(mount)).map(|(name, _)| name));
     }
-    removal.nodes.extend(names.iter().filter_map(|name| view.volume(name)?.primary));
+    removal
+        .nodes
+        .extend(names.iter().filter_map(|name| view.volume_for(&service.spec, name)?.primary));
     removal.volumes.extend(names.into_iter().filter(|name| !name.contains("{{")));
 }
 

@@ -90,7 +90,11 @@ pub fn sole_volumes(view: &Snapshot, node: &Node) -> Vec<String> {
     }
     let holds = |volume: &Volume| [volume.primary, volume.standby].contains(&Some(node.id));
     names.extend(view.volumes().filter(|volume| holds(volume)).map(|volume| volume.name.as_str()));
-    names.retain(|name| view.volume(name).is_none_or(|volume| !is_elsewhere(view, volume, node)));
+    names.retain(|name| {
+        let is_safe = |volume: &Volume| is_elsewhere(view, volume, node);
+        let records = || view.volumes_named(name);
+        !records().any(|it| is_safe(it)) || records().any(|it| holds(it) && !is_safe(it))
+    });
     names.into_iter().map(str::to_owned).collect()
 }
 

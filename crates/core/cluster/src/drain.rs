@@ -55,7 +55,9 @@ impl<'a> DrainProgress<'a> {
 
         let mut staying = sole_volumes(view, node);
         staying.retain(|name| {
-            view.volume(name).is_none_or(|it| it.primary == Some(node.id) && it.services.is_empty())
+            let mut records = view.volumes_named(name).peekable();
+            records.peek().is_none()
+                || records.any(|it| it.primary == Some(node.id) && it.services.is_empty())
         });
         if !staying.is_empty() {
             let names = staying.join(", ");
@@ -108,7 +110,8 @@ impl<'a> DrainProgress<'a> {
             (None, Some(failure)) => self.blocked.push(format!("volume {name} was {failure}")),
             // The volume decider picks a target within a second if there is one.
             (None, None) => self.blocked.push(format!(
-                "no other node has taken volume {name} (`shoal volume move {name} NODE` says why)"
+                "no other node has taken volume {name} (`shoal volume move {} NODE` says why)",
+                view.volume_argument(volume)
             )),
         }
     }

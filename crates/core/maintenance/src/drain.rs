@@ -45,7 +45,8 @@ pub(crate) fn stalled_moves(facts: &ClusterFacts, node: &Node) -> Vec<String> {
         let name = &volume.name;
         format!(
             "{host} can't reboot while the standby of volume {name} is out of date, even after an \
-             abort: repair the standby, or run `shoal volume move {name} NODE`"
+             abort: repair the standby, or run `shoal volume move {} NODE`",
+            facts.view.volume_argument(volume)
         )
     };
 

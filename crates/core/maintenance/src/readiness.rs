@@ -17,6 +17,8 @@ pub struct ClusterFacts {
     pub leader: u64,
     pub connected: BTreeSet<NodeId>,
     pub copy_ages: BTreeMap<VolumeId, Millis>,
+    /// The volumes whose standby couldn't take over now.
+    pub unready_standbys: BTreeSet<VolumeId>,
     /// The messages of `shoal status`, by a key that stays the same while a problem lasts.
     pub problems: BTreeMap<String, String>,
     /// The keys of the problems that come from the checks of `shoal doctor`.
@@ -114,6 +116,7 @@ impl ClusterFacts {
         let stale = self.view.volumes().find(|volume| {
             let age = self.copy_ages.get(&volume.id);
             let is_current = volume.phase == VolumePhase::Open
+                && !self.unready_standbys.contains(&volume.id)
                 && age.is_some_and(|age| *age <= volume.policy().max_loss);
             volume.is_leased()
                 && is_alive(volume.primary)

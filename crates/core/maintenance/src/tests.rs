@@ -31,6 +31,7 @@ fn cluster(managers: u64, lines: &str) -> ClusterFacts {
         leader: 1,
         connected,
         copy_ages: BTreeMap::new(),
+        unready_standbys: BTreeSet::new(),
         problems: BTreeMap::new(),
         host_findings: BTreeSet::new(),
     }
@@ -101,7 +102,10 @@ fn a_standby_must_be_current_and_never_restarts_with_its_primary() {
     assert!(batches(&facts, run.clone()).is_empty());
 
     facts.copy_ages = facts.view.volumes().map(|it| (it.id, Millis(1))).collect();
-    assert_eq!(batches(&facts, run), ["a", "bd", "c"]);
+    assert_eq!(batches(&facts, run.clone()), ["a", "bd", "c"]);
+
+    facts.unready_standbys = facts.view.volumes().map(|it| it.id).collect();
+    assert!(batches(&facts, run).is_empty());
 }
 
 #[test]

@@ -134,7 +134,7 @@ fn writable_volumes<'a>(
         let name = followed.map_or_else(|| mount.source.clone(), |(name, _)| name);
 
         // The labels may be the volume's own, or so new that its record doesn't have them yet.
-        let record = view.volume(&name);
+        let record = view.volume_for(spec, &name);
         let requested = VolumePolicy::parse(mount.volume_labels()).unwrap_or_default();
         let is_protected = requested.protection().is_some()
             || record.is_some_and(|record| record.policy().protection().is_some());

@@ -28,7 +28,7 @@ use std::net::IpAddr;
 use base::{Millis, Timestamp};
 use state::{Snapshot, StoredObject};
 use types::floating_ip::FloatingOutage;
-use types::{NodeId, ServiceId, ServiceReason, VolumeCondition, VolumeId};
+use types::{NodeId, ServiceId, ServiceReason, Volume, VolumeCondition, VolumeId};
 
 pub use delivery::paused_hold_hint;
 pub use notify::ProblemTimeline;
@@ -171,6 +171,10 @@ impl Subject {
         Self { kind, name: name.to_owned(), id: name.to_owned() }
     }
 
+    fn volume(volume: &Volume) -> Self {
+        Self { kind: "volume", name: volume.name.clone(), id: volume.key() }
+    }
+
     fn cluster() -> Self {
         Self::named("cluster", "cluster")
     }
@@ -201,6 +205,13 @@ impl Problem {
     #[must_use]
     pub fn is_disconnection(&self) -> bool {
         self.kind == ProblemKind::NodeDown && self.own_cause.ends_with(nodes::SESSION_TOPIC)
+    }
+
+    /// `true` for a volume whose labels only took effect with an upgrade. That is no reason to hold
+    /// up the rest of the upgrade.
+    #[must_use]
+    pub fn is_late_protection(&self) -> bool {
+        self.own_cause.ends_with(volumes::LATE_PROTECTION_TOPIC)
     }
 
     /// Groups the problem with the others of the same subject and topic.

@@ -23,9 +23,9 @@ fn needs_restore(view: &Snapshot, volume: &Volume) -> Option<Problem> {
         let name = &volume.name;
         Problem::new(
             ProblemKind::VolumeUnavailable,
-            Subject::named("volume", name),
+            Subject::volume(volume),
             format!("the nodes that had volume {name} are gone"),
-            format!("run `shoal volume restore {name}`"),
+            format!("run `shoal volume restore {}`", view.volume_argument(volume)),
         )
     })
 }

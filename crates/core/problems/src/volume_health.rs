@@ -9,9 +9,9 @@ use crate::{LiveFacts, Problem, ProblemKind, Subject};
 /// Adds these problems to `found`, and corrects those of services that their volume explains.
 pub(crate) fn add(view: &Snapshot, facts: &LiveFacts, now: Timestamp, found: &mut Vec<Problem>) {
     for volume in view.volumes() {
-        view.isolate("volume-health", StoredObject::Volume(volume.name.clone()), || {
+        view.isolate("volume-health", StoredObject::Volume(volume.key()), || {
             let losses = volume.losses.iter().filter(|loss| loss.is_problem(now));
-            found.extend(losses.map(|loss| writes_lost(view, &volume.name, loss)));
+            found.extend(losses.map(|loss| writes_lost(view, volume, loss)));
             if let Some(condition) = facts.volume_conditions.get(&volume.id) {
                 add_condition(view, volume, condition, found);
             }
@@ -19,7 +19,8 @@ pub(crate) fn add(view: &Snapshot, facts: &LiveFacts, now: Timestamp, found: &mu
     }
 }
 
-fn writes_lost(view: &Snapshot, name: &str, loss: &WriteLoss) -> Problem {
+fn writes_lost(view: &Snapshot, volume: &Volume, loss: &WriteLoss) -> Problem {
+    let name = &volume.name;
     let at = loss.at;
     let since = loss.since.map_or_else(|| "its last sync".to_owned(), |since| since.to_string());
     let event = match (loss.cause, loss.span.map(|span| span.0.div_ceil(1_000))) {
@@ -48,10 +49,11 @@ fn writes_lost(view: &Snapshot, name: &str, loss: &WriteLoss) -> Problem {
     };
 
     let message = format!("volume {name} {event}{place}");
+    let argument = view.volume_argument(volume);
     let hint =
-        format!("recover any data that you need, then run `shoal volume dismiss-loss {name}`");
+        format!("recover any data that you need, then run `shoal volume dismiss-loss {argument}`");
     // Each loss is an alert of its own, which stays open after the node has returned.
-    Problem::new(ProblemKind::WritesLost, Subject::named("volume", name), message, hint)
+    Problem::new(ProblemKind::WritesLost, Subject::volume(volume), message, hint)
         .about(&format!("loss-{}", at.0))
 }
 
@@ -64,7 +66,7 @@ fn add_condition(
     let Some(primary) = volume.primary else { return };
     let name = &volume.name;
     let node = view.node_name(primary);
-    let subject = Subject::named("volume", name);
+    let subject = Subject::volume(volume);
 
     match condition {
         VolumeCondition::Unavailable { reason, hint } => {
@@ -92,8 +94,10 @@ fn add_condition(
             explain_services(view, volume, &reason, &hint, found);
         }
         VolumeCondition::DiskFull { target } => {
-            let way_out = target
-                .map(|to| format!(", or run `shoal volume move {name} {}`", view.node_name(to)));
+            let argument = view.volume_argument(volume);
+            let way_out = target.map(|to| {
+                format!(", or run `shoal volume move {argument} {}`", view.node_name(to))
+            });
             let hint = format!("free some space there{}", way_out.unwrap_or_default());
             let message = format!("volume {name} is running out of disk space on {node}");
             let kind = ProblemKind::DiskNearlyFull;

@@ -2,7 +2,7 @@
 
 use base::{Millis, Timestamp};
 use state::{Snapshot, StoredObject};
-use types::{NodeId, Schedule, Service, Volume, VolumePhase, VolumePolicy};
+use types::{NodeId, Schedule, Volume, VolumePhase, WriteLoss};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
@@ -11,36 +11,40 @@ const BACKUP_GRACE: Millis = Millis::from_secs(3_600);
 const RUNNING_BACKUP_GRACE: Millis = Millis::from_secs(86_400);
 /// A backup that is overdue because it fails is one alert.
 const BACKUP: &str = "backup";
+pub(crate) const LATE_PROTECTION_TOPIC: &str = "late-protection";
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
     let mut found = Vec::from_iter(cluster_backup(view, now));
     for volume in view.volumes().filter(|volume| volume.primary.is_some()) {
-        view.isolate("problems", StoredObject::Volume(volume.name.clone()), || {
+        view.isolate("problems", StoredObject::Volume(volume.key()), || {
             found.extend(standby(view, facts, volume));
             found.extend(volume_backup(view, volume, now));
-            let namesakes = view.unprotected_namesakes_of(volume);
-            found.extend(namesakes.map(|(service, policy)| unprotected(volume, service, &policy)));
+            found.extend(late_protection(view, volume, now));
         });
     }
     found
 }
 
-fn unprotected(volume: &Volume, service: &Service, policy: &VolumePolicy) -> Problem {
-    let (kind, lack) = match policy.backup {
-        Some(_) => (ProblemKind::BackupFailed, "backed up"),
-        None => (ProblemKind::StandbyStale, "replicated"),
+/// An earlier release applied the labels of all services with one volume name to the same data.
+fn late_protection(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Problem> {
+    let until = volume.unprotected_until.filter(|at| now.since(*at) < WriteLoss::NOTICE)?;
+    let (kind, lack, results) = match volume.policy().backup {
+        Some(_) => (ProblemKind::BackupFailed, "backed up", "backups"),
+        None => (ProblemKind::StandbyStale, "replicated", "copies"),
     };
+
     let name = &volume.name;
     let message = format!(
-        "volume {name} of service {} is not {lack}, because another service has a different \
-         volume with that name",
-        service.spec.name
+        "volume {name} of service {} was not {lack} until {until}: any earlier {results} have \
+         another service's volume with that name",
+        volume.owners.join(", ")
     );
     let hint = format!(
-        "copy its files to a volume with another name, and mount that; any backups or copies of \
-         {name} have the other service's data"
+        "check with `shoal volume ls --cluster` that it is {lack} now, then run `shoal volume \
+         dismiss-loss {}`",
+        view.volume_argument(volume)
     );
-    Problem::new(kind, Subject::named("volume", name), message, hint).about(&service.id.to_string())
+    Some(Problem::new(kind, Subject::volume(volume), message, hint).about(LATE_PROTECTION_TOPIC))
 }
 
 fn if_lost(view: &Snapshot, node: Option<NodeId>) -> Option<NodeId> {
@@ -72,7 +76,7 @@ fn standby(view: &Snapshot, facts: &LiveFacts, volume: &Volume) -> Option<Proble
             format!("volume {name} has no complete copy on another node")
         }
     };
-    let subject = Subject::named("volume", name);
+    let subject = Subject::volume(volume);
     let hint = "run `shoal volume ls --cluster`".to_owned();
     Some(Problem::new(ProblemKind::StandbyStale, subject, message, hint).caused_by(down))
 }
@@ -90,15 +94,16 @@ fn missed(
 fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Problem> {
     let policy = volume.policy().backup.filter(|_| !view.is_rehearsal())?;
     let name = &volume.name;
+    let argument = view.volume_argument(volume);
     let state = &volume.backups;
     if let Some(start) = state.empty_start.filter(|start| start.resumed.is_none()) {
         let message =
             format!("the backups of volume {name} are paused: it lost its data at {}", start.at);
         let hint = format!(
-            "run `shoal volume restore {name}`, or `shoal volume backup {name}` to continue with \
-             the new data"
+            "run `shoal volume restore {argument}`, or `shoal volume backup {argument}` to \
+             continue with the new data"
         );
-        let subject = Subject::named("volume", name);
+        let subject = Subject::volume(volume);
         return Some(
             Problem::new(ProblemKind::BackupOverdue, subject, message, hint).about(BACKUP),
         );
@@ -119,8 +124,8 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
             (ProblemKind::BackupOverdue, format!("the backup of volume {name} was due at {due}"))
         }
     };
-    let hint = format!("run `shoal volume ls --cluster`, then `shoal volume backup {name}`");
-    let problem = Problem::new(kind, Subject::named("volume", name), message, hint).about(BACKUP);
+    let hint = format!("run `shoal volume ls --cluster`, then `shoal volume backup {argument}`");
+    let problem = Problem::new(kind, Subject::volume(volume), message, hint).about(BACKUP);
     let is_overdue = kind == ProblemKind::BackupOverdue;
     Some(problem.caused_by(if_lost(view, volume.primary).filter(|_| is_overdue)))
 }

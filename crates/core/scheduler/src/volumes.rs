@@ -2,6 +2,8 @@
 //!
 //! A task is only placed once each of its volumes has a record that lists its service.
 
+use std::collections::BTreeSet;
+
 use state::Snapshot;
 use types::{NodeId, Slot, Task, TaskId, Volume, VolumePhase};
 
@@ -10,7 +12,8 @@ use crate::nodes::NodeTable;
 use crate::{ScarceResources, TaskGroup, place};
 
 enum VolumePlacement {
-    Anywhere,
+    /// On any node but these, which have other data under the name of one of the task's volumes.
+    AnywhereExcept(Vec<NodeId>),
     /// On the primary of the named volume.
     Primary(NodeId, String),
     /// Not yet: the volume is being recorded or moved.
@@ -30,7 +33,7 @@ pub(crate) fn place(
     let mut unplaced = Vec::new();
     for task in group.tasks.iter().filter_map(|id| view.task(*id)) {
         let narrowed = match place_of(view, group, task, pairs) {
-            VolumePlacement::Anywhere => None,
+            VolumePlacement::AnywhereExcept(taken) => without(nodes, allowed, &taken),
             VolumePlacement::Primary(primary, name) => {
                 Some(only(view, nodes, allowed, primary, &name))
             }
@@ -84,41 +87,48 @@ fn place_of(
     task: &Task,
     pairs: &[(TaskId, NodeId)],
 ) -> VolumePlacement {
-    let mut place = VolumePlacement::Anywhere;
+    let mut place = VolumePlacement::AnywhereExcept(Vec::new());
     for (name, _) in group.service.spec.followed_volumes(task.slot) {
-        let Some(volume) = view.volume(&name) else { return VolumePlacement::Later };
+        let Some(volume) = view.volume_for(&group.service.spec, &name) else {
+            return VolumePlacement::Later;
+        };
         // A node prepares the task while the volume opens.
         let is_usable = volume.phase.admits_tasks() || volume.phase == VolumePhase::Opening;
         let node = if volume.unrelated_services.contains(&task.service) {
-            node_with_own_data(view, group, volume)
+            let Some(node) = node_with_own_data(view, group, volume) else { continue };
+            Some(node)
+        } else if !volume.services.contains(&task.service) {
+            return VolumePlacement::Later;
         } else if volume.phase == VolumePhase::Missing {
             return VolumePlacement::Nowhere(format!("the data of its volume {name} is missing"));
-        } else if !is_usable || !volume.services.contains(&task.service) {
+        } else if !is_usable {
             return VolumePlacement::Later;
         } else {
             volume.primary.or_else(|| first_node(view, volume, pairs))
         };
 
-        match (node, &place) {
+        match (node, &mut place) {
             (Some(primary), VolumePlacement::Primary(other, first)) if primary != *other => {
                 return VolumePlacement::Nowhere(format!(
                     "its volumes {first} and {name} are on different nodes"
                 ));
             }
             (Some(primary), _) => place = VolumePlacement::Primary(primary, name),
+            (None, VolumePlacement::AnywhereExcept(taken)) => {
+                taken.extend(view.namesakes_of(volume).filter_map(|other| other.primary));
+            }
             (None, _) => {}
         }
     }
     place
 }
 
-/// The node where a service last ran with its own volume of this name. Anywhere else, it would get
-/// an empty volume or the other service's. A constraint that excludes the node still moves it.
+/// Keeps a service with its own data until that can have a record, which needs all managers to be
+/// upgraded. A constraint that excludes the node still moves it.
 fn node_with_own_data(view: &Snapshot, group: &TaskGroup<'_>, volume: &Volume) -> Option<NodeId> {
-    let service = view.namesakes_of(volume).find(|it| it.id == group.service.id)?;
-    let tasks = view.tasks_of_service(service.id).filter(|task| task.status.ran_since.0 > 0);
-    let tasks = tasks.filter(|task| view.mounts_volume(task, &volume.name));
-    let node = tasks.max_by_key(|task| task.status.ran_since)?.node?;
+    // Without followers, the volume is a share, or following is turned off.
+    volume.services.first()?;
+    let node = view.last_node_with(group.service.id, &volume.name)?;
     group.revision.allows(view.node(node)?).then_some(node)
 }
 
@@ -130,6 +140,32 @@ fn first_node(view: &Snapshot, volume: &Volume, pairs: &[(TaskId, NodeId)]) -> O
     tasks
         .filter(|task| task.is_active() && view.mounts_volume(task, &volume.name))
         .find_map(|task| task.node.or_else(|| planned(task.id)))
+}
+
+/// `None` if no allowed node is among those that are taken.
+fn without(
+    nodes: &NodeTable<'_>,
+    allowed: &AllowedNodes,
+    taken: &[NodeId],
+) -> Option<AllowedNodes> {
+    let indexes = taken.iter().filter_map(|node| nodes.index_of(*node));
+    let excluded: BTreeSet<usize> = indexes.filter(|at| allowed.nodes[*at]).collect();
+    if excluded.is_empty() {
+        return None;
+    }
+
+    let is_left = |at: usize| allowed.nodes[at] && !excluded.contains(&at);
+    let count = allowed.count - excluded.len();
+    let reason = "its nodes have another service's volume with the same name";
+    Some(AllowedNodes {
+        nodes: (0..nodes.list.len()).map(is_left).collect(),
+        soft_misses: allowed.soft_misses.clone(),
+        count,
+        misses: FilterMisses {
+            volume: (count == 0).then(|| reason.to_owned()),
+            ..allowed.misses.clone()
+        },
+    })
 }
 
 fn only(

@@ -212,10 +212,10 @@ pub enum Change {
     },
     /// Removes a record, unless it has become current again.
     RemoveImage(ImageKey),
-    /// Replaces the record of that name and version; version 0 makes one. From level 3 on.
+    /// Replaces the record of that key and version; version 0 makes one. From level 3 on.
     SetVolume(Box<types::Volume>),
     RemoveVolume {
-        name: String,
+        key: String,
         version: u64,
     },
     /// Has no effect once there is one.

@@ -65,7 +65,7 @@ impl Snapshot {
         for mut volume in self.volumes().map(|it| types::Volume::clone(it)).collect::<Vec<_>>() {
             volume.id = types::VolumeId(ids.generate());
             volume.job = None;
-            self.volumes.insert(volume.name.clone(), Arc::new(volume));
+            self.volumes.insert(volume.key(), Arc::new(volume));
         }
     }
 

@@ -20,6 +20,7 @@ pub enum StoredObject {
     Network(NetworkId),
     Service(ServiceId),
     Task(TaskId),
+    /// By the key of its record.
     Volume(String),
     Image(String),
     Certificate(String),
@@ -142,7 +143,7 @@ impl StoredObject {
             }
             Self::Service(id) => ("service", view.service(*id)?.spec.name.as_str(), Some(id.0)),
             Self::Task(id) => return Self::Service(view.task(*id)?.service).label(view),
-            Self::Volume(name) => ("volume", &view.volume(name)?.name, None),
+            Self::Volume(key) => ("volume", &view.volume(key)?.name, None),
             Self::Image(name) => ("image", &view.images().find(|it| it.name == *name)?.name, None),
             // A host name has no record until its first certificate is issued.
             Self::Certificate(name) => ("certificate", name, None),

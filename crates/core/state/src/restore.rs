@@ -85,7 +85,7 @@ impl SnapshotBuilder {
     }
 
     pub fn volume(&mut self, volume: types::Volume) {
-        self.state.volumes.insert(volume.name.clone(), Arc::new(volume));
+        self.state.volumes.insert(volume.key(), Arc::new(volume));
     }
 
     pub fn restart_history(&mut self, service: ServiceId, slot: SlotKey, tally: RestartHistory) {

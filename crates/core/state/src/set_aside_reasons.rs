@@ -95,10 +95,10 @@ impl<'a> SetAsideReasons<'a> {
     pub fn of_volume(&self, volume: &Volume) -> Option<String> {
         let nodes = [volume.primary, volume.standby, volume.target];
         let is_shared = |failed: &&FailedStep| {
-            let StoredObject::Volume(name) = &failed.object else {
+            let StoredObject::Volume(key) = &failed.object else {
                 return failed.object == StoredObject::Cluster && failed.step == "volumes";
             };
-            self.view.volume(name).is_some_and(|other| match failed.step {
+            self.view.volume(key).is_some_and(|other| match failed.step {
                 "volumes" => other.services.iter().any(|id| volume.services.contains(id)),
                 "volume-orders" => [other.primary, other.standby]
                     .iter()
@@ -106,7 +106,7 @@ impl<'a> SetAsideReasons<'a> {
                 _ => false,
             })
         };
-        self.of(StoredObject::Volume(volume.name.clone()))
+        self.of(StoredObject::Volume(volume.key()))
             .or_else(|| self.failures.values().flatten().find(is_shared)?.describe(self.view))
             .or_else(|| self.of_mounts(volume))
     }

@@ -1,17 +1,67 @@
 //! The table of volumes that tasks follow, and what it means for their tasks. A volume's generation
-//! never decreases.
+//! never decreases, and no node is the primary of two volumes with the same name.
 
 use std::sync::Arc;
 
-use types::{Fault, NodeId, Service, ServiceSpec, Task, Volume, VolumePhase, VolumePolicy, limits};
+use types::{Fault, NodeId, Service, ServiceId, ServiceSpec, Task, Volume, VolumePhase, limits};
 
 use crate::ApplyError;
 use crate::{Snapshot, StateEvent};
 
 impl Snapshot {
+    /// The record with this [key](Volume::key). A name alone may belong to several records.
     #[must_use]
-    pub fn volume(&self, name: &str) -> Option<&Arc<Volume>> {
-        self.volumes.get(name)
+    pub fn volume(&self, key: &str) -> Option<&Arc<Volume>> {
+        self.volumes.get(key)
+    }
+
+    /// All records with this name. The one without a qualifier comes first.
+    pub fn volumes_named<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
+        let prefix = format!("{name}{}", Volume::KEY_SEPARATOR);
+        let qualified = self
+            .volumes
+            .range(prefix.clone()..)
+            .take_while(move |(key, _)| key.starts_with(&prefix))
+            .map(|(_, volume)| volume);
+
+        // An earlier release may have stored a name that contains the separator.
+        let length = name.len();
+        let all = self.volumes.get(name).into_iter().chain(qualified);
+        all.filter(move |volume| volume.name.len() == length)
+    }
+
+    /// The other records with the volume's name.
+    pub fn namesakes_of<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Arc<Volume>> {
+        self.volumes_named(&volume.name).filter(|other| other.qualifier != volume.qualifier)
+    }
+
+    /// The record with this name that the service follows.
+    #[must_use]
+    pub fn followed_volume(&self, service: ServiceId, name: &str) -> Option<&Arc<Volume>> {
+        self.volumes_named(name).find(|volume| volume.services.contains(&service))
+    }
+
+    /// The record that the service's mount refers to, even if the service doesn't follow it now.
+    #[must_use]
+    pub fn volume_for(&self, spec: &ServiceSpec, name: &str) -> Option<&Arc<Volume>> {
+        let service = self.service_by_name(&spec.name);
+        let lacks = |ids: &[ServiceId]| service.is_none_or(|service| !ids.contains(&service.id));
+        self.volumes_named(name).min_by_key(|volume| {
+            let is_owner = volume.owners.contains(&spec.name);
+            (lacks(&volume.services), lacks(&volume.unrelated_services), !is_owner)
+        })
+    }
+
+    /// The words that select the volume in a `shoal volume` command.
+    #[must_use]
+    pub fn volume_argument(&self, volume: &Volume) -> String {
+        match volume.primary.filter(|_| self.namesakes_of(volume).next().is_some()) {
+            Some(node) => format!("{} --node {}", volume.name, self.unambiguous_node_name(node)),
+            None => volume.name.clone(),
+        }
     }
 
     pub fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
@@ -31,32 +81,11 @@ impl Snapshot {
         if self.volumes.is_empty() {
             return None;
         }
-        let records = service.spec.unslotted_volumes().filter_map(|name| self.volume(&name));
-        records
+        let names = service.spec.unslotted_volumes();
+        names
+            .filter_map(|name| self.volume_for(&service.spec, &name))
             .filter(|volume| !volume.unrelated_services.contains(&service.id))
             .find_map(|volume| volume.primary)
-    }
-
-    /// The services that have other data under the name of a volume that tasks follow. That data
-    /// has no record, so it can't be moved, replicated or backed up.
-    pub fn namesakes_of<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Service> {
-        // Without followers, the volume is a share, or following is turned off.
-        let ids = volume.unrelated_services.iter().filter(|_| !volume.services.is_empty());
-        ids.filter_map(|id| Some(&**self.service(*id)?))
-    }
-
-    /// The namesakes whose mounts ask for a copy or a backup, with their policies.
-    pub fn unprotected_namesakes_of<'a>(
-        &'a self,
-        volume: &'a Volume,
-    ) -> impl Iterator<Item = (&'a Service, VolumePolicy)> {
-        self.namesakes_of(volume).filter_map(|service| {
-            let tasks = self.tasks_of_service(service.id);
-            let mut mounts = tasks.flat_map(|task| service.spec.followed_volumes(task.slot));
-            let (_, mount) = mounts.find(|(name, _)| *name == volume.name)?;
-            let policy = VolumePolicy::parse(mount.volume_labels()).ok()?;
-            policy.protection().is_some().then_some((service, policy))
-        })
     }
 
     /// Rejects an update that would give each replica its own empty volume in place of one that is
@@ -68,10 +97,9 @@ impl Snapshot {
         if !matches!(spec.mode, types::ServiceMode::Replicated(2..)) {
             return Ok(());
         }
-        for volume in spec.unslotted_volumes().filter_map(|name| self.volume(&name)) {
-            let Some(label) = volume.policy().protection() else { continue };
-            if volume.services.contains(&service.id) {
-                let name = &volume.name;
+        for name in spec.unslotted_volumes() {
+            let followed = self.followed_volume(service.id, &name);
+            if let Some(label) = followed.and_then(|volume| volume.policy().protection()) {
                 let problem = format!(
                     "volume {name} can have only one writer, and further replicas would each get \
                      an empty volume: use one replica, or name the volume NAME-{{{{.Task.Slot}}}}"
@@ -87,9 +115,15 @@ impl Snapshot {
         let service = (!self.volumes.is_empty()).then(|| self.service(task.service)).flatten();
         let names =
             service.into_iter().flat_map(|service| service.spec.followed_volumes(task.slot));
-        names
-            .filter_map(|(name, _)| self.volume(&name))
-            .filter(|volume| volume.services.contains(&task.service))
+        names.filter_map(|(name, _)| self.followed_volume(task.service, &name))
+    }
+
+    /// The node where one of the service's tasks with this volume has started last.
+    #[must_use]
+    pub fn last_node_with(&self, service: ServiceId, name: &str) -> Option<NodeId> {
+        let started = self.tasks_of_service(service).filter(|task| task.status.ran_since.0 > 0);
+        let mounting = started.filter(|task| self.mounts_volume(task, name));
+        mounting.max_by_key(|task| task.status.ran_since)?.node
     }
 
     /// `true` if a task that has a node must end: its volume is elsewhere, or about to change.
@@ -129,7 +163,7 @@ impl Snapshot {
         volume: &Volume,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        let old = self.take_volume(&volume.name, volume.version, events)?;
+        let old = self.take_volume(&volume.key(), volume.version, events)?;
         let goes_back =
             old.is_some_and(|old| old.id == volume.id && old.generation > volume.generation);
         if goes_back || volume.standby.is_some() && volume.standby == volume.primary {
@@ -138,6 +172,14 @@ impl Snapshot {
                 why: "its generation would decrease, or its primary would also be its standby",
             });
         }
+        let shares_node = |other: &Arc<Volume>| other.primary == volume.primary;
+        if volume.primary.is_some() && self.namesakes_of(volume).any(shares_node) {
+            return Err(ApplyError::NotAllocatable {
+                what: format!("volume {}", volume.name),
+                why: "its node has another volume with that name",
+            });
+        }
+
         events.extend(
             volume
                 .services
@@ -146,19 +188,19 @@ impl Snapshot {
                 .map(|id| StateEvent::Volume(Some(*id))),
         );
         let volume = Volume { version: volume.version + 1, ..volume.clone() };
-        self.volumes.insert(volume.name.clone(), Arc::new(volume));
+        self.volumes.insert(volume.key(), Arc::new(volume));
         Ok(())
     }
 
     pub(crate) fn take_volume(
         &mut self,
-        name: &str,
+        key: &str,
         version: u64,
         events: &mut Vec<StateEvent>,
     ) -> Result<Option<Arc<Volume>>, ApplyError> {
-        let old = self.volumes.remove(name);
+        let old = self.volumes.remove(key);
         if old.as_ref().map_or(0, |old| old.version) != version {
-            return Err(ApplyError::OutOfDate { what: format!("volume {name}") });
+            return Err(ApplyError::OutOfDate { what: format!("volume {key}") });
         }
         events.push(StateEvent::Volume(None));
         Ok(old)

@@ -134,6 +134,8 @@ pub const REVISION_PORTS_LEVEL: u32 = 6;
 pub const ROLLOUT_LEVEL: u32 = 6;
 /// The cluster remembers the removed stacks that have left volumes behind.
 pub const REMOVED_STACKS_LEVEL: u32 = 6;
+/// The first format level at which several volume records can have the same name.
+pub const NAMESAKES_LEVEL: u32 = 6;
 /// The first format level that stores version histories and lets users start a job's run.
 pub const HISTORY_LEVEL: u32 = 4;
 /// Versions that are kept of each service, including the current one.

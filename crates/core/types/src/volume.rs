@@ -2,7 +2,8 @@
 //! volumes.
 //!
 //! The record is stored in Raft, while reports stay in the leader's memory. Each generation of a
-//! volume has exactly one primary.
+//! volume has exactly one primary. Nodes can have different data under one name, so a name can have
+//! several records, which are called namesakes. No two of them have the same primary.
 
 use base::{Millis, Timestamp};
 
@@ -18,6 +19,9 @@ use crate::{
 pub struct Volume {
     pub id: VolumeId,
     pub name: String,
+    /// Tells the record and its backups from those of its namesakes. It never changes, and is empty
+    /// if the name was free when the record was created.
+    pub qualifier: String,
     /// Counts the changes of this record.
     pub version: u64,
     /// Starts at 1, and is raised whenever the primary changes.
@@ -35,8 +39,14 @@ pub struct Volume {
     pub labels: Labels,
     /// Services whose tasks follow it.
     pub services: Vec<ServiceId>,
-    /// Services that mount this name on another node, and keep their own data there.
+    /// Services that mount this name without following it: it is a share, following is turned off,
+    /// or their own data has no record yet.
     pub unrelated_services: Vec<ServiceId>,
+    /// The names of the latest services that followed it, so that they find it again if they are
+    /// removed and created again.
+    pub owners: Vec<String>,
+    /// The data got this record only then, although its labels had asked for protection earlier.
+    pub unprotected_until: Option<Timestamp>,
     /// The node that it is to move to.
     pub target: Option<NodeId>,
     /// A user has allowed a start without the primary, whatever data is lost.
@@ -212,12 +222,16 @@ pub enum ReplicaState {
 }
 
 impl Volume {
+    /// No volume name contains this character.
+    pub const KEY_SEPARATOR: char = '+';
+
     /// A record without a primary.
     #[must_use]
     pub fn new(id: VolumeId, name: String, now: Timestamp) -> Self {
         Self {
             id,
             name,
+            qualifier: String::new(),
             version: 0,
             generation: 1,
             primary: None,
@@ -228,6 +242,8 @@ impl Volume {
             labels: Labels::new(),
             services: Vec::new(),
             unrelated_services: Vec::new(),
+            owners: Vec::new(),
+            unprotected_until: None,
             target: None,
             accepts_loss: false,
             handover: None,
@@ -240,6 +256,30 @@ impl Volume {
             losses: Vec::new(),
             copied_to: Vec::new(),
         }
+    }
+
+    /// Identifies the record in the state, and names its backups in a repository.
+    #[must_use]
+    pub fn key(&self) -> String {
+        Self::key_of(&self.name, &self.qualifier)
+    }
+
+    #[must_use]
+    pub fn key_of(name: &str, qualifier: &str) -> String {
+        match qualifier {
+            "" => name.to_owned(),
+            _ => format!("{name}{}{qualifier}", Self::KEY_SEPARATOR),
+        }
+    }
+
+    /// `true` if nothing uses or protects the data, so that the record only says where it is.
+    #[must_use]
+    pub fn is_dormant(&self) -> bool {
+        self.services.is_empty()
+            && self.unrelated_services.is_empty()
+            && self.standby.or(self.target).is_none()
+            && self.job.is_none()
+            && self.policy().protection().is_none()
     }
 
     /// Parses the labels. Invalid ones are ignored.

@@ -48,10 +48,11 @@ fn unavailable(input: VolumeInput<'_>, volume: &Volume) -> Option<VolumeConditio
         failover::is_stranded(input, item) && failover::best_copy(input, item).is_none()
     };
     let has_backup = |item: &Volume| item.backup_done.is_some() && item.policy().backup.is_some();
-    let start = format!("run `shoal volume start {} --accept-loss`", volume.name);
+    let argument = |item: &Volume| input.view.volume_argument(item);
+    let start = format!("run `shoal volume start {} --accept-loss`", argument(volume));
     let way_out = match group.volumes.iter().filter(lacks_copy).max_by_key(|item| has_backup(item))
     {
-        Some(bare) if has_backup(bare) => format!("run `shoal volume restore {}`", bare.name),
+        Some(bare) if has_backup(bare) => format!("run `shoal volume restore {}`", argument(bare)),
         Some(bare) => format!("give up all data in {} and {start}", bare.name),
         None => format!("{start} to continue from the copy"),
     };

@@ -15,6 +15,7 @@ use types::{
 };
 
 use crate::group::{VolumeGroup, is_in_use, tasks};
+use crate::namesakes::is_occupied;
 use crate::status::seconds;
 use crate::{CONFIRMATION_MAX, VolumeInput, VolumeTimers, jobs, moves};
 
@@ -144,7 +145,10 @@ pub(crate) fn fallback_node(
             .or_else(|| {
                 input.replicas(volume).find(|(node, item)| {
                     let has_dead_disk = item.failure.is_some() && item.problem.is_some();
-                    !item.state.is_copy() && !has_dead_disk && !input.is_lost(*node)
+                    !item.state.is_copy()
+                        && !has_dead_disk
+                        && !input.is_lost(*node)
+                        && !is_occupied(input, volume, *node)
                 })
             })
             .map(|(node, _)| node),
@@ -157,6 +161,16 @@ pub(crate) fn fallback_node(
             group.volumes.iter().find_map(|volume| volume.primary)?,
         )
     };
+    // Starting empty would be a needless loss, because the copy only has to wait for its node.
+    let is_copy_blocked = |volume: &Volume| {
+        is_stranded(input, volume)
+            && best_copy(input, volume).is_some_and(|(node, _)| is_occupied(input, volume, node))
+    };
+    if group.volumes.iter().any(is_copy_blocked) {
+        return Err(
+            "the node with its copy has another volume with that name: move or remove that",
+        );
+    }
     group.volumes.iter().find_map(present).or_else(any).ok_or("no other node can run its tasks")
 }
 
@@ -282,6 +296,11 @@ pub(crate) fn failover_blocker(input: VolumeInput<'_>, group: &VolumeGroup) -> O
         };
         if copy.scrub.is_some_and(|scrub| scrub.damaged_blocks > 0) {
             return Some(format!("the copy of {name} on {standby_name} is damaged"));
+        }
+        if is_occupied(input, volume, standby) {
+            return Some(format!(
+                "{standby_name} has the copy of {name}, and another volume with that name"
+            ));
         }
         if is_isolated(input, volume) {
             return Some(format!(

@@ -12,6 +12,7 @@ use types::{
     LocalVolume, Node, NodeId, NodeRole, Revision, Task, TaskId, Volume, VolumeId, retained,
 };
 
+use crate::namesakes::is_occupied;
 use crate::{VolumeInput, VolumeTimers};
 
 pub(crate) struct VolumeGroup {
@@ -20,10 +21,10 @@ pub(crate) struct VolumeGroup {
 
 pub(crate) fn groups(view: &Snapshot, volumes: Vec<Volume>) -> Vec<VolumeGroup> {
     let mut left: BTreeMap<String, Volume> =
-        volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect();
+        volumes.into_iter().map(|volume| (volume.key(), volume)).collect();
     let mut groups = Vec::new();
     while let Some((_, first)) = left.pop_first() {
-        groups.push(gather(view, first, |name| left.remove(name)));
+        groups.push(gather(view, first, |key| left.remove(key)));
     }
     groups
 }
@@ -50,17 +51,15 @@ fn gather(
             for slot in crate::records::slots(view, service) {
                 let names: Vec<String> =
                     service.spec.followed_volumes(slot).map(|(name, _)| name).collect();
-                let is_followed = |name: &String| {
-                    view.volume(name).is_some_and(|item| item.services.contains(&service.id))
-                };
                 if names.contains(&volume.name) {
-                    tied.extend(names.into_iter().filter(is_followed));
+                    let followed = |name: &String| view.followed_volume(service.id, name);
+                    tied.extend(names.iter().filter_map(followed).map(|item| item.key()));
                 }
             }
         }
-        for name in tied {
-            if volumes.iter().all(|known| known.name != name) {
-                volumes.extend(take(&name));
+        for key in tied {
+            if volumes.iter().all(|known| known.key() != key) {
+                volumes.extend(take(&key));
             }
         }
         next += 1;
@@ -80,7 +79,7 @@ pub(crate) fn is_in_use(view: &Snapshot, volume: &Volume) -> bool {
 
 impl VolumeGroup {
     pub(crate) fn of(view: &Snapshot, volume: &Volume) -> Self {
-        gather(view, volume.clone(), |name| view.volume(name).map(|item| Volume::clone(item)))
+        gather(view, volume.clone(), |key| view.volume(key).map(|item| Volume::clone(item)))
     }
 
     pub(crate) fn revisions<'a>(&self, view: &'a Snapshot) -> Vec<&'a Revision> {
@@ -156,7 +155,7 @@ impl VolumeGroup {
                 mounts && task.is_active() && !volume.services.contains(&task.service)
             })
         };
-        if new().any(is_used) {
+        if new().any(|volume| is_used(volume) || is_occupied(input, volume, node.id)) {
             return Err("another service has a volume with that name there");
         }
         let sizes = new()
@@ -181,7 +180,7 @@ impl VolumeGroup {
     }
 
     /// The nodes other than the primary that could store the group's data.
-    fn storage_candidates<'a>(
+    pub(crate) fn storage_candidates<'a>(
         &self,
         input: VolumeInput<'a>,
         memory: &VolumeTimers,
@@ -217,9 +216,15 @@ impl VolumeGroup {
             let holds = self.volumes.iter().any(|volume| volume.standby == Some(node.id));
             let copies =
                 input.view.volumes().filter(|volume| volume.standby == Some(node.id)).count();
+            // Only one volume with each name can fail over to a node.
+            let has_namesake = self.volumes.iter().any(|volume| {
+                let mut others = input.view.namesakes_of(volume);
+                others.any(|other| [other.primary, other.standby].contains(&Some(node.id)))
+            });
             (
                 self.drawbacks(input.view, node),
                 !holds,
+                has_namesake,
                 node.spec.labels.get("zone") == zone,
                 !self.has_old_data(input, node.id),
                 // A manager can be reached without a leader.

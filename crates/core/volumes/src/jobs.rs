@@ -10,6 +10,7 @@ mod schedule;
 mod status;
 
 use base::Millis;
+use state::Snapshot;
 use types::{
     HandoverKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, limits,
 };
@@ -18,6 +19,7 @@ use self::outcome::{end, fail};
 pub use self::request::{JobRefusal, JobRequest, cancel_job, request_job};
 pub(crate) use self::status::{explain, status};
 use crate::group::{VolumeGroup, is_in_use};
+use crate::namesakes::is_occupied;
 use crate::timers::Wait;
 use crate::{VolumeInput, VolumeTimers, failover, moves};
 
@@ -59,6 +61,14 @@ fn can_store_backup_state(input: VolumeInput<'_>) -> bool {
 fn runs_group_jobs(input: VolumeInput<'_>, node: NodeId) -> bool {
     can_store_backup_state(input)
         && input.report(node).is_some_and(|report| report.volumes.runs_group_jobs)
+}
+
+/// `false` if the node runs an earlier release that would take a namesake's backups for this
+/// volume's.
+#[must_use]
+pub fn can_keep_backups_apart(view: &Snapshot, volume: &Volume, node: NodeId) -> bool {
+    volume.qualifier.is_empty()
+        || view.node(node).is_some_and(|it| it.description.format_level >= limits::NAMESAKES_LEVEL)
 }
 
 fn is_in_job(volume: &Volume, job: &VolumeJob) -> bool {
@@ -150,6 +160,17 @@ fn find_obstacle(
 ) -> Option<String> {
     if input.is_lost(job.node) {
         return Some(format!("{} is down", input.view.node_name(job.node)));
+    }
+    if !members.iter().all(|volume| can_keep_backups_apart(input.view, volume, job.node)) {
+        let node = input.view.node_name(job.node);
+        return Some(format!("upgrade {node} first, because another volume has the same name"));
+    }
+    let is_taken = |volume: &&&mut Volume| {
+        volume.primary != Some(job.node) && is_occupied(input, volume, job.node)
+    };
+    if let Some(volume) = members.iter().find(is_taken).filter(|_| job.action.replaces_data()) {
+        let node = input.view.node_name(job.node);
+        return Some(format!("{node} has another volume named {}", volume.name));
     }
     let has_left = |volume: &&&mut Volume| {
         volume.primary != Some(job.node) && !failover::is_stranded(input, volume)

@@ -4,14 +4,17 @@
 //! second while there are volumes. It returns changes to the volumes' records, which the nodes then
 //! act on. Volumes that share a task change their primary together, in one atomic change.
 
+mod binding;
 mod condition;
 pub mod csi;
+mod discovery;
 mod failover;
 mod group;
 mod jobs;
 mod loss_guard;
 mod losses;
 mod moves;
+mod namesakes;
 mod records;
 mod reports;
 mod standby;
@@ -26,8 +29,9 @@ use types::{NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase, limit
 
 pub use condition::condition;
 pub use group::group_of;
-pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};
+pub use jobs::{JobRefusal, JobRequest, can_keep_backups_apart, cancel_job, request_job};
 pub use reports::{CONFIRMATION_MAX, NodeVolumeReport, VolumeReports};
+pub use standby::is_standby_ready;
 pub use status::{check_start, check_target, explain, start_warnings, status};
 
 /// Everything that a decision reads.
@@ -60,7 +64,7 @@ pub fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers) -> Vec<ChangeSe
     let mut balancing = Vec::new();
     for group in group::groups(input.view, records::updated_records(input)) {
         let Some(first) = group.volumes.first() else { continue };
-        let object = StoredObject::Volume(first.name.clone());
+        let object = StoredObject::Volume(first.key());
         let decide = || decide_group(input, memory, group, &mut balancing);
         let changes = input.view.isolate("volumes", object, decide).unwrap_or_default();
         if !changes.is_empty() {
@@ -94,11 +98,15 @@ fn decide_group(
         let outdated = group.volumes.iter_mut().filter(|item| input.newer_copy(item).is_some());
         outdated.for_each(|volume| volume.phase = VolumePhase::Missing);
     }
-    group.volumes.into_iter().filter_map(|volume| change(input, volume)).collect()
+
+    let displaced = |volume: &Volume| namesakes::displaced_record(input.view, volume);
+    let mut changes: Vec<Change> = group.volumes.iter().filter_map(displaced).collect();
+    changes.extend(group.volumes.into_iter().filter_map(|volume| change(input, volume)));
+    changes
 }
 
 fn is_stored(view: &Snapshot, volume: &Volume) -> bool {
-    view.volume(&volume.name).is_some_and(|stored| **stored == *volume)
+    view.volume(&volume.key()).is_some_and(|stored| **stored == *volume)
 }
 
 fn change(input: VolumeInput<'_>, volume: Volume) -> Option<Change> {
@@ -108,7 +116,7 @@ fn change(input: VolumeInput<'_>, volume: Volume) -> Option<Change> {
     let is_over = input.is_abandoned(&volume)
         && volume.standby.is_none()
         && !input.replicas(&volume).any(|(_, replica)| replica.state.is_copy());
-    is_over.then_some(Change::RemoveVolume { name: volume.name, version: volume.version })
+    is_over.then(|| Change::RemoveVolume { key: volume.key(), version: volume.version })
 }
 
 /// `true` if the node should be sent the volume's record, and so act on it.

@@ -18,7 +18,7 @@ const ROLLBACK_INTERVAL: Millis = Millis::from_secs(30);
 
 /// Runs after all other decisions about the volume.
 pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
-    let Some(stored) = input.view.volume(&volume.name) else { return };
+    let Some(stored) = input.view.volume(&volume.key()) else { return };
     if input.view.format_level() < limits::WRITE_LOSS_LEVEL {
         return;
     }

@@ -7,12 +7,13 @@
 
 use base::Millis;
 use types::{
-    ConditionCode, HandoverKind, JobOutcome, NodeId, ReplicaState, ServiceId, Task, Volume,
-    VolumeHandover, VolumePhase, limits,
+    HandoverKind, JobOutcome, NodeId, ReplicaState, ServiceId, Task, Volume, VolumeHandover,
+    VolumePhase, limits,
 };
 
 use crate::group::{VolumeGroup, is_in_use, tasks};
-use crate::standby::set_standby;
+use crate::namesakes::is_occupied;
+use crate::standby::{is_restarting, set_standby};
 use crate::timers::Wait;
 use crate::{VolumeInput, VolumeTimers};
 
@@ -111,7 +112,8 @@ fn intact_origin(input: VolumeInput<'_>, volume: &Volume) -> Option<NodeId> {
     let is_intact = !data.state.is_copy()
         && data.generation + 1 == volume.generation
         && data.failure.is_none()
-        && input.local(&volume.name, Some(from)).is_some();
+        && input.local(&volume.name, Some(from)).is_some()
+        && !is_occupied(input, volume, from);
     (is_intact && input.is_responsive(from) && !input.is_lost(from)).then_some(from)
 }
 
@@ -195,6 +197,10 @@ fn move_blocker(
         if is_shutting_down(input, target) {
             return Some(format!("{} is shutting down", input.view.node_name(target)));
         }
+        if is_occupied(input, volume, target) {
+            let node = input.view.node_name(target);
+            return Some(format!("{node} has another volume named {}", volume.name));
+        }
         [volume.primary?, target].into_iter().find_map(|node| match input.is_lost(node) {
             true => Some(format!("{} is down", input.view.node_name(node))),
             false => input.problem(volume, Some(node)),
@@ -249,10 +255,7 @@ pub(crate) fn must_leave(input: VolumeInput<'_>, group: &VolumeGroup, primary: N
 }
 
 fn is_shutting_down(input: VolumeInput<'_>, node: NodeId) -> bool {
-    input
-        .view
-        .node(node)
-        .is_some_and(|node| node.status.has(ConditionCode::ShuttingDown) || node.is_rebooting())
+    input.view.node(node).is_some_and(|node| is_restarting(node))
 }
 
 pub(crate) fn is_disk_full(input: VolumeInput<'_>, volume: &Volume) -> bool {

@@ -5,10 +5,11 @@
 
 use base::Millis;
 use types::{
-    ConditionCode, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase,
+    ConditionCode, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase, limits,
 };
 
 use crate::group::VolumeGroup;
+use crate::namesakes::is_occupied;
 use crate::timers::Wait;
 use crate::{VolumeInput, VolumeTimers};
 
@@ -21,6 +22,9 @@ const FULL_AVOID_PERIOD: Millis = Millis::from_secs(30);
 const BETTER_STANDBY_DELAY: Millis = Millis::from_secs(10);
 /// A standby may reconnect this much later than its primary, however small `shoal.max-loss` is.
 const RECONNECT_DELAY: Millis = Millis::from_secs(15);
+/// A host that was shut down in an orderly way gets this long to return. Its copy then catches up
+/// in seconds, whereas a new standby would need all of the data.
+const REBOOT_MAX: Millis = Millis::from_secs(300);
 const FIRST_STANDBY_DELAY: Millis = Millis::from_secs(3);
 
 pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &mut VolumeGroup) {
@@ -62,6 +66,9 @@ fn wanted_standby(
     let Some(standby) = volume.standby.and_then(|id| input.view.node(id)) else {
         return first_standby(input, memory, group, volume, primary);
     };
+    if let Some(former) = returned_standby(input, memory, group, primary, standby) {
+        return Some(former);
+    }
     let has_failed = input.problem(volume, volume.standby).is_some();
     if has_failed {
         let is_full = !crate::moves::has_spare_space(input, standby.id);
@@ -74,6 +81,7 @@ fn wanted_standby(
     let is_unfit = has_failed
         || is_gone
         || is_apart
+        || is_occupied(input, volume, standby.id)
         || standby.is_drained() && !standby.is_rebooting()
         || !group.allows(input.view, standby)
         || has_better_alternative(input, memory, group, volume, standby);
@@ -81,8 +89,43 @@ fn wanted_standby(
     is_unfit.then(|| group.choose_standby(input, memory, primary)).flatten().or(volume.standby)
 }
 
-/// `true` if the standby has been down for so long that its copy is too old for a failover. That
-/// copy is kept until the next one is verified.
+/// A former standby that is back with complete copies of the group, while its replacement is still
+/// receiving its first ones.
+fn returned_standby(
+    input: VolumeInput<'_>,
+    memory: &VolumeTimers,
+    group: &VolumeGroup,
+    primary: NodeId,
+    replacement: &Node,
+) -> Option<NodeId> {
+    let has_copies = |node: NodeId| {
+        let mut replicated = group.volumes.iter().filter(|item| item.policy().is_replicated);
+        replicated.all(|item| input.state(item, Some(node)) == Some(ReplicaState::Complete))
+    };
+    let is_filling = group.volumes.iter().any(|item| item.is_leased() && !item.standby_is_complete);
+    if !is_filling || has_copies(replacement.id) {
+        return None;
+    }
+
+    let is_no_worse =
+        |node: &Node| group.drawbacks(input.view, node) <= group.drawbacks(input.view, replacement);
+    let mut nodes = group.storage_candidates(input, memory, primary);
+    nodes.retain(|node| group.volumes.iter().all(|it| input.problem(it, Some(node.id)).is_none()));
+    nodes.into_iter().find(|node| has_copies(node.id) && is_no_worse(node)).map(|node| node.id)
+}
+
+pub(crate) fn is_restarting(node: &Node) -> bool {
+    node.is_rebooting() || node.status.has(ConditionCode::ShuttingDown)
+}
+
+/// How long a node with a copy may be away before another one takes its place.
+fn patience(volume: &Volume, node: &Node) -> Millis {
+    let max_loss = volume.policy().max_loss;
+    if is_restarting(node) { max_loss.max(REBOOT_MAX) } else { max_loss }
+}
+
+/// `true` if the standby has been down for too long. Its copy is kept until the next one is
+/// verified.
 fn is_gone(
     input: VolumeInput<'_>,
     memory: &mut VolumeTimers,
@@ -91,7 +134,7 @@ fn is_gone(
 ) -> bool {
     // Two nodes that were cut off together seldom reconnect at the same moment.
     let presence = memory.timers.elapsed(input, volume.id, Wait::PrimaryPresent);
-    let is_too_old = input.silence(standby.id).min(presence) >= volume.policy().max_loss;
+    let is_too_old = input.silence(standby.id).min(presence) >= patience(volume, standby);
     standby.is_lost() && presence >= RECONNECT_DELAY && (is_too_old || !volume.standby_is_complete)
 }
 
@@ -121,15 +164,13 @@ fn first_standby(
 /// `true` shortly after a node has handed the volume over and shut down. It still has a copy, so it
 /// gets as long to return as a standby would.
 fn is_former_primary_rebooting(input: VolumeInput<'_>, volume: &Volume) -> bool {
-    let recent = volume.handover.filter(|handover| {
-        handover.kind == HandoverKind::Move
-            && input.now.since(handover.at) < volume.policy().max_loss
-    });
-    recent.and_then(|handover| input.view.node(handover.from)).is_some_and(|node| {
-        node.is_rebooting()
-            || !node.is_drained()
-                && (node.is_lost() || node.status.has(ConditionCode::ShuttingDown))
-    })
+    let moved = volume.handover.filter(|handover| handover.kind == HandoverKind::Move);
+    let Some((handover, node)) = moved.and_then(|it| Some((it, input.view.node(it.from)?))) else {
+        return false;
+    };
+    let is_away =
+        node.is_rebooting() || !node.is_drained() && (node.is_lost() || is_restarting(node));
+    is_away && input.now.since(handover.at) < patience(volume, node)
 }
 
 /// `true` if another node has been free of this standby's drawbacks for a while.
@@ -148,11 +189,34 @@ fn has_better_alternative(
     };
     // A standby that reboots is back sooner than a new one could be filled.
     drawbacks != (false, false)
-        && !standby.status.has(ConditionCode::ShuttingDown)
-        && !standby.is_rebooting()
+        && !is_restarting(standby)
         && input.is_responsive(standby.id)
         && has_better()
         && memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= BETTER_STANDBY_DELAY
+}
+
+/// `true` once the standby could take over if the primary failed now. After either daemon has
+/// restarted, that takes a new sync, although the copy has been complete all along.
+#[must_use]
+pub fn is_standby_ready(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let Some((standby, copy)) = volume.standby.zip(input.replica(volume, volume.standby)) else {
+        return false;
+    };
+    let is_within = |reported: Option<Millis>, limit: Millis| {
+        input.age_now(standby, reported).is_some_and(|time| time <= limit)
+    };
+    let has_guard = match volume.loss_guard {
+        LossGuard::Off => input.view.format_level() < limits::VOLUME_SAFETY_LEVEL,
+        // A primary of an earlier release never confirms it.
+        LossGuard::Requested => input.is_known_to_primary(volume),
+        LossGuard::Enforced => true,
+    };
+
+    volume.standby_is_complete
+        && has_guard
+        && input.state(volume, volume.standby) == Some(ReplicaState::Complete)
+        && is_within(copy.copy_age, volume.policy().max_loss)
+        && is_within(copy.primary_silence, limits::SUSPICION_PERIOD)
 }
 
 pub(crate) fn set_standby(volume: &mut Volume, standby: Option<NodeId>) {

@@ -11,6 +11,7 @@ use types::{
 };
 
 use crate::group::{VolumeGroup, is_indispensable};
+use crate::namesakes::is_occupied;
 use crate::{VolumeInput, VolumeTimers, failover, jobs, losses, moves};
 
 pub(crate) fn seconds(time: Millis) -> String {
@@ -123,9 +124,14 @@ fn rollback(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
     let is_evidence = |local: &&LocalVolume| {
         losses::is_rolled_back(local) && retained::origin(&local.name) == Some(&volume.name)
     };
-    let found = input.facts.reports.iter().flat_map(|(node, report)| {
-        report.volumes.local.iter().filter(is_evidence).map(move |local| (&local.name, *node))
-    });
+    // A retained volume has only a name, so other nodes may have retained a namesake's copy.
+    let is_own = |node: &NodeId| {
+        volume.copied_to.contains(node) || input.view.namesakes_of(volume).next().is_none()
+    };
+    let found =
+        input.facts.reports.iter().filter(|(node, _)| is_own(node)).flat_map(|(node, report)| {
+            report.volumes.local.iter().filter(is_evidence).map(move |local| (&local.name, *node))
+        });
     let (name, node) = found.max()?;
     Some(format!(
         "its data was replaced or rolled back on disk, so {name} on {} may be newer: run `shoal \
@@ -150,13 +156,13 @@ pub(crate) fn stranding(input: VolumeInput<'_>, volume: &Volume) -> (String, Str
 
 fn stranded_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> String {
     let (cause, lost) = stranding(input, volume);
-    let start = format!("`shoal volume start {} --accept-loss`", volume.name);
+    let argument = input.view.volume_argument(volume);
+    let start = format!("`shoal volume start {argument} --accept-loss`");
     let has_backup = volume.backup_done.is_some() && volume.policy().backup.is_some();
     match failover::failover_blocker(input, group) {
         // Without a copy, accepting the loss would start the task with an empty volume.
         Some(reason) if has_backup && failover::best_copy(input, volume).is_none() => format!(
-            "{cause} and {reason}: bring {lost} back, or run `shoal volume restore {}`",
-            volume.name
+            "{cause} and {reason}: bring {lost} back, or run `shoal volume restore {argument}`"
         ),
         Some(reason) => format!("{cause} and {reason}: bring {lost} back, or run {start}"),
         None if volume.services.is_empty() => {
@@ -178,6 +184,9 @@ fn copy_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> 
         input.copy_age(volume).filter(|age| age.0 > policy.sync_period().0 + policy.max_loss.0 / 3);
     Some(match (volume.standby, late) {
         (None, _) => "no other node is available as a standby yet".to_owned(),
+        (Some(id), _) if is_occupied(input, volume, id) => {
+            format!("cannot fail over: the standby {standby} has another volume with that name")
+        }
         (Some(id), _) if input.is_lost(id) => format!("{standby}, which has the copy, is down"),
         _ if !volume.standby_is_complete => format!("sending the first copy to {standby}"),
         (_, Some(age)) => {

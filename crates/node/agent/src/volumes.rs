@@ -14,7 +14,8 @@ use types::{LossGuard, NodeId, ServiceId, Volume, loss_bound};
 /// Volume state that is shared with the task loops.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct VolumeStatuses {
-    pub volumes: BTreeMap<String, VolumeStatus>,
+    /// A node can be the standby of several volumes with one name, and the primary of another.
+    pub volumes: BTreeMap<String, Vec<VolumeStatus>>,
     /// Volumes used by tasks that the restored managers do not know.
     pub of_survivors: BTreeSet<String>,
 }
@@ -95,8 +96,20 @@ impl TaskVolumes {
         self.mounted
             .iter()
             .filter_map(|name| standings.volumes.get(name))
+            .flatten()
             .map(item)
             .fold(Lease::Unlimited, Lease::stricter)
+    }
+
+    /// Decides for the volumes with one name whether the node's directory is ready for the task.
+    fn can_mount(&self, namesakes: &[VolumeStatus]) -> bool {
+        let is_here = |status: &VolumeStatus| status.volume.primary == Some(self.node);
+        match namesakes.iter().find(|status| status.volume.services.contains(&self.service)) {
+            Some(own) => own.is_open && is_here(own) && own.volume.phase.admits_tasks(),
+            // Either the service has stopped following the volume, or its own record is still on
+            // its way while the directory is that of a former primary.
+            None => namesakes.iter().any(is_here),
+        }
     }
 
     /// Explains why the task may not be created or started now.
@@ -110,14 +123,7 @@ impl TaskVolumes {
         };
         let standings = self.statuses.borrow();
         for name in &self.followed {
-            let is_usable = standings.volumes.get(name).is_some_and(
-                |VolumeStatus { volume, is_open, .. }| {
-                    !volume.services.contains(&self.service)
-                        || *is_open
-                            && volume.primary == Some(self.node)
-                            && volume.phase.admits_tasks()
-                },
-            );
+            let is_usable = standings.volumes.get(name).is_some_and(|all| self.can_mount(all));
             if standings.of_survivors.contains(name) {
                 return Some(format!(
                     "waiting for volume {name}, which is in use by a task that is unknown to the \

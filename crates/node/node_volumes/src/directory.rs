@@ -29,6 +29,12 @@ impl VolumeHost {
     pub(crate) fn local_volume(&self, name: &str) -> io::Result<Option<Volume>> {
         self.runtime.volumes().find(name).map_err(io::Error::other)
     }
+
+    /// `true` if the mark is that of a volume for which this node has an order.
+    fn has_order_for(&self, mark: &VolumeMark) -> bool {
+        let slot = mark.id.parse().ok().and_then(|id| self.volumes.lock().get(&id).cloned());
+        slot.is_some_and(|slot| slot.orders.borrow().is_some())
+    }
 }
 
 impl VolumeWorker {
@@ -52,6 +58,13 @@ impl VolumeWorker {
         }
         let Some(local) = self.host.local_volume(&self.shared.name)? else { return Ok(()) };
         let own = self.own_mark();
+        if local
+            .mark
+            .as_ref()
+            .is_some_and(|mark| mark.id != own.id && self.host.has_order_for(mark))
+        {
+            return Err(aborted("the directory belongs to another volume with the same name"));
+        }
         let known = local.mark.filter(|mark| VolumeMark { job: None, ..mark.clone() } == own);
         match (checked, known) {
             (Ok(true), Some(_)) => Ok(()),
@@ -72,8 +85,29 @@ impl VolumeWorker {
         created.map(drop).map_err(io::Error::other)
     }
 
-    /// Opens the volume with whatever is at its path, after a user has accepted the loss.
+    /// Retains the directory at the volume's path, unless this node has been its primary.
+    fn retain_unrelated_directory(&self) -> io::Result<()> {
+        let name = &self.shared.name;
+        let Some(local) = self.host.local_volume(name)? else { return Ok(()) };
+        let is_own = local.mark.is_some_and(|mark| mark.id == self.shared.id.to_string())
+            || self.volume.handover.is_some_and(|handover| handover.from == self.host.id);
+        if is_own {
+            return Ok(());
+        }
+
+        // An empty one may be a disk that the user has prepared, or be left from the last attempt.
+        let entries = std::fs::read_dir(self.host.runtime.volumes().path(name));
+        if entries.into_iter().flatten().flatten().any(|entry| entry.file_name() != "lost+found") {
+            let reason = "was in the way of a volume that started empty";
+            let kept = self.host.runtime.retain_volume(name, reason)?;
+            tracing::warn!(volume = name, kept, "retained an unrelated volume under another name");
+        }
+        Ok(())
+    }
+
+    /// Opens the volume with whatever this node has left of it, after a user has accepted the loss.
     pub(crate) async fn start_empty(&self) -> io::Result<()> {
+        self.blocking(Self::retain_unrelated_directory).await?;
         self.create_directory().await?;
         self.blocking(|worker| {
             let _dir = worker.shared.directory_lock.lock();

@@ -129,7 +129,9 @@ impl VolumeService {
     pub async fn volume_backups(&self, name: &str) -> Result<BackupList, Fault> {
         let missing =
             || Fault::new(ErrorCode::NotFound, format!("this node has no cluster volume {name}"));
-        let order = self.volume_order(|volume| volume.name == name).ok_or_else(missing)?;
+        let node = self.channels.borrow().as_ref().map(|channels| channels.node);
+        let is_meant = |volume: &types::Volume| volume.name == name && volume.primary == node;
+        let order = self.volume_order(is_meant).ok_or_else(missing)?;
         crate::list_backups(order.volume, order.backup_keys).await
     }
 }

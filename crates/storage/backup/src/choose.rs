@@ -17,6 +17,8 @@ pub struct RestoreChoice {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Flaw {
     Future,
+    /// If a service was renamed, its data is in such a backup, and not in one of the empty volume.
+    Unrelated,
     AfterEmptyStart,
     /// The backup of this other volume from the same freeze is missing.
     Incomplete(String),
@@ -41,6 +43,7 @@ pub fn choose_snapshot(
         let flaw = find_flaw(snapshot, others, now_ms);
         match is_named {
             true => flaw.filter(|flaw| matches!(flaw, Flaw::Incomplete(_))),
+            false if snapshot.is_unrelated => Some(Flaw::Unrelated),
             false => snapshot.is_foreign.then_some(Flaw::Foreign).or(flaw),
         }
     };
@@ -59,10 +62,14 @@ pub fn choose_snapshot(
                 own.volume
             )));
         }
-        Some(Flaw::Foreign) => {
+        Some(flaw @ (Flaw::Foreign | Flaw::Unrelated)) => {
+            let origin = match flaw {
+                Flaw::Foreign => "from another copy of this cluster",
+                _ => "of another service's volume with that name",
+            };
             return Err(invalid_data(format!(
-                "{} only has backups from another copy of this cluster: to restore backup \
-                 {snapshot} anyway, pass its time to --at",
+                "{} only has backups {origin}: to restore backup {snapshot} anyway, pass its time \
+                 to --at",
                 own.volume
             )));
         }
@@ -123,6 +130,7 @@ fn describe_skipped(skipped: &[(&BackupSnapshot, Option<Flaw>)]) -> Vec<String> 
             Flaw::Foreign => {
                 "made by another copy of this cluster (use --at TIME to restore it)".to_owned()
             }
+            Flaw::Unrelated => "of another service's volume with this name".to_owned(),
             Flaw::Incomplete(other) => {
                 format!("with no backup of {other} from the same point in time")
             }

@@ -14,6 +14,7 @@ mod fetch;
 mod index;
 mod lineage;
 mod lock;
+mod owner;
 mod parallel;
 mod prune;
 mod repository;
@@ -31,6 +32,7 @@ use std::io;
 
 pub use crate::choose::{RestoreChoice, choose_snapshot};
 pub use crate::lineage::Lineage;
+pub use crate::owner::BackupOwner;
 pub use crate::repository::Repository;
 pub use crate::retention::select_retained;
 pub use crate::s3::{S3Bucket, S3Credentials};

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::BackupOwner;
 use crate::crypto::{ContentId, MasterKey, random};
 use crate::lineage::Lineage;
 use crate::target::{FILE_BYTES_MAX, ListedFile};
@@ -22,6 +23,7 @@ pub struct Repository {
     id: Option<String>,
     has_key_file: bool,
     pub(crate) lineage: Lineage,
+    pub(crate) owner: BackupOwner,
 }
 
 /// The files of one directory of a repository.
@@ -53,6 +55,7 @@ impl Repository {
             id,
             has_key_file,
             lineage: Lineage::default(),
+            owner: BackupOwner::default(),
         })
     }
 
@@ -105,6 +108,7 @@ impl Repository {
             id: None,
             has_key_file: true,
             lineage: Lineage::default(),
+            owner: BackupOwner::default(),
         })
     }
 
@@ -112,6 +116,11 @@ impl Repository {
     #[must_use]
     pub fn with_lineage(self, lineage: Lineage) -> Self {
         Self { lineage, ..self }
+    }
+
+    #[must_use]
+    pub fn with_owner(self, owner: BackupOwner) -> Self {
+        Self { owner, ..self }
     }
 
     /// Writes a key file if none opens with the password, because restic needs one.

@@ -37,7 +37,7 @@ pub(crate) fn select_expired(
     newest: &BackupSnapshot,
 ) -> Vec<BackupSnapshot> {
     // The backups of another incarnation may be all that a running cluster has.
-    all.retain(|item| item.incarnation == newest.incarnation);
+    all.retain(|item| item.is_own && item.incarnation == newest.incarnation);
     // Later times come from a clock that was wrong. Those backups stay, and push out no others.
     all.retain(|item| item.time_ms <= newest.time_ms);
     let kept_of = |positions: Vec<usize>| {

@@ -24,7 +24,7 @@ use crate::{BackupSnapshot, CancelCheck, Repository, check, invalid_data};
 /// One directory to back up.
 pub struct BackupSource<'a> {
     pub repository: &'a Repository,
-    /// The snapshot has the path `/VOLUME`.
+    /// The snapshot has the path `/VOLUME`, followed by any qualifier of the repository's owner.
     pub volume: &'a str,
     pub directory: PathBuf,
     /// The other volumes that belong to this moment, even if they cannot be backed up now.
@@ -190,6 +190,8 @@ impl<'a> Saver<'a> {
             group: self.source.group.clone(),
             created_ms: Some(self.source.created_ms),
             is_foreign: false,
+            is_unrelated: false,
+            is_own: true,
             incarnation: self.source.repository.lineage.own(),
             tree: root,
         }))
@@ -224,7 +226,8 @@ impl<'a> Saver<'a> {
             contents.insert(object, chunks.collect::<io::Result<Vec<ContentId>>>()?);
         }
         self.used.extend(contents.values().flatten().map(|id| (BlobKind::Data, *id)));
-        self.put_tree(self.source.volume, tree, &contents)
+        let directory = self.source.repository.owner.directory(self.source.volume);
+        self.put_tree(&directory, tree, &contents)
     }
 
     fn add_blocks(&mut self, object: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::crypto::ContentId;
+use crate::owner::Relation;
 use crate::{Repository, invalid_data, summarize_names};
 
 /// One backup of a volume.
@@ -24,6 +25,11 @@ pub struct BackupSnapshot {
     pub is_after_empty_start: bool,
     /// Another copy of the cluster made it, such as a test restore.
     pub is_foreign: bool,
+    /// It is of another service's volume with the same name.
+    pub is_unrelated: bool,
+    /// `false` if another volume may need it, so that this one must not remove it.
+    #[serde(skip)]
+    pub(crate) is_own: bool,
     /// `None` if the cluster that made it had never been restored.
     #[serde(skip)]
     pub(crate) incarnation: Option<u64>,
@@ -87,9 +93,13 @@ impl Repository {
         let mut all = Vec::new();
         for (id, _, file) in files.read {
             let tags = file.tags.unwrap_or_default();
-            if file.paths != Some(vec![format!("/{volume}")]) || tags.iter().all(|tag| tag != TAG) {
-                continue;
-            }
+            let relation = match file.paths.as_deref() {
+                Some([path]) if tags.iter().any(|tag| tag == TAG) => {
+                    self.owner.relation(volume, path, &tags)
+                }
+                _ => None,
+            };
+            let Some(relation) = relation else { continue };
             let Ok(time) = file.time.parse::<jiff::Timestamp>() else {
                 unreadable.push(path(id));
                 continue;
@@ -104,6 +114,8 @@ impl Repository {
                 group: group.map(str::to_owned).collect(),
                 created_ms: tags.iter().find_map(|tag| tag.strip_prefix(CREATED_TAG)?.parse().ok()),
                 is_foreign: false,
+                is_unrelated: relation == Relation::Unrelated,
+                is_own: relation == Relation::Own,
                 incarnation: tags
                     .iter()
                     .find_map(|tag| tag.strip_prefix(INCARNATION_TAG)?.parse().ok()),
@@ -112,6 +124,11 @@ impl Repository {
         }
         all.sort_by_key(|snapshot| snapshot.time_ms);
         self.lineage.mark_foreign(&mut all);
+
+        // The backups of an earlier volume stand in only until this one has a regular backup.
+        if all.iter().any(|item| item.is_own && !item.is_after_empty_start) {
+            all.iter_mut().for_each(|item| item.is_unrelated = !item.is_own);
+        }
         Ok(BackupList { volume: volume.to_owned(), all, unreadable })
     }
 
@@ -140,9 +157,11 @@ impl Repository {
         tags.extend(snapshot.group.iter().map(|name| format!("{GROUP_TAG}{name}")));
         tags.extend(snapshot.created_ms.map(|created| format!("{CREATED_TAG}{created}")));
         tags.extend(snapshot.incarnation.map(|own| format!("{INCARNATION_TAG}{own}")));
+        tags.extend(self.owner.tags());
+        let path = format!("/{}", self.owner.directory(volume));
         let file = json!({
             "time": base::time::format_rfc3339_ns(time_ms * 1_000_000), "tree": tree,
-            "paths": [format!("/{volume}")], "hostname": TAG, "username": "root", "tags": tags,
+            "paths": [path], "hostname": TAG, "username": "root", "tags": tags,
             "summary": { "total_bytes_processed": size_bytes, "data_added_packed": added_bytes },
         });
         let id = self.put_document(SNAPSHOTS, &file)?;
@@ -165,6 +184,8 @@ impl BackupSnapshot {
             group,
             created_ms: None,
             is_foreign: false,
+            is_unrelated: false,
+            is_own: true,
             incarnation: None,
             tree: id,
         }

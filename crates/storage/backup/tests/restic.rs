@@ -260,6 +260,52 @@ fn a_backup_uploads_damaged_data_again_and_a_prune_keeps_the_good_copy() {
 }
 
 #[test]
+fn volumes_with_one_name_neither_restore_nor_expire_each_others_backups() {
+    let mut place = Fixture::new();
+    let mut ids = base::IdGenerator::new(1);
+    let mut hand_to = |place: Fixture, qualifier: &str, service: &str| {
+        let id = types::VolumeId(ids.generate());
+        let volume = types::Volume {
+            qualifier: qualifier.into(),
+            owners: vec![service.into()],
+            ..types::Volume::new(id, "data".into(), base::Timestamp::ZERO)
+        };
+        Fixture(place.0, place.1.with_owner(backup::BackupOwner::of(&volume)))
+    };
+    let choose = |place: &Fixture| {
+        let list = place.1.snapshots("data").unwrap();
+        backup::choose_snapshot(&list, &[], None, u64::MAX).map(|choice| choice.snapshot.time_ms)
+    };
+    place.sh("restic backup --tag shoal --tag shoal-service=cache --time '2001-01-01 00:00:00' \
+        --stdin --stdin-filename data <data/big");
+
+    let mut times = Vec::new();
+    for (qualifier, service) in [("db", "db"), ("", "later")] {
+        place = hand_to(place, qualifier, service);
+        assert!(choose(&place).is_err(), "{service}");
+        let saved = place.save_checked(&mut NoWriters);
+        assert_eq!(place.1.expire("data", BackupRetention::default(), &saved).unwrap(), 0);
+        times.push(saved.snapshot.time_ms);
+    }
+
+    // A volume without a service can restore any backup with its path, but expires none of them.
+    let id = types::VolumeId::MAX;
+    let unused = types::Volume::new(id, "data".into(), base::Timestamp::ZERO);
+    place = Fixture(place.0, place.1.with_owner(backup::BackupOwner::of(&unused)));
+    assert_eq!(choose(&place).unwrap(), times[1]);
+    let saved = place.save_checked(&mut NoWriters);
+    assert_eq!(place.1.expire("data", BackupRetention::default(), &saved).unwrap(), 0);
+    let permit = types::last_copy::DeletionPermit::named_by_user();
+    place.1.forget(&[saved.snapshot], permit).unwrap();
+
+    // The service has a new record, which has found the name free.
+    place = hand_to(place, "", "db");
+    assert_eq!(choose(&place).unwrap(), times[0]);
+    place.sh("restic restore latest --path /data+db --target theirs");
+    place.check_same("theirs/data+db");
+}
+
+#[test]
 fn backups_expire_only_after_a_newer_one_was_read_back() {
     let place = Fixture::new();
     place.sh("for y in 2001 2002; do restic backup --tag shoal --time \"$y-01-01 00:00:00\" \

@@ -176,7 +176,7 @@ fn an_unused_volume_survives_a_lost_directory_but_not_its_removal_and_has_metric
 }
 
 #[test]
-fn a_start_without_data_does_not_take_a_directory_that_is_in_use() {
+fn a_start_without_data_retains_an_unrelated_directory_once_it_is_idle() {
     let lab = joined(1, 1).unwrap();
     let [manager, worker] = [1, 2].map(|number| lab.host(number));
     ok(manager, "node update --availability pause h1");
@@ -185,6 +185,7 @@ fn a_start_without_data_does_not_take_a_directory_that_is_in_use() {
     let other = format!("run -d --name other -v data:/data {MACHINE_MOUNT} {MACHINE_IMAGE}");
     ok(manager, &format!("{other} /bin/sleep 999"));
 
+    fs::write(file(manager, "data", "unrelated"), "").unwrap();
     let record =
         || fs::read_to_string(manager.data_dir().join("volumes/data/volume.json")).unwrap();
     let original = record();
@@ -200,36 +201,55 @@ fn a_start_without_data_does_not_take_a_directory_that_is_in_use() {
         assert_eq!(while_in_use, (original, false));
     });
     wait_for_starts(manager, 1);
+    let retained = ok(manager, "volume ls -q -f name=.kept-");
+    let has_it = [retained.trim(), "data"].map(|name| file(manager, name, "unrelated").exists());
+    assert_eq!(has_it, [true, false]);
 }
 
 #[test]
-fn a_service_neither_mounts_nor_backs_up_another_services_volume_of_the_same_name() {
-    let lab = joined(1, 1).unwrap();
-    let [manager, worker] = [1, 2].map(|number| lab.host(number));
-    create(&lab, manager, &[]);
-    wait_for_starts(manager, 1);
-    let mount = format!(
-        "--mount=source=data,target=/data,volume-label=shoal.backup={}/backups",
-        lab.folder().display()
-    );
+fn services_with_one_volume_name_each_follow_replicate_and_back_up_their_own() {
+    let lab = joined(1, 2).unwrap();
+    let [manager, second, third] = [1, 2, 3].map(|number| lab.host(number));
+    let backup = format!("shoal.backup={}/backups", lab.folder().display());
+    create(&lab, manager, &[&backup]);
+    let mount = ["--mount=source=data,target=/data", &backup, "shoal.copies=1"];
+    let mount = mount.join(",volume-label=");
     let words = "service create -d --name db --no-resolve-image --constraint node.hostname==h2";
     let rest = [&mount, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", PROGRAM];
     manager.shoal(&words.split(' ').chain(rest).collect::<Vec<_>>()).unwrap().ok().unwrap();
-    wait_for_starts(worker, 1);
+    wait_for_starts(second, 1);
+    for (host, owner) in [(manager, "app"), (second, "db")] {
+        fs::write(file(host, "data", "owner"), owner).unwrap();
+    }
 
-    refused(manager, "volume backup data", "service db asks for backups");
-    let status = manager.shoal(&["status"]).unwrap().out;
-    assert!(status.contains("volume data of service db is not backed up"), "{status}");
-
-    ok(manager, "node update --availability pause h2");
     ok(manager, "service update -d --force --constraint-rm node.hostname==h2 db");
-    eventually("the task to wait", LONG, || {
-        Ok(ok(manager, "explain service db").contains("its volume data is on h2"))
+    wait_for_starts(second, 2);
+    for command in ["backup data", "restore data", "move data h3", "start --accept-loss data"] {
+        let choices = "--node h1 (used by app) or --node h2 (used by db)";
+        refused(manager, &format!("volume {command}"), choices);
+    }
+    refused(manager, "volume backup data --node h3", "volume data is not on h3");
+    refused(manager, "volume move data --node h2 h1", "has a volume with that name there");
+
+    for node in ["h1", "h2"] {
+        ok(manager, &format!("volume backup data --node {node}"));
+        assert_eq!(
+            ok(manager, &format!("volume backups -q data --node {node}")).lines().count(),
+            1
+        );
+    }
+    eventually("the copy", LONG, || {
+        Ok(manager.volume_column("data", "Copy")?.iter().any(|copy| copy.starts_with("h3, ")))
     })
     .unwrap();
-    ok(manager, "node update --availability active h2");
-    wait_for_starts(worker, 2);
-    wait_for_starts(manager, 1);
+    ok(manager, "volume move data --node h2 h3");
+    assert_eq!(read(third, "data", "owner"), "db");
+
+    for (host, owner) in [(manager, "app"), (third, "db")] {
+        fs::write(file(host, "data", "owner"), "damaged").unwrap();
+        ok(manager, &format!("volume restore data --node {}", host.name()));
+        assert_eq!(read(host, "data", "owner"), owner);
+    }
 }
 
 #[test]

@@ -51,6 +51,9 @@ impl From<&Volume> for v1::Volume {
             loss_guard: volume.loss_guard as i32,
             losses: volume.losses.iter().map(Into::into).collect(),
             copied_to: volume.copied_to.iter().map(|id| id_bytes(id.0)).collect(),
+            qualifier: volume.qualifier.clone(),
+            owners: volume.owners.clone(),
+            unprotected_until: volume.unprotected_until.map(|at| at.0),
         }
     }
 }
@@ -83,6 +86,9 @@ impl TryFrom<v1::Volume> for Volume {
             backups: form.backups.map(backups).unwrap_or_default(),
             losses: all(form.losses)?,
             copied_to: ids(&form.copied_to, "copied_to")?,
+            qualifier: form.qualifier,
+            owners: form.owners,
+            unprotected_until: form.unprotected_until.map(Timestamp),
             loss_guard: match form.loss_guard {
                 0 => LossGuard::Off,
                 1 => LossGuard::Requested,

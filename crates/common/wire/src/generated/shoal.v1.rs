@@ -2400,6 +2400,12 @@ pub struct Volume {
     pub losses: ::prost::alloc::vec::Vec<WriteLoss>,
     #[prost(bytes = "bytes", repeated, tag = "23")]
     pub copied_to: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(string, tag = "24")]
+    pub qualifier: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "25")]
+    pub owners: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "26")]
+    pub unprotected_until: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteLoss {

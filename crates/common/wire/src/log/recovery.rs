@@ -21,8 +21,8 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             in_use: in_use.iter().map(Into::into).collect(),
         }),
         Change::SetVolume(volume) => Form::SetVolume(volume.as_ref().into()),
-        Change::RemoveVolume { name, version } => {
-            Form::RemoveVolume(form::RemoveVolume { name: name.clone(), version: *version })
+        Change::RemoveVolume { key, version } => {
+            Form::RemoveVolume(form::RemoveVolume { name: key.clone(), version: *version })
         }
         Change::SetBackupKey(key) => Form::SetBackupKey(key.0.clone()),
         Change::SetFloatingIps(all) => {
@@ -69,7 +69,7 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             in_use: f.in_use.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         },
         Form::SetVolume(volume) => Change::SetVolume(Box::new(volume.try_into()?)),
-        Form::RemoveVolume(f) => Change::RemoveVolume { name: f.name, version: f.version },
+        Form::RemoveVolume(f) => Change::RemoveVolume { key: f.name, version: f.version },
         Form::SetBackupKey(key) => Change::SetBackupKey(types::RedactedString(key)),
         Form::SetFloatingIps(f) => Change::SetFloatingIps(
             f.all.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,

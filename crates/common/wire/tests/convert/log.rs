@@ -139,7 +139,7 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetImageReplicas { key: image().key(), keepers: image().replicas },
         Change::RemoveImage(image().key()),
         Change::SetVolume(Box::new(volume())),
-        Change::RemoveVolume { name: "data".into(), version: 4 },
+        Change::RemoveVolume { key: "data".into(), version: 4 },
         Change::SetBackupKey(types::RedactedString("word".into())),
         Change::SetClusterBackup {
             expect: Some(base::Timestamp(4)),

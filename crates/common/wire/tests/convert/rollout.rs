@@ -55,6 +55,17 @@ fn recorded_silent_ports_are_read_whole() {
     assert_recorded("silent-ports", Change::ReportTasks(vec![(TaskId::MAX, status)]));
 }
 
+#[test]
+fn a_recorded_second_volume_with_one_name_is_read_whole() {
+    let volume = types::Volume {
+        qualifier: "db".into(),
+        owners: vec!["db".into(), "cron".into()],
+        unprotected_until: Some(Timestamp(3)),
+        ..types::Volume::new(types::VolumeId::MAX, "data".into(), Timestamp(4))
+    };
+    assert_recorded("namesake", Change::SetVolume(Box::new(volume)));
+}
+
 fn assert_recorded(name: &str, change: Change) {
     let proposal = Proposal::new(Timestamp(5), vec![ChangeSet::one(ChangeAuthor::Api, change)]);
 

@@ -23,10 +23,15 @@ impl ClusterApi {
         let problems = found
             .into_iter()
             .filter(|it| it.kind != ProblemKind::MaintenanceUnfinished && !it.is_disconnection())
+            .filter(|it| !it.is_late_protection())
             .map(|it| (problem_key(&it), it.message))
             .collect();
         let copy_ages = self.with_volumes(|input| {
             input.view.volumes().filter_map(|it| Some((it.id, input.copy_age(it)?))).collect()
+        });
+        let unready_standbys = self.with_volumes(|input| {
+            let unready = input.view.volumes().filter(|it| !volumes::is_standby_ready(input, it));
+            unready.map(|it| it.id).collect()
         });
         Ok(ClusterFacts {
             view,
@@ -35,6 +40,7 @@ impl ClusterApi {
             leader: self.store.raft_id(),
             connected: self.dispatcher.greetings().keys().copied().collect(),
             copy_ages,
+            unready_standbys,
             problems,
             host_findings,
         })

@@ -11,6 +11,7 @@ mod events;
 mod explain;
 mod explain_delivery;
 pub mod find;
+mod find_volume;
 mod floating_ips;
 mod follow_logs;
 mod follow_tags;

@@ -95,7 +95,7 @@ fn is_named_volume(mount: &Mount) -> bool {
 fn check_volumes(view: &Snapshot, service: &Service, spec: &ServiceSpec) -> Result<(), Fault> {
     let container = &spec.task.container;
     let is_exclusive = |mount: &&Mount| {
-        view.volume(&mount.source).is_some()
+        view.volumes_named(&mount.source).next().is_some()
             || mount.source.contains("{{")
             || container.isolation_stop().is_some()
             || view.exclusive_csi_mount(spec) == Some(*mount)

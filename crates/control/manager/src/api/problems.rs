@@ -86,16 +86,12 @@ impl ClusterApi {
             self.with_volumes(|input| {
                 for volume in input.view.volumes() {
                     let id = volume.id;
-                    view.isolate(
-                        "volume-status",
-                        StoredObject::Volume(volume.name.clone()),
-                        || {
-                            facts
-                                .volume_conditions
-                                .extend(volumes::condition(input, volume).map(|it| (id, it)));
-                            facts.copy_ages.extend(input.copy_age(volume).map(|age| (id, age)));
-                        },
-                    );
+                    view.isolate("volume-status", StoredObject::Volume(volume.key()), || {
+                        facts
+                            .volume_conditions
+                            .extend(volumes::condition(input, volume).map(|it| (id, it)));
+                        facts.copy_ages.extend(input.copy_age(volume).map(|age| (id, age)));
+                    });
                 }
             });
         }

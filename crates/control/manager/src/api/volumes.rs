@@ -3,6 +3,7 @@
 //! A command writes its request into the volume's record and waits for the result, so it continues
 //! even if the caller disconnects or the leader changes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use types::{
 };
 use volumes::{JobRefusal, JobRequest, VolumeInput};
 
+use super::find_volume::{self, NODE_SEPARATOR};
 use super::{ClusterApi, ClusterRequest};
 
 /// Long enough for terabytes over a slow link.
@@ -34,18 +36,10 @@ fn refusal(message: String) -> Fault {
     Fault::new(ErrorCode::FailedPrecondition, message)
 }
 
-fn find(view: &Snapshot, name: &str) -> Result<Arc<Volume>, Fault> {
-    view.volume(name).cloned().ok_or_else(|| {
-        if let Some(volume) = view.csi_volume_by_name(name) {
-            let message = format!("volume {name} is stored by the CSI plugin {}", volume.driver());
-            return Fault::new(ErrorCode::FailedPrecondition, message)
-                .hint("Shoal moves, replicates and backs up only volumes of the local driver");
-        }
-        Fault::new(ErrorCode::NotFound, format!("the swarm has no volume {name}")).hint(
-            "the swarm only tracks volumes of single-replica services and volumes with shoal.* \
-             labels",
-        )
-    })
+/// Reads a record again while a command is under way.
+fn current(view: &Snapshot, key: &str) -> Result<Arc<Volume>, Fault> {
+    let gone = || Fault::new(ErrorCode::NotFound, format!("volume {key} has been removed"));
+    view.volume(key).cloned().ok_or_else(gone)
 }
 
 /// `true` if the volume's node is down or its data is missing.
@@ -116,7 +110,7 @@ impl ClusterApi {
                 .collect();
             for (node, report) in &input.facts.reports {
                 let others = report.volumes.local.iter().filter(|local| {
-                    view.volume(&local.name).is_none_or(|item| item.primary != Some(*node))
+                    view.volumes_named(&local.name).all(|item| item.primary != Some(*node))
                 });
                 all.extend(others.map(|local| {
                     (
@@ -165,8 +159,15 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
 }
 
 impl ClusterRequest {
-    pub fn volume(&self, name: &str) -> Result<Arc<Volume>, Fault> {
-        find(&self.view, name)
+    /// Finds the volume that `NAME` or `NAME@NODE` selects.
+    pub fn volume(&self, text: &str) -> Result<Arc<Volume>, Fault> {
+        find_volume::find(&self.view, text, |_| true)
+    }
+
+    /// Like [`Self::volume`], for a command that only adds or reads backups. Volumes without any
+    /// don't make the name ambiguous.
+    pub fn backed_up_volume(&self, text: &str) -> Result<Arc<Volume>, Fault> {
+        find_volume::find(&self.view, text, |volume| volume.policy().backup.is_some())
     }
 
     pub(super) fn explain_volumes(&self, is_meant: impl Fn(&Volume) -> bool) -> Vec<String> {
@@ -185,10 +186,12 @@ impl ClusterRequest {
 
     /// Moves a volume, with all volumes that share a task with it. Naming its current node cancels
     /// a move.
-    pub async fn move_volume(&self, name: &str, node: &Node) -> Result<String, Fault> {
-        check_not_awaited(&self.view, &*self.volume(name)?)?;
+    pub async fn move_volume(&self, volume: &Volume, node: &Node) -> Result<String, Fault> {
+        check_not_awaited(&self.view, volume)?;
+        let name = &volume.name;
+        let key = &volume.key();
         let host = node.hostname();
-        self.edit(name, |input, volume| {
+        self.edit(key, |input, volume| {
             if volume.primary != Some(node.id) {
                 let busy = volume
                     .target
@@ -203,7 +206,7 @@ impl ClusterRequest {
         })
         .await?;
         let volume =
-            self.wait_for_volume(name, WORK_MAX, |_, volume| volume.target.is_none()).await?;
+            self.wait_for_volume(key, WORK_MAX, |_, volume| volume.target.is_none()).await?;
         let check_arrived = |volume: &Volume| {
             let reason = volume.outcome.clone().and_then(|outcome| outcome.result.err());
             let failure =
@@ -211,19 +214,20 @@ impl ClusterRequest {
             (volume.primary == Some(node.id)).then_some(()).ok_or_else(failure)
         };
         check_arrived(&volume)?;
-        let used = self.wait_until_in_use(name).await;
+        let used = self.wait_until_in_use(key).await;
         // The move goes back if the volume cannot be opened on the new node.
-        check_arrived(&*find(&self.api.snapshot(), name)?).and(used)?;
+        check_arrived(&*current(&self.api.snapshot(), key)?).and(used)?;
         Ok(format!("{name} is on {host}"))
     }
 
     /// Opens a volume whose node or disk is lost: from its newest copy, or empty if it has none.
-    pub async fn start_volume(&self, name: &str, accepts_loss: bool) -> Result<String, Fault> {
-        let volume = self.volume(name)?;
-        check_not_awaited(&self.view, &volume)?;
-        let warnings = self.api.with_volumes(|input| volumes::start_warnings(input, &volume));
+    pub async fn start_volume(&self, volume: &Volume, accepts_loss: bool) -> Result<String, Fault> {
+        check_not_awaited(&self.view, volume)?;
+        let name = &volume.name;
+        let key = &volume.key();
+        let warnings = self.api.with_volumes(|input| volumes::start_warnings(input, volume));
         let before = self
-            .edit(name, |input, volume| {
+            .edit(key, |input, volume| {
                 let obstacle = volumes::check_start(input, volume)
                     .map_err(|reason| refusal(format!("{name}: {reason}")))?;
                 if let Some(reason) = obstacle.filter(|_| !accepts_loss) {
@@ -236,54 +240,68 @@ impl ClusterRequest {
                 Ok(())
             })
             .await?;
-        let volume =
-            self.wait_for_volume(name, START_MAX, |_, volume| !volume.accepts_loss).await?;
+        let volume = self.wait_for_volume(key, START_MAX, |_, volume| !volume.accepts_loss).await?;
         if volume.generation == before.generation && is_lost(&self.api.snapshot(), &volume) {
             let hint = self.explain_volumes(|volume| volume.id == before.id).join("\n");
             return Err(refusal(format!("{name} could not be started")).hint(hint));
         }
-        self.wait_until_in_use(name).await?;
+        self.wait_until_in_use(key).await?;
         let lines = self.explain_volumes(|volume| volume.id == before.id);
         Ok([lines, warnings].concat().join("\n"))
     }
 
     /// Stops reporting the writes that a volume has lost so far.
-    pub async fn dismiss_volume_loss(&self, name: &str) -> Result<String, Fault> {
-        if self.volume(name)?.losses.iter().all(|loss| loss.is_dismissed) {
+    pub async fn dismiss_volume_loss(&self, volume: &Volume) -> Result<String, Fault> {
+        let name = &volume.name;
+        let key = &volume.key();
+        let has_losses = volume.losses.iter().any(|loss| !loss.is_dismissed);
+        if !has_losses && volume.unprotected_until.is_none() {
             return Ok(format!("{name} has no lost writes to dismiss"));
         }
 
-        self.edit(name, |_, volume| {
+        self.edit(key, |_, volume| {
             volume.losses.iter_mut().for_each(|loss| loss.is_dismissed = true);
+            volume.unprotected_until = None;
             Ok(())
         })
         .await?;
-        Ok(format!("the lost writes of {name} are no longer reported"))
+        Ok(match has_losses {
+            true => format!("the lost writes of {name} are no longer reported"),
+            false => format!("the time that {name} was unprotected is no longer reported"),
+        })
     }
 
     /// Swaps a volume's data with a retained volume, on the node that has it.
-    pub async fn use_volume(&self, kept: &str, is_alone: bool) -> Result<String, Fault> {
-        let node = self.api.with_volumes(|input| {
-            input
-                .view
-                .nodes()
-                .find(|node| {
-                    input
-                        .local(kept, Some(node.id))
-                        .is_some_and(|local| local.retained_reason.is_some())
-                })
-                .cloned()
+    pub async fn use_volume(&self, text: &str, is_alone: bool) -> Result<String, Fault> {
+        let (kept, selector) = text.split_at(text.find(NODE_SEPARATOR).unwrap_or(text.len()));
+        let nodes: Vec<Arc<Node>> = self.api.with_volumes(|input| {
+            let has_it = |node: &&Arc<Node>| {
+                input.local(kept, Some(node.id)).is_some_and(|it| it.retained_reason.is_some())
+            };
+            input.view.nodes().filter(has_it).cloned().collect()
         });
         let missing = || {
             Fault::new(ErrorCode::NotFound, format!("no node has a retained volume named {kept}"))
                 .hint("`shoal volume ls --cluster` lists retained volumes as NAME.kept-TIME")
         };
-        let (name, node) = types::retained::origin(kept).zip(node).ok_or_else(missing)?;
-        if self.volume(name)?.primary != Some(node.id) {
-            self.move_volume(name, &node).await?;
+        let (name, first) = types::retained::origin(kept).zip(nodes.first()).ok_or_else(missing)?;
+
+        let volume = self.volume(&format!("{name}{selector}"))?;
+        if nodes.iter().all(|node| volume.primary != Some(node.id)) {
+            self.move_volume(&volume, first).await?;
         }
         let action = VolumeAction::Use { kept: kept.to_owned() };
-        self.run_volume_job(name, &JobRequest { is_alone, ..JobRequest::new(action) }).await
+        self.run_volume_job(&volume, &JobRequest { is_alone, ..JobRequest::new(action) }).await
+    }
+
+    /// The warnings from the last backup of the volume and of the others in its group.
+    #[must_use]
+    pub fn backup_warnings(&self, volume: &Volume) -> Vec<String> {
+        let view = self.api.snapshot();
+        let group = volumes::group_of(&view, volume);
+        let members = view.volumes().filter(|it| it.id == volume.id || group.contains(&it.id));
+        let distinct: BTreeSet<&String> = members.flat_map(|it| &it.backups.warning).collect();
+        distinct.into_iter().cloned().collect()
     }
 
     /// The keys with which this manager can read a volume's backups while its node is down.
@@ -293,9 +311,14 @@ impl ClusterRequest {
     }
 
     /// Runs a job once the present one has ended, and returns a line for each volume in it.
-    pub async fn run_volume_job(&self, name: &str, request: &JobRequest) -> Result<String, Fault> {
-        check_not_awaited(&self.view, &*self.volume(name)?)?;
-        let members = self.begin_job(name, request).await?;
+    pub async fn run_volume_job(
+        &self,
+        volume: &Volume,
+        request: &JobRequest,
+    ) -> Result<String, Fault> {
+        check_not_awaited(&self.view, volume)?;
+        let key = &volume.key();
+        let members = self.begin_job(key, request).await?;
         let mut lines = Vec::new();
         let mut has_failed = false;
         for (member, result) in members.iter().zip(self.await_job(&members).await?) {
@@ -317,12 +340,12 @@ impl ClusterRequest {
             return Err(refusal(lines.join("\n")));
         }
         if request.action.replaces_data() {
-            match self.lost_companion(name) {
+            match self.lost_companion(key) {
                 Some(other) => lines.push(format!(
                     "its task also needs {other}, which is not available: see `shoal volume ls \
                      --cluster`"
                 )),
-                None => self.wait_until_in_use(name).await.map_err(|fault| Fault {
+                None => self.wait_until_in_use(key).await.map_err(|fault| Fault {
                     message: format!("{}\n{}", lines.join("\n"), fault.message),
                     ..fault
                 })?,
@@ -332,11 +355,13 @@ impl ClusterRequest {
     }
 
     /// Cancels the backup, verification or prune that is under way for a volume and its group.
-    pub async fn cancel_volume_job(&self, name: &str) -> Result<String, Fault> {
+    pub async fn cancel_volume_job(&self, volume: &Volume) -> Result<String, Fault> {
+        let name = &volume.name;
+        let key = &volume.key();
         let mut tries = 0;
         loop {
             let members = self.api.with_volumes(|input| {
-                find(input.view, name).map(|volume| volumes::cancel_job(input, &volume))
+                current(input.view, key).map(|volume| volumes::cancel_job(input, &volume))
             })?;
             if members.is_empty() {
                 return Err(refusal(format!("{name} is not being backed up, verified or pruned")));
@@ -351,7 +376,7 @@ impl ClusterRequest {
         }
     }
 
-    async fn begin_job(&self, name: &str, request: &JobRequest) -> Result<Vec<Volume>, Fault> {
+    async fn begin_job(&self, key: &str, request: &JobRequest) -> Result<Vec<Volume>, Fault> {
         let ask =
             |input: VolumeInput<'_>, volume: &Volume| volumes::request_job(input, volume, request);
         let mut tries = 0;
@@ -359,7 +384,8 @@ impl ClusterRequest {
             let is_free = |_: &Snapshot, volume: &Volume| {
                 self.api.with_volumes(|input| ask(input, volume)).err() != Some(JobRefusal::Busy)
             };
-            let volume = self.wait_for_volume(name, WORK_MAX, is_free).await?;
+            let volume = self.wait_for_volume(key, WORK_MAX, is_free).await?;
+            let name = &volume.name;
             tries += 1;
             let members = match self.api.with_volumes(|input| ask(input, &volume)) {
                 Ok(members) => members,
@@ -389,7 +415,7 @@ impl ClusterRequest {
             let number = member.job.as_ref().map(|job| job.number);
             let has_ended =
                 |_: &Snapshot, volume: &Volume| volume.job.as_ref().map(|job| job.number) != number;
-            let volume = self.wait_for_volume(&member.name, WORK_MAX, has_ended).await?;
+            let volume = self.wait_for_volume(&member.key(), WORK_MAX, has_ended).await?;
             let outcome = volume.outcome.clone().filter(|outcome| Some(outcome.number) == number);
             let unknown = || Err("the result is unknown".to_owned());
             results.push(outcome.map_or_else(unknown, |outcome| outcome.result));
@@ -398,22 +424,22 @@ impl ClusterRequest {
     }
 
     /// Another volume of the same task whose node is down or whose data is missing.
-    fn lost_companion(&self, name: &str) -> Option<String> {
+    fn lost_companion(&self, key: &str) -> Option<String> {
         let view = self.api.snapshot();
-        let group = volumes::group_of(&view, view.volume(name)?);
+        let group = volumes::group_of(&view, view.volume(key)?);
         let mut others =
-            view.volumes().filter(|item| item.name != name && group.contains(&item.id));
+            view.volumes().filter(|item| item.key() != key && group.contains(&item.id));
         others.find(|item| is_lost(&view, item)).map(|item| item.name.clone())
     }
 
     async fn edit(
         &self,
-        name: &str,
+        key: &str,
         change: impl Fn(VolumeInput<'_>, &mut Volume) -> Result<(), Fault>,
     ) -> Result<Volume, Fault> {
         let mut tries = 0;
         loop {
-            let mut volume = Volume::clone(&*find(&self.api.snapshot(), name)?);
+            let mut volume = Volume::clone(&*current(&self.api.snapshot(), key)?);
             self.api.with_volumes(|input| change(input, &mut volume))?;
             match self.write(vec![Change::SetVolume(Box::new(volume.clone()))]).await {
                 Err(fault) if fault.code == ErrorCode::OutOfDate && tries < TRIES_MAX => tries += 1,
@@ -423,21 +449,22 @@ impl ClusterRequest {
     }
 
     /// Waits until the volume is open, and its tasks run.
-    async fn wait_until_in_use(&self, name: &str) -> Result<(), Fault> {
+    async fn wait_until_in_use(&self, key: &str) -> Result<(), Fault> {
         let is_used = |view: &Snapshot, volume: &Volume| {
             let tasks = volume.services.iter().flat_map(|id| view.tasks_of_service(*id));
-            let mut tasks = tasks.filter(|task| task.is_active() && view.mounts_volume(task, name));
+            let mut tasks =
+                tasks.filter(|task| task.is_active() && view.mounts_volume(task, &volume.name));
             volume.phase.admits_tasks()
                 && tasks.all(|task| {
                     task.status.state == TaskState::Running && task.node == volume.primary
                 })
         };
-        self.wait_for_volume(name, START_MAX, is_used).await.map(drop)
+        self.wait_for_volume(key, START_MAX, is_used).await.map(drop)
     }
 
     async fn wait_for_volume(
         &self,
-        name: &str,
+        key: &str,
         limit: Duration,
         is_met: impl Fn(&Snapshot, &Volume) -> bool,
     ) -> Result<Arc<Volume>, Fault> {
@@ -446,7 +473,7 @@ impl ClusterRequest {
         let mut changes = self.api.store.watch();
         loop {
             let view = self.api.snapshot();
-            let volume = find(&view, name)?;
+            let volume = current(&view, key)?;
             if is_met(&view, &volume) {
                 return Ok(volume);
             }
@@ -465,6 +492,7 @@ impl ClusterRequest {
                 Ok(interfaces::ChangeBatch::Closed)
             );
             if is_closed || started.elapsed() > limit || !self.api.is_leader() {
+                let name = &volume.name;
                 let fault = Fault::new(
                     ErrorCode::TimedOut,
                     format!(

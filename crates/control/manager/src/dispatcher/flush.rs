@@ -301,7 +301,7 @@ pub(super) fn survives_dry_run(view: &Snapshot, change_set: &ChangeSet) -> bool 
         Some(Change::ReportTasks(_)) => return true,
         Some(Change::DescribeNode { id, .. }) => ("description-storage", StoredObject::Node(*id)),
         Some(Change::SetNodeStatus { id, .. }) => ("status-storage", StoredObject::Node(*id)),
-        Some(Change::SetVolume(it)) => ("storage", StoredObject::Volume(it.name.clone())),
+        Some(Change::SetVolume(it)) => ("storage", StoredObject::Volume(it.key())),
         _ => ("storage", StoredObject::Cluster),
     };
     let proposal = Proposal::new(view.time(), vec![change_set.clone()]);

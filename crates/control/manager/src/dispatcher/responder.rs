@@ -44,7 +44,7 @@ struct TermState {
     sessions: BTreeMap<NodeId, SessionTerms>,
     /// Only each node's latest, because a heartbeat has the complete lists.
     unread: BTreeMap<NodeId, UnreadHeartbeat>,
-    /// The names of each primary's replicated volumes.
+    /// The keys of each primary's replicated volumes.
     replicated: BTreeMap<NodeId, Vec<String>>,
     /// Volumes with a new generation that was proposed, and may or may not be stored.
     undecided: BTreeSet<VolumeId>,
@@ -111,11 +111,11 @@ impl HeartbeatResponder {
     }
 
     fn leases_of(&self, state: &TermState, node: NodeId) -> Vec<v1::VolumeNumber> {
-        let Some(names) = state.replicated.get(&node) else { return Vec::new() };
+        let Some(keys) = state.replicated.get(&node) else { return Vec::new() };
         let view = self.store.snapshot();
         // Once a failover is proposed it may be committed, so its old primary gets no more
         // renewals.
-        let volumes = names.iter().filter_map(|name| view.volume(name));
+        let volumes = keys.iter().filter_map(|key| view.volume(key));
         volumes
             .filter(|it| it.primary == Some(node) && !state.undecided.contains(&it.id))
             .map(|it| v1::VolumeNumber { id: wire::id_bytes(it.id.0), number: it.generation })
@@ -160,8 +160,8 @@ impl HeartbeatResponder {
         is_silent
     }
 
-    pub(super) fn set_replicated_volumes(&self, names: BTreeMap<NodeId, Vec<String>>) {
-        self.state.lock().replicated = names;
+    pub(super) fn set_replicated_volumes(&self, keys: BTreeMap<NodeId, Vec<String>>) {
+        self.state.lock().replicated = keys;
     }
 
     /// Stops renewing a volume's lease until [`Self::settle_volumes`].

@@ -29,7 +29,7 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
         nodes.extend(volume.primary.into_iter().chain(volume.standby));
         nodes.extend(volume.job.as_ref().map(|job| job.node));
 
-        let object = StoredObject::Volume(volume.name.clone());
+        let object = StoredObject::Volume(volume.key());
         let added = input.view.isolate("volume-orders", object, || {
             for node in nodes
                 .iter()
@@ -59,13 +59,20 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
             orders.retain(|node, _| !nodes.contains(node));
         }
     }
+
+    // An agent of an earlier release applies only the last order with each name to its tasks.
+    for (node, known) in &mut orders {
+        let primary = wire::id_bytes(node.0);
+        known.orders.sort_by_key(|order| order.volume.as_ref().map(|it| it.home == primary));
+    }
     orders
 }
 
 fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
     let job = volume.job.as_ref().filter(|job| job.node == node);
-    let keys = (volume.primary == Some(node) || job.is_some())
-        .then(|| backup_keys(view, volume, Some(node)));
+    let needs_keys = (volume.primary == Some(node) || job.is_some())
+        && volumes::can_keep_backups_apart(view, volume, node);
+    let keys = needs_keys.then(|| backup_keys(view, volume, Some(node)));
     let (password, target_secret) =
         keys.flatten().map(|keys| (keys.password.0, keys.target_secret)).unzip();
     let verify = job.filter(|job| job.action == VolumeAction::Verify);

@@ -164,7 +164,7 @@ impl Dispatcher {
         }
         for change in atoms.iter().flat_map(|atom| &atom.changes) {
             if let Change::SetVolume(new) = change
-                && view.volume(&new.name).is_some_and(|old| old.generation < new.generation)
+                && view.volume(&new.key()).is_some_and(|old| old.generation < new.generation)
             {
                 let home = new.primary.map(|node| view.node_name(node));
                 tracing::info!(
@@ -186,18 +186,18 @@ impl Dispatcher {
     }
 }
 
-/// Returns the names of each primary's replicated volumes.
+/// Returns the keys of each primary's replicated volumes.
 fn replicated_volumes(view: &Snapshot) -> BTreeMap<NodeId, Vec<String>> {
-    let mut names: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+    let mut keys: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
     for volume in view.volumes() {
         // A volume whose policy can't be read may need its lease.
-        let object = StoredObject::Volume(volume.name.clone());
+        let object = StoredObject::Volume(volume.key());
         let is_replicated = view.isolate("lease", object, || volume.policy().is_replicated);
         if let Some(primary) = volume.primary.filter(|_| is_replicated != Some(false)) {
-            names.entry(primary).or_default().push(volume.name.clone());
+            keys.entry(primary).or_default().push(volume.key());
         }
     }
-    names
+    keys
 }
 
 fn follows_volumes(view: &Snapshot, service: &Service) -> bool {

@@ -31,8 +31,8 @@ impl Snapshot {
             Change::AdoptTask { task, spec } => self.adopt_task(stamp, task, spec, events),
             Change::SettleNode { id, in_use } => self.settle_node(stamp, *id, in_use, events),
             Change::SetVolume(volume) => self.set_volume(volume, events),
-            Change::RemoveVolume { name, version } => {
-                self.take_volume(name, *version, events).map(drop)
+            Change::RemoveVolume { key, version } => {
+                self.take_volume(key, *version, events).map(drop)
             }
             Change::SetBackupKey(key) => self.with_cluster(stamp, events, |cluster| {
                 if cluster.backup_key.0.is_empty() {

@@ -42,15 +42,7 @@ pub fn request_job(
 ) -> Result<Vec<Volume>, JobRefusal> {
     let action = &request.action;
     if volume.policy().backup.is_none() && !matches!(action, VolumeAction::Use { .. }) {
-        let mut namesakes = input.view.unprotected_namesakes_of(volume);
-        let reason = match namesakes.find(|(_, policy)| policy.backup.is_some()) {
-            Some((service, _)) => format!(
-                "service {} asks for backups, but another service has a different volume with \
-                 this name: give one of the volumes another name",
-                service.spec.name
-            ),
-            None => "backups are not configured: add the label shoal.backup".to_owned(),
-        };
+        let reason = "backups are not configured: add the label shoal.backup".to_owned();
         return Err(JobRefusal::Impossible(reason));
     }
     if input.view.is_rehearsal() && matches!(action, VolumeAction::Backup | VolumeAction::Prune) {

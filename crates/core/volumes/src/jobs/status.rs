@@ -15,7 +15,7 @@ pub(crate) fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     if volume.policy().backup.is_none() {
         return lines;
     }
-    let name = &volume.name;
+    let name = input.view.volume_argument(volume);
     let state = &volume.backups;
     lines.extend(schedule::paused_since(input, volume).map(|at| {
         format!(

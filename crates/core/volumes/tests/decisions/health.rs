@@ -25,7 +25,7 @@ impl Scene {
         apply(&mut self.view, ChangeAuthor::Api, change);
     }
 
-    fn shut_down(&mut self, node: &str) {
+    pub(super) fn shut_down(&mut self, node: &str) {
         let id = node_id(node);
         let mut status = self.view.node(id).unwrap().status.clone();
         status.conditions = vec![NodeCondition::new(ConditionCode::ShuttingDown, "shutting down")];

@@ -6,6 +6,7 @@
 mod csi;
 mod health;
 mod jobs;
+mod namesakes;
 mod safety;
 mod set_aside;
 
@@ -307,14 +308,6 @@ fn an_accepted_loss_promotes_the_standby_whatever_another_node_claims() {
     let accepted = Volume { accepts_loss: true, ..scene.settle() };
     apply(&mut scene.view, ChangeAuthor::Api, Change::SetVolume(Box::new(accepted)));
     assert_eq!(scene.settle().primary, Some(node_id("c")));
-}
-
-#[test]
-fn services_on_different_nodes_keep_their_own_volumes_of_one_name() {
-    let services = "service x replicas=1 constraint=node.hostname==a\n\
-                    service y replicas=1 constraint=node.hostname==b";
-    let volume = Scene::new(services, "").settle();
-    assert_eq!((volume.services.len(), volume.unrelated_services.len()), (1, 1));
 }
 
 #[test]

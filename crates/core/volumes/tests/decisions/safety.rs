@@ -15,7 +15,8 @@ impl Scene {
 
     pub(super) fn set_down(&mut self, node: &str) {
         self.facts.reports.remove(&node_id(node));
-        let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
+        let conditions = self.view.node(node_id(node)).unwrap().status.conditions.clone();
+        let status = NodeStatus { state: NodeState::Down, conditions, ..NodeStatus::default() };
         let change = Change::SetNodeStatus { id: node_id(node), status };
         apply(&mut self.view, ChangeAuthor::Dispatch, change);
     }
@@ -103,6 +104,44 @@ fn a_lost_standby_is_replaced_after_max_loss_and_its_copy_outlasts_the_next_ones
     scene.has("b", ReplicaState::Complete).scrub =
         Some(ScrubStatus { verified_age: Some(Millis::ZERO), damaged_blocks: 0 });
     assert!(should_send_record(scene.input(), &volume, node_id("c")));
+}
+
+#[test]
+fn a_standby_that_reboots_keeps_its_role_for_five_minutes() {
+    let mut scene = Scene::copied();
+    let mut memory = VolumeTimers::default();
+    scene.pass(&mut memory, 1, &["a", "b", "c"]);
+    scene.shut_down("c");
+    scene.set_down("c");
+    assert_eq!(scene.pass(&mut memory, 299, &["a", "b"]).standby, Some(node_id("c")));
+    assert_eq!(scene.pass(&mut memory, 1, &["a", "b"]).standby, Some(node_id("b")));
+}
+
+#[test]
+fn a_former_standby_takes_its_role_back_only_from_an_incomplete_replacement() {
+    for (state, standby) in [(ReplicaState::Partial, "c"), (ReplicaState::Complete, "b")] {
+        let mut scene = Scene::copied();
+        scene.edit(|volume| {
+            volume.standby = Some(node_id("b"));
+            volume.standby_is_complete = false;
+        });
+        scene.has("b", state);
+        assert_eq!(scene.settle().standby, Some(node_id(standby)), "{state:?}");
+    }
+}
+
+#[test]
+fn a_standby_is_ready_only_after_a_sync_since_its_restart() {
+    let mut scene = Scene::copied();
+    scene.primary_reports(2_000);
+    scene.primary_reports(2_000);
+    for (copy_age, is_ready) in [(None, false), (Some(Millis(2_000)), true)] {
+        let copy = scene.has("c", ReplicaState::Complete);
+        copy.copy_age = copy_age;
+        copy.primary_silence = Some(Millis::ZERO);
+        let volume = scene.settle();
+        assert_eq!(volumes::is_standby_ready(scene.input(), &volume), is_ready);
+    }
 }
 
 #[test]

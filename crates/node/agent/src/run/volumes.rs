@@ -110,9 +110,9 @@ impl Volumes {
         }
     }
 
-    fn standings(&mut self) -> BTreeMap<String, VolumeStatus> {
+    fn standings(&mut self) -> BTreeMap<String, Vec<VolumeStatus>> {
         let known = std::mem::take(&mut self.asked);
-        let mut standings = BTreeMap::new();
+        let mut standings = BTreeMap::<String, Vec<VolumeStatus>>::new();
         for VolumeOrder { volume, .. } in self.orders.borrow().iter() {
             let key = (volume.id, volume.generation);
             let response = self.answers.borrow().get(&volume.id).copied();
@@ -134,7 +134,7 @@ impl Volumes {
                 asked: requested,
                 answer: response,
             };
-            standings.insert(volume.name.clone(), status);
+            standings.entry(volume.name.clone()).or_default().push(status);
         }
         standings
     }
@@ -336,9 +336,9 @@ mod tests {
         let (mut volumes, ends) = Volumes::new(&[order]);
         let replicas = vec![ReplicaReport::new(volume.id, volume.name, 1, ReplicaState::Open)];
         ends.report.send_replace(Some(NodeVolumes { replicas, ..NodeVolumes::default() }));
-        assert!(!volumes.standings()["data"].is_open);
+        assert!(!volumes.standings()["data"][0].is_open);
 
         volumes.has_received_orders = true;
-        assert!(volumes.standings()["data"].is_open);
+        assert!(volumes.standings()["data"][0].is_open);
     }
 }

@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use backup::{BackupList, BackupTarget, Lineage, Repository, S3Bucket, S3Credentials};
+use backup::{BackupList, BackupOwner, BackupTarget, Lineage, Repository, S3Bucket, S3Credentials};
 use interfaces::volumes::{BackupKeys, VolumeOrder};
 use types::volume_policy::{BACKUP, BACKUP_SECRET, BackupPolicy};
 use types::{ErrorCode, Fault, Volume};
@@ -79,6 +79,7 @@ fn open(
     let keys = keys.ok_or_else(|| io::Error::other("no manager has sent the password yet"))?;
     let target = open_target(&place, keys.target_secret.as_ref().map(|secret| &*secret.0))?;
     let password = &keys.password.0;
+    let owner = BackupOwner::of(volume);
     let lineage = Lineage {
         incarnations: keys.lineage.clone(),
         latest_ms: volume.backups.latest.map(|time| time.0),
@@ -89,7 +90,7 @@ fn open(
             Access::Read => Repository::open(target, password),
             Access::Write => Repository::open_or_create(target, password),
         };
-        return Ok(opened?.with_lineage(lineage));
+        return Ok(opened?.with_lineage(lineage).with_owner(owner));
     };
     let refuse = |problem: &str| {
         let check = match place.starts_with('/') {
@@ -113,6 +114,6 @@ fn open(
             refuse("has a different repository from the one that earlier backups went to")
         }
         None if access == Access::Write => refuse("has a damaged `config` file"),
-        _ => Ok(repository.with_lineage(lineage)),
+        _ => Ok(repository.with_lineage(lineage).with_owner(owner)),
     }
 }

@@ -60,8 +60,9 @@ impl VolumeHost {
             let of_group = || {
                 let order = slot.orders.borrow();
                 let order = order.as_ref().filter(|order| self.is_replicating(&order.volume))?;
-                let (name, failure) = order.group.iter().find_map(|id| failures.get(id))?;
-                let other = slots.iter().find(|other| other.name == **name)?;
+                let mut group = order.group.iter();
+                let (id, (name, failure)) = group.find_map(|id| failures.get_key_value(id))?;
+                let other = slots.iter().find(|other| other.id == *id)?;
                 let is_protected = record(other).is_some_and(|item| self.is_replicating(&item));
                 is_protected.then(|| format!("its task also needs {name}, and {failure}"))
             };

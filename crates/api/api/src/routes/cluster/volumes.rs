@@ -10,7 +10,7 @@ use manager::ClusterRequest;
 use manager::api::{JobRequest, cluster_record, find};
 use node::Node;
 use serde_json::json;
-use types::{ErrorCode, Fault, NodeId, VolumeAction};
+use types::{ErrorCode, Fault, NodeId, Volume, VolumeAction};
 
 fn message_response(message: Result<String, Fault>) -> ApiResult {
     Ok(docker_api::json(&json!({ "Message": message? })))
@@ -26,16 +26,19 @@ pub(crate) async fn relocate(cluster: ClusterRequest, request: ApiRequest) -> Ap
         "" => return Err(Fault::invalid("node", "specify the node to move the volume to")),
         name => find::node(&cluster.view, name)?,
     };
-    message_response(cluster.move_volume(&request.parameter, node).await)
+    let volume = cluster.volume(&request.parameter)?;
+    message_response(cluster.move_volume(&volume, node).await)
 }
 
 pub(crate) async fn start(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let accepts_loss = request.query.strict_flag("accept-loss")?;
-    message_response(cluster.start_volume(&request.parameter, accepts_loss).await)
+    let volume = cluster.volume(&request.parameter)?;
+    message_response(cluster.start_volume(&volume, accepts_loss).await)
 }
 
 pub(crate) async fn dismiss_loss(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    message_response(cluster.dismiss_volume_loss(&request.parameter).await)
+    let volume = cluster.volume(&request.parameter)?;
+    message_response(cluster.dismiss_volume_loss(&volume).await)
 }
 
 pub(crate) async fn use_retained(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -44,29 +47,36 @@ pub(crate) async fn use_retained(cluster: ClusterRequest, request: ApiRequest) -
 }
 
 pub(crate) async fn backup(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let name = request.parameter.clone();
-    let response = run_job(&cluster, request, VolumeAction::Backup).await?;
+    let volume = cluster.backed_up_volume(&request.parameter)?;
+    let response = run_job(&cluster, &volume, request, VolumeAction::Backup).await?;
 
-    let view = cluster.api.snapshot();
-    let warning = view.volume(&name).and_then(|volume| volume.backups.warning.as_ref());
-    Ok(docker_api::with_warning(response, warning.map(|text| format!("WARNING: {text}"))))
+    let warnings = cluster.backup_warnings(&volume);
+    let warning = (!warnings.is_empty()).then(|| format!("WARNING: {}", warnings.join("; ")));
+    Ok(docker_api::with_warning(response, warning))
 }
 
 pub(crate) async fn cancel(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    message_response(cluster.cancel_volume_job(&request.parameter).await)
+    let volume = cluster.backed_up_volume(&request.parameter)?;
+    message_response(cluster.cancel_volume_job(&volume).await)
 }
 
 pub(crate) async fn verify(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    run_job(&cluster, request, VolumeAction::Verify).await
+    let volume = cluster.backed_up_volume(&request.parameter)?;
+    run_job(&cluster, &volume, request, VolumeAction::Verify).await
 }
 
-async fn run_job(cluster: &ClusterRequest, request: ApiRequest, action: VolumeAction) -> ApiResult {
+async fn run_job(
+    cluster: &ClusterRequest,
+    volume: &Volume,
+    request: ApiRequest,
+    action: VolumeAction,
+) -> ApiResult {
     let job = JobRequest {
         is_alone: request.query.strict_flag("only")?,
         accepts_repository: request.query.strict_flag("new-repository")?,
         ..JobRequest::new(action)
     };
-    message_response(cluster.run_volume_job(&request.parameter, &job).await)
+    message_response(cluster.run_volume_job(volume, &job).await)
 }
 
 pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -75,13 +85,20 @@ pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> Api
     let at = at.map(|text| text.parse().map(base::Timestamp)).transpose();
     let at = at.map_err(|_| Fault::invalid("at", "expected a Unix time in milliseconds"))?;
     name.iter().try_for_each(|name| types::validate_volume_name("--as", name))?;
-    if let Some(name) = name.as_ref().filter(|name| cluster.view.volume(name).is_some()) {
+    let is_taken = |name: &&String| cluster.view.volumes_named(name).next().is_some();
+    if let Some(name) = name.as_ref().filter(is_taken) {
         return Err(Fault::invalid(
             "--as",
             format!("volume {name} already exists: choose a new name"),
         ));
     }
-    run_job(&cluster, request, VolumeAction::Restore { at, name }).await
+
+    // A restore in place replaces data, so the user has to say whose.
+    let volume = match name {
+        Some(_) => cluster.backed_up_volume(&request.parameter)?,
+        None => cluster.volume(&request.parameter)?,
+    };
+    run_job(&cluster, &volume, request, VolumeAction::Restore { at, name }).await
 }
 
 pub(crate) async fn key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
@@ -97,7 +114,7 @@ pub(crate) async fn key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
 /// Asks the primary, because a directory of backups may be mounted there alone. While the primary
 /// is unreachable, the leader reads the repository itself.
 pub(crate) async fn backups(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let volume = cluster.volume(&request.parameter)?;
+    let volume = cluster.backed_up_volume(&request.parameter)?;
     let away = |reason: &dyn std::fmt::Display| {
         Fault::new(
             ErrorCode::Unavailable,

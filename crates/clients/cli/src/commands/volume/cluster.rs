@@ -24,25 +24,26 @@ pub(crate) enum Command {
     /// The data is copied while the tasks keep running, and they only stop for the final sync. To
     /// cancel a move, specify the volume's current node.
     Move {
-        /// Volume name
-        volume: String,
+        #[command(flatten)]
+        volume: VolumeName,
         /// Node to move the volume to
-        node: String,
+        #[arg(value_name = "NODE")]
+        target: String,
     },
     /// Force a failover of a volume whose node or disk is lost
     Start {
         /// Use the standby copy no matter how old it is, or an empty volume if there is no copy
         #[arg(long, required = true)]
         accept_loss: bool,
-        /// Volume name
-        volume: String,
+        #[command(flatten)]
+        volume: VolumeName,
     },
     /// Stop reporting a volume's lost writes as a problem
     ///
     /// Retained volumes are not removed, and a later loss is reported again.
     DismissLoss {
-        /// Volume name
-        volume: String,
+        #[command(flatten)]
+        volume: VolumeName,
     },
     /// Replace a volume's data with a retained volume, and retain the current data
     ///
@@ -54,6 +55,8 @@ pub(crate) enum Command {
         /// Retained volume, as listed by `volume ls --cluster`
         #[arg(value_name = "VOLUME.kept-TIME")]
         kept: String,
+        #[command(flatten)]
+        node: CurrentNode,
     },
     /// Back up a volume now, to the target in its shoal.backup label
     ///
@@ -66,26 +69,28 @@ pub(crate) enum Command {
         /// Cancel the running backup, verification or prune
         #[arg(long, conflicts_with = "new_repository")]
         cancel: bool,
-        /// Volume name
-        volume: String,
+        #[command(flatten)]
+        volume: VolumeName,
     },
     /// Verify a volume's latest backup by restoring it to a temporary directory
     ///
     /// If the label shoal.backup-verify-command is set, that command runs on the restored data in a
     /// container with the service's image. The volume and its tasks are not affected.
     Verify {
-        /// Volume name
-        volume: String,
+        #[command(flatten)]
+        volume: VolumeName,
     },
     /// List a volume's backups, or the volumes that have no backups
     Backups {
         /// Print the password that restic needs to read the backups
-        #[arg(long, conflicts_with_all = ["format", "quiet"])]
+        #[arg(long, conflicts_with_all = ["format", "quiet", "node"])]
         key: bool,
         #[command(flatten)]
         format: ListFormat,
         /// Volume name; omit it to list the volumes that have no backups
         volume: Option<String>,
+        #[command(flatten)]
+        node: CurrentNode,
     },
     /// Restore a volume from its latest backup
     ///
@@ -105,19 +110,45 @@ pub(crate) enum Command {
         /// Accept a different repository at the target from the one that earlier backups used
         #[arg(long)]
         new_repository: bool,
-        /// Volume name
-        volume: String,
+        #[command(flatten)]
+        volume: VolumeName,
     },
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct VolumeName {
+    /// Volume name
+    volume: String,
+    #[command(flatten)]
+    node: CurrentNode,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct CurrentNode {
+    /// Node that the volume is on now, if several nodes have a volume with this name
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+}
+
+impl CurrentNode {
+    /// The volume as the API's paths name it.
+    fn qualify(&self, volume: &str) -> String {
+        self.node.as_ref().map_or_else(|| volume.to_owned(), |node| format!("{volume}@{node}"))
+    }
 }
 
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     let (volume, action) = match command {
-        Command::Move { volume, node } => (volume, format!("move?node={}", percent_encode(&node))),
+        Command::Move { volume, target } => {
+            (volume, format!("move?node={}", percent_encode(&target)))
+        }
         Command::Start { volume, accept_loss } => {
             (volume, format!("start?accept-loss={accept_loss}"))
         }
         Command::DismissLoss { volume } => (volume, "dismiss-loss".into()),
-        Command::Use { kept, only } => (kept, format!("use?only={only}")),
+        Command::Use { kept, only, node } => {
+            (VolumeName { volume: kept, node }, format!("use?only={only}"))
+        }
         Command::Backup { volume, cancel: true, .. } => (volume, "cancel".into()),
         Command::Backup { volume, new_repository, .. } => {
             (volume, format!("backup?new-repository={new_repository}"))
@@ -145,8 +176,11 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             let response: Value = daemon.get("/shoal/backup-key").await?;
             return print_line(response["Key"].as_str().unwrap_or_default());
         }
-        Command::Backups { volume: Some(volume), format, .. } => {
-            return backups(daemon, &volume, &format).await;
+        Command::Backups { volume: Some(volume), node, format, .. } => {
+            return backups(daemon, &node.qualify(&volume), &format).await;
+        }
+        Command::Backups { node: CurrentNode { node: Some(_) }, .. } => {
+            return Err(CliError::usage("--node", "specify the volume too"));
         }
         Command::Backups { format, .. } => {
             return list(daemon, &format, |item| {
@@ -155,8 +189,10 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             .await;
         }
     };
-    let response: Value =
-        daemon.post(&format!("{ALL}/{}/{action}", percent_encode(&volume)), &()).await?;
+
+    let VolumeName { volume, node } = volume;
+    let path = format!("{ALL}/{}/{action}", percent_encode(&node.qualify(&volume)));
+    let response: Value = daemon.post(&path, &()).await?;
     print_line(response["Message"].as_str().unwrap_or(&volume))
 }
 
@@ -237,19 +273,17 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
         eprintln!("WARNING: cannot read {names}");
     }
     let all: Vec<Value> = read_json(response).await?;
-    let marked = all.iter().filter(|item| item["IsAfterEmptyStart"] == true).count();
-    if marked > 0 {
-        eprintln!(
-            "WARNING: {marked} of these backups were made after the volume started empty, so a \
-             restore skips them"
-        );
-    }
-    let foreign = all.iter().filter(|item| item["IsForeign"] == true).count();
-    if foreign > 0 {
-        eprintln!(
-            "WARNING: {foreign} of these backups were made by another copy of this cluster, so a \
-             restore skips them"
-        );
+    for (field, origin) in [
+        ("IsAfterEmptyStart", "after the volume started empty"),
+        ("IsForeign", "by another copy of this cluster"),
+        ("IsUnrelated", "for another service's volume with this name"),
+    ] {
+        let count = all.iter().filter(|item| item[field] == true).count();
+        if count > 0 {
+            eprintln!(
+                "WARNING: {count} of these backups were made {origin}, so a restore skips them"
+            );
+        }
     }
     let row = |item: &Value| {
         let [time, size, added] =
@@ -259,6 +293,7 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
             "Time": Timestamp(time).to_string(),
             "Size": human::size(size), "Added": human::size(added),
             "Foreign": item["IsForeign"] == true,
+            "Unrelated": item["IsUnrelated"] == true,
             "AfterEmptyStart": item["IsAfterEmptyStart"] == true,
         }))
     };
@@ -325,6 +360,7 @@ const BACKUPS: ListLayout = ListLayout {
         ("Added", "ADDED"),
         ("AfterEmptyStart", "AFTER EMPTY START"),
         ("Foreign", "FOREIGN"),
+        ("Unrelated", "UNRELATED"),
     ],
     id: "ID",
 };

@@ -1,0 +1,34 @@
+//! Keeps volumes with the same name off each other's nodes.
+//!
+//! A node has one directory for each name, so it can be the primary of only one of them. Copies are
+//! stored by the volume's ID, so it can be the standby of several.
+
+use state::{Change, Snapshot};
+use types::{NodeId, Volume};
+
+use crate::VolumeInput;
+use crate::group::tasks;
+
+/// `true` if the node's directory with the volume's name is that volume's, or is about to be.
+pub(crate) fn has_directory_on(input: VolumeInput<'_>, volume: &Volume, node: NodeId) -> bool {
+    let rescuer = volume.job.as_ref().filter(|job| job.is_rescue).map(|job| job.node);
+    [volume.primary, volume.target, rescuer].contains(&Some(node))
+        // A former primary has the directory until it has retired it.
+        || input.replica(volume, Some(node)).is_some_and(|data| !data.state.is_copy())
+        || volume.primary.is_none() && tasks(input.view, volume).any(|task| task.node == Some(node))
+}
+
+/// `true` if the volume can't open on the node, because a namesake needs the directory there.
+pub(crate) fn is_occupied(input: VolumeInput<'_>, volume: &Volume, node: NodeId) -> bool {
+    let mut namesakes = input.view.namesakes_of(volume);
+    namesakes.any(|other| !other.is_dormant() && has_directory_on(input, other, node))
+}
+
+/// Removes the dormant record whose node the volume takes over. The node retains that data, as it
+/// does with any unused volume that is in the way.
+pub(crate) fn displaced_record(view: &Snapshot, volume: &Volume) -> Option<Change> {
+    let primary = volume.primary?;
+    let mut namesakes = view.namesakes_of(volume);
+    let other = namesakes.find(|other| other.primary == Some(primary) && other.is_dormant())?;
+    Some(Change::RemoveVolume { key: other.key(), version: other.version })
+}
