@@ -7,6 +7,7 @@
 
 mod data;
 mod jobs;
+mod mounts;
 mod report;
 mod roles;
 mod sync;
@@ -18,7 +19,9 @@ use interfaces::volumes::{LeasePromise, VolumeChannels, VolumeDirState};
 use testkit::fake::SimClock;
 use types::last_copy::{self, Deletion};
 use types::lineage::Lineage;
-use types::{JobOutcome, NodeId, ReplicaState, Volume, VolumeId, VolumePhase, WriterState};
+use types::{
+    JobOutcome, NodeId, ReplicaState, ServiceId, Volume, VolumeId, VolumePhase, WriterState,
+};
 
 use self::data::{Data, History};
 pub(crate) use self::sync::SyncMessage;
@@ -37,6 +40,8 @@ pub(crate) struct Disks {
     backups: BTreeMap<VolumeId, Vec<(Data, bool)>>,
     /// Data that was deleted or overwritten since the last check.
     destroyed: Vec<(VolumeId, Data)>,
+    /// The data that each service has found under each name when it first ran.
+    first_mounts: BTreeMap<(ServiceId, String), VolumeId>,
     /// Failovers and moves.
     pub openings: (u64, u64),
     daemon_starts: u64,

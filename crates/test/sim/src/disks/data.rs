@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::{Millis, Timestamp};
 use interfaces::volumes::volume_data::DataVersion;
 use types::lineage::{Lineage, Tenure};
-use types::{Volume, VolumeId};
+use types::{NodeId, Volume, VolumeId};
 
 /// The contents of a directory, a copy or a backup.
 #[derive(Clone, Copy, Debug)]
@@ -51,8 +51,8 @@ pub(super) struct History {
     written: BTreeMap<(VolumeId, u64), Millis>,
     /// The last generation that a task wrote to.
     in_use: BTreeMap<VolumeId, u64>,
-    /// The moment of the copies that each failover promoted, by the time of that failover.
-    promoted: BTreeMap<Timestamp, Timestamp>,
+    /// The moment of the copies that each failover promoted, by its time and its source.
+    promoted: BTreeMap<(Timestamp, NodeId), Timestamp>,
     /// The data that each rollback went back to.
     forks: Vec<Data>,
 }
@@ -129,7 +129,7 @@ impl History {
         moment: Timestamp,
     ) -> Result<(), String> {
         let Some(arrival) = volume.handover else { return Ok(()) };
-        match *self.promoted.entry(arrival.at).or_insert(moment) {
+        match *self.promoted.entry((arrival.at, arrival.from)).or_insert(moment) {
             first if first == moment => Ok(()),
             first => Err(format!("one volume failed over to {first}, and another to {moment}")),
         }

@@ -102,6 +102,7 @@ impl Disks {
     /// Makes `data` the directory of the record's generation, and retains whatever is in the way.
     pub(super) fn install(&mut self, id: NodeId, volume: &Volume, data: Data, lineage: Lineage) {
         let data = Data { generation: volume.generation, ..data };
+        self.clear_path(id, volume);
         let part = self.part(id, volume.id);
         let old = part.directory.replace(data);
         part.retained.extend(old.into_iter().chain(part.copy.take().map(|copy| copy.data)));

@@ -2,7 +2,9 @@
 //! the leader and the links between them, and every write of every container is checked.
 
 mod host_events;
+mod namesake;
 mod operator;
+mod writers;
 
 use interfaces::volumes::VolumeDirState;
 use types::{Mount, VolumeOptions, VolumePhase};
@@ -30,6 +32,9 @@ impl World {
             outdated.for_each(|host| self.disks.set_outdated(host.node));
         }
         let mut lines = PeerLinks::default();
+        if self.has_namesake() {
+            self.create_namesake(&mut lines).await?;
+        }
         let end = Millis(self.clock.monotonic().0 + self.plan.chaos.0);
         while self.clock.monotonic() < end {
             let steps = self.random.random_below(250);
@@ -55,7 +60,7 @@ impl World {
                     && item.phase == VolumePhase::Open
             });
             let is_quiet = view.index() == before || self.has_backups_only();
-            if is_safe && is_quiet && self.seen().0.len() == 1 {
+            if is_safe && is_quiet && self.seen().0.len() == view.services().count() {
                 return Ok(());
             }
         }
@@ -103,21 +108,7 @@ impl World {
             if faults.flatten().any(|until| until <= now) {
                 self.heal_due(now);
             }
-            let running = self.hosts.iter().map(|item| (item.node, item.host.pause_times()));
-            let writers: Vec<_> = running.filter(|(_, tasks)| !tasks.is_empty()).collect();
-            if writers.len() > 1 && !self.has_backups_only() {
-                return Err(format!("two writers at {now:?}: {writers:?}"));
-            }
-            for volume in self.group.committed().volumes() {
-                // Without a lease, a partitioned task keeps writing to data that is later retained.
-                // Its node may even become the primary again before it has stopped that task.
-                let owner = volume.primary.filter(|_| volume.phase != VolumePhase::Opening);
-                let counts = |node: NodeId| !self.has_backups_only() || owner == Some(node);
-                let counted: Vec<_> = writers.iter().filter(|(node, _)| counts(*node)).collect();
-                for (node, tasks) in counted {
-                    self.disks.write(*node, volume.id, STEP, tasks[0])?;
-                }
-            }
+            self.check_writers()?;
             for host in 0..self.plan.hosts {
                 if self.hosts[host].agent.is_some() && self.disks.may_stop(self.hosts[host].node) {
                     self.kill_daemon(host);
@@ -165,7 +156,7 @@ impl World {
     }
 
     fn inject_volume_fault(&mut self, lines: &mut PeerLinks) {
-        let Some(volume) = self.group.committed().volumes().next().cloned() else { return };
+        let Some(volume) = self.target_of_fault() else { return };
         let any = self.random.random_below(self.plan.hosts as u64) as usize;
         let number =
             |node: Option<NodeId>| self.hosts.iter().position(|item| Some(item.node) == node);

@@ -44,7 +44,9 @@ impl World {
     /// Starts a lost database empty, or restores it. Backups fall due in between.
     pub(super) fn recover(&mut self) {
         let view = self.group.committed();
-        let mut volumes: Vec<Volume> = view.volumes().map(|item| Volume::clone(item)).collect();
+        let Some(chosen) = self.target_of_fault() else { return };
+        let group = view.volumes().filter(|item| item.services == chosen.services);
+        let mut volumes: Vec<Volume> = group.map(|item| Volume::clone(item)).collect();
         let Some(primary) = volumes.first().and_then(|volume| volume.primary) else { return };
         let is_lost = view.node(primary).is_some_and(|node| node.is_lost());
         let is_idle = |item: &Volume| item.job.is_none() && item.target.is_none();
