@@ -40,6 +40,8 @@ pub(crate) enum Violation {
     FalseLossReported,
     #[error("the application did not recover, and `status` has no command that helps")]
     NoRecovery,
+    #[error("maintenance left a gap in failover, so that the administrator had to run: {0}")]
+    NoFailover(String),
     #[error("`status` on {0} says \"No problems\", but the client has failed for 30 s")]
     SilentOutage(String),
     #[error("the floating IP does not have exactly one owner that serves it")]

@@ -28,7 +28,7 @@ pub(super) const EVENTS: &[Event] = &[
 ];
 
 /// Keeps a host off until the application has recovered without it.
-fn lose(machine: Machine<'_>) -> Result<()> {
+pub(super) fn lose(machine: Machine<'_>) -> Result<()> {
     machine.power_off()?;
     machine.world.pause(20)?;
     recover(machine.world)?;
@@ -48,7 +48,7 @@ fn brief_power_loss(world: &World) -> Result<()> {
 }
 
 /// Returns the standby, after making sure that the cluster keeps its leader without it.
-fn dispensable_standby(world: &World) -> Result<Machine<'_>> {
+pub(super) fn dispensable_standby(world: &World) -> Result<Machine<'_>> {
     world.retry(60, || {
         let standby = world.standby()?;
         let is_vital = standby.is_manager() && world.plan.shape.has_lone_manager();

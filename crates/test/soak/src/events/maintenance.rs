@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use integration::program;
 use integration::steps::own_ca::{Cfssl, KeyPair, NODE_USAGES, P384_SEC1, RSA_PKCS1};
 
+use super::failures::dispensable_standby;
 use super::{Event, routine};
 use crate::checks::{expect_effect, expect_service, recover};
 use crate::machine::Machine;
@@ -16,8 +17,10 @@ pub(super) const EVENTS: &[Event] = &[
     Event::new("stop-and-start-database", stop_and_start_database).exclusive(),
     Event::new("move-database", move_database).only(Shape::has_workers),
     Event::new("drain-primary", drain_primary).only(Shape::has_workers),
+    Event::new("drain-standby", drain_standby).only(Shape::has_workers),
     Event::new("drain-and-switch-off", drain_and_switch_off).only(Shape::has_workers),
     Event::new("reboot-primary", reboot_primary).only(Shape::has_workers),
+    Event::new("reboot-standby", reboot_standby).only(Shape::has_workers),
     Event::new("reboot-each-host", reboot_each_host),
     Event::new("reboot-manager", reboot_manager).only(Shape::has_lone_manager),
     Event::new("stop-primary-daemon", stop_primary_daemon).only(Shape::has_workers),
@@ -66,6 +69,12 @@ fn drain_primary(world: &World) -> Result<()> {
     primary.activate()
 }
 
+fn drain_standby(world: &World) -> Result<()> {
+    let standby = dispensable_standby(world)?;
+    standby.drain()?;
+    standby.activate()
+}
+
 fn drain_and_switch_off(world: &World) -> Result<()> {
     let primary = world.dispensable_primary()?;
     primary.drain()?;
@@ -84,6 +93,13 @@ fn reboot(machine: Machine<'_>, seconds_off: u64) -> Result<()> {
 
 fn reboot_primary(world: &World) -> Result<()> {
     reboot(world.dispensable_primary()?, 30)
+}
+
+/// The reboot takes longer than `shoal.max-loss`.
+fn reboot_standby(world: &World) -> Result<()> {
+    let standby = dispensable_standby(world)?;
+    reboot(standby, 35)?;
+    expect_effect(world.standby()? == standby, "the standby was replaced during its reboot")
 }
 
 fn reboot_each_host(world: &World) -> Result<()> {

@@ -3,6 +3,7 @@
 //! To add an event, write a function in one of these modules and add a row to its table. The
 //! function leaves every host on and every fault repaired. `checks` does the rest.
 
+mod after_maintenance;
 mod bugs;
 mod csi;
 mod delivery;
@@ -71,6 +72,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         maintenance::EVENTS,
         rolling::EVENTS,
         failures::EVENTS,
+        after_maintenance::EVENTS,
         raft_files::EVENTS,
         network::EVENTS,
         stalls::EVENTS,
