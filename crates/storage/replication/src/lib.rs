@@ -19,6 +19,7 @@ mod replica;
 mod reuse;
 mod scan;
 mod scrub;
+mod sparse;
 mod stream;
 mod sync_counter;
 mod sync_pass;

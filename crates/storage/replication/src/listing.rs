@@ -22,6 +22,7 @@ use safefs::{Root, fd_path};
 use crate::DIRECTORY_BYTES_MAX;
 use crate::blocks::{BlockFile, hash};
 use crate::error::{unsupported, with_path};
+use crate::sparse::is_mostly_holes;
 use crate::tree::{ExtendedAttribute, FileTree, TreeEntry};
 
 type Name = Arc<[u8]>;
@@ -45,7 +46,10 @@ pub(crate) struct Listing {
     /// The number of names looked at since the caller last reset this.
     pub(crate) examined: usize,
     pub(crate) names: usize,
+    /// The total length of the files that need hashes.
     pub(crate) bytes: u64,
+    /// The caller copies large sparse files itself, so they don't count toward the size limit.
+    marks_sparse_files: bool,
 }
 
 #[derive(Debug)]
@@ -53,6 +57,8 @@ pub(crate) struct Inode {
     /// The inode's metadata, without a name or parent.
     pub(crate) entry: TreeEntry,
     pub(crate) stamp: InodeTimes,
+    /// The scanner leaves this file to the caller. See [`Listing::marking_sparse_files`].
+    pub(crate) is_sparse: bool,
     /// The inode's names, each with its directory. A directory has at most one name.
     links: Vec<(u64, Name)>,
     children: BTreeMap<Name, u64>,
@@ -110,7 +116,22 @@ impl InodeTimes {
     }
 }
 
+impl Inode {
+    fn hashed_bytes(&self) -> u64 {
+        if self.is_sparse { 0 } else { self.entry.size }
+    }
+}
+
 impl Listing {
+    /// Returns an empty listing for a caller that copies large sparse files without hashes.
+    pub(crate) fn marking_sparse_files() -> Self {
+        Self { marks_sparse_files: true, ..Self::default() }
+    }
+
+    pub(crate) fn sparse_files(&self) -> impl Iterator<Item = &Inode> {
+        self.inodes.values().map(Box::as_ref).filter(|inode| inode.is_sparse)
+    }
+
     pub(crate) fn find(&self, object: u64) -> Option<&Inode> {
         self.inodes.get(&object).map(Box::as_ref)
     }
@@ -182,7 +203,9 @@ impl Listing {
     fn clear(&mut self) {
         let mut changed = std::mem::take(&mut self.changed);
         changed.extend(self.inodes.keys());
-        *self = Self { changed, is_modified: true, examined: self.examined, ..Self::default() };
+        let Self { examined, marks_sparse_files, .. } = *self;
+        *self =
+            Self { changed, is_modified: true, examined, marks_sparse_files, ..Self::default() };
     }
 
     fn walk(&mut self, walk: &mut Walk<'_>) -> io::Result<()> {
@@ -277,7 +300,7 @@ impl Listing {
                 if metadata.file_type().is_socket() {
                     return Err(io::ErrorKind::NotFound.into());
                 }
-                check_length(path.as_os_str().len() + name.len())?;
+                check_length(path.as_os_str().len() + name.len()).map_err(below(path))?;
                 self.update(&metadata, &own_place, now).map(|()| metadata.ino())
             });
             match found {
@@ -341,19 +364,24 @@ impl Listing {
             }
         }
         self.changed.insert(id);
-        self.bytes = self.bytes.saturating_add(entry.size);
+        self.store(entry, stamp, self.marks_sparse_files && is_mostly_holes(metadata));
+        Ok(())
+    }
+
+    fn store(&mut self, entry: TreeEntry, stamp: InodeTimes, is_sparse: bool) {
+        let id = entry.object;
+        let mut new =
+            Inode { entry, stamp, is_sparse, links: Vec::new(), children: BTreeMap::new() };
+        self.bytes = self.bytes.saturating_add(new.hashed_bytes());
         match self.inodes.get_mut(&id) {
             Some(inode) => {
-                self.bytes = self.bytes.saturating_sub(inode.entry.size);
-                inode.entry = entry;
-                inode.stamp = stamp;
+                self.bytes = self.bytes.saturating_sub(inode.hashed_bytes());
+                new.links = std::mem::take(&mut inode.links);
+                new.children = std::mem::take(&mut inode.children);
+                **inode = new;
             }
-            None => {
-                let inode = Inode { entry, stamp, links: Vec::new(), children: BTreeMap::new() };
-                self.inodes.insert(id, Box::new(inode));
-            }
+            None => drop(self.inodes.insert(id, Box::new(new))),
         }
-        Ok(())
     }
 
     /// Empties a directory whose inode number has been reused. Its names stay until they are looked
@@ -409,7 +437,7 @@ impl Listing {
         while let Some(id) = self.orphans.pop() {
             if id != self.root && self.find(id).is_some_and(|inode| inode.links.is_empty()) {
                 self.forget(id);
-                let size = self.inodes.remove(&id).map_or(0, |inode| inode.entry.size);
+                let size = self.inodes.remove(&id).map_or(0, |inode| inode.hashed_bytes());
                 self.bytes = self.bytes.saturating_sub(size);
                 self.changed.insert(id);
             }
@@ -500,6 +528,14 @@ fn check_length(bytes: usize) -> io::Result<()> {
     Ok(())
 }
 
+/// Adds the start of a path to an error, because the whole path would fill a screen.
+fn below(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| {
+        let start: String = path.to_string_lossy().chars().take(PATH_CHARS_SHOWN).collect();
+        unsupported(format!("{error}, starting with {start:?}"))
+    }
+}
+
 fn attributes(path: &Path) -> io::Result<Vec<ExtendedAttribute>> {
     let names = match xattr::list(path) {
         Err(error) if error.raw_os_error() == Some(libc::ENOTSUP) => return Ok(Vec::new()),
@@ -525,6 +561,8 @@ pub(crate) const ENTRIES_MAX: usize = 2_000_000;
 
 /// Leaves room within the kernel's limit of 4096 for the path where the directory is rebuilt.
 const PATH_BYTES_MAX: usize = 3_800;
+
+const PATH_CHARS_SHOWN: usize = 60;
 
 /// Two steps of the kernel's coarse clock at its slowest.
 const CLOCK_GRANULARITY: Duration = Duration::from_millis(20);

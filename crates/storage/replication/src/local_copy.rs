@@ -17,9 +17,9 @@ use prost::Message;
 use safefs::Root;
 
 use crate::blocks::{hash, is_zero};
-use crate::listing::Listing;
+use crate::listing::{InodeTimes, Listing};
 use crate::tree::fsync_all;
-use crate::{Scanner, WrittenRanges, free_bytes};
+use crate::{Scanner, WrittenRanges, free_bytes, sparse};
 
 /// A copy in progress. Its methods consume it, because an error may have lost blocks.
 #[derive(Debug)]
@@ -30,6 +30,8 @@ pub struct LocalCopy {
     lengths: BTreeMap<u64, u64>,
     /// The objects that have been written since the last flush.
     unflushed: BTreeSet<u64>,
+    /// The objects of large sparse files, each with its file's times when it was last complete.
+    sparse: BTreeMap<u64, Option<InodeTimes>>,
 }
 
 impl LocalCopy {
@@ -38,15 +40,28 @@ impl LocalCopy {
         safefs::remove(scratch)?;
         let objects = scratch.join("objects");
         safefs::create_private_dir(&objects)?;
-        let scanner = Scanner::new(source);
-        Ok(Self { scanner, objects, lengths: BTreeMap::new(), unflushed: BTreeSet::new() })
+        let mut scanner = Scanner::new(source);
+        scanner.listing = Listing::marking_sparse_files();
+        Ok(Self {
+            scanner,
+            objects,
+            lengths: BTreeMap::new(),
+            unflushed: BTreeSet::new(),
+            sparse: BTreeMap::new(),
+        })
+    }
+
+    /// Returns the reason why a copy of this directory would be rejected, such as its size. Other
+    /// errors are left to the copy, because a running writer can cause them.
+    #[must_use]
+    pub fn find_obstacle(dir: &Path) -> Option<String> {
+        let error = list_once(dir).err()?;
+        (error.kind() == io::ErrorKind::Unsupported).then(|| error.to_string())
     }
 
     /// Returns a hash of a directory's names, inodes, sizes and times.
     pub fn fingerprint(dir: &Path) -> io::Result<u64> {
-        let mut listing = Listing::default();
-        listing.refresh(&Root::open(dir)?, false, &mut || Ok(()))?;
-        Ok(hash(0, &listing.tree()?.encode_to_vec()))
+        Ok(hash(0, &list_once(dir)?.tree()?.encode_to_vec()))
     }
 
     /// Copies the changes since the last pass, while the writers run.
@@ -73,6 +88,7 @@ impl LocalCopy {
         // The pages of a tmpfs never become clean, so its file times prove nothing.
         if statfs(&self.scanner.dir)?.filesystem_type() == TMPFS_MAGIC {
             self.scanner.make_all_due(&BTreeSet::new());
+            self.sparse.values_mut().for_each(|copied| *copied = None);
         }
         let is_read = self.read(&root)?;
         self.scanner.update_tree()?;
@@ -98,7 +114,41 @@ impl LocalCopy {
     }
 
     fn read(&mut self, root: &Root) -> io::Result<bool> {
-        let Self { scanner, objects, lengths, unflushed } = self;
+        let is_whole = self.read_sparse_files(root)?;
+        Ok(self.read_hashed_files(root)? && is_whole)
+    }
+
+    fn read_sparse_files(&mut self, root: &Root) -> io::Result<bool> {
+        let Self { scanner, objects, lengths, unflushed, sparse } = self;
+        let mut previous = std::mem::take(sparse);
+        let mut is_whole = true;
+        for inode in scanner.listing.sparse_files() {
+            let object = inode.entry.object;
+            lengths.remove(&object);
+            let mut copied = previous.remove(&object).flatten();
+            if !copied.is_some_and(|old| inode.stamp.is_unchanged_since(&old)) {
+                copied = None;
+                if let Some(source) = scanner.listing.open(root, object)? {
+                    let copy = open_object(objects, object)?;
+                    let check = |bytes| check_space(objects, bytes);
+                    let is_read = sparse::mirror(&source.file, &copy, inode.entry.size, check)?;
+                    copied = is_read.then_some(inode.stamp);
+                    unflushed.insert(object);
+                }
+            }
+            is_whole &= copied.is_some();
+            sparse.insert(object, copied);
+        }
+
+        // If the scanner takes over a file that is no longer sparse, it expects an empty object.
+        for object in previous.into_keys() {
+            safefs::remove(&objects.join(object.to_string()))?;
+        }
+        Ok(is_whole)
+    }
+
+    fn read_hashed_files(&mut self, root: &Root) -> io::Result<bool> {
+        let Self { scanner, objects, lengths, unflushed, .. } = self;
         let objects = objects.as_path();
         scanner.read_due(root, &mut |object, offset, bytes| {
             let length = lengths.get(&object).copied().unwrap_or(0);
@@ -106,10 +156,7 @@ impl LocalCopy {
             if bytes.is_empty() || is_hole {
                 return Ok(());
             }
-            // The running service may need the rest of the same disk.
-            if free_bytes(objects)? < bytes.len() as u64 {
-                return Err(Errno::ENOSPC.into());
-            }
+            check_space(objects, bytes.len() as u64)?;
 
             lengths.insert(object, length.max(offset + bytes.len() as u64));
             unflushed.insert(object);
@@ -136,6 +183,21 @@ impl LocalCopy {
     }
 }
 
+fn list_once(dir: &Path) -> io::Result<Listing> {
+    let mut listing = Listing::marking_sparse_files();
+    listing.refresh(&Root::open(dir)?, false, &mut || Ok(()))?;
+    Ok(listing)
+}
+
+/// The running service may need the rest of the same disk.
+fn check_space(objects: &Path, bytes: u64) -> io::Result<()> {
+    if free_bytes(objects)? < bytes {
+        return Err(Errno::ENOSPC.into());
+    }
+    Ok(())
+}
+
 fn open_object(objects: &Path, object: u64) -> io::Result<File> {
-    File::options().write(true).create(true).truncate(false).open(objects.join(object.to_string()))
+    let path = objects.join(object.to_string());
+    File::options().read(true).write(true).create(true).truncate(false).open(path)
 }

@@ -228,7 +228,7 @@ impl Scanner {
         let has_unknown_writes = std::mem::take(&mut self.has_unknown_writes);
         let is_untracked = self.audit.missed.is_some() || !self.is_tracked;
         for id in std::mem::take(&mut self.listing.changed) {
-            match self.listing.find(id).filter(|inode| inode.entry.is_file()) {
+            match self.listing.find(id).filter(|inode| inode.entry.is_file() && !inode.is_sparse) {
                 Some(inode) => {
                     self.objects.entry(id).or_default().plan(
                         inode,

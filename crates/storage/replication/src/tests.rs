@@ -2,6 +2,7 @@
 //! last committed sync.
 
 mod listing;
+mod local_copy;
 mod standby;
 
 use std::fs::{self, File};
@@ -303,5 +304,6 @@ fn a_volume_that_is_too_deep_is_refused_with_the_limit() {
     (0..2_500).fold(top, |dir, _| safefs::create_dir(dir, "d".as_ref()).unwrap());
     let round = pair.sender.scanner.capture(&mut NoWriters, &mut |_, _, _| Ok(()));
     safefs::remove(&pair.primary).unwrap();
-    assert_eq!(round.unwrap_err().to_string(), "a path has more than 3800 bytes");
+    let expected = format!("a path has more than 3800 bytes, starting with {:?}", "d/".repeat(30));
+    assert_eq!(round.unwrap_err().to_string(), expected);
 }
