@@ -11,6 +11,7 @@ pub mod shutdown;
 pub mod standalone;
 pub mod volume_data;
 pub mod volume_dir;
+pub mod volume_options;
 
 use std::sync::Arc;
 

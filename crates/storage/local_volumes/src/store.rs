@@ -14,6 +14,7 @@ use clock::now_ms;
 use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
+use lifecycle::volume_options::{VolumeDriver, VolumeMismatch, check_same_driver};
 use parking_lot::{Mutex, MutexGuard};
 use random::random_name;
 use safefs::mount::is_mounted;
@@ -66,6 +67,10 @@ impl Volume {
     #[must_use]
     pub fn driver_name(&self) -> &str {
         if self.is_from_plugin() { &self.driver } else { "local" }
+    }
+
+    fn driver(&self) -> VolumeDriver<'_> {
+        VolumeDriver { plugin: &self.driver, options: &self.options }
     }
 
     /// Sets the name. If `name` is empty, the volume becomes an anonymous one.
@@ -216,21 +221,15 @@ impl VolumeStore {
         }
         let guard = self.turn();
         if let Some(known) = self.find(&wanted.name)? {
-            let names_driver = wanted.is_from_plugin() || !wanted.options.is_empty();
-            if names_driver && !types::is_same_plugin(&wanted.driver, &known.driver) {
-                return Err(refused("cannot create the volume", other_driver(&known)));
-            }
-            // A plugin's options may have been given on another node, so they cannot be compared.
-            if !known.is_from_plugin()
-                && !wanted.options.is_empty()
-                && wanted.options != known.options
-            {
-                let name = &wanted.name;
-                let problem =
-                    format!("volume {name} already exists with different options: remove it first");
-                return Err(refused("cannot create the volume", problem));
-            }
-            return Ok(known);
+            let problem = match check_same_driver(wanted.driver(), known.driver()) {
+                Ok(()) => return Ok(known),
+                Err(VolumeMismatch::Driver) => other_driver(&known),
+                Err(VolumeMismatch::Options) => {
+                    let name = &wanted.name;
+                    format!("volume {name} already exists with different options: remove it first")
+                }
+            };
+            return Err(refused("cannot create the volume", problem));
         }
         let dir = self.dir.join(&wanted.name);
         let is_empty =
