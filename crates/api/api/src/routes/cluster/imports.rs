@@ -15,7 +15,6 @@ use http_body_util::BodyExt;
 use manager::ClusterRequest;
 use node::Node;
 use serde_json::{Value as Json, json};
-use swarm_import::json::text;
 use swarm_import::{ImportRecord, NodeRequest, Phase};
 use types::{ErrorCode, Fault, SecretOrConfigKind, ServiceSpec, labels};
 
@@ -58,21 +57,16 @@ pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiRes
             let content = docker_import::read_secret(id).await?;
             Json::String(STANDARD.encode(&content.0))
         }
-        NodeRequest::LoadImage(name) => {
-            load_image(node, request, &name).await.map(|_| Json::Null)?
-        }
+        NodeRequest::LoadImage(name) => load_image(&node, &name).await.map(|_| Json::Null)?,
         NodeRequest::LoadImageAs { id, name } => {
-            let last_line = load_image(Arc::clone(&node), request, &id).await?;
-            let loaded = text(&last_line["stream"]).split_whitespace().next_back();
-            images::add_name(&node, loaded.unwrap_or_default(), &name).await.map(|_| Json::Null)?
+            let loaded = load_image(&node, &id).await?;
+            images::add_name(&node, &loaded, &name).await.map(|_| Json::Null)?
         }
         NodeRequest::PullImage(name) => {
             let path = format!("/images/create?fromImage={}", percent_encode(&name));
             let request = redirect(request, &path, Body::default())?;
-            // The leader would take status 404 for a node that lacks this route.
-            let rejected = |fault: Fault| Fault { code: ErrorCode::FailedPrecondition, ..fault };
             let progress = image_transfer::pull(node, request).await.map_err(rejected)?;
-            wait_for_image(progress).await.map(|_| Json::Null)?
+            wait_for_image(progress).await.map(|()| Json::Null)?
         }
         NodeRequest::DefineVolume(name) => volumes.define(&name).await.map(|()| Json::Null)?,
         NodeRequest::SyncVolume(sync) => Json::from(volumes.sync(sync).await?),
@@ -151,15 +145,19 @@ async fn store_secret(cluster: &ClusterRequest, spec: Json, content: &Json) -> R
     }
 }
 
-/// Returns the last line of the progress, which ends with the image's name or ID in Shoal.
-async fn load_image(node: Arc<Node>, request: ApiRequest, image: &str) -> Result<Json, Fault> {
+/// Returns the image's ID in Shoal, which may differ from its ID in Docker.
+async fn load_image(node: &Arc<Node>, image: &str) -> Result<String, Fault> {
     let archive = docker_import::save_image(image).await?;
-    let request = redirect(request, "/images/load", archive)?;
-    wait_for_image(image_transfer::load(node, request).await?).await
+    image_transfer::load_one(node, archive).await.map_err(rejected)
 }
 
-/// Reads the progress of a pull or a load, and returns its last line unless that is a failure.
-async fn wait_for_image(progress: Response<Body>) -> Result<Json, Fault> {
+/// The leader would take status 404 for a node that lacks this route.
+fn rejected(fault: Fault) -> Fault {
+    Fault { code: ErrorCode::FailedPrecondition, ..fault }
+}
+
+/// Reads the progress of a pull, whose last line reports a failure.
+async fn wait_for_image(progress: Response<Body>) -> Result<(), Fault> {
     let mut body = progress.into_body();
     let mut tail: Vec<u8> = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -175,7 +173,7 @@ async fn wait_for_image(progress: Response<Body>) -> Result<Json, Fault> {
     let last: Json = serde_json::from_slice(&tail).unwrap_or_default();
     match last["error"].as_str() {
         Some(message) => Err(Fault::new(ErrorCode::FailedPrecondition, message)),
-        None => Ok(last),
+        None => Ok(()),
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use docker_api::object::{ProgressLine, familiar_name};
-use docker_api::{ApiRequest, ApiResult, BodyError};
+use docker_api::{ApiRequest, ApiResult, Body, BodyError};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use http_body_util::BodyExt;
@@ -128,8 +128,46 @@ pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let platforms = platforms(&request)?;
     // Progress is only for those who ask for it, as Docker's.
     let quiet = request.query.get("quiet").is_empty() || request.query.flag("quiet");
+    let items = load_archive(&node, request.into_body(), platforms);
+    let lines = items.then(move |item| {
+        let node = Arc::clone(&node);
+        async move {
+            futures::stream::iter(match item {
+                Ok(PullItem::Progress(_)) if quiet => Vec::new(),
+                Ok(PullItem::Progress(step)) => {
+                    vec![ProgressLine::for_layer(step.id, step.status, step.current, step.total)]
+                }
+                Ok(PullItem::Done(record)) => {
+                    let warning = announce_load(&node, &record).await;
+                    warning.into_iter().chain(loaded(&record)).collect()
+                }
+                Err(error) => vec![ProgressLine::failed(FaultStyle::Node.fault(error).to_string())],
+            })
+        }
+    });
+    Ok(docker_api::json_lines(lines.flatten()))
+}
+
+/// Loads an archive with one image, and returns the ID that the image store has given it.
+pub(crate) async fn load_one(node: &Arc<Node>, archive: Body) -> Result<String, Fault> {
+    let mut items = load_archive(node, archive, Vec::new());
+    let mut id = None;
+    while let Some(item) = items.next().await {
+        if let PullItem::Done(record) = item.or_fault(FaultStyle::Node)? {
+            announce_load(node, &record).await;
+            id = Some(record.id.clone());
+        }
+    }
+    id.ok_or_else(|| Fault::new(ErrorCode::FailedPrecondition, "the archive has no image"))
+}
+
+fn load_archive(
+    node: &Node,
+    archive: Body,
+    platforms: Vec<ImagePlatform>,
+) -> BoxStream<'static, Result<PullItem, ImageError>> {
     let broken = |error: BodyError| std::io::Error::other(error);
-    let chunks = request.into_body().into_data_stream().map(move |chunk| chunk.map_err(broken));
+    let chunks = archive.into_data_stream().map(move |chunk| chunk.map_err(broken));
     // A body may be sent between threads, not shared by them.
     let (tx, rx) = tokio::sync::mpsc::channel(CHUNKS_MAX);
     tokio::spawn(async move {
@@ -141,25 +179,13 @@ pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         }
     });
     let chunks = tokio_stream::wrappers::ReceiverStream::new(rx);
-    let items = node.runtime.images().load_image(Box::pin(chunks), platforms);
-    let lines = items.then(move |item| {
-        let node = Arc::clone(&node);
-        async move {
-            futures::stream::iter(match item {
-                Ok(PullItem::Progress(_)) if quiet => Vec::new(),
-                Ok(PullItem::Progress(step)) => {
-                    vec![ProgressLine::for_layer(step.id, step.status, step.current, step.total)]
-                }
-                Ok(PullItem::Done(record)) => {
-                    emit_with_labels(&node, "load", &record, &record.id);
-                    let warning = image_sharing::loaded(&node, &record).await;
-                    warning.into_iter().chain(loaded(&record)).collect()
-                }
-                Err(error) => vec![ProgressLine::failed(FaultStyle::Node.fault(error).to_string())],
-            })
-        }
-    });
-    Ok(docker_api::json_lines(lines.flatten()))
+    node.runtime.images().load_image(Box::pin(chunks), platforms)
+}
+
+/// Emits the event, and shares the image. Returns a warning if it couldn't be shared.
+async fn announce_load(node: &Arc<Node>, record: &ImageRecord) -> Option<ProgressLine> {
+    emit_with_labels(node, "load", record, &record.id);
+    image_sharing::loaded(node, record).await
 }
 
 /// One line for each name of an image.
