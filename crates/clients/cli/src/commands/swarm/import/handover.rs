@@ -61,16 +61,14 @@ impl Migration<'_> {
             self.park_all(side.other()).await?;
         }
 
-        let mut earlier = BTreeSet::new();
         for service in record.moving_services() {
-            earlier.append(&mut self.ended_tasks(side, service).await?);
             if service.has_data || service.uses_host {
                 self.wait_until_stopped(side.other(), service).await?;
             }
             self.start_service(side, service).await?;
         }
         report("Waiting until the services are healthy");
-        self.wait_until_healthy(side, &earlier).await?;
+        self.wait_until_healthy(side).await?;
 
         // Swarm keeps a task whose node still meets the constraints, so this restarts nothing.
         if side == Side::Swarm {
@@ -100,9 +98,8 @@ impl Migration<'_> {
 
             let current = self.clusters.require(Side::Shoal, "service", &service.name).await?;
             if specs::has_saved_ports(&current["Spec"]) {
-                let earlier = self.ended_tasks(Side::Shoal, service).await?;
                 self.start_service(Side::Shoal, service).await?;
-                self.wait_until_healthy(Side::Shoal, &earlier).await?;
+                self.wait_until_healthy(Side::Shoal).await?;
             }
             self.wait_for_ports(&service.name).await?;
         }
@@ -312,22 +309,17 @@ impl Migration<'_> {
         }
     }
 
-    async fn ended_tasks(
-        &self,
-        side: Side,
-        service: &ImportedService,
-    ) -> Result<BTreeSet<String>, CliError> {
-        let tasks = self.clusters.tasks(side, &service.name).await?;
-        Ok(tasks.iter().filter(|it| !is_live(it)).map(|it| id_of(it).to_owned()).collect())
+    /// Returns the IDs of the group's tasks in Shoal that have ended.
+    pub(super) async fn ended_tasks(&self) -> Result<BTreeSet<String>, CliError> {
+        let services = self.journal.record.moving_services().into_iter();
+        let lists =
+            try_join_all(services.map(|it| self.clusters.tasks(Side::Shoal, &it.name))).await?;
+        let ended = lists.iter().flatten().filter(|task| !is_live(task));
+        Ok(ended.map(|task| id_of(task).to_owned()).collect())
     }
 
-    /// Waits until the same tasks have been running for long enough to count as healthy. `earlier`
-    /// has the tasks that ended before this start, whose failures don't count.
-    async fn wait_until_healthy(
-        &self,
-        side: Side,
-        earlier: &BTreeSet<String>,
-    ) -> Result<(), CliError> {
+    /// Waits until the same tasks have been running for long enough to count as healthy.
+    async fn wait_until_healthy(&self, side: Side) -> Result<(), CliError> {
         let periods = self.journal.record.services.iter().map(ImportedService::monitor_period);
         let stable_run = match side {
             Side::Shoal => periods.max().unwrap_or_default(),
@@ -349,7 +341,7 @@ impl Migration<'_> {
                 let missing = shortfall(side, service, &current, &tasks);
                 // A move back has nowhere better to go, so it always gets its whole time.
                 if missing.is_some() && side == Side::Shoal {
-                    check_can_recover(service, &tasks, earlier)?;
+                    check_can_recover(service, &tasks, &self.earlier_tasks)?;
                 }
                 problem = problem.or(missing);
                 let counted = tasks.iter().filter(|it| service.running > 0 && is_running(it));

@@ -1,5 +1,6 @@
 //! Runs the steps of one import until its goal is reached, and turns around if a step fails.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ pub(super) struct Migration<'a> {
     pub(super) args: &'a Import,
     pub(super) secrets: &'a SuppliedSecrets,
     pub(super) journal: Journal,
+    /// Shoal's tasks that ended before this move began. Their failures don't count against it.
+    pub(super) earlier_tasks: BTreeSet<String>,
     wait_timeout: Duration,
 }
 
@@ -41,7 +44,14 @@ impl<'a> Migration<'a> {
         secrets: &'a SuppliedSecrets,
         journal: Journal,
     ) -> Self {
-        Self { clusters, args, secrets, journal, wait_timeout: args.wait_timeout.as_duration() }
+        Self {
+            clusters,
+            args,
+            secrets,
+            journal,
+            earlier_tasks: BTreeSet::new(),
+            wait_timeout: args.wait_timeout.as_duration(),
+        }
     }
 
     pub(super) async fn run(mut self, goal: Goal) -> Result<(), CliError> {
@@ -82,6 +92,11 @@ impl<'a> Migration<'a> {
     }
 
     async fn reach(&mut self, goal: Goal) -> Result<(), CliError> {
+        // Reading them now, before anything is stopped, adds no downtime.
+        if goal == Goal::Apply {
+            self.earlier_tasks = self.ended_tasks().await?;
+        }
+
         let run = self.journal.run + 1;
         let mut next = Some(self.journal.phase);
         while let Some(phase) = next {
