@@ -2,6 +2,7 @@
 
 import json
 import re
+from pathlib import Path
 
 from harness.wait import wait_until
 from hosts import IMAGE, Hosts
@@ -181,25 +182,53 @@ def only_a_plan_that_can_work_is_ready(hosts: Hosts) -> None:
     shell.check("docker service rm site_app")
 
 
-def a_completed_service_can_be_triggered_again(hosts: Hosts) -> None:
+def import_completed_service(hosts: Hosts, name: str) -> Path:
+    """Returns the file to which each run adds a line."""
     shell = hosts.manager
-    runs = hosts.witness / "runs"
+    runs = hosts.witness / f"{name}-runs"
     runs.write_text("")
     options = "--restart-condition none --mount type=bind,source=/mnt/witness,target=/witness"
-    create = f"docker service create -d --no-resolve-image --name nightly {options} {IMAGE}"
-    shell.check(f"{create} sh -c 'echo ran >>/witness/runs'")
-    wait_until("it completes", lambda: "Complete" in shell.check("docker service ps nightly"))
+    create = f"docker service create -d --no-resolve-image --name {name} {options} {IMAGE}"
+    shell.check(f"{create} sh -c 'echo ran >>/witness/{runs.name}'")
+    wait_until("it completes", lambda: "Complete" in shell.check(f"docker service ps {name}"))
 
-    shell.check(f"{IMPORT} --apply nightly && {IMPORT} --finish nightly")
+    shell.check(f"{IMPORT} --apply {name} && {IMPORT} --finish {name}")
     assert runs.read_text() == "ran\n"
-    shell.check(f"{CLIENTS[1]} service update -d --no-resolve-image --force --replicas 1 nightly")
-    wait_until("it runs again", lambda: runs.read_text() == "ran\nran\n")
-    shell.check("shoal service rm nightly")
+    return runs
+
+
+def a_completed_service_can_be_triggered_again(hosts: Hosts) -> None:
+    update = f"{CLIENTS[1]} service update -d --no-resolve-image"
+    triggers = [f"{update} --force --replicas 1 NAME", f"{update} --force NAME"]
+    triggers += [f"{client} service scale -d NAME=1" for client in CLIENTS]
+    for number, trigger in enumerate(triggers):
+        name = f"nightly{number}"
+        runs = import_completed_service(hosts, name)
+        hosts.manager.check(trigger.replace("NAME", name))
+        wait_until(f"`{trigger}` runs it", lambda runs=runs: runs.read_text() == "ran\nran\n")
+        hosts.manager.check(f"shoal service rm {name}")
+
+
+def a_completed_service_does_not_run_unless_asked(hosts: Hosts) -> None:
+    shell = hosts.manager
+    runs = import_completed_service(hosts, "once")
+    update = f"{CLIENTS[1]} service update -d --no-resolve-image"
+    inspect = "shoal service inspect -f '{{json .Spec}}' once"
+    shell.check(f"{update} once")
+    assert '"shoal.stopped":"true"' in shell.check(inspect)
+    shell.check(f"{update} --force --replicas 0 once")
+    assert json.loads(shell.check(inspect))["Mode"] == {"Replicated": {"Replicas": 0}}
+
+    shell.check(f"{update} --force --replicas 1 once")
+    wait_until("it completes", lambda: "Complete" in shell.check("shoal service ps once"))
+    assert runs.read_text() == "ran\nran\n"
+    shell.check("shoal service rm once")
 
 
 GUARDS = [
     only_a_plan_that_can_work_is_ready,
     a_completed_service_can_be_triggered_again,
+    a_completed_service_does_not_run_unless_asked,
     a_deploy_keeps_replicas_with_their_data,
     an_unsafe_move_back_is_refused,
     nothing_starts_during_a_slow_stop,

@@ -27,7 +27,7 @@ const ON_CLUSTERS: &str = "
     traefik-file traefik-middlewares worker-images cluster-name
 ";
 const SET_BY_SHOAL: &str = "
-    import import-phase import-ports import-replicas import-run keep-follow-volume maintenance
+    import import-completed import-phase import-ports import-run keep-follow-volume maintenance
     maintenance-expires one-off pre-deploy-task rebooting
 ";
 /// The labels that users set, and where they belong.

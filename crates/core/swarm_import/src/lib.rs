@@ -19,12 +19,12 @@ pub use node_request::{
 };
 pub use obstacles::{find_changed_mounts, find_closed_node, find_left_behind};
 pub use phase::{Goal, Phase, Side, Step, decide_fallback, decide_step};
-pub use plan::{ClusterObjects, GroupPlan, PlanInput, decide_plan, pair_nodes};
+pub use plan::{ClusterObjects, GroupPlan, PlanInput, decide_plan, find_group, pair_nodes};
 pub use record::{
-    ImportRecord, ImportedImage, ImportedObject, ImportedService, ImportedVolume, NodePair,
-    ObjectKind,
+    ImageSource, ImportRecord, ImportedImage, ImportedObject, ImportedService, ImportedVolume,
+    NodePair, ObjectKind,
 };
-pub use updates::{check_rollback, keep_import_settings};
+pub use updates::{check_rollback, keep_import_settings, start_if_scaled_again};
 
 /// Where the command and the nodes reach Docker.
 pub const DOCKER_SOCKET: &str = "/var/run/docker.sock";

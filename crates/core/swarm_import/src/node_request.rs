@@ -70,8 +70,9 @@ pub struct NodeInventory {
     pub shoal_socket: String,
     pub docker_free_bytes: u64,
     pub shoal_free_bytes: u64,
-    /// Docker runs with `userns-remap`, so its files have shifted owners.
-    pub remaps_users: bool,
+    /// Docker runs with `userns-remap`, so its files have shifted owners. `None` if the node runs
+    /// a release that doesn't report this.
+    pub remaps_users: Option<bool>,
     pub volumes: BTreeMap<String, DockerVolume>,
     pub shoal_volumes: BTreeSet<String>,
     /// Docker's running containers.
@@ -80,6 +81,15 @@ pub struct NodeInventory {
     pub secrets: BTreeSet<String>,
     /// The IDs of Docker's images, by tag, by ID and by `@DIGEST`.
     pub images: BTreeMap<String, String>,
+}
+
+impl NodeInventory {
+    /// `true` if the node's release leaves out facts that a plan needs: `userns-remap`, the
+    /// options and directories of volumes, and the IDs of images.
+    #[must_use]
+    pub const fn is_incomplete(&self) -> bool {
+        self.remaps_users.is_none()
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -95,6 +105,8 @@ pub struct DockerVolume {
     /// A file system is mounted on its directory.
     pub has_own_disk: bool,
     pub bytes: u64,
+    /// The reason why its files can't be copied.
+    pub copy_obstacle: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -88,6 +88,13 @@ pub fn decide_plan(input: &PlanInput, validate: fn(Json) -> Result<(), Fault>) -
     plans
 }
 
+/// Returns the services that move together with the stack or service that has this name.
+#[must_use]
+pub fn find_group<'a>(swarm: &'a ClusterObjects, name: &str) -> Vec<&'a Json> {
+    let is_named = |it: &&Json| name_of(it) == name || it["Spec"]["Labels"][labels::STACK] == name;
+    groups(swarm).into_iter().find(|group| group.iter().any(is_named)).unwrap_or_default()
+}
+
 /// A host whose Docker daemon Shoal can reach.
 struct Host<'a> {
     node: NodePair,
@@ -111,6 +118,11 @@ impl Planner<'_> {
 
     fn block(&mut self, message: String) {
         self.plan.blockers.insert(message);
+    }
+
+    fn block_on_release(&mut self, host: &Host<'_>, action: &str) {
+        let node = &host.node.hostname;
+        self.block(format!("Shoal on {node} is too old to {action}: upgrade that node"));
     }
 
     fn add_service(&mut self, object: &Json, validate: fn(Json) -> Result<(), Fault>) {
@@ -149,7 +161,7 @@ impl Planner<'_> {
 
         let replicas = self.locate(&service, &tasks);
         self.add_mounts(&mut service, &replicas);
-        self.check_owners(&service);
+        self.check_data_nodes(&service);
         self.add_networks(&mut service);
         self.add_files(&service);
         self.add_image(&mut service, &replicas);

@@ -83,10 +83,26 @@ pub struct ImportedObject {
 pub struct ImportedImage {
     pub name: String,
     pub node: NodePair,
-    /// It comes from the node's Docker daemon instead of a registry.
-    pub is_local: bool,
-    /// Its ID in Docker, if it has no such name there.
-    pub docker_id: Option<String>,
+    #[serde(flatten)]
+    pub source: ImageSource,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredImageSource", into = "StoredImageSource")]
+pub enum ImageSource {
+    Registry,
+    /// The node's Docker daemon has it under the same name.
+    DockerName,
+    /// The node's Docker daemon has it under this ID.
+    DockerId(String),
+}
+
+/// Older releases read and write these fields, and an import may span an upgrade.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct StoredImageSource {
+    is_local: bool,
+    docker_id: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,6 +217,26 @@ impl ImportedService {
         };
         let is_pinned = !self.data_nodes.is_empty() && !node.is_empty() && is_live(task);
         is_pinned && !(1_u64..).zip(&self.data_nodes).any(has_its_data)
+    }
+}
+
+impl From<StoredImageSource> for ImageSource {
+    fn from(stored: StoredImageSource) -> Self {
+        match stored.docker_id {
+            Some(id) => Self::DockerId(id),
+            None if stored.is_local => Self::DockerName,
+            None => Self::Registry,
+        }
+    }
+}
+
+impl From<ImageSource> for StoredImageSource {
+    fn from(source: ImageSource) -> Self {
+        match source {
+            ImageSource::Registry => Self { is_local: false, docker_id: None },
+            ImageSource::DockerName => Self { is_local: true, docker_id: None },
+            ImageSource::DockerId(id) => Self { is_local: true, docker_id: Some(id) },
+        }
     }
 }
 

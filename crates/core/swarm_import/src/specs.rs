@@ -178,10 +178,7 @@ pub fn restore_in_swarm(service: &ImportedService, current: &Json) -> Json {
 #[must_use]
 pub fn await_next_run(current: &Json) -> Json {
     let mut spec = current.clone();
-    // With no replicas, scaling it back is a change that starts it.
-    let replicas = spec.pointer_mut("/Mode/Replicated/Replicas");
-    let replicas = replicas.map(|count| std::mem::replace(count, json!(0)));
-    spec["Labels"][SAVED_REPLICAS] = json!(replicas.unwrap_or(json!(0)).to_string());
+    spec["Labels"][COMPLETED] = json!("true");
     spec["Labels"][STOPPED] = json!("true");
     spec
 }
@@ -251,8 +248,8 @@ const CONSTRAINTS: &str = "/TaskTemplate/Placement/Constraints";
 const NO_NODE: &str = "node.id==moved-to-shoal";
 /// The label that holds the ports of a service that is parked in Shoal.
 pub(crate) const SAVED_PORTS: &str = "shoal.import-ports";
-/// The label that holds the replica count of a completed service until its next run.
-pub(crate) const SAVED_REPLICAS: &str = "shoal.import-replicas";
+/// The label that marks a completed service until its next run.
+pub(crate) const COMPLETED: &str = "shoal.import-completed";
 /// The label that says that [`FOLLOW`] comes from an import, and not from a stack file.
 pub(crate) const ADDED_FOLLOW: &str = "shoal.keep-follow-volume";
 pub(crate) const PIN_SUFFIX: &str = "node.id==pinned-by-import";

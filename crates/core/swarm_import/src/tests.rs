@@ -45,6 +45,7 @@ fn shop() -> PlanInput {
             shoal_socket: "/run/shoal/shoal.sock".into(),
             docker_free_bytes: 100,
             shoal_free_bytes: 100,
+            remaps_users: Some(false),
             volumes: ["data", "d-1", "d-2"].map(|it| (it.to_owned(), volume.clone())).into(),
             secrets: ["pw-id".to_owned()].into(),
             ..NodeInventory::default()

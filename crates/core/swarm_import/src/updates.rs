@@ -7,7 +7,7 @@ use types::volume_policy::FOLLOW;
 use types::{ErrorCode, Fault, ServiceMode, ServiceSpec};
 
 use crate::Phase;
-use crate::specs::{ADDED_FOLLOW, PIN_SUFFIX, SAVED_PORTS, SAVED_REPLICAS};
+use crate::specs::{ADDED_FOLLOW, COMPLETED, PIN_SUFFIX, SAVED_PORTS};
 
 /// Copies the import's settings from `old` to `new`, or rejects an update that would start the
 /// service in the middle of a move. `phase` is that of the service's import, if it has one.
@@ -51,17 +51,28 @@ pub fn keep_import_settings(
 fn start_next_run(old: &ServiceSpec, new: &mut ServiceSpec) -> bool {
     let is_requested =
         !new.is_stopped() || new.task.force_update != old.task.force_update || new.mode != old.mode;
-    let is_waiting = old.labels.contains_key(SAVED_REPLICAS);
-    if !is_waiting || !is_requested {
+    if !old.labels.contains_key(COMPLETED)
+        || !is_requested
+        || new.labels.remove(COMPLETED).is_none()
+    {
         return false;
     }
-    let Some(saved) = new.labels.remove(SAVED_REPLICAS) else { return false };
-
     new.labels.remove(STOPPED);
-    if let ServiceMode::Replicated(count @ 0) = &mut new.mode {
-        *count = saved.parse().unwrap_or(1);
-    }
     true
+}
+
+/// Starts a service that had completed in Swarm, if a user scales it to the count that it already
+/// has. Such a request changes nothing, so call this only if it may come from `service scale`.
+pub fn start_if_scaled_again(old: &ServiceSpec, new: &mut ServiceSpec) {
+    if !old.labels.contains_key(COMPLETED) || !matches!(old.mode, ServiceMode::Replicated(_)) {
+        return;
+    }
+    // A client never sees the stored credentials.
+    let mut repeated = new.clone();
+    repeated.task.container.registry_auth = old.task.container.registry_auth.clone();
+    if repeated == *old {
+        new.labels.remove(STOPPED);
+    }
 }
 
 /// Rejects a rollback in the middle of a move, because it could start the service.

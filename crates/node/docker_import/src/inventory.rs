@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
+use replication::LocalCopy;
 use runtime::ContainerRuntime;
 use serde_json::Value as Json;
 use swarm_import::json::{id_of, items, name_of, text};
@@ -37,7 +38,9 @@ pub async fn observe_inventory(runtime: ContainerRuntime) -> Result<NodeInventor
             shoal_socket: socket.display().to_string(),
             docker_free_bytes: free_bytes(&Path::new(root).join("volumes"))?,
             shoal_free_bytes: free_bytes(runtime.volumes().dir())?,
-            remaps_users: items(&info["SecurityOptions"]).iter().any(|it| it == "name=userns"),
+            remaps_users: Some(
+                items(&info["SecurityOptions"]).iter().any(|it| it == "name=userns"),
+            ),
             volumes: volumes.iter().filter_map(|it| describe_volume(it, &directories)).collect(),
             shoal_volumes: own.into_iter().map(|volume| volume.name).collect(),
             containers: items(&containers).iter().map(|it| describe(it, &directories)).collect(),
@@ -127,6 +130,7 @@ fn describe_volume(
     if dockerd::is_plain(volume) {
         described.has_own_disk = safefs::mount::is_mounted(directory?);
         described.bytes = safefs::size_without_holes(directory?);
+        described.copy_obstacle = LocalCopy::find_obstacle(directory?);
     }
     Some((name.to_owned(), described))
 }

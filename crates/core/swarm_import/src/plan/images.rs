@@ -1,9 +1,11 @@
 //! Plans how each host gets a service's image. It arrives before the task stops, so that no
 //! download adds to the downtime.
 
+use types::ImageName;
+
 use super::{Host, Planner, Replica};
 use crate::json::{image_of, is_docker_id};
-use crate::{ImportedImage, ImportedService};
+use crate::{ImageSource, ImportedImage, ImportedService};
 
 impl Planner<'_> {
     pub(super) fn add_image(&mut self, service: &mut ImportedService, replicas: &[Replica<'_>]) {
@@ -23,6 +25,9 @@ impl Planner<'_> {
         for host in hosts {
             let key = keys.iter().find(|key| host.inventory.images.contains_key(key.as_str()));
             let runs_it = replicas.iter().any(|(_, other)| other.node == host.node);
+            if runs_it && service.renamed_image.is_some() && host.inventory.is_incomplete() {
+                return self.block_on_release(host, &format!("load image {name} from Docker"));
+            }
             let is_source =
                 needs_source && key.is_some() && (host.node.is_manager || replicas.is_empty());
             if runs_it && (key.is_some() || service.renamed_image.is_none()) || is_source {
@@ -72,8 +77,11 @@ impl Planner<'_> {
         let image = ImportedImage {
             name: service.renamed_image.as_ref().or(key).map_or(name, String::as_str).to_owned(),
             node: host.node.clone(),
-            is_local: key.is_some(),
-            docker_id: id.filter(|_| service.renamed_image.is_some()).cloned(),
+            source: match id {
+                Some(id) if service.renamed_image.is_some() => ImageSource::DockerId(id.clone()),
+                Some(_) => ImageSource::DockerName,
+                None => ImageSource::Registry,
+            },
         };
         if !self.plan.record.images.contains(&image) {
             self.plan.record.images.push(image);
@@ -87,10 +95,11 @@ fn is_id(image: &str) -> bool {
 
 /// Builds a tag from the digest or the ID, so that no existing tag is replaced.
 fn new_name(image: &str) -> String {
-    let (tagged, digest) = image.split_once('@').unwrap_or((UNNAMED_REPOSITORY, image));
-    let repository = tagged.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    let pinned = ImageName::parse(image).ok().and_then(|it| Some((it.repository(), it.digest?)));
+    let (repository, digest) =
+        pinned.unwrap_or_else(|| (UNNAMED_REPOSITORY.to_owned(), image.to_owned()));
     let digits: String = digest.rsplit(':').next().unwrap_or_default().chars().take(12).collect();
-    format!("{}:imported-{digits}", repository.map_or(tagged, |(repository, _)| repository))
+    format!("{repository}:imported-{digits}")
 }
 
 /// A node that lacks the image must not look for it on Docker Hub.

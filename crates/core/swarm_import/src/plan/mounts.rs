@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use lifecycle::volume_options::{VolumeDriver, check_same_driver};
 use serde_json::Value as Json;
 use types::Labels;
 
@@ -20,18 +21,21 @@ impl Planner<'_> {
         host: &Host<'_>,
     ) {
         let driver = &mount["VolumeOptions"]["DriverConfig"];
-        let wanted: Labels = serde_json::from_value(driver["Options"].clone()).unwrap_or_default();
-        let names_plugin = !["", "local"].contains(&text(&driver["Name"]));
+        let options: Labels = serde_json::from_value(driver["Options"].clone()).unwrap_or_default();
+        let plugin = types::volume_plugin(text(&driver["Name"])).unwrap_or_default();
+        let wanted = VolumeDriver { plugin, options: &options };
 
-        let is_rejected = if names_plugin || found.is_from_plugin {
-            names_plugin != found.is_from_plugin && (names_plugin || !wanted.is_empty())
+        let existing = if found.is_from_plugin {
+            // The user creates this volume in Shoal, where its plugin may have another name.
+            VolumeDriver { plugin: if plugin.is_empty() { "plugin" } else { plugin }, ..wanted }
         } else if found.has_options {
-            !wanted.is_empty() && found.options.as_ref().is_some_and(|own| *own != wanted)
+            // Without the options, `check_data_nodes` blocks the plan.
+            VolumeDriver { plugin: "", options: found.options.as_ref().unwrap_or(&options) }
         } else {
             // A copy has no options, even if Docker's volume has a size.
-            !wanted.is_empty()
+            VolumeDriver { plugin: "", options: &Labels::new() }
         };
-        if is_rejected {
+        if check_same_driver(wanted, existing).is_err() {
             self.block(format!(
                 "volume {name} on {} can't be mounted with the service's driver options: remove \
                  them from the mount in Swarm",
@@ -75,10 +79,15 @@ impl Planner<'_> {
         ));
     }
 
-    pub(super) fn check_owners(&mut self, service: &ImportedService) {
+    pub(super) fn check_data_nodes(&mut self, service: &ImportedService) {
         let hosts = self.hosts;
-        for host in hosts.iter().filter(|it| it.inventory.remaps_users) {
-            if service.data_nodes.contains(&host.node) {
+        for host in hosts.iter().filter(|it| service.data_nodes.contains(&it.node)) {
+            if host.inventory.is_incomplete() {
+                self.block_on_release(
+                    host,
+                    &format!("check the mounts and file owners of {}", service.name),
+                );
+            } else if host.inventory.remaps_users == Some(true) {
                 self.block(format!(
                     "Docker on {} uses userns-remap, so the files of {} have owners that it can't \
                      use in Shoal: move this service by hand, and shift the owners back",

@@ -145,6 +145,12 @@ impl<'a> Planner<'a> {
         if is_copied && found.has_own_disk {
             self.block(format!("volume {name} on {node} is a mount point: use a bind mount"));
         }
+        if let Some(reason) = &found.copy_obstacle {
+            self.block(format!(
+                "volume {name} on {node} can't be copied, because {reason}: move its service by \
+                 hand"
+            ));
+        }
         // Shoal's tasks would follow a volume with this name to any node.
         let hosts = self.hosts;
         for other in

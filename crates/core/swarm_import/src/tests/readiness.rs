@@ -90,9 +90,9 @@ fn driver_options_must_be_those_that_the_volume_has_in_shoal() {
 #[test]
 fn shifted_owners_block_only_the_services_with_data() {
     let mut input = shop();
-    input.inventories.get_mut("a").unwrap().as_mut().unwrap().remaps_users = true;
+    input.inventories.get_mut("a").unwrap().as_mut().unwrap().remaps_users = Some(true);
     assert_ready(&input);
-    worker(&mut input).remaps_users = true;
+    worker(&mut input).remaps_users = Some(true);
     assert_blocked(&input, "Docker on b uses userns-remap");
 }
 
@@ -133,7 +133,7 @@ fn an_image_that_cannot_be_pulled_is_loaded_under_a_new_name() {
         assert_ready(&input);
         let record = plan(&input).record;
         let loaded = &record.images[0];
-        assert_eq!((&*loaded.name, loaded.docker_id.as_deref()), (renamed, Some("id")));
+        assert_eq!((&*loaded.name, &loaded.source), (renamed, &ImageSource::DockerId("id".into())));
         let spec = specs::translate(&record, &record.services[0], &BTreeMap::new());
         assert_eq!(json::image_of(&spec), renamed);
     }
@@ -146,7 +146,61 @@ fn an_image_with_a_digest_is_pulled_even_if_docker_lists_that_name() {
         worker(&mut input).images.insert(key.into(), "id".into());
     }
     let image = plan(&input).record.images.remove(0);
-    assert_eq!((&*image.name, image.is_local), ("db:1@sha256:ab", false));
+    assert_eq!((&*image.name, image.source), ("db:1@sha256:ab", ImageSource::Registry));
+}
+
+#[test]
+fn the_source_of_an_image_is_stored_in_the_fields_of_older_releases() {
+    for (source, is_local, id) in [
+        (ImageSource::Registry, false, None),
+        (ImageSource::DockerName, true, None),
+        (ImageSource::DockerId("id".into()), true, Some("id")),
+    ] {
+        let image = ImportedImage { name: "db".into(), node: NodePair::default(), source };
+        let mut stored =
+            json!({ "Name": "db", "Node": image.node, "IsLocal": is_local, "DockerId": id });
+        assert_eq!(json!(image), stored);
+        stored.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        assert_eq!(serde_json::from_value::<ImportedImage>(stored).unwrap(), image);
+    }
+}
+
+#[test]
+fn an_older_node_blocks_the_services_that_it_cannot_check() {
+    let mut input = shop();
+    let older: NodeInventory = serde_json::from_value(json!({ "SwarmNode": "swarm-a" })).unwrap();
+    input.inventories.insert("a".into(), Ok(older));
+    assert_ready(&input);
+
+    let id = json!("ab".repeat(32));
+    input.swarm.services[1]["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = id;
+    assert_blocked(&input, "Shoal on a is too old to load image");
+    worker(&mut input).remaps_users = None;
+    assert_blocked(&input, "Shoal on b is too old to check the mounts and file owners of db");
+}
+
+#[test]
+fn only_the_copied_volumes_must_be_within_the_limits() {
+    let mut input = shop();
+    for name in ["d-1", "data"] {
+        assert_ready(&input);
+        worker(&mut input).volumes.get_mut(name).unwrap().copy_obstacle = Some("it is big".into());
+    }
+    assert_blocked(&input, "volume data on b can't be copied, because it is big");
+}
+
+#[test]
+fn a_name_selects_the_services_of_its_group() {
+    let mut input = shop();
+    add_service(&mut input, "logs", &json!({}), &["b"]);
+    input.swarm.services[2]["Spec"]["TaskTemplate"]["Networks"] = json!([]);
+    input.swarm.services[2]["Spec"]["Labels"][labels::STACK] = json!("ops");
+    let names =
+        |name| Vec::from_iter(find_group(&input.swarm, name).into_iter().map(json::name_of));
+    assert_eq!(
+        [names("web"), names("ops"), names("none")],
+        [vec!["db", "web"], vec!["logs"], vec![]]
+    );
 }
 
 #[test]
@@ -187,6 +241,20 @@ fn a_completed_service_runs_again_after_the_updates_that_would_run_it_in_swarm()
     assert_eq!(replicas_after(|it| it.task.force_update += 1), replicated(1));
     assert_eq!(replicas_after(|it| it.mode = ServiceMode::Replicated(2)), replicated(2));
     assert_eq!(replicas_after(|it| drop(it.labels.remove(labels::STOPPED))), replicated(1));
+
+    let forced_to_zero = |it: &mut ServiceSpec| {
+        it.task.force_update += 1;
+        it.mode = ServiceMode::Replicated(0);
+    };
+    assert_eq!(replicas_after(forced_to_zero), replicated(0));
+    assert_eq!(replicas_after(|_| ()), None);
+
+    for (image, is_started) in [("web", true), ("new", false)] {
+        let mut new = waiting.clone();
+        new.task.container.image = image.into();
+        start_if_scaled_again(&waiting, &mut new);
+        assert_eq!(!new.is_stopped(), is_started);
+    }
 
     let mut moving = waiting;
     moving.labels.insert(labels::IMPORT.into(), "1".into());

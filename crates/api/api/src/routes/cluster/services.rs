@@ -127,6 +127,12 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         }
     };
     let phase = imports::phase_of(&cluster.view, &service.spec);
+    // Unlike `docker service update`, `docker service scale` says nothing about credentials.
+    if request.query.get("registryAuthFrom").is_empty()
+        && !request.headers().contains_key("x-registry-auth")
+    {
+        swarm_import::start_if_scaled_again(&service.spec, &mut spec);
+    }
     swarm_import::keep_import_settings(&service.spec, &mut spec, phase)?;
 
     let kept = store_credentials(&cluster, &mut spec, request.headers());

@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use swarm_import::json::{id_of, image_of, is_live, name_of, networks_of, text};
 use swarm_import::{
     ClusterObjects, GroupPlan, ImportRecord, NodeInventory, NodePair, NodeRequest, Phase,
-    PlanInput, Side, decide_plan, pair_nodes,
+    PlanInput, Side, decide_plan, find_group, pair_nodes,
 };
 use types::limits::FORMAT_LEVEL;
 use types::{Fault, ServiceSpec};
@@ -29,7 +29,9 @@ pub(super) async fn show(
     secrets: &SuppliedSecrets,
 ) -> Result<(), CliError> {
     let journals = Journal::list(clusters).await?;
-    let input = observe(clusters, args, secrets, &journals).await?;
+    let mut input = observe(clusters, args, secrets, &journals).await?;
+    let services = Vec::from_iter(&input.swarm.services);
+    input.deleted_images = find_deleted_images(clusters, args, &services).await?;
     let mut rows: Vec<Row> = journals.into_iter().map(|it| in_progress(it, &input)).collect();
     rows.extend(decide_plan(&input, validate).into_iter().map(planned));
 
@@ -52,7 +54,10 @@ pub(super) async fn select(
     secrets: &SuppliedSecrets,
     name: &str,
 ) -> Result<ImportRecord, CliError> {
-    let input = observe(clusters, args, secrets, &Journal::list(clusters).await?).await?;
+    let mut input = observe(clusters, args, secrets, &Journal::list(clusters).await?).await?;
+    // Another group's registry may be slow, or may limit the number of requests.
+    let services = find_group(&input.swarm, name);
+    input.deleted_images = find_deleted_images(clusters, args, &services).await?;
     let found = decide_plan(&input, validate).into_iter().find(|it| it.record.contains(name));
     let plan = found.ok_or_else(|| {
         CliError::failed(format!("Swarm has no stack or service named {name}"))
@@ -66,7 +71,7 @@ pub(super) async fn select(
     }
 }
 
-/// Leaves out the services whose import has begun.
+/// Leaves out the services whose import has begun, and asks no registry.
 async fn observe(
     clusters: &Clusters,
     args: &Import,
@@ -96,7 +101,7 @@ async fn observe(
     let inventories =
         nodes.map(|node| observe_node(clusters, node)).buffer_unordered(NODES_AT_ONCE);
     Ok(PlanInput {
-        deleted_images: find_deleted_images(clusters, args, &swarm).await?,
+        deleted_images: BTreeSet::new(),
         swarm,
         shoal,
         inventories: inventories.collect().await,
@@ -109,9 +114,9 @@ async fn observe(
 async fn find_deleted_images(
     clusters: &Clusters,
     args: &Import,
-    swarm: &ClusterObjects,
+    services: &[&Json],
 ) -> Result<BTreeSet<String>, CliError> {
-    let images = swarm.services.iter().map(|service| image_of(&service["Spec"]));
+    let images = services.iter().map(|service| image_of(&service["Spec"]));
     let pinned: BTreeSet<String> =
         images.filter(|image| image.contains('@')).map(str::to_owned).collect();
     let checks = futures::stream::iter(pinned).map(|image: String| async move {

@@ -7,7 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use docker_api::object::Created;
 use serde_json::{Value as Json, json};
 use swarm_import::json::{id_of, image_of};
-use swarm_import::{ImportedObject, ImportedService, NodeRequest, ObjectKind, Side, specs};
+use swarm_import::{
+    ImageSource, ImportedImage, ImportedObject, ImportedService, NodeRequest, ObjectKind, Side,
+    specs,
+};
 use types::{ErrorCode, labels};
 
 use super::migration::{Migration, report};
@@ -31,20 +34,7 @@ impl Migration<'_> {
 
         report("Fetching the images");
         for image in &record.images {
-            let name = image.name.clone();
-            if let Some(id) = image.docker_id.clone() {
-                self.clusters
-                    .ask(&image.node, &NodeRequest::LoadImageAs { id, name }, None)
-                    .await?;
-            } else if image.is_local {
-                self.clusters.ask(&image.node, &NodeRequest::LoadImage(name), None).await?;
-            } else {
-                let login = self.args.login(&name).await?;
-                let request = NodeRequest::PullImage(name);
-                let pulled = self.clusters.ask(&image.node, &request, login.as_ref()).await;
-                let hint = "for a private image, run `shoal login` and add --with-registry-auth";
-                pulled.map_err(|error| error.hint(hint))?;
-            }
+            self.fetch_image(image).await?;
         }
 
         report("Creating the services in Shoal");
@@ -52,6 +42,22 @@ impl Migration<'_> {
             self.create_service(service, specs::translate(record, service, &ids)).await?;
         }
         Ok(())
+    }
+
+    async fn fetch_image(&self, image: &ImportedImage) -> Result<(), CliError> {
+        let name = image.name.clone();
+        let request = match &image.source {
+            ImageSource::DockerId(id) => NodeRequest::LoadImageAs { id: id.clone(), name },
+            ImageSource::DockerName => NodeRequest::LoadImage(name),
+            ImageSource::Registry => {
+                let login = self.args.login(&name).await?;
+                let request = NodeRequest::PullImage(name);
+                let pulled = self.clusters.ask(&image.node, &request, login.as_ref()).await;
+                let hint = "for a private image, run `shoal login` and add --with-registry-auth";
+                return pulled.map(drop).map_err(|error| error.hint(hint));
+            }
+        };
+        self.clusters.ask(&image.node, &request, None).await.map(drop)
     }
 
     async fn copy_node_labels(&self) -> Result<(), CliError> {
