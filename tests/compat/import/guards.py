@@ -139,20 +139,26 @@ def a_replaced_volume_stops_the_import(hosts: Hosts) -> None:
     wait_until("the services are stopping", lambda: "Stopping" in log.read_text(), poll_s=0.05)
     stack.shell.check("kill -KILL $!")
 
-    for program, action in [("docker", "apply"), ("shoal", "finish")]:
-        directory = f"/var/lib/{program}/volumes/lost/_data"
-        stack.shell.check(f"mv {directory} {directory}.disk && mkdir {directory}")
-        stack.fails(f"{IMPORT} --{action} lost", "volume lost")
-        stack.shell.check(f"touch {directory}/created-without-the-disk")
-        stack.fails(f"{IMPORT} --{action} lost", "volume lost")
-
-        stack.shell.check(f"rm -r {directory} && cp -a {directory}.disk {directory}")
-        _, lines = stack.shell.run(f"{IMPORT} --{action} lost")
-        approval = re.search("`(touch .*?)`", "\n".join(lines))
-        assert approval, lines
-        stack.shell.check(approval[1])
-        stack.move(action)
+    replace_and_accept_directory(stack, "docker", "apply")
+    replace_and_accept_directory(stack, "shoal", "back")
+    stack.move("apply")
+    replace_and_accept_directory(stack, "shoal", "finish")
     stack.shell.check("shoal stack rm lost")
+
+
+def replace_and_accept_directory(stack: Stack, program: str, action: str) -> None:
+    directory = f"/var/lib/{program}/volumes/lost/_data"
+    stack.shell.check(f"mv {directory} {directory}.{action} && mkdir {directory}")
+    stack.fails(f"{IMPORT} --{action} lost", "volume lost")
+    stack.shell.check(f"touch {directory}/created-without-the-disk")
+    stack.fails(f"{IMPORT} --{action} lost", "volume lost")
+
+    stack.shell.check(f"rm -r {directory} && cp -a {directory}.{action} {directory}")
+    _, lines = stack.shell.run(f"{IMPORT} --{action} lost")
+    approval = re.search("`(touch .*?)`", "\n".join(lines))
+    assert approval, lines
+    stack.shell.check(approval[1])
+    stack.move(action)
 
 
 def only_a_plan_that_can_work_is_ready(hosts: Hosts) -> None:

@@ -166,7 +166,11 @@ impl Transfer {
 
     pub(crate) fn check_shoals_copy(&self) -> Result<(), TransferError> {
         self.own_volume()?.ok_or(TransferError::Missing)?;
-        self.runtime.volumes().check_directory(&self.name)?;
+        match self.runtime.volumes().check_directory(&self.name) {
+            // The import's own check notices this too, and lets a user accept a restored directory.
+            Err(VolumeDirError::Replaced) if self.state.in_shoal.is_some() => {}
+            checked => _ = checked?,
+        }
         self.check_not_replaced(Side::Shoal, &self.runtime.volumes().path(&self.name))
     }
 
@@ -240,7 +244,10 @@ impl Transfer {
             (_, found) => found,
         }?;
         if own.is_some() {
-            self.runtime.volumes().check_directory(&self.name)?;
+            match request.to {
+                Side::Swarm => self.check_shoals_copy()?,
+                Side::Shoal => _ = self.runtime.volumes().check_directory(&self.name)?,
+            }
             if is_empty(source)? && !is_empty(target)? {
                 return Err(TransferError::Empty);
             }
