@@ -28,22 +28,19 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
 /// An earlier release applied the labels of all services with one volume name to the same data.
 fn late_protection(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Problem> {
     let until = volume.unprotected_until.filter(|at| now.since(*at) < WriteLoss::NOTICE)?;
-    let (kind, lack, results) = match volume.policy().backup {
-        Some(_) => (ProblemKind::BackupFailed, "backed up", "backups"),
-        None => (ProblemKind::StandbyStale, "replicated", "copies"),
+    let argument = view.volume_argument(volume);
+    let (kind, results, check) = match volume.policy().backup {
+        Some(_) => (ProblemKind::BackupFailed, "backups", format!("backup {argument}")),
+        None => (ProblemKind::StandbyStale, "copies", "ls --cluster".to_owned()),
     };
 
-    let name = &volume.name;
     let message = format!(
-        "volume {name} of service {} was not {lack} until {until}: any earlier {results} have \
-         another service's volume with that name",
-        volume.owners.join(", ")
+        "the labels of service {} had no effect on its volume {} until {until}: any earlier \
+         {results} have another service's volume with that name",
+        volume.owners.join(", "),
+        volume.name
     );
-    let hint = format!(
-        "check with `shoal volume ls --cluster` that it is {lack} now, then run `shoal volume \
-         dismiss-loss {}`",
-        view.volume_argument(volume)
-    );
+    let hint = format!("run `shoal volume {check}`, then `shoal volume dismiss-loss {argument}`");
     Some(Problem::new(kind, Subject::volume(volume), message, hint).about(LATE_PROTECTION_TOPIC))
 }
 

@@ -136,6 +136,8 @@ pub const ROLLOUT_LEVEL: u32 = 6;
 pub const REMOVED_STACKS_LEVEL: u32 = 6;
 /// The first format level at which several volume records can have the same name.
 pub const NAMESAKES_LEVEL: u32 = 6;
+/// The first format level at which a volume can fail over to a standby that is being replaced.
+pub const FORMER_STANDBY_LEVEL: u32 = 6;
 /// The first format level that stores version histories and lets users start a job's run.
 pub const HISTORY_LEVEL: u32 = 4;
 /// Versions that are kept of each service, including the current one.

@@ -32,6 +32,9 @@ pub struct Volume {
     pub standby: Option<NodeId>,
     /// The standby has received a complete sync of this generation.
     pub standby_is_complete: bool,
+    /// The previous standby, while its copy could still take over and its replacement's can't. The
+    /// primary takes no lease from the replacement meanwhile, so that the managers can go back.
+    pub former_standby: Option<NodeId>,
     /// Some standby has received a complete sync, of any generation.
     pub was_replicated: bool,
     pub phase: VolumePhase,
@@ -237,6 +240,7 @@ impl Volume {
             primary: None,
             standby: None,
             standby_is_complete: false,
+            former_standby: None,
             was_replicated: false,
             phase: VolumePhase::Open,
             labels: Labels::new(),

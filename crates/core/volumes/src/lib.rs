@@ -9,6 +9,7 @@ mod condition;
 pub mod csi;
 mod discovery;
 mod failover;
+mod former_standby;
 mod group;
 mod jobs;
 mod loss_guard;
@@ -90,6 +91,7 @@ fn decide_group(
         failover::decide(input, &mut group);
         // Again, so that a restore can take over a volume before it admits tasks.
         jobs::decide(input, memory, &mut group);
+        former_standby::decide(input, &mut group);
         standby::decide(input, memory, &mut group);
         group.volumes.iter_mut().for_each(|volume| loss_guard::decide(input, volume));
         group.volumes.iter_mut().for_each(|volume| losses::decide(input, volume));

@@ -18,17 +18,22 @@ pub(crate) fn has_directory_on(input: VolumeInput<'_>, volume: &Volume, node: No
         || volume.primary.is_none() && tasks(input.view, volume).any(|task| task.node == Some(node))
 }
 
+/// A service that was removed may be created again, and would then find the namesake's data.
+fn gives_way(volume: &Volume) -> bool {
+    volume.is_dormant() && volume.owners.is_empty()
+}
+
 /// `true` if the volume can't open on the node, because a namesake needs the directory there.
 pub(crate) fn is_occupied(input: VolumeInput<'_>, volume: &Volume, node: NodeId) -> bool {
     let mut namesakes = input.view.namesakes_of(volume);
-    namesakes.any(|other| !other.is_dormant() && has_directory_on(input, other, node))
+    namesakes.any(|other| !gives_way(other) && has_directory_on(input, other, node))
 }
 
-/// Removes the dormant record whose node the volume takes over. The node retains that data, as it
+/// Removes the record whose node the volume takes over. The node retains that data, as it
 /// does with any unused volume that is in the way.
 pub(crate) fn displaced_record(view: &Snapshot, volume: &Volume) -> Option<Change> {
     let primary = volume.primary?;
     let mut namesakes = view.namesakes_of(volume);
-    let other = namesakes.find(|other| other.primary == Some(primary) && other.is_dormant())?;
+    let other = namesakes.find(|other| other.primary == Some(primary) && gives_way(other))?;
     Some(Change::RemoveVolume { key: other.key(), version: other.version })
 }

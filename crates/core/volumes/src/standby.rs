@@ -8,6 +8,7 @@ use types::{
     ConditionCode, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase, limits,
 };
 
+use crate::former_standby::replace_standby;
 use crate::group::VolumeGroup;
 use crate::namesakes::is_occupied;
 use crate::timers::Wait;
@@ -20,6 +21,7 @@ const FULL_AVOID_PERIOD: Millis = Millis::from_secs(30);
 /// A better standby has to stay better for this long, because changing costs a full sync. Updates
 /// of other services take a node's resources and ports for a few seconds.
 const BETTER_STANDBY_DELAY: Millis = Millis::from_secs(10);
+const FRESH_COPY_MAX: Millis = Millis::from_secs(2);
 /// A standby may reconnect this much later than its primary, however small `shoal.max-loss` is.
 const RECONNECT_DELAY: Millis = Millis::from_secs(15);
 /// A host that was shut down in an orderly way gets this long to return. Its copy then catches up
@@ -40,17 +42,23 @@ pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &
         };
         if volume.phase == VolumePhase::Open && volume.target.is_none() {
             let standby = wanted_standby(input, memory, group, volume, primary);
-            set_standby(&mut group.volumes[at], standby);
+            replace_standby(input, &mut group.volumes[at], standby);
         }
         let volume = &mut group.volumes[at];
-        let has_synced =
-            input.replica(volume, volume.primary).is_some_and(|item| item.copy_age.is_some());
-        volume.standby_is_complete |= input.is_known_to_primary(volume)
-            && has_synced
-            && volume.phase != VolumePhase::Replacing
-            && input.state(volume, volume.standby) == Some(ReplicaState::Complete);
+        volume.standby_is_complete |=
+            volume.former_standby.is_none() && has_complete_copy(input, volume);
         volume.was_replicated |= volume.standby_is_complete;
     }
+}
+
+/// `true` if both nodes report a complete sync to the standby that the stored record names.
+pub(crate) fn has_complete_copy(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let has_synced =
+        input.replica(volume, volume.primary).is_some_and(|item| item.copy_age.is_some());
+    input.is_known_to_primary(volume)
+        && has_synced
+        && volume.phase != VolumePhase::Replacing
+        && input.state(volume, volume.standby) == Some(ReplicaState::Complete)
 }
 
 fn wanted_standby(
@@ -187,12 +195,18 @@ fn has_better_alternative(
         let best = best.and_then(|best| input.view.node(best));
         best.is_some_and(|best| group.drawbacks(input.view, best) < drawbacks)
     };
+    // Being the only manager doesn't pass, so waiting would gain nothing. Right after a sync, the
+    // old copy can cover for the new one for longest.
+    let is_due = drawbacks == (false, true)
+        && input.copy_age(volume).is_some_and(|age| age <= FRESH_COPY_MAX);
+
     // A standby that reboots is back sooner than a new one could be filled.
     drawbacks != (false, false)
         && !is_restarting(standby)
         && input.is_responsive(standby.id)
         && has_better()
-        && memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= BETTER_STANDBY_DELAY
+        && (memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= BETTER_STANDBY_DELAY
+            || is_due)
 }
 
 /// `true` once the standby could take over if the primary failed now. After either daemon has
@@ -223,6 +237,7 @@ pub(crate) fn set_standby(volume: &mut Volume, standby: Option<NodeId>) {
     if volume.standby != standby {
         volume.standby = standby;
         volume.standby_is_complete = false;
+        volume.former_standby = None;
         volume.loss_guard = LossGuard::Off;
     }
 }

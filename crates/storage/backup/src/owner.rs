@@ -5,6 +5,8 @@
 
 use types::Volume;
 
+use crate::BackupSnapshot;
+
 const VOLUME_TAG: &str = "shoal-volume=";
 const SERVICE_TAG: &str = "shoal-service=";
 
@@ -20,6 +22,8 @@ pub struct BackupOwner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
     Own,
+    /// It has the owner's path, and is from a release that didn't name owners.
+    Untagged,
     /// It is of a volume that this one may have replaced, but which may still need the backup.
     Earlier,
     /// Another service's volume had the same path.
@@ -60,12 +64,41 @@ impl BackupOwner {
         }
 
         let is_same_record = values(VOLUME_TAG).any(|id| self.id.as_deref() == Some(id));
-        Some(if is_same_record || !has_services || values(SERVICE_TAG).any(is_owner) {
+        Some(if is_same_record || values(SERVICE_TAG).any(is_owner) {
             Relation::Own
+        } else if !has_services {
+            Relation::Untagged
         } else if self.services.is_empty() {
             Relation::Earlier
         } else {
             Relation::Unrelated
         })
     }
+}
+
+/// Decides which backups the owner may restore by default, and which it may remove. `latest_ms` is
+/// the time of the last backup in its record.
+pub(crate) fn resolve(
+    found: Vec<(BackupSnapshot, Relation)>,
+    latest_ms: Option<u64>,
+) -> Vec<BackupSnapshot> {
+    let times = |wanted: Relation| {
+        found.iter().filter(move |(_, relation)| *relation == wanted).map(|(it, _)| it.time_ms)
+    };
+    // If its services had another path, the untagged backups are of the volume that had this one.
+    let owns_untagged = times(Relation::Earlier).next().is_none()
+        || times(Relation::Untagged).any(|time| Some(time) == latest_ms);
+    let is_own = |relation: Relation| {
+        relation == Relation::Own || relation == Relation::Untagged && owns_untagged
+    };
+    // The backups of an earlier volume stand in only until this one has a regular backup.
+    let has_regular =
+        found.iter().any(|(it, relation)| is_own(*relation) && !it.is_after_empty_start);
+
+    let mark = |(snapshot, relation): (BackupSnapshot, Relation)| BackupSnapshot {
+        is_own: is_own(relation),
+        is_unrelated: !is_own(relation) && (has_regular || relation != Relation::Earlier),
+        ..snapshot
+    };
+    found.into_iter().map(mark).collect()
 }

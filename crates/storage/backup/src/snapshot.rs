@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::crypto::ContentId;
-use crate::owner::Relation;
-use crate::{Repository, invalid_data, summarize_names};
+use crate::{Repository, invalid_data, owner, summarize_names};
 
 /// One backup of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -90,7 +89,7 @@ impl Repository {
         let files = self.documents::<SnapshotFile>(SNAPSHOTS)?;
         let mut unreadable: Vec<String> =
             files.unreadable.iter().map(|item| path(item.0)).collect();
-        let mut all = Vec::new();
+        let mut found = Vec::new();
         for (id, _, file) in files.read {
             let tags = file.tags.unwrap_or_default();
             let relation = match file.paths.as_deref() {
@@ -105,7 +104,7 @@ impl Repository {
                 continue;
             };
             let group = tags.iter().filter_map(|tag| tag.strip_prefix(GROUP_TAG));
-            all.push(BackupSnapshot {
+            let snapshot = BackupSnapshot {
                 id,
                 time_ms: time.as_millisecond().try_into().unwrap_or(0),
                 size_bytes: file.summary["total_bytes_processed"].as_u64().unwrap_or(0),
@@ -114,21 +113,19 @@ impl Repository {
                 group: group.map(str::to_owned).collect(),
                 created_ms: tags.iter().find_map(|tag| tag.strip_prefix(CREATED_TAG)?.parse().ok()),
                 is_foreign: false,
-                is_unrelated: relation == Relation::Unrelated,
-                is_own: relation == Relation::Own,
+                is_unrelated: false,
+                is_own: true,
                 incarnation: tags
                     .iter()
                     .find_map(|tag| tag.strip_prefix(INCARNATION_TAG)?.parse().ok()),
                 tree: file.tree,
-            });
+            };
+            found.push((snapshot, relation));
         }
+
+        let mut all = owner::resolve(found, self.lineage.latest_ms);
         all.sort_by_key(|snapshot| snapshot.time_ms);
         self.lineage.mark_foreign(&mut all);
-
-        // The backups of an earlier volume stand in only until this one has a regular backup.
-        if all.iter().any(|item| item.is_own && !item.is_after_empty_start) {
-            all.iter_mut().for_each(|item| item.is_unrelated = !item.is_own);
-        }
         Ok(BackupList { volume: volume.to_owned(), all, unreadable })
     }
 

@@ -298,7 +298,9 @@ fn volumes_with_one_name_neither_restore_nor_expire_each_others_backups() {
     let permit = types::last_copy::DeletionPermit::named_by_user();
     place.1.forget(&[saved.snapshot], permit).unwrap();
 
-    // The service has a new record, which has found the name free.
+    // The service has a new record, which has found the name free. The untagged backup is not its
+    // own, although it is newer.
+    place.sh("restic backup --tag shoal --stdin --stdin-filename data <data/big");
     place = hand_to(place, "", "db");
     assert_eq!(choose(&place).unwrap(), times[0]);
     place.sh("restic restore latest --path /data+db --target theirs");

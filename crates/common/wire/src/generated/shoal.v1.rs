@@ -2406,6 +2406,8 @@ pub struct Volume {
     pub owners: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "26")]
     pub unprotected_until: ::core::option::Option<u64>,
+    #[prost(bytes = "bytes", tag = "27")]
+    pub former_standby: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteLoss {

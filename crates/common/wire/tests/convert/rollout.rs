@@ -60,6 +60,7 @@ fn a_recorded_second_volume_with_one_name_is_read_whole() {
     let volume = types::Volume {
         qualifier: "db".into(),
         owners: vec!["db".into(), "cron".into()],
+        former_standby: Some(types::NodeId::MAX),
         unprotected_until: Some(Timestamp(3)),
         ..types::Volume::new(types::VolumeId::MAX, "data".into(), Timestamp(4))
     };

@@ -286,7 +286,9 @@ impl ClusterRequest {
         };
         let (name, first) = types::retained::origin(kept).zip(nodes.first()).ok_or_else(missing)?;
 
-        let volume = self.volume(&format!("{name}{selector}"))?;
+        let has_lost_it =
+            |volume: &Volume| volume.losses.iter().any(|it| it.retained.as_deref() == Some(kept));
+        let volume = find_volume::find(&self.view, &format!("{name}{selector}"), has_lost_it)?;
         if nodes.iter().all(|node| volume.primary != Some(node.id)) {
             self.move_volume(&volume, first).await?;
         }

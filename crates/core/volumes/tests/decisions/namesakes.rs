@@ -184,15 +184,14 @@ fn a_volume_neither_moves_nor_is_copied_to_the_node_of_a_namesake() {
 }
 
 #[test]
-fn a_failover_takes_the_node_of_a_namesake_only_if_nothing_uses_that() {
+fn a_failover_takes_the_node_of_a_namesake_only_if_no_service_owns_that() {
     for is_used in [true, false] {
         let mut scene = Scene::stranded(16_000, 20_000);
-        let labels = is_used.then(|| ("shoal.backup".to_owned(), "/mnt".to_owned()));
         scene.has_directory("c");
         scene.store(Volume {
             qualifier: "other".into(),
             primary: Some(node_id("c")),
-            labels: labels.into_iter().collect(),
+            owners: Vec::from_iter(is_used.then(|| "removed".to_owned())),
             ..Volume::new(types::VolumeId::MAX, "data".into(), scene.now)
         });
 

@@ -131,6 +131,34 @@ fn a_former_standby_takes_its_role_back_only_from_an_incomplete_replacement() {
 }
 
 #[test]
+fn a_volume_fails_over_to_its_former_standby_while_that_copy_is_recent() {
+    for (age, clears_at, primary) in [(4_000, 1, "c"), (4_000, 9, "c"), (31_000, 9, "a")] {
+        let mut scene = Scene::copied();
+        let mut description = Box::new(scene.view.node(node_id("a")).unwrap().description.clone());
+        description.format_level = types::limits::FORMAT_LEVEL;
+        let change = Change::DescribeNode { id: node_id("a"), description };
+        apply(&mut scene.view, ChangeAuthor::Dispatch, change);
+
+        let copy = scene.has("c", ReplicaState::Complete);
+        copy.copy_age = Some(Millis(age));
+        copy.primary_silence = Some(Millis::ZERO);
+        copy.problem = Some("cannot write".into());
+        assert_eq!(scene.settle().standby, Some(node_id("b")));
+
+        let mut memory = VolumeTimers::default();
+        for second in 1..=16 {
+            let copy = scene.has("c", ReplicaState::Complete);
+            copy.problem = (second < clears_at).then(|| "cannot write".into());
+            copy.copy_age = Some(Millis(age + second * 1_000));
+            copy.primary_silence = Some(Millis(second * 1_000));
+            scene.pass(&mut memory, 1, &["b", "c"]);
+        }
+        scene.set_down("a");
+        assert_eq!(scene.settle().primary, Some(node_id(primary)), "{age}");
+    }
+}
+
+#[test]
 fn a_standby_is_ready_only_after_a_sync_since_its_restart() {
     let mut scene = Scene::copied();
     scene.primary_reports(2_000);

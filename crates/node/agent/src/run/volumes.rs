@@ -118,6 +118,8 @@ impl Volumes {
             let response = self.answers.borrow().get(&volume.id).copied();
             let response = response.filter(|item| {
                 (Some(item.standby), item.generation) == (volume.standby, volume.generation)
+                    // That node may take over, and knows nothing of this one's promises.
+                    && volume.former_standby.is_none()
             });
             let requested = known.get(&key).copied().max(response.map(|item| item.sent_at));
             self.asked.extend(requested.map(|requested| (key, requested)));
@@ -328,6 +330,23 @@ mod tests {
     use types::{ReplicaReport, ReplicaState};
 
     use super::*;
+
+    #[test]
+    fn a_new_standby_renews_no_lease_while_the_former_one_may_take_over() {
+        for (former_standby, is_renewed) in [(Some(NodeId::MIN), false), (None, true)] {
+            let standby = NodeId::MAX;
+            let volume = Volume {
+                standby: Some(standby),
+                former_standby,
+                ..Volume::new(VolumeId::MAX, "data".into(), base::Timestamp::ZERO)
+            };
+            let order = v1::VolumeOrder { volume: Some((&volume).into()), ..Default::default() };
+            let (mut volumes, ends) = Volumes::new(&[order]);
+            let answer = StandbyAck { standby, generation: 1, sent_at: Millis(1), synced: None };
+            ends.answers.send_replace([(volume.id, answer)].into());
+            assert_eq!(volumes.standings()["data"][0].asked.is_some(), is_renewed);
+        }
+    }
 
     #[test]
     fn a_stored_order_does_not_open_a_volume_without_a_lease() {

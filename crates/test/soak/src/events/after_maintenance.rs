@@ -27,7 +27,7 @@ pub(super) const EVENTS: &[Event] = &[
     after!("stop-and-start-database"),
     after!("move-database"),
     after!("drain-primary"),
-    after!("drain-standby"),
+    after!("drain-standby").only(Shape::has_workers),
     after!("drain-and-switch-off"),
     after!("reboot-primary").only(Shape::has_workers),
     after!("reboot-standby").only(Shape::has_workers),
