@@ -140,6 +140,10 @@ impl Disks {
         self.node(id).is_outdated = true;
     }
 
+    pub(crate) fn is_outdated(&self, id: NodeId) -> bool {
+        self.nodes[&id].is_outdated
+    }
+
     /// Takes the disk from a node that knows itself as the primary of protected volumes.
     pub(crate) fn break_disk(&mut self, id: NodeId, fault: VolumeDirState, until: Millis) {
         let node = self.node(id);

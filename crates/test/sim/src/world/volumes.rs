@@ -211,7 +211,9 @@ impl World {
             12 if is_up => self.disks.begin_stop(node),
             13..=14 if volume.phase == VolumePhase::Open && volume.target.is_none() => {
                 volume.standby.into_iter().for_each(|standby| self.disks.corrupt_copies(standby));
-                if self.random.random_below(2) == 0 {
+                // Only a move to a node that doesn't verify its copy can complete with the damage.
+                let is_unchecked = volume.standby.is_some_and(|id| self.disks.is_outdated(id));
+                if self.random.random_below(2) == 0 || is_unchecked {
                     self.edit_volume(types::Volume { target: volume.standby, ..(*volume).clone() });
                 }
             }
