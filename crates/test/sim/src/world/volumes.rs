@@ -210,12 +210,7 @@ impl World {
             11 => self.disks.break_disk(node, VolumeDirState::Failing, until),
             12 if is_up => self.disks.begin_stop(node),
             13..=14 if volume.phase == VolumePhase::Open && volume.target.is_none() => {
-                volume.standby.into_iter().for_each(|standby| self.disks.corrupt_copies(standby));
-                // Only a move to a node that doesn't verify its copy can complete with the damage.
-                let is_unchecked = volume.standby.is_some_and(|id| self.disks.is_outdated(id));
-                if self.random.random_below(2) == 0 || is_unchecked {
-                    self.edit_volume(types::Volume { target: volume.standby, ..(*volume).clone() });
-                }
+                self.corrupt_standby(&volume);
             }
             _ => {
                 let target = self.hosts[any].node;
@@ -224,6 +219,17 @@ impl World {
                 }
                 self.edit_volume(types::Volume { target: Some(target), ..(*volume).clone() });
             }
+        }
+    }
+
+    /// Damages the standby's copies, and may move the volume there.
+    fn corrupt_standby(&mut self, volume: &types::Volume) {
+        volume.standby.into_iter().for_each(|standby| self.disks.corrupt_copies(standby));
+
+        // Only a move to a node that doesn't verify its copy can complete with the damage.
+        let is_unchecked = volume.standby.is_some_and(|id| self.disks.is_outdated(id));
+        if self.random.random_below(2) == 0 || is_unchecked {
+            self.edit_volume(types::Volume { target: volume.standby, ..volume.clone() });
         }
     }
 
