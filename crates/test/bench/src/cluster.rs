@@ -191,6 +191,7 @@ fn measure_failover(fleet: &Fleet, state: &str, show: Show<'_>) -> Result<()> {
     let tasks = counters.started_tasks.load(Ordering::Relaxed);
     let sessions = counters.sessions.load(Ordering::SeqCst) + fleet.size();
     let leader = fleet.leader()?;
+    let sent = fleet.megabytes_sent()?;
     let started = Instant::now();
     leader.kill()?;
     fleet.wait_until("all agents to reconnect", |it| {
@@ -206,6 +207,12 @@ fn measure_failover(fleet: &Fleet, state: &str, show: Show<'_>) -> Result<()> {
     let grace = types::limits::DOWN_GRACE_DEFAULT.as_duration() + Duration::from_secs(2);
     leader.start()?;
     std::thread::sleep(grace);
+    fleet.wait_until_quiet()?;
+    show(
+        &format!("leader killed with {state}, sent afterwards"),
+        "MB",
+        fleet.megabytes_sent()? - sent,
+    )?;
     let replaced = counters.started_tasks.load(Ordering::Relaxed) - tasks;
     show(&format!("leader killed with {state}, replaced"), "tasks", replaced as f64)?;
     let stopped = counters.stopped_tasks.load(Ordering::Relaxed);

@@ -1,19 +1,21 @@
 //! Measures the time from `service create` until all replicas run, on one host, compared with
 //! Docker Swarm. It also measures the memory of the daemon and the shims.
 //!
-//! Both are timed in the same way: the CLI creates the service, and is polled until it lists all
-//! tasks as running.
+//! Both log as they do in production, and are timed in the same way: an API client creates the
+//! service, and polls until all tasks are running.
 
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use integration::{Host, IMAGE, joined};
+use integration::Host;
 
 use crate::docker::Docker;
 use crate::figure::{Figure, MEBI, median};
 use crate::memory::memory_mib;
+use crate::production::{cluster_of, cluster_with_log};
+use crate::services::Services;
 
 /// Replicas of the services that are created.
 const SIZES: [usize; 2] = [1, 50];
@@ -25,54 +27,58 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_PERIOD: Duration = Duration::from_millis(5);
 /// A daemon that has just started is still releasing memory.
 const IDLE: Duration = Duration::from_secs(10);
-
-/// An orchestrator that can create and list services.
-pub(crate) trait Swarm {
-    /// Returns as soon as the service is stored.
-    fn create(&self, name: &str, replicas: usize) -> Result<()>;
-    fn running(&self, name: &str) -> Result<usize>;
-    /// Returns once all of the service's tasks have stopped.
-    fn remove(&self, name: &str) -> Result<()>;
-}
+/// The names of the figures, and their lines in `smaps_rollup`.
+const MEMORY_KINDS: [(&str, &str); 2] = [("proportional", "Pss:"), ("own", "Anonymous:")];
 
 /// Takes all single-host measurements, and Docker Swarm's too if it is installed.
 ///
 /// # Errors
 /// Fails if Shoal cannot be measured. A peer that cannot be measured is skipped with a reason.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
-    let lab = joined(1, 0)?;
-    let ours = ShoalSwarm { host: lab.host(1) };
-    let mut figures = idle(ours.host)?;
+    let lab = cluster_of(1, 0)?;
+    let host = lab.host(1);
+    let mut figures = idle(host)?;
+    let mut ours = Services::connect(&host.socket())?;
     let docker = Docker::start(lab.folder());
-    if let Err(reason) = &docker {
-        println!("create: no peer: {reason:#}");
-    }
+    let docker = docker.inspect_err(|reason| println!("create: no peer: {reason:#}")).ok();
+    let mut theirs = docker.as_ref().map(|it| Services::connect(&it.sockets()[0])).transpose()?;
+
     for replicas in SIZES {
         let mut own = Vec::new();
         let mut peers = Vec::new();
         for round in 0..rounds {
             let name = format!("r{replicas}-{round}");
-            own.push(time(&ours, &name, replicas)?);
-            if let Ok(docker) = &docker {
-                peers.push(time(docker, &name, replicas)?);
+            own.push(time(&mut ours, &name, replicas)?);
+            if let Some(theirs) = &mut theirs {
+                peers.push(time(theirs, &name, replicas)?);
             }
         }
         let name = format!("service create to {replicas} running, one host");
         let peer = (!peers.is_empty()).then(|| (median(&peers), "docker swarm"));
         figures.push(Figure { name, unit: "ms", ours: median(&own), peer, rounds });
     }
-    figures.push(starts(ours.host)?);
-    figures.extend(shims(&ours, docker.as_ref().ok())?);
+    figures.push(starts()?);
+
+    let own = shim_memory(&mut ours, host.folder(), "shim")?;
+    let peer = theirs.as_mut().zip(docker.as_ref());
+    let peer = peer.map(|(theirs, docker)| shim_memory(theirs, docker.folder(), "containerd-shim"));
+    let peer = peer.transpose()?;
+    figures.extend(MEMORY_KINDS.iter().enumerate().map(|(at, (kind, _))| Figure {
+        name: format!("{kind} memory of a shim, p50 of 50"),
+        unit: "MiB",
+        ours: own[at],
+        peer: peer.as_ref().map(|peer| (peer[at], "containerd-shim")),
+        rounds: SIZES[1],
+    }));
     Ok(figures)
 }
 
-/// Milliseconds from the command to the last running replica; the service is removed afterwards.
-fn time(swarm: &impl Swarm, name: &str, replicas: usize) -> Result<f64> {
+/// Milliseconds from the request to the last running replica; the service is removed afterwards.
+fn time(services: &mut Services, name: &str, replicas: usize) -> Result<f64> {
     let started = Instant::now();
-    swarm.create(name, replicas)?;
-    poll_until(&format!("{replicas} running tasks"), || Ok(swarm.running(name)? == replicas))?;
+    services.start(name, replicas)?;
     let took = started.elapsed();
-    swarm.remove(name)?;
+    services.remove(name)?;
     Ok(took.as_secs_f64() * 1e3)
 }
 
@@ -87,32 +93,6 @@ pub(crate) fn poll_until(what: &str, mut look: impl FnMut() -> Result<bool>) -> 
     Ok(())
 }
 
-struct ShoalSwarm<'a> {
-    host: &'a Host,
-}
-
-impl Swarm for ShoalSwarm<'_> {
-    fn create(&self, name: &str, replicas: usize) -> Result<()> {
-        let count = replicas.to_string();
-        let args = ["service", "create", "-d", "--name", name, "--replicas", &count, IMAGE];
-        self.host.shoal(&args)?.ok().map(drop)
-    }
-
-    fn running(&self, name: &str) -> Result<usize> {
-        let args = ["service", "ps", "--format", "{{.CurrentState}}", name];
-        let lines = self.host.shoal(&args)?.lines()?;
-        Ok(lines.iter().filter(|line| line.starts_with("Running")).count())
-    }
-
-    fn remove(&self, name: &str) -> Result<()> {
-        self.host.shoal(&["service", "rm", name])?.ok()?;
-        poll_until("its containers to exit", || {
-            let args = ["info", "--format", "{{.ContainersRunning}}"];
-            Ok(self.host.shoal(&args)?.ok()?.trim() == "0")
-        })
-    }
-}
-
 /// Measures the memory of an idle daemon that is manager and worker.
 fn idle(host: &Host) -> Result<Vec<Figure>> {
     std::thread::sleep(IDLE);
@@ -122,12 +102,15 @@ fn idle(host: &Host) -> Result<Vec<Figure>> {
 }
 
 /// From the assignment's arrival to running, by the daemon's own log, one container at a time.
-fn starts(host: &Host) -> Result<Figure> {
-    let ours = ShoalSwarm { host };
-    ours.create("starts", 0)?;
+/// That takes a daemon of its own, which logs each state of a task.
+fn starts() -> Result<Figure> {
+    let lab = cluster_with_log(1, 0, "info,agent::task::report=debug")?;
+    let host = lab.host(1);
+    let mut ours = Services::connect(&host.socket())?;
+    ours.start("starts", 0)?;
     for count in 1..=STARTS {
         host.shoal(&["service", "scale", "-d", &format!("starts={count}")])?.ok()?;
-        poll_until("one more running task", || Ok(ours.running("starts")? == count))?;
+        ours.wait_for_running("starts", count)?;
     }
     let ids: Vec<String> = host.tasks("starts")?.into_iter().map(|task| task.id).collect();
     let log = host.log();
@@ -156,31 +139,16 @@ pub fn seconds_of_day(line: &str) -> Result<f64> {
 }
 
 /// The memory of the processes between the daemon and one container, when fifty are running.
-fn shims(ours: &ShoalSwarm<'_>, docker: Option<&Docker>) -> Result<Vec<Figure>> {
-    let count = SIZES[1];
-    let kinds = [("proportional", "Pss:"), ("own", "Anonymous:")];
-    let measured = |swarm: &dyn Swarm, dir: &Path, word: &str| {
-        swarm.create("shims", count)?;
-        poll_until("its containers", || Ok(swarm.running("shims")? == count))?;
-        let pids = shim_pids(dir, word)?;
-        let mut medians = Vec::new();
-        for (_, key) in kinds {
-            let sizes = pids.iter().map(|pid| memory_mib(*pid, "smaps_rollup", key));
-            medians.push(median(&sizes.collect::<Result<Vec<_>>>()?));
-        }
-        swarm.remove("shims")?;
-        anyhow::Ok(medians)
-    };
-    let own = measured(ours, ours.host.folder(), "shim")?;
-    let peer = docker.map(|it| measured(it, it.folder(), "containerd-shim")).transpose()?;
-    let figure = |(at, (kind, _)): (usize, &(&str, &str))| Figure {
-        name: format!("{kind} memory of a shim, p50 of 50"),
-        unit: "MiB",
-        ours: own[at],
-        peer: peer.as_ref().map(|peer| (peer[at], "containerd-shim")),
-        rounds: count,
-    };
-    Ok(kinds.iter().enumerate().map(figure).collect())
+fn shim_memory(services: &mut Services, dir: &Path, word: &str) -> Result<Vec<f64>> {
+    services.start("shims", SIZES[1])?;
+    let pids = shim_pids(dir, word)?;
+    let mut medians = Vec::new();
+    for (_, key) in MEMORY_KINDS {
+        let sizes = pids.iter().map(|pid| memory_mib(*pid, "smaps_rollup", key));
+        medians.push(median(&sizes.collect::<Result<Vec<_>>>()?));
+    }
+    services.remove("shims")?;
+    Ok(medians)
 }
 
 /// The processes of `dir` that are shims.

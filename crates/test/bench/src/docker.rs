@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
-use integration::{Host, IMAGE, Lab};
+use integration::{Host, Lab};
 
-use crate::create::{Swarm, poll_until};
+use crate::create::poll_until;
 
 /// A swarm whose nodes all have the image. Its methods use the first manager.
 pub(crate) struct Docker {
@@ -150,25 +150,6 @@ pub(crate) fn add_private_paths(command: &mut Command, dir: &Path) -> Result<()>
 
 pub(crate) fn cgroup_parent() -> String {
     format!("/shoal-bench-{}", std::process::id())
-}
-
-impl Swarm for Docker {
-    fn create(&self, name: &str, replicas: usize) -> Result<()> {
-        let count = replicas.to_string();
-        // There is no registry to ask for the image's digest.
-        let options = ["service", "create", "--no-resolve-image", "-d", "-q", "--name", name];
-        self.docker(&[&options[..], &["--replicas", &count, IMAGE]].concat()).map(drop)
-    }
-
-    fn running(&self, name: &str) -> Result<usize> {
-        let listed = self.docker(&["service", "ps", "--format", "{{.CurrentState}}", name])?;
-        Ok(listed.lines().filter(|line| line.starts_with("Running")).count())
-    }
-
-    fn remove(&self, name: &str) -> Result<()> {
-        self.docker(&["service", "rm", name])?;
-        poll_until("Docker's containers to exit", || Ok(self.docker(&["ps", "-q"])?.is_empty()))
-    }
 }
 
 impl Drop for Dockerd {

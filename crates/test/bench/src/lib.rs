@@ -29,6 +29,7 @@ pub mod restore;
 pub mod rollout;
 pub mod run;
 pub mod scheduler;
+mod services;
 pub mod sites;
 pub mod takeover;
 pub mod tunnel;

@@ -6,9 +6,13 @@ use anyhow::{Context, Result};
 use integration::{Host, LONG, Lab, eventually, load_image};
 
 pub(crate) fn cluster_of(managers: usize, workers: usize) -> Result<Lab> {
+    cluster_with_log(managers, workers, "info")
+}
+
+pub(crate) fn cluster_with_log(managers: usize, workers: usize, level: &str) -> Result<Lab> {
     let lab = Lab::new(managers + workers)?;
     for host in lab.hosts() {
-        host.set_daemon_options(&["--log-level", "info"]);
+        host.set_daemon_options(&["--log-level", level]);
         host.start()?;
     }
     let first = lab.host(1);

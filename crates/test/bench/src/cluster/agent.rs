@@ -1,8 +1,7 @@
 //! A simulated agent: the real protocol over its own TLS connection, with no runtime behind it.
 //!
-//! It dials, backs off and times its heartbeats with the real agent's code. It reports each network
-//! map as applied, without decoding the shared parts: real nodes do that on their own CPUs. It
-//! stores nothing on disk.
+//! It dials, backs off and times its heartbeats with the real agent's code. It decodes each network
+//! map as a real agent does, and reports it as applied. It stores nothing on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use interfaces::{DialledSession, SessionDialer as _, SessionLink};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::limits::{BEAT_PERIOD_MAX, FORMAT_LEVEL, HEARTBEAT_DEFAULT};
-use types::{NodeDescription, TaskState};
+use types::{NetworkMapUpdate, NodeDescription, TaskState};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
@@ -32,6 +31,10 @@ pub(super) struct FleetCounters {
     pub stopped_tasks: AtomicUsize,
     /// Messages from the leader, except replies to heartbeats.
     pub updates: AtomicUsize,
+    /// The encoded size of those messages.
+    pub update_bytes: AtomicUsize,
+    /// Network maps that a real agent would have rejected.
+    pub invalid_maps: AtomicUsize,
     /// When an agent last received a new task.
     pub last_assignment: watch::Sender<Option<Instant>>,
     /// When an agent last reported a task as running.
@@ -136,8 +139,10 @@ impl SimulatedAgent {
     }
 
     fn handle(&mut self, session: &mut Session, message: In) -> Option<()> {
-        let is_update = !matches!(message, In::Heartbeat(_));
-        self.counters.updates.fetch_add(is_update.into(), Ordering::Relaxed);
+        if !matches!(message, In::Heartbeat(_)) {
+            self.counters.updates.fetch_add(1, Ordering::Relaxed);
+            self.counters.update_bytes.fetch_add(message.encoded_len(), Ordering::Relaxed);
+        }
         match message {
             In::Welcome(_) => self.managers.succeeded(),
             In::Redirect(redirect) => {
@@ -146,9 +151,14 @@ impl SimulatedAgent {
             }
             In::Directive(directive) => _ = self.managers.learn(directive.managers),
             In::Assignments(assignments) => self.assign(session, assignments)?,
-            In::NetworkMap(map) if !map.more => {
-                let done = v1::Programmed { epoch: map.epoch, index: map.index };
-                session.send(Out::Programmed(done))?;
+            In::NetworkMap(map) => {
+                let done =
+                    (!map.more).then_some(v1::Programmed { epoch: map.epoch, index: map.index });
+                let is_invalid = std::hint::black_box(NetworkMapUpdate::try_from(map)).is_err();
+                self.counters.invalid_maps.fetch_add(is_invalid.into(), Ordering::Relaxed);
+                if let Some(done) = done {
+                    session.send(Out::Programmed(done))?;
+                }
             }
             In::Heartbeat(ack) => session.schedule.follow(Millis(ack.next_ms)),
             In::HeartbeatRequest(_) => session.send_heartbeat()?,

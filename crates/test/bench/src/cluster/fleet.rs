@@ -116,6 +116,13 @@ impl Fleet {
         })
     }
 
+    /// The megabytes that the leaders have sent to the simulated agents so far, before TLS.
+    pub(super) fn megabytes_sent(&self) -> Result<f64> {
+        let invalid = self.counters.invalid_maps.load(Ordering::Relaxed);
+        ensure!(invalid == 0, "the agents could not decode {invalid} network maps");
+        Ok(self.counters.update_bytes.load(Ordering::Relaxed) as f64 / 1e6)
+    }
+
     /// Waits until the leader has nothing more to send. Returns when its last update arrived.
     pub(super) fn wait_until_quiet(&self) -> Result<Instant> {
         let updates = || self.counters.updates.load(Ordering::Relaxed);

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::agent::Startup;
 use super::fleet::Fleet;
 use super::real_worker::{RealWorker, SHARED_NETWORK};
-use super::{Effort, Show, peak_memory, running_tasks, wait_until_committed};
+use super::{Effort, Show, measure_failover, peak_memory, running_tasks, wait_until_committed};
 use crate::client::ApiClient;
 use crate::figure::{Figure, median};
 
@@ -45,6 +45,7 @@ pub fn measure(
     let worker = RealWorker::prepare(&fleet)?;
 
     measure_deploy(&fleet, stacks, &mut show)?;
+    measure_failover(&fleet, "all stacks", &mut show)?;
     measure_reads(&fleet, &mut show)?;
     worker.measure_new_tasks(effort.trials, &mut show)?;
     worker.measure_churn(stacks * TASKS_PER_STACK, effort.sample, &mut show)?;
@@ -66,6 +67,7 @@ fn measure_deploy(fleet: &Fleet, stacks: usize, show: Show<'_>) -> Result<()> {
         }
     };
 
+    let sent = fleet.megabytes_sent()?;
     let started = Instant::now();
     fleet.runtime.block_on(futures::future::try_join_all((0..CLIENTS).map(|_| client())))?;
     show("until all requests are accepted", "s", started.elapsed().as_secs_f64())?;
@@ -78,6 +80,7 @@ fn measure_deploy(fleet: &Fleet, stacks: usize, show: Show<'_>) -> Result<()> {
 
     let settled = fleet.wait_until_quiet()? - started;
     show("until the agents get no more updates", "s", settled.as_secs_f64())?;
+    show("sent to the agents", "MB", fleet.megabytes_sent()? - sent)?;
     show("highest peak memory of a manager", "MiB", peak_memory(fleet)?)?;
 
     let stopped = fleet.counters.stopped_tasks.load(Ordering::Relaxed);
