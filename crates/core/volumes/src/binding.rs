@@ -141,10 +141,7 @@ impl<'a> Bindings<'a> {
         let policy = VolumePolicy::parse(labels).unwrap_or_default();
         let was_unprotected = was_unfollowed && existing.is_none() && policy.protection().is_some();
         if was_unprotected && has_namesakes_level(self.input) {
-            let volume = &mut self.records[at].volume;
-            volume.unprotected_until = Some(self.input.now);
-            // The backups that it has missed are due at once.
-            volume.backup_tried = service.meta.created;
+            self.records[at].volume.unprotected_until = Some(self.input.now);
         }
     }
 

@@ -7,7 +7,7 @@ use types::{
     VolumeJob, VolumePhase,
 };
 
-use super::{can_store_backup_state, runs_group_jobs};
+use super::{can_keep_backups_apart, can_store_backup_state, runs_group_jobs};
 use crate::VolumeInput;
 use crate::group::VolumeGroup;
 
@@ -57,6 +57,10 @@ pub(super) fn paused_since(input: VolumeInput<'_>, volume: &Volume) -> Option<Ti
 }
 
 pub(super) fn next_backup(volume: &Volume) -> Option<Timestamp> {
+    // It has missed backups, and none has been tried since it got its record.
+    if volume.unprotected_until == Some(volume.backup_tried) {
+        return Some(volume.backup_tried);
+    }
     let attempts = AttemptHistory { last: volume.backup_tried, ..volume.backups.backup.clone() };
     next(&volume.policy().backup?.schedule, &attempts, RETRY_FIRST, RETRY_LONGEST)
 }
@@ -99,6 +103,8 @@ pub(super) fn begin(input: VolumeInput<'_>, group: &mut VolumeGroup) {
         let takes_part = |volume: &Volume| {
             volume.policy().backup.is_some()
                 && is_idle(input, volume)
+                // A failure would be a new problem, which holds up the upgrade of that very node.
+                && volume.primary.is_some_and(|it| can_keep_backups_apart(input.view, volume, it))
                 && match action {
                     VolumeAction::Backup => {
                         paused_since(input, volume).is_none()
