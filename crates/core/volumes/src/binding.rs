@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use base::IdGenerator;
+use state::Snapshot;
 use types::{
     Labels, LossGuard, NodeId, Service, ServiceId, Volume, VolumeId, VolumePolicy, limits,
 };
@@ -75,10 +76,10 @@ impl<'a> Bindings<'a> {
         }
 
         // It has no data yet, so it shares a namesake if its tasks can only run on that node.
-        let is_taken = |node: NodeId| self.position(|it| it.volume.primary == Some(node)).is_some();
+        let is_taken = |node: NodeId| self.with_primary(node).is_some();
         let nodes: Vec<NodeId> = match running_on(view, service, self.name) {
             Some(node) => vec![node],
-            None => view.nodes().map(|it| it.id).filter(|id| allows(view, service, *id)).collect(),
+            None => allowed_nodes(view, service).collect(),
         };
         (nodes.is_empty() || !nodes.into_iter().all(is_taken)).then_some(at)
     }
@@ -118,6 +119,10 @@ impl<'a> Bindings<'a> {
         self.records.iter().position(is_meant)
     }
 
+    fn with_primary(&self, node: NodeId) -> Option<usize> {
+        self.position(|record| record.volume.primary == Some(node))
+    }
+
     fn bind(&mut self, ids: &mut IdGenerator, user: MountingService<'a>) {
         let (service, labels) = user;
         let was_unfollowed = self.unfollowed_by(service).next().is_some();
@@ -128,7 +133,7 @@ impl<'a> Bindings<'a> {
         };
 
         let Some(at) = existing.or_else(|| self.create(ids, &service.spec.name)) else {
-            // Until it can have a record, its tasks use that name's volume on any node.
+            // Until it can have a record, the scheduler keeps it on the node of its last task.
             let first = self.records.first_mut().filter(|_| !has_namesakes_level(self.input));
             if let Some(record) = first.filter(|_| !was_unfollowed && can_create(self.input)) {
                 record.volume.unrelated_services.push(service.id);
@@ -147,7 +152,7 @@ impl<'a> Bindings<'a> {
 
     /// The record for a service whose data is on this node.
     fn record_on(&self, node: NodeId) -> Option<usize> {
-        self.position(|record| record.volume.primary == Some(node)).or_else(|| {
+        self.with_primary(node).or_else(|| {
             self.position(|it| it.volume.primary.is_none() && it.allows(self.input, node))
         })
     }
@@ -156,7 +161,7 @@ impl<'a> Bindings<'a> {
     fn record_for_new(&self, service: &Service) -> Option<usize> {
         let Self { input, name, .. } = *self;
         let view = input.view;
-        let nodes = || view.nodes().map(|it| it.id).filter(|id| allows(view, service, *id));
+        let nodes = || allowed_nodes(view, service);
         let has_volume = |node: NodeId| input.local(name, Some(node)).is_some();
 
         let is_owner = |record: &Record<'_>| record.volume.owners.contains(&service.spec.name);
@@ -287,6 +292,10 @@ impl Record<'_> {
     fn allows(&self, input: VolumeInput<'_>, node: NodeId) -> bool {
         self.users.iter().all(|(service, _)| allows(input.view, service, node))
     }
+}
+
+fn allowed_nodes(view: &Snapshot, service: &Service) -> impl Iterator<Item = NodeId> {
+    view.nodes().map(|node| node.id).filter(|id| allows(view, service, *id))
 }
 
 /// A new record has to look for its data on every node.

@@ -18,7 +18,8 @@ pub(crate) fn has_directory_on(input: VolumeInput<'_>, volume: &Volume, node: No
         || volume.primary.is_none() && tasks(input.view, volume).any(|task| task.node == Some(node))
 }
 
-/// A service that was removed may be created again, and would then find the namesake's data.
+/// `true` if a namesake may take the volume's node. A removed service's data stays, because that
+/// service may be created again.
 fn gives_way(volume: &Volume) -> bool {
     volume.is_dormant() && volume.owners.is_empty()
 }
