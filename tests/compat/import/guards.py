@@ -220,8 +220,9 @@ def a_completed_service_does_not_run_unless_asked(hosts: Hosts) -> None:
     runs = import_completed_service(hosts, "once")
     update = f"{CLIENTS[1]} service update -d --no-resolve-image"
     inspect = "shoal service inspect -f '{{json .Spec}}' once"
-    shell.check(f"{update} once")
-    assert '"shoal.stopped":"true"' in shell.check(inspect)
+    for command in [update, "shoal service update -d", "shoal service stop -d"]:
+        shell.check(f"{command} once")
+        assert '"shoal.stopped":"true"' in shell.check(inspect), command
     shell.check(f"{update} --force --replicas 0 once")
     assert json.loads(shell.check(inspect))["Mode"] == {"Replicated": {"Replicas": 0}}
 

@@ -400,14 +400,25 @@ async fn network_names(
     Ok(networks.into_iter().map(|network| (network.id, network.name)).collect())
 }
 
-/// Changes a service's spec, and returns its ID. Without `version`, a conflict is retried.
+#[derive(Default)]
+struct ChangeOptions<'a> {
+    login: Option<&'a HeaderValue>,
+    /// Without a version, a conflict is retried.
+    version: Option<u64>,
+    is_scale: bool,
+}
+
+/// Changes a service's spec, and returns its ID.
 async fn change(
     daemon: &mut Daemon,
     name: &str,
     edit: impl Fn(&mut ServiceSpec) -> Result<(), CliError>,
-    login: Option<&HeaderValue>,
-    version: Option<u64>,
+    ChangeOptions { login, version, is_scale }: ChangeOptions<'_>,
 ) -> Result<String, CliError> {
+    // Like Docker's CLI, only a scale leaves this out. That is how the daemon knows to start an
+    // imported service that had completed.
+    let credentials = if is_scale { "" } else { "&registryAuthFrom=spec" };
+
     let mut attempt = 1;
     loop {
         let service = find(daemon, name).await?;
@@ -415,7 +426,7 @@ async fn change(
         edit(&mut spec)?;
         resolve_secret_ids(daemon, &mut spec).await?;
         let index = version.unwrap_or(service.version.index);
-        let path = format!("/services/{}/update?version={index}", service.id);
+        let path = format!("/services/{}/update?version={index}{credentials}", service.id);
         match daemon.post_with_login::<Created>(&path, &spec, login).await {
             Ok(response) => {
                 warn(&response.warnings.unwrap_or_default());
@@ -458,7 +469,9 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
     };
     let args = &*args;
     let edit = |spec: &mut ServiceSpec| spec::update(spec, args);
-    let id = change(daemon, &args.service, edit, login.as_ref(), args.if_version).await?;
+    let options =
+        ChangeOptions { login: login.as_ref(), version: args.if_version, is_scale: false };
+    let id = change(daemon, &args.service, edit, options).await?;
     print_line(&args.service)?;
     wait(daemon, &id, &args.service, &args.waiting).await
 }
@@ -507,7 +520,8 @@ async fn switch(
             edit(spec);
             Ok(())
         };
-        if let Some(id) = failures.collect(change(daemon, name, edit, None, None).await) {
+        let result = change(daemon, name, edit, ChangeOptions::default()).await;
+        if let Some(id) = failures.collect(result) {
             print_line(name)?;
             changed.push((id, name));
         }
@@ -568,7 +582,8 @@ async fn scale(daemon: &mut Daemon, args: &Scale) -> Result<(), CliError> {
             }
             Ok(())
         };
-        let changed = change(daemon, name, edit, None, None).await;
+        let options = ChangeOptions { is_scale: true, ..ChangeOptions::default() };
+        let changed = change(daemon, name, edit, options).await;
         if let Some(id) = failures.collect(changed) {
             print_line(format!("{name} scaled to {replicas}"))?;
             scaled.push((id, name));
