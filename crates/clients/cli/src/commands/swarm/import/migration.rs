@@ -67,6 +67,11 @@ impl<'a> Migration<'a> {
             Box::pin(self.check_volumes(side)).await?;
         }
 
+        // Reading them now, before anything is stopped, adds no downtime.
+        if goal == Goal::Apply {
+            self.earlier_tasks = self.ended_tasks().await?;
+        }
+
         let Err(error) = Box::pin(self.reach(goal)).await else { return Ok(()) };
         let is_in_control = self.journal.check(self.clusters).await.is_ok();
         let fallback = decide_fallback(first, self.journal.phase, goal).filter(|_| is_in_control);
@@ -77,6 +82,10 @@ impl<'a> Migration<'a> {
 
         report(&format!("Undoing the move: {}", error.message));
         self.wait_timeout = self.wait_timeout.max(UNDO_TIMEOUT_MIN);
+        // Both sides may be down, so the undo goes ahead even if the tasks can't be listed.
+        if fallback == Goal::Apply {
+            self.earlier_tasks = self.ended_tasks().await.unwrap_or_default();
+        }
         if let Err(second) = Box::pin(self.reach(fallback)).await {
             error.print();
             self.report_outage();
@@ -92,11 +101,6 @@ impl<'a> Migration<'a> {
     }
 
     async fn reach(&mut self, goal: Goal) -> Result<(), CliError> {
-        // Reading them now, before anything is stopped, adds no downtime.
-        if goal == Goal::Apply {
-            self.earlier_tasks = self.ended_tasks().await?;
-        }
-
         let run = self.journal.run + 1;
         let mut next = Some(self.journal.phase);
         while let Some(phase) = next {
