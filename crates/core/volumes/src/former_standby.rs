@@ -20,12 +20,16 @@ pub(crate) fn replace_standby(input: VolumeInput<'_>, volume: &mut Volume, new: 
     set_standby(volume, new);
     volume.standby_is_complete = is_return;
 
-    // A primary of an earlier release would take leases from the replacement.
-    let primary = volume.primary.and_then(|id| input.view.node(id));
-    let level = primary.map_or(0, |node| node.description.format_level);
-    if level.min(input.view.format_level()) >= limits::FORMER_STANDBY_LEVEL && new.is_some() {
+    if is_supported(input, volume) && new.is_some() {
         volume.former_standby = former.filter(|id| Some(*id) != new && input.is_responsive(*id));
     }
+}
+
+/// A primary of an earlier release would take leases from the replacement.
+fn is_supported(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let primary = volume.primary.and_then(|id| input.view.node(id));
+    let level = primary.map_or(0, |node| node.description.format_level);
+    level.min(input.view.format_level()) >= limits::FORMER_STANDBY_LEVEL
 }
 
 /// Goes back to the previous standby if the primary is in trouble, and forgets it once it is of no
@@ -67,6 +71,7 @@ fn is_useless(input: VolumeInput<'_>, volume: &Volume) -> bool {
     // A move needs its target to stay the standby, and a restore replaces the data.
     !matches!(volume.phase, VolumePhase::Open | VolumePhase::Missing)
         || !volume.is_leased()
+        || !is_supported(input, volume)
         || input.is_lost(former)
         || is_too_old
 }
