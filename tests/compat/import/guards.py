@@ -34,8 +34,11 @@ class Stack:
         (hosts.witness / f"{name}.yml").write_text(json.dumps(content))
 
         self.shell.check(f"docker {self.deploy}")
+        self.wait_until_running()
+
+    def wait_until_running(self) -> None:
         tasks = f"docker service ps --format '{{{{.CurrentState}}}}' {self.service}"
-        wait_until(f"{name} runs", lambda: self.shell.check(tasks).count("Running") == 2)
+        wait_until(f"{self.name} runs", lambda: self.shell.check(tasks).count("Running") == 2)
 
     def move(self, action: str, options: str = "") -> None:
         self.shell.check(f"{IMPORT} --{action} {self.name} {options}")
@@ -188,6 +191,41 @@ def only_a_plan_that_can_work_is_ready(hosts: Hosts) -> None:
     shell.check("docker service rm site_app")
 
 
+def restart_in_swarm_at(stack: Stack, step: str) -> None:
+    """Kills an import as soon as it prints `step`, and ends the outage with a deploy on Swarm."""
+    command = f"sh -c 'echo $$ >/tmp/import.pid; exec {IMPORT} --apply {stack.name}'"
+    stack.shell.run(f"{command} | {{ grep -q '^{step}'; kill -KILL $(cat /tmp/import.pid); }}")
+    stack.shell.check(f"docker {stack.deploy}")
+    stack.wait_until_running()
+    stack.shell.check(f"touch /var/lib/docker/volumes/{stack.name}/_data/later")
+
+
+def a_restart_in_swarm_keeps_its_writes(hosts: Hosts) -> None:
+    for action, program in [("apply", "shoal"), ("back", "docker")]:
+        stack = Stack(hosts, f"again{action}")
+        restart_in_swarm_at(stack, "Starting the services")
+        assert not stack.shell.check(f"shoal service ps -q {stack.service}"), "killed too late"
+
+        stack.move(action)
+        stack.shell.check(f"test -e /var/lib/{program}/volumes/{stack.name}/_data/later")
+        if action == "apply":
+            stack.move("back")
+        stack.shell.check(f"docker service rm {stack.service}")
+
+
+def data_that_has_diverged_needs_a_choice(hosts: Hosts) -> None:
+    stack = Stack(hosts, "both")
+    restart_in_swarm_at(stack, "Waiting until")
+    for action in ["apply", "back"]:
+        stack.fails(f"{IMPORT} --{action} both", "has been started in both clusters")
+
+    park = "--constraint-add node.id==moved-to-shoal"
+    stack.shell.check(f"docker service update -d --no-resolve-image {park} both_app")
+    for action in ["apply", "finish"]:
+        stack.move(action)
+    stack.shell.check("shoal stack rm both")
+
+
 def import_completed_service(hosts: Hosts, name: str) -> Path:
     """Returns the file to which each run adds a line."""
     shell = hosts.manager
@@ -240,6 +278,8 @@ GUARDS = [
     an_unsafe_move_back_is_refused,
     nothing_starts_during_a_slow_stop,
     a_late_crash_is_undone,
+    a_restart_in_swarm_keeps_its_writes,
+    data_that_has_diverged_needs_a_choice,
     a_removed_service_keeps_its_name_and_data,
     a_replaced_volume_stops_the_import,
 ]

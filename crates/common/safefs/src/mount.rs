@@ -153,6 +153,8 @@ const FLAGS: &[(&str, bool, MsFlags)] = &[
 pub struct MountEntry {
     /// The kernel has resolved every symlink in it.
     pub point: PathBuf,
+    /// The mounted directory, as [`origin_of`] names it.
+    pub origin: PathBuf,
     /// The type of the file system, such as `ext4` or `fuse.rclone`.
     pub kind: String,
 }
@@ -185,26 +187,54 @@ pub fn is_mounted(path: &Path) -> bool {
     mount_table().is_ok_and(|table| table.iter().any(|entry| entry.point == resolved))
 }
 
+/// Returns a name for a directory that is the same through every bind mount: its device, followed
+/// by its path within that file system. `path` must not lead through symlinks.
+#[must_use]
+pub fn origin_of(table: &[MountEntry], path: &Path) -> PathBuf {
+    // Of several mounts on one point, the last is on top.
+    let above = table.iter().filter_map(|it| Some((it, path.strip_prefix(&it.point).ok()?)));
+    let nearest = above.max_by_key(|(entry, _)| entry.point.components().count());
+    nearest.map_or_else(|| path.to_owned(), |(entry, rest)| entry.origin.join(rest))
+}
+
 fn parse_mount_entry(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|byte| *byte == b' ');
-    let mut escaped = fields.nth(4)?;
+    let origin = unescape(&[fields.nth(2)?, b"/", fields.next()?].concat());
+    let point = unescape(fields.next()?);
     let kind = fields.skip_while(|field| *field != b"-").nth(1)?;
-    let mut point = Vec::with_capacity(escaped.len());
+    Some(MountEntry { point, origin, kind: String::from_utf8_lossy(kind).into_owned() })
+}
+
+fn unescape(mut escaped: &[u8]) -> PathBuf {
+    let mut path = Vec::with_capacity(escaped.len());
     // The kernel writes white space and backslashes as a backslash and three octal digits.
     while let [byte, rest @ ..] = escaped {
         let digits = rest.get(..3).filter(|_| *byte == b'\\');
         let code =
             digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok());
-        point.push(code.unwrap_or(*byte));
+        path.push(code.unwrap_or(*byte));
         escaped = if code.is_some() { &rest[3..] } else { rest };
     }
-    let point = std::ffi::OsString::from_vec(point).into();
-    Some(MountEntry { point, kind: String::from_utf8_lossy(kind).into_owned() })
+    std::ffi::OsString::from_vec(path).into()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_has_one_origin_through_all_of_its_mounts() {
+        let table = [
+            "30 1 8:1 /my\\040data/sub /srv/www rw - ext4 /dev/sda1 rw",
+            "1 0 8:1 / / rw - ext4 /dev/sda1 rw",
+            "31 1 8:2 / /mnt rw - ext4 /dev/sda2 rw",
+        ];
+        let table = table.map(|line| parse_mount_entry(line.as_bytes()).unwrap());
+        let origin = |path: &str| origin_of(&table, Path::new(path));
+
+        assert_eq!(origin("/srv/www/a"), origin("/my data/sub/a"));
+        assert!(!origin("/mnt/my data").starts_with(origin("/my data")));
+    }
 
     #[test]
     fn options_become_flags_or_file_system_data() {

@@ -119,5 +119,7 @@ pub struct DockerContainer {
     pub volumes: BTreeSet<String>,
     /// The volumes that it mounts through their directories.
     pub reached_volumes: BTreeSet<String>,
+    /// The sources of its bind mounts that no longer exist.
+    pub missing_sources: BTreeSet<String>,
     pub networks: BTreeSet<String>,
 }

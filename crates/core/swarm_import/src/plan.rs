@@ -162,6 +162,7 @@ impl Planner<'_> {
         let replicas = self.locate(&service, &tasks);
         self.add_mounts(&mut service, &replicas);
         self.check_data_nodes(&service);
+        self.check_bind_sources(&service);
         self.add_networks(&mut service);
         self.add_files(&service);
         self.add_image(&mut service, &replicas);
@@ -189,6 +190,8 @@ impl Planner<'_> {
         // An update also stays paused after its task has recovered, or has simply completed.
         let wanted = service.spec["Mode"]["Replicated"]["Replicas"].as_u64().unwrap_or(1);
         let is_down = !service.is_finished && (service.running as u64) < wanted;
+        let is_replicated = service.spec["Mode"]["Replicated"].is_object();
+        let is_wanted = |task: &&Json| ["ready", "running"].contains(&text(&task["DesiredState"]));
         let is_paused = ["paused", "rollback_paused"].contains(&state);
 
         if ["updating", "rollback_started"].contains(&state) {
@@ -198,6 +201,10 @@ impl Planner<'_> {
                 "the last update of {name} has failed: deploy a version that works, or run \
                  `docker service rollback {name}`"
             ));
+        } else if is_down && service.running == 0 && (is_replicated || tasks.iter().any(is_wanted))
+        {
+            // The import expects as many tasks in Shoal as Swarm has, so it would verify nothing.
+            self.block(format!("{name} has no running task: wait until it runs, or scale it to 0"));
         }
     }
 

@@ -245,7 +245,8 @@ fn remove(object: &mut Json, field: &str) -> Option<Json> {
 }
 
 const CONSTRAINTS: &str = "/TaskTemplate/Placement/Constraints";
-const NO_NODE: &str = "node.id==moved-to-shoal";
+/// The constraint that parks a service in Swarm.
+pub const NO_NODE: &str = "node.id==moved-to-shoal";
 /// The label that holds the ports of a service that is parked in Shoal.
 pub(crate) const SAVED_PORTS: &str = "shoal.import-ports";
 /// The label that marks a completed service until its next run.

@@ -130,7 +130,10 @@ fn describe_volume(
     if dockerd::is_plain(volume) {
         described.has_own_disk = safefs::mount::is_mounted(directory?);
         described.bytes = safefs::size_without_holes(directory?);
-        described.copy_obstacle = LocalCopy::find_obstacle(directory?);
+        described.copy_obstacle = match directories.mount_inside(directory?) {
+            Some(point) => Some(format!("a file system is mounted on {}", point.display())),
+            None => LocalCopy::find_obstacle(directory?),
+        };
     }
     Some((name.to_owned(), described))
 }
@@ -145,6 +148,7 @@ fn describe(container: &Json, directories: &VolumeDirectories) -> DockerContaine
         service: text(&container["Labels"]["com.docker.swarm.service.name"]).to_owned(),
         volumes: names.map(str::to_owned).chain(reached_volumes.iter().cloned()).collect(),
         reached_volumes,
+        missing_sources: directories.missing_sources(container),
         networks: networks.into_iter().flat_map(|all| all.keys().cloned()).collect(),
     }
 }

@@ -44,7 +44,7 @@ impl Planner<'_> {
         }
     }
 
-    /// The nodes resolve the mounts of running containers. This also covers services without one.
+    /// The nodes resolve the mounts of running containers. The specs cover services without one.
     pub(super) fn check_mounts_into_volumes(&mut self) {
         let input = self.input;
         let record = self.plan.record.clone();
@@ -53,6 +53,7 @@ impl Planner<'_> {
             input.swarm.services.iter().flat_map(|it| volumes_of(&it["Spec"])).collect();
 
         for host in self.hosts {
+            let containers = || host.inventory.containers.iter();
             for (name, volume) in &host.inventory.volumes {
                 let mut planned = record.volumes.iter().filter(|it| it.node == host.node);
                 let is_own = planned.any(|it| it.is_copied && it.name == *name);
@@ -64,7 +65,10 @@ impl Planner<'_> {
                 // A reader in another group must not move first, or no plan would see it again.
                 for service in all().filter(|it| is_own || record.contains(name_of(it))) {
                     let mounts = items(&container_of(&service["Spec"])["Mounts"]);
-                    if mounts.iter().any(|mount| leads_into(mount, name, volume, host)) {
+                    let mut running = containers().filter(|it| it.service == name_of(service));
+                    if mounts.iter().any(|mount| leads_into(mount, name, volume, host))
+                        || running.any(|container| container.reached_volumes.contains(name))
+                    {
                         self.block_on_directory(name_of(service), name);
                     }
                 }
@@ -73,10 +77,23 @@ impl Planner<'_> {
     }
 
     /// The mount would stay on Docker's directory, while the other services use the copy.
-    pub(super) fn block_on_directory(&mut self, service: &str, volume: &str) {
+    fn block_on_directory(&mut self, service: &str, volume: &str) {
         self.block(format!(
             "{service} mounts the directory of volume {volume}: mount the volume by name"
         ));
+    }
+
+    /// A task keeps running without its source, but neither cluster could start the next one.
+    pub(super) fn check_bind_sources(&mut self, service: &ImportedService) {
+        for host in self.hosts {
+            let running = host.inventory.containers.iter().filter(|it| it.service == service.name);
+            for source in running.flat_map(|container| &container.missing_sources) {
+                self.block(format!(
+                    "{} mounts {source}, which no longer exists on {}: create it",
+                    service.name, host.node.hostname
+                ));
+            }
+        }
     }
 
     pub(super) fn check_data_nodes(&mut self, service: &ImportedService) {

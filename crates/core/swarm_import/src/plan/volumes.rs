@@ -199,8 +199,6 @@ impl<'a> Planner<'a> {
                 let is_copied = planned.is_some_and(|volume| volume.is_copied);
                 if is_copied && !is_member {
                     self.block(format!("{user} also uses volume {name}: stop it"));
-                } else if is_copied && container.reached_volumes.contains(name) {
-                    self.block_on_directory(&container.service, name);
                 }
             }
 

@@ -283,3 +283,37 @@ fn only_a_failure_that_waiting_cannot_fix_is_final() {
         assert_eq!(found.is_some(), is_final, "{policy} {states}");
     }
 }
+
+#[test]
+fn a_service_that_should_run_but_does_not_blocks_the_group() {
+    for mode in [json!({ "Replicated": { "Replicas": 1 } }), json!({ "Global": {} })] {
+        let mut input = shop();
+        input.swarm.services[1]["Spec"]["Mode"] = mode;
+        input.swarm.tasks[1]["Status"]["State"] = json!("ready");
+        assert_blocked(&input, "web has no running task");
+
+        input.swarm.tasks.pop();
+        input.swarm.services[1]["Spec"]["Mode"] = json!({ "Replicated": { "Replicas": 0 } });
+        assert_ready(&input);
+    }
+}
+
+#[test]
+fn a_bind_source_that_has_been_removed_blocks_the_group() {
+    let mut input = shop();
+    add_container(&mut input, "db", "data");
+    worker(&mut input).containers[0].missing_sources.insert("/srv/gone".into());
+    assert_blocked(&input, "db mounts /srv/gone, which no longer exists on b");
+}
+
+#[test]
+fn a_reader_of_another_groups_volume_cannot_move_first() {
+    let mut input = shop();
+    add_service(&mut input, "reader", &json!({ "Image": "web" }), &["b"]);
+    input.swarm.services[2]["Spec"]["TaskTemplate"]["Networks"] = json!([]);
+    add_container(&mut input, "reader", "data");
+    worker(&mut input).containers[0].reached_volumes.insert("data".into());
+
+    let plans = decide_plan(&input, |_| Ok(()));
+    assert_eq!(Vec::from_iter(plans.iter().map(|it| it.blockers.is_empty())), [false, false]);
+}

@@ -9,6 +9,7 @@ mod journal;
 mod migration;
 mod plan;
 mod prepare;
+mod resume;
 mod way_back;
 
 use std::collections::BTreeMap;

@@ -77,6 +77,8 @@ impl Migration<'_> {
                     specs::is_marked(spec).then(|| specs::restore_in_swarm(service, spec))
                 };
                 self.rewrite(side, &service.name, &restore).await?;
+                // After a second write, `docker service rollback` can't bring the pin back.
+                self.rewrite(side, &service.name, &|spec| Some(spec.clone())).await?;
             }
         }
         Ok(())

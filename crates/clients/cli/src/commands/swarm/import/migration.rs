@@ -55,6 +55,10 @@ impl<'a> Migration<'a> {
     }
 
     pub(super) async fn run(mut self, goal: Goal) -> Result<(), CliError> {
+        if goal != Goal::Finish {
+            self.journal.phase = Box::pin(self.phase_to_resume()).await?;
+        }
+
         let first = self.journal.phase;
         let is_in_shoal = matches!(
             first,
