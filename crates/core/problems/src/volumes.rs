@@ -53,7 +53,10 @@ fn standby(view: &Snapshot, facts: &LiveFacts, volume: &Volume) -> Option<Proble
     if !policy.is_replicated || volume.phase != VolumePhase::Open {
         return None;
     }
-    let name = &volume.name;
+    let name = match volume.primary.filter(|_| view.namesakes_of(volume).next().is_some()) {
+        Some(node) => format!("{} on {}", volume.name, view.node_name(node)),
+        None => volume.name.clone(),
+    };
     let mut down = if_lost(view, volume.primary).or_else(|| if_lost(view, volume.standby));
     let limit = Millis(policy.max_loss.0 + policy.sync_period().0);
     let message = match volume.standby {

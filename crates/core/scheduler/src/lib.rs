@@ -188,7 +188,8 @@ fn place_group(
     }
     if let Some(anchor) = view.node_with_data_of(group.service) {
         let scarce = (&mut *taken.0, &mut *taken.1);
-        let allowed = (allowed, anchor);
+        let narrowed = volumes::without_namesakes(view, group, nodes, allowed);
+        let allowed = (narrowed.as_ref().unwrap_or(allowed), anchor);
         let rest = volumes::place_first(view, group, nodes, filters, allowed, scarce, pairs);
         let rest = TaskGroup { tasks: &rest, ..*group };
         return place::spread(view, &rest, nodes, filters, allowed.0, taken, pairs);

@@ -81,6 +81,22 @@ pub(crate) fn place_first(
     rest
 }
 
+/// Keeps the further replicas of a service that has its own data off the nodes where that name is
+/// another service's data. Returns `None` if that excludes no allowed node.
+pub(crate) fn without_namesakes(
+    view: &Snapshot,
+    group: &TaskGroup<'_>,
+    nodes: &NodeTable<'_>,
+    allowed: &AllowedNodes,
+) -> Option<AllowedNodes> {
+    let spec = &group.service.spec;
+    let own = spec.unslotted_volumes().filter_map(|name| view.volume_for(spec, &name));
+    let own = own.filter(|volume| volume.owners.contains(&spec.name) && volume.policy().follows);
+    let others = own.flat_map(|volume| view.namesakes_of(volume));
+    let taken = others.filter(|other| !other.owners.is_empty()).filter_map(|other| other.primary);
+    without(nodes, allowed, &Vec::from_iter(taken))
+}
+
 fn place_of(
     view: &Snapshot,
     group: &TaskGroup<'_>,

@@ -139,9 +139,30 @@ pub(crate) fn fallback_node(
     input: VolumeInput<'_>,
     group: &VolumeGroup,
 ) -> Result<NodeId, &'static str> {
+    // Starting empty would be a needless loss, because the copy only has to wait for its node.
+    if group.volumes.iter().any(|volume| is_copy_blocked(input, volume)) {
+        return Err(
+            "the node with its copy has another volume with that name: move or remove that",
+        );
+    }
+    rescue_node(input, group)
+}
+
+/// `true` if the volume needs its copy, but a namesake has the directory on that node.
+pub(crate) fn is_copy_blocked(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    is_stranded(input, volume)
+        && best_copy(input, volume).is_some_and(|(node, _)| is_occupied(input, volume, node))
+}
+
+/// The best node for a stranded group: one that has some of its data, or else any that fits.
+pub(crate) fn rescue_node(
+    input: VolumeInput<'_>,
+    group: &VolumeGroup,
+) -> Result<NodeId, &'static str> {
     let present = |volume: &Volume| match is_stranded(input, volume) {
         // If the move never completed, the former primary still has the data and reopens it.
         true => best_copy(input, volume)
+            .filter(|(node, _)| !is_occupied(input, volume, *node))
             .or_else(|| {
                 input.replicas(volume).find(|(node, item)| {
                     let has_dead_disk = item.failure.is_some() && item.problem.is_some();
@@ -161,16 +182,6 @@ pub(crate) fn fallback_node(
             group.volumes.iter().find_map(|volume| volume.primary)?,
         )
     };
-    // Starting empty would be a needless loss, because the copy only has to wait for its node.
-    let is_copy_blocked = |volume: &Volume| {
-        is_stranded(input, volume)
-            && best_copy(input, volume).is_some_and(|(node, _)| is_occupied(input, volume, node))
-    };
-    if group.volumes.iter().any(is_copy_blocked) {
-        return Err(
-            "the node with its copy has another volume with that name: move or remove that",
-        );
-    }
     group.volumes.iter().find_map(present).or_else(any).ok_or("no other node can run its tasks")
 }
 

@@ -65,11 +65,14 @@ pub fn check_start(
     failover::fallback_node(input, &group).map(|_| failover::failover_blocker(input, &group))
 }
 
-/// Warns of each copy that accepting the loss would promote although nobody has verified it.
+/// Warns of each copy that accepting the loss would promote unverified, or would have to do without.
 #[must_use]
 pub fn start_warnings(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     let warning = |member: &Volume| {
-        let (node, copy) = failover::best_copy(input, member)?;
+        let Some((node, copy)) = failover::best_copy(input, member) else {
+            let absent = absent_copy(input, member).filter(|_| !has_data_elsewhere(input, member));
+            return Some(format!("{}: the volume starts empty{}", member.name, absent?));
+        };
         let is_verified = copy.scrub.is_some_and(|scrub| scrub.verified_age.is_some());
         (!is_verified).then(|| {
             format!(
@@ -160,11 +163,26 @@ fn stranded_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup)
     let start = format!("`shoal volume start {argument} --accept-loss`");
     let has_backup = volume.backup_done.is_some() && volume.policy().backup.is_some();
     match failover::failover_blocker(input, group) {
-        // Without a copy, accepting the loss would start the task with an empty volume.
-        Some(reason) if has_backup && failover::best_copy(input, volume).is_none() => format!(
-            "{cause} and {reason}: bring {lost} back, or run `shoal volume restore {argument}`"
-        ),
-        Some(reason) => format!("{cause} and {reason}: bring {lost} back, or run {start}"),
+        Some(reason) => {
+            let restore = format!("run `shoal volume restore {argument}`");
+            let copy = failover::best_copy(input, volume).map(|(node, _)| node);
+            let is_blocked = failover::is_copy_blocked(input, volume);
+            let way_out = match copy {
+                _ if has_backup && (copy.is_none() || is_blocked) => restore,
+                _ if is_blocked => "move the other volume".to_owned(),
+                Some(node) if Some(node) == volume.standby => format!("run {start}"),
+                Some(node) => {
+                    format!("run {start} to use the older copy on {}", input.view.node_name(node))
+                }
+                None if has_data_elsewhere(input, volume) => format!("run {start}"),
+                None => format!("run {start} to start with an empty volume"),
+            };
+            let absent = copy.is_none().then(|| absent_copy(input, volume)).flatten();
+            format!(
+                "{cause} and {reason}: bring {lost} back, or {way_out}{}",
+                absent.unwrap_or_default()
+            )
+        }
         None if volume.services.is_empty() => {
             format!(
                 "{cause}: the copy will be promoted when a service needs it, or when you run \
@@ -173,6 +191,20 @@ fn stranded_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup)
         }
         None => format!("{cause}: the copy will be promoted when the primary's lease expires"),
     }
+}
+
+/// `true` if a former primary still has the directory, after a move that never completed.
+fn has_data_elsewhere(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let mut others = input.replicas(volume).filter(|(node, _)| Some(*node) != volume.primary);
+    others.any(|(node, data)| !data.state.is_copy() && !input.is_lost(node))
+}
+
+/// Names the node that was last given a complete copy and is down, as the end of a sentence.
+fn absent_copy(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
+    let is_down = |id: &&NodeId| input.view.node(**id).is_some_and(|node| node.is_lost());
+    let mut nodes = volume.copied_to.iter().filter(|id| Some(**id) != volume.primary);
+    let node = input.view.node_name(*nodes.rfind(is_down)?);
+    Some(format!("; {node} is down, and may have a copy"))
 }
 
 fn copy_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> Option<String> {
@@ -259,6 +291,9 @@ pub fn explain(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
             (HandoverKind::Empty, _) if arrival.copy_of.is_some() => {
                 let of = arrival.copy_of.unwrap_or(at);
                 format!("restored at {at} from the backup of {of}; {from} keeps any newer data")
+            }
+            (HandoverKind::Move, _) if volume.losses.iter().any(|it| it.is_problem(input.now)) => {
+                format!("moved from {from} at {at}; writes may have been lost before that: see `shoal status`")
             }
             (HandoverKind::Move, _) => format!("moved from {from} at {at}; nothing was lost"),
             (HandoverKind::Empty, _) if volume.primary == Some(arrival.from) => {

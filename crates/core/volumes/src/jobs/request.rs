@@ -135,7 +135,7 @@ fn choose_node(
     let mut available = group.volumes.iter().filter(|other| !failover::is_stranded(input, other));
     match available.find_map(|other| other.primary) {
         Some(node) => Ok(node),
-        None => failover::fallback_node(input, group)
+        None => failover::rescue_node(input, group)
             .map_err(|reason| JobRefusal::Impossible(reason.into())),
     }
 }

@@ -1,5 +1,7 @@
 //! Services that use one volume name for different data.
 
+use std::collections::BTreeSet;
+
 use types::ServiceId;
 
 use super::*;
@@ -227,4 +229,69 @@ fn the_state_rejects_two_volumes_with_one_name_on_a_node() {
     let atom = ChangeSet::one(ChangeAuthor::Api, Change::SetVolume(Box::new(moved)));
     let stamp = EntryStamp { index: scene.view.index() + 1, time: scene.now };
     assert!(scene.view.apply(stamp, &atom, &mut Vec::new()).is_err());
+}
+
+#[test]
+fn further_replicas_stay_off_the_nodes_of_other_services_data() {
+    let mut scene = Scene::with_namesakes("", "");
+    let spec =
+        ServiceSpec { mode: types::ServiceMode::Replicated(3), ..scene.constrain("y", None) };
+    let id = service_id("y");
+    let expect = scene.view.service(id).unwrap().meta.spec_version;
+    let change = Change::UpdateService { id, expect, spec: Arc::new(spec) };
+    apply(&mut scene.view, ChangeAuthor::Api, change);
+    scene.settle_all();
+
+    let change = Change::CreateTasks {
+        service: id,
+        revision: scene.view.service(id).unwrap().revision,
+        seed: 1,
+        desired: types::TaskState::Running,
+        slots: vec![(1, 3)],
+        nodes: Vec::new(),
+    };
+    apply(&mut scene.view, ChangeAuthor::Orchestrator, change);
+    let change = Change::AdmitTasks(scene.view.new_tasks(id).collect());
+    apply(&mut scene.view, ChangeAuthor::Allocator, change);
+
+    let mut ids = base::IdGenerator::new(1);
+    let silent = Default::default();
+    let mut context = state::DecisionContext {
+        view: &scene.view,
+        now: scene.now,
+        silent: &silent,
+        ids: &mut ids,
+    };
+    for set in scheduler::decide_queue(&mut context, 10).change_sets {
+        set.changes.into_iter().for_each(|change| apply(&mut scene.view, set.author, change));
+    }
+
+    let nodes = scene.view.tasks_of_service(id).map(|task| task.node.unwrap());
+    assert_eq!(BTreeSet::from_iter(nodes), [node_id("b"), node_id("c")].into());
+}
+
+#[test]
+fn a_backup_is_restored_elsewhere_if_a_namesake_has_the_node_with_the_copy() {
+    let mut scene = Scene::stranded(16_000, 20_000);
+    scene.has_directory("c");
+    scene.report("b");
+    let mut description = Box::new(scene.view.node(node_id("b")).unwrap().description.clone());
+    description.format_level = types::limits::FORMAT_LEVEL;
+    let change = Change::DescribeNode { id: node_id("b"), description };
+    apply(&mut scene.view, ChangeAuthor::Dispatch, change);
+    scene.store(Volume {
+        qualifier: "other".into(),
+        primary: Some(node_id("c")),
+        owners: vec!["other".into()],
+        ..Volume::new(types::VolumeId::MAX, "data".into(), scene.now)
+    });
+    let mut volume = scene.settle();
+    volume.labels.insert("shoal.backup".into(), "/mnt".into());
+    volume.backup_done = Some(scene.now);
+
+    let line = status(scene.input(), &volume).concat();
+    assert!(line.ends_with("or run `shoal volume restore data --node a`"), "{line}");
+    let restore = volumes::JobRequest::new(VolumeAction::Restore { at: None, name: None });
+    let records = volumes::request_job(scene.input(), &volume, &restore).unwrap();
+    assert_eq!(records[0].job.as_ref().unwrap().node, node_id("b"));
 }

@@ -403,3 +403,31 @@ fn a_failover_waits_while_no_task_could_start() {
     scene.view = scene.view.with_guard(None);
     assert_eq!(scene.settle().primary, Some(node_id("c")));
 }
+
+#[test]
+fn the_status_says_what_accepting_the_loss_would_start_with() {
+    let mut scene = Scene::stranded(16_000, 60_000);
+    let volume = Volume { standby: Some(node_id("b")), ..scene.settle() };
+    let line = status(scene.input(), &volume).concat();
+    assert!(line.ends_with("--accept-loss` to use the older copy on c"), "{line}");
+
+    scene.set_down("c");
+    let line = status(scene.input(), &volume).concat();
+    assert!(
+        line.ends_with("to start with an empty volume; c is down, and may have a copy"),
+        "{line}"
+    );
+    let warning = volumes::start_warnings(scene.input(), &volume).concat();
+    assert!(warning.contains("starts empty; c is down"), "{warning}");
+}
+
+#[test]
+fn a_move_does_not_hide_the_loss_of_the_failover_before_it() {
+    let mut scene = Scene::stranded(16_000, 20_000);
+    let mut volume = scene.settle();
+    volume.handover = Some(types::VolumeHandover::new(node_id("c"), scene.now, HandoverKind::Move));
+
+    let lines = volumes::explain(scene.input(), &volume).concat();
+    assert!(lines.contains("writes may have been lost before that"), "{lines}");
+    assert!(!lines.contains("nothing was lost"), "{lines}");
+}
