@@ -49,6 +49,9 @@ pub trait SessionDialer<Tx, Rx>: Send + Sync + 'static {
         address: &str,
     ) -> impl Future<Output = Result<DialledSession<Tx, Rx>, DialError>> + Send;
 
+    /// Keeps idle connections to these managers, so that a failover needs no handshake.
+    fn keep_connected(&self, _followers: &[&str]) {}
+
     /// Asks a manager for the leader's address. Returns `None` if it doesn't name one.
     fn find_leader(&self, _manager: &str) -> impl Future<Output = Option<String>> + Send {
         std::future::ready(None)

@@ -129,7 +129,9 @@ impl TlsDialer {
     async fn dial(&self, address: &str) -> io::Result<TlsStream<Box<dyn Transport>>> {
         let Some((via, head_start)) = self.detours.find(address) else {
             let tcp: Box<dyn Transport> = Box::new(connect(address).await?);
-            return handshake(Arc::clone(&self.config), tcp, address).await;
+            let stream = handshake(Arc::clone(&self.config), tcp, address).await?;
+            self.detours.set_needed(address, false);
+            return Ok(stream);
         };
         let is_connected = AtomicBool::new(false);
         let direct = async {
@@ -154,7 +156,7 @@ impl TlsDialer {
         let (stream, was_needed) = tokio::select! {
             biased;
             result = &mut direct => match result {
-                Err(error) if is_busy(&error) => return Err(error),
+                Err(error) if is_busy(&error) || self.detours.has_just_stopped(address, &error) => return Err(error),
                 Err::<_, io::Error>(error) => {
                     has_failed.notify_one();
                     detour.await.map_err(|_: io::Error| error)?

@@ -9,12 +9,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::Instant;
 
 /// The ALPN protocol of a connection that a manager should pass on.
 pub const PROTOCOL: &[u8] = b"shoal-via";
 /// The head start of the direct connection, unless the last one needed the detour.
 const HEAD_START: Duration = Duration::from_secs(1);
 const HEAD_START_AGAIN: Duration = Duration::from_millis(50);
+/// How long a manager that used to answer must refuse connections before a detour is tried. It has
+/// usually just died, and all nodes would make a handshake with another manager for nothing.
+const REFUSAL_GRACE: Duration = Duration::from_secs(3);
 const DETOURS_MAX: usize = 64;
 const CONNECTED: u8 = 1;
 /// Earlier releases read this as a failure.
@@ -35,12 +39,16 @@ struct Detour {
 
 /// The manager to go through for each address. Clones share the table.
 #[derive(Clone, Debug, Default)]
-pub struct Detours(Arc<Mutex<BTreeMap<String, Detour>>>);
+pub struct Detours {
+    by_address: Arc<Mutex<BTreeMap<String, Detour>>>,
+    /// The addresses that were last reached directly, and when each began to refuse connections.
+    direct: Arc<Mutex<BTreeMap<String, Option<Instant>>>>,
+}
 
 impl Detours {
     /// Records that the manager at `via` has redirected this node to `leader`.
     pub fn add(&self, leader: &str, via: &str) {
-        let mut all = self.0.lock();
+        let mut all = self.by_address.lock();
         // A manager that is itself only reached through another one is no way in.
         let via = all.get(via).filter(|it| it.was_needed).map_or(via, |it| &it.via).to_owned();
         if leader.is_empty() || leader == via {
@@ -55,14 +63,30 @@ impl Detours {
 
     /// Returns the manager to go through, and how long to wait before doing so.
     pub(crate) fn find(&self, address: &str) -> Option<(String, Duration)> {
-        let detour = self.0.lock().get(address)?.clone();
+        let detour = self.by_address.lock().get(address)?.clone();
         Some((detour.via, if detour.was_needed { HEAD_START_AGAIN } else { HEAD_START }))
     }
 
+    /// Records how a connection to `address` has succeeded.
     pub(crate) fn set_needed(&self, address: &str, was_needed: bool) {
-        if let Some(detour) = self.0.lock().get_mut(address) {
+        if let Some(detour) = self.by_address.lock().get_mut(address) {
             detour.was_needed = was_needed;
         }
+
+        let mut direct = self.direct.lock();
+        direct.remove(address);
+        if direct.len() >= DETOURS_MAX {
+            direct.pop_first();
+        }
+        direct.extend((!was_needed).then(|| (address.to_owned(), None)));
+    }
+
+    /// Returns `true` if this error of a direct connection means that the manager has just stopped.
+    pub(crate) fn has_just_stopped(&self, address: &str, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::ConnectionRefused
+            && self.direct.lock().get_mut(address).is_some_and(|since| {
+                since.get_or_insert_with(Instant::now).elapsed() < REFUSAL_GRACE
+            })
     }
 }
 
@@ -107,4 +131,26 @@ pub async fn confirm(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
 pub async fn refer_to_self(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     stream.write_u8(IS_TARGET).await?;
     stream.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_manager_that_was_reached_directly_counts_as_stopped_and_only_briefly() {
+        let detours = Detours::default();
+        let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
+        assert!(!detours.has_just_stopped("a", &refused), "it may be in another site");
+
+        detours.set_needed("a", false);
+        assert!(!detours.has_just_stopped("a", &io::ErrorKind::TimedOut.into()));
+        assert!(detours.has_just_stopped("a", &refused));
+
+        detours.direct.lock().insert("a".into(), Some(Instant::now() - REFUSAL_GRACE));
+        assert!(!detours.has_just_stopped("a", &refused), "a firewall may be rejecting it");
+
+        detours.set_needed("a", true);
+        assert!(!detours.has_just_stopped("a", &refused));
+    }
 }

@@ -1,12 +1,17 @@
 //! Opens sessions and log uploads to a manager over gRPC.
 //!
-//! When either direction of a session ends, both of its queues close.
+//! When either direction of a session ends, both of its queues close. A node also stays connected
+//! to the followers, so that thousands of nodes can move to a new leader without a TLS handshake.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use interfaces::{DialError, DialledSession, SessionDialer, SessionLink};
+use parking_lot::Mutex;
 use pki::NodeTls;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
@@ -15,16 +20,29 @@ use wire::v1::dispatcher_client::DispatcherClient;
 use wire::v1::manager_message::Message;
 use wire::v1::{LogsPublish, ManagerMessage, ManagersRequest, NodeMessage};
 
-use crate::connections::SpareConnections;
+use crate::connections::{KEEP_TIME, SpareConnections};
 use crate::heartbeats;
 use crate::logs::LogUplink;
 
 /// Capacity of the message queue in each direction.
 const QUEUE_MAX: usize = 256;
+/// Enough for every follower of five managers.
+const FOLLOWERS_MAX: usize = 4;
+/// The handshakes with the followers wait until the node has received its tasks.
+const FOLLOWER_DELAY: Duration = Duration::from_secs(2);
+/// A request this often keeps a connection, and opens it again if the follower has restarted.
+const FOLLOWER_PERIOD: Duration = Duration::from_secs(KEEP_TIME.as_secs() * 2 / 3);
 
 /// Dials managers with this node's certificate.
 #[derive(Clone)]
 pub struct GrpcDialer {
+    connector: Connector,
+    /// The task that keeps the connection to each follower.
+    followers: Arc<Mutex<BTreeMap<String, JoinSet<()>>>>,
+}
+
+#[derive(Clone)]
+struct Connector {
     tls: Arc<NodeTls>,
     spares: SpareConnections,
 }
@@ -32,9 +50,12 @@ pub struct GrpcDialer {
 impl GrpcDialer {
     #[must_use]
     pub fn new(tls: Arc<NodeTls>) -> Self {
-        Self { tls, spares: SpareConnections::default() }
+        let connector = Connector { tls, spares: SpareConnections::default() };
+        Self { connector, followers: Arc::default() }
     }
+}
 
+impl Connector {
     fn connect(&self, address: &str) -> impl Future<Output = Result<Channel, String>> + use<> {
         let tls = Arc::clone(&self.tls);
         let endpoint = pki::endpoint(address).map_err(|error| error.to_string());
@@ -47,10 +68,24 @@ impl GrpcDialer {
     }
 
     async fn spare_client(&self, address: &str) -> Result<DispatcherClient<Channel>, DialError> {
-        let channel = self.spares.get(address, self.connect(address)).await;
+        let credentials = format!("{} {}", self.tls.identity().serial, self.tls.trust_digest());
+        let channel = self.spares.get(address, credentials, self.connect(address)).await;
         channel
             .map(client)
             .map_err(|problem| DialError::Unreachable { address: address.to_owned(), problem })
+    }
+
+    async fn request_leader(&self, manager: &str) -> Option<String> {
+        let mut client = self.spare_client(manager).await.ok()?;
+        Some(client.managers(ManagersRequest::default()).await.ok()?.into_inner().leader)
+    }
+
+    async fn stay_connected(self, follower: String) {
+        tokio::time::sleep(FOLLOWER_DELAY).await;
+        loop {
+            let _ = tokio::time::timeout(FOLLOWER_PERIOD, self.request_leader(&follower)).await;
+            tokio::time::sleep(FOLLOWER_PERIOD).await;
+        }
     }
 }
 
@@ -59,10 +94,13 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
         &self,
         address: &str,
     ) -> Result<DialledSession<NodeMessage, ManagerMessage>, DialError> {
-        let mut client = self.spare_client(address).await?;
+        let mut client = self.connector.spare_client(address).await?;
         let (link, far) = SessionLink::pair(QUEUE_MAX);
         let response = client.session(ReceiverStream::new(far.rx)).await;
-        self.spares.release(address);
+        // A leader's connection ends with the session. A follower's is kept, as it may soon lead.
+        if response.as_ref().map_or(true, |it| it.metadata().contains_key(wire::SESSION_HEADER)) {
+            self.connector.spares.release(address);
+        }
         let response = response.map_err(|status| {
             let address = address.to_owned();
             let problem = base::chain(&status).to_string();
@@ -78,7 +116,7 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
         let session = response.metadata().get(wire::SESSION_HEADER).cloned();
         let heartbeats = session.map(|session| open_heartbeats(client, session));
 
-        let detours = self.tls.detours().clone();
+        let detours = self.connector.tls.detours().clone();
         let address = address.to_owned();
         tokio::spawn(pump(response.into_inner(), far.tx, move |message| {
             if let Some(Message::Redirect(redirect)) = &message.message {
@@ -88,11 +126,20 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
         Ok(DialledSession { link, heartbeats })
     }
 
+    fn keep_connected(&self, followers: &[&str]) {
+        let followers = &followers[..followers.len().min(FOLLOWERS_MAX)];
+        let mut tasks = self.followers.lock();
+        tasks.retain(|address, _| followers.contains(&address.as_str()));
+        for &address in followers {
+            tasks.entry(address.to_owned()).or_insert_with(|| {
+                JoinSet::from_iter([self.connector.clone().stay_connected(address.to_owned())])
+            });
+        }
+    }
+
     async fn find_leader(&self, manager: &str) -> Option<String> {
-        let mut client = self.spare_client(manager).await.ok()?;
-        let response = client.managers(ManagersRequest::default()).await;
-        let leader = response.ok()?.into_inner().leader;
-        self.tls.detours().add(&leader, manager);
+        let leader = self.connector.request_leader(manager).await?;
+        self.connector.tls.detours().add(&leader, manager);
         Some(leader).filter(|leader| !leader.is_empty())
     }
 }
@@ -150,7 +197,7 @@ async fn pump(
 
 impl LogUplink for GrpcDialer {
     async fn publish(&self, address: &str, stream: mpsc::Receiver<LogsPublish>) {
-        let Ok(mut client) = self.connect(address).await.map(client) else { return };
+        let Ok(mut client) = self.connector.connect(address).await.map(client) else { return };
         if let Err(status) = client.publish_logs(ReceiverStream::new(stream)).await {
             tracing::debug!(%status, "log upload ended");
         }

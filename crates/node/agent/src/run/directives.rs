@@ -62,6 +62,12 @@ where
         let floating_ips = wire::floating_orders(&directive.floating_ips);
         self.contact.links.floating.orders.send_replace(Some(floating_ips));
 
+        if let Connection::Up(session) = &self.connection {
+            let leader = session.advertised.as_ref().unwrap_or(&session.address);
+            let followers = directive.managers.iter().filter(|address| *address != leader);
+            self.dialer.keep_connected(&Vec::from_iter(followers.map(String::as_str)));
+        }
+
         let learned = self.managers.learn(directive.managers.clone());
         if learned || self.stored.name != directive.node_name {
             self.stored.managers = self.managers.managers().to_vec();
