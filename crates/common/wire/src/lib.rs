@@ -31,7 +31,8 @@ mod log;
 
 pub use convert::{
     ERROR_KEY, bad_paths, failed_requests, fault_to_status, floating_orders, floating_reports, id,
-    ids, names_from_wire, names_to_wire, optional_id, status_to_fault,
+    ids, names_from_wire, names_to_wire, optional_id, status_to_fault, web_changes_from_wire,
+    web_changes_to_wire,
 };
 pub use generated::agent::v1 as agent_v1;
 pub use generated::raft::v1 as raft_v1;

@@ -212,10 +212,7 @@ impl Dispatcher for DispatcherService {
         let rx = Box::pin(request.into_inner().map_while(Result::ok));
         let session = self.managers.dispatcher.attach_stream(node, address, tx, rx).await;
 
-        let gate = Arc::clone(&self.managers.dispatcher.bulk_gate);
-        let messages =
-            ReceiverStream::new(outbox).then(move |message| Arc::clone(&gate).pass(message));
-        let mut response = Response::<Out>::new(Box::pin(messages.map(Ok)));
+        let mut response = Response::<Out>::new(Box::pin(ReceiverStream::new(outbox).map(Ok)));
         // A follower only redirects the node, which then needs no second stream.
         if self.managers.store.leadership().borrow().is_leader {
             response.metadata_mut().insert(wire::SESSION_HEADER, session.into());

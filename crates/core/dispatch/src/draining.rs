@@ -82,6 +82,11 @@ impl DrainingTasks {
         }
     }
 
+    #[must_use]
+    pub fn held_count(&self) -> usize {
+        self.held.len()
+    }
+
     /// When the next wait is over; `None`: nothing is held back.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Millis> {

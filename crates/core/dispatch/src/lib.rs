@@ -1,8 +1,8 @@
 //! The dispatcher's decisions, without any I/O: what to send to each node, and which nodes are
 //! alive.
 //!
-//! This covers task assignments, secrets, the network map, connection draining, clock skew, shared
-//! images, and the tasks of lost nodes. The `manager` crate runs the sessions.
+//! This covers task assignments, secrets, connection draining, clock skew, shared images, and the
+//! tasks of lost nodes. The `manager` crate runs the sessions.
 //!
 //! A node is sent every task that is assigned to it, until the task is deleted.
 
@@ -19,7 +19,6 @@ mod liveness;
 mod load;
 mod lost;
 mod network_check;
-mod network_map;
 mod orphans;
 mod reachability;
 mod secrets;
@@ -43,7 +42,6 @@ pub use network_check::{
     NodeCheckResult, PathVerdict, data_path_address, diagnose_paths, is_down, members,
     path_condition, paths_on,
 };
-pub use network_map::{NetworkMap, SentNetworkMap, SharedKey, TemplateExpander};
 pub use orphans::OrphanDecider;
 pub use reachability::ReachabilityProblems;
 pub use secrets::{SecretChanges, SentSecrets, secrets_to_fetch, secrets_to_try};

@@ -30,6 +30,7 @@ use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, DialError, DialledSession, SessionDialer, SessionLink};
 use lifecycle::DesiredTask;
+use slices::{SliceReader, SliceUpdate};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -102,6 +103,8 @@ struct Session {
     /// Parts received so far of a full assignment set.
     partial: Vec<v1::Assignments>,
     /// Parts received so far of a network map update.
+    slices: Option<SliceUpdate>,
+    /// The same, from a leader that is too old to send slices.
     network_map: Option<NetworkMapUpdate>,
 }
 
@@ -138,6 +141,7 @@ pub struct Agent<R, N, C, D> {
     connection: Connection,
     /// Number of network map updates that this process has received.
     network_maps: u64,
+    slices: SliceReader,
     map_queue: Arc<Queue>,
     applied_maps: watch::Receiver<u64>,
     /// Statuses that have not been sent in the current session.
@@ -231,6 +235,7 @@ where
             stored,
             connection: Connection::Waiting { until: Millis::ZERO },
             network_maps: 0,
+            slices: SliceReader::default(),
             map_queue,
             applied_maps,
             unreported: BTreeMap::new(),
@@ -350,6 +355,7 @@ where
                     slowest_reply: Millis::ZERO,
                     inventory_due: true,
                     partial: Vec::new(),
+                    slices: None,
                     network_map: None,
                 }));
                 self.send_hello();
@@ -376,6 +382,7 @@ where
             answers_calls: true,
             declines_web: self.declines_web,
             reads_shared_parts: true,
+            slices: Some(self.resume_network_map()),
             incarnation: self.stored.incarnation,
         };
         self.send(Out::Hello(hello));
@@ -447,7 +454,8 @@ where
             Some(In::Directive(directive)) => self.apply_directive(directive)?,
             Some(In::Assignments(assignments)) => self.assign(assignments)?,
             Some(In::DataFiles(files)) => secrets::apply_update(&self.secrets, files),
-            Some(In::NetworkMap(network_map)) => self.receive_network_map(network_map)?,
+            Some(In::NetworkMap(network_map)) => self.receive_network_map(network_map),
+            Some(In::Slices(slices)) => self.receive_slices(slices),
             Some(In::Subscribe(subscription)) => self.upload(subscription),
             Some(In::Check(question)) => self.check(question),
             Some(In::Call(call)) => self.forward_call(call),

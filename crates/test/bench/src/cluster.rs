@@ -8,6 +8,7 @@ mod agent;
 mod fleet;
 mod overlay_echo;
 mod real_worker;
+mod slice_store;
 pub mod stacks;
 
 use std::sync::atomic::Ordering;

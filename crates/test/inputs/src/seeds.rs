@@ -119,6 +119,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "join_token" => texts(&["SWMTKN-1-\
             3pu6hszjas19xyp7ghgosyx9k8atbfcr8p2is99znpy26u2lkl-1awxwuwd3z9j1z3puu7rcgdbx"]),
         "network_check" => vec![network_check()],
+        "slice_update" => slices::fuzzing::slice_update_seeds(),
         "tunnel_split" => vec![super_packet(&[]), super_packet(&VXLAN), vec![0; 60]],
         "tunnel_join" => vec![segments(&super_packet(&[])), segments(&super_packet(&VXLAN))],
         _ => Vec::new(),

@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 45] = [
+pub const TARGETS: [Target; 46] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -58,6 +58,7 @@ pub const TARGETS: [Target; 45] = [
     Target { name: "plugin_documents", run: plugin_client::fuzzing::documents },
     Target { name: "join_token", run: join_token },
     Target { name: "network_check", run: network_check },
+    Target { name: "slice_update", run: slices::fuzzing::slice_update },
     Target { name: "tunnel_split", run: tunnel_split },
     Target { name: "tunnel_join", run: tunnel_join },
     Target { name: "web_labels", run: crate::web::labels },

@@ -52,6 +52,7 @@ pub use failed_requests::failed_requests;
 pub use fault::{ERROR_KEY, fault_to_status, status_to_fault};
 pub use floating_ip::{floating_orders, floating_reports};
 pub use network_check::bad_paths;
+pub use web::{web_changes_from_wire, web_changes_to_wire};
 
 use std::collections::BTreeMap;
 

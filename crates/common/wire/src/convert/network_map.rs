@@ -20,7 +20,7 @@ impl From<&NetworkMapUpdate> for v1::NetworkMap {
             full: update.full,
             more: false,
             shared: Vec::new(),
-            web: super::web::changes_to_wire(&update.web),
+            web: super::web::web_changes_to_wire(&update.web),
             far: update.far.as_ref().map(Into::into),
             own: update.own.as_ref().map(Into::into),
             networks: update.networks.iter().map(Into::into).collect(),
@@ -73,7 +73,7 @@ impl TryFrom<v1::NetworkMap> for NetworkMapUpdate {
             endpoints: all(update.endpoints)?,
             removed_endpoints: removals(&update.removed_endpoints)?,
             closed_endpoints: removals(update.removed_endpoints.iter().filter(|it| it.is_closed))?,
-            web: super::web::changes_from_wire(update.web),
+            web: super::web::web_changes_from_wire(update.web),
             far: update.far.map(TryInto::try_into).transpose()?,
         })
     }

@@ -12,7 +12,9 @@ use crate::v1;
 use crate::v1::web_change::Part;
 use crate::v1::web_route::Target;
 
-pub(super) fn changes_to_wire(changes: &WebChanges) -> Vec<v1::WebChange> {
+/// Converts changes of the HTTP proxy's table for a message.
+#[must_use]
+pub fn web_changes_to_wire(changes: &WebChanges) -> Vec<v1::WebChange> {
     let part = |part: &Arc<WebPart>| match WebPart::clone(part) {
         WebPart::Route(route) => Part::Route(route_to_wire(*route)),
         WebPart::Certificate { name, chain, key } => {
@@ -42,7 +44,9 @@ pub(super) fn changes_to_wire(changes: &WebChanges) -> Vec<v1::WebChange> {
     changes.iter().map(change).collect()
 }
 
-pub(super) fn changes_from_wire(changes: Vec<v1::WebChange>) -> WebChanges {
+/// Reads changes of the HTTP proxy's table from a message.
+#[must_use]
+pub fn web_changes_from_wire(changes: Vec<v1::WebChange>) -> WebChanges {
     let part = |part: Part| match part {
         Part::Load(v1::WebLoad { service, order }) => {
             WebPart::Load { service, order: order.unwrap_or_default().into() }

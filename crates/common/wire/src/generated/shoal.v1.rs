@@ -5255,8 +5255,8 @@ pub struct NetworkMap {
     /// set if it has changed
     #[prost(message, optional, tag = "15")]
     pub far: ::core::option::Option<FarMap>,
-    /// More parts of this update. Each item is an encoded `NetworkMap`, which the leader encodes once
-    /// for all the nodes that need it. Only sent after `Hello.reads_shared_parts`.
+    /// More parts of this update. Each item is an encoded `NetworkMap`, which an older leader
+    /// encodes once for all the nodes that need it. Only sent after `Hello.reads_shared_parts`.
     #[prost(bytes = "bytes", repeated, tag = "16")]
     pub shared: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
@@ -5460,6 +5460,131 @@ pub struct EndpointPart {
     #[prost(message, repeated, tag = "11")]
     pub own_ports: ::prost::alloc::vec::Vec<PortPart>,
 }
+/// A set of slices that a node has either all or none of. The leader alone decides which.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SliceScope {
+    /// 1 a network, 2 the ingress network's peers that have no tasks on it, 3 the node's own
+    /// standalone containers on a per-node network, 4 the HTTP proxy's routes and certificates.
+    #[prost(uint32, tag = "1")]
+    pub kind: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub network: ::prost::bytes::Bytes,
+}
+/// The slices that a node has.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SliceInventory {
+    #[prost(message, repeated, tag = "1")]
+    pub scopes: ::prost::alloc::vec::Vec<ScopeHashes>,
+}
+/// A scope's slices are divided into 64 buckets. A bucket's hash is the wrapping sum of the XXH3
+/// hashes of its encoded slices.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScopeHashes {
+    #[prost(message, optional, tag = "1")]
+    pub scope: ::core::option::Option<SliceScope>,
+    /// one bit for each entry of `hashes`; the other buckets are empty
+    #[prost(fixed64, tag = "2")]
+    pub buckets: u64,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub hashes: ::prost::alloc::vec::Vec<u64>,
+}
+/// The node answers with `Programmed`, which asks for the next update.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SliceUpdate {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// the node first drops all of its slices
+    #[prost(bool, tag = "3")]
+    pub full: bool,
+    /// A large update is split across messages. All but the last have this flag set.
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+    /// set in a session's first update, and if it has changed
+    #[prost(message, optional, tag = "5")]
+    pub own: ::core::option::Option<OwnPart>,
+    /// likewise
+    #[prost(message, optional, tag = "6")]
+    pub far: ::core::option::Option<FarMap>,
+    /// dropped before `slices` are added
+    #[prost(message, repeated, tag = "7")]
+    pub cleared: ::prost::alloc::vec::Vec<ClearedBuckets>,
+    /// each an encoded `Slice`
+    #[prost(bytes = "bytes", repeated, tag = "8")]
+    pub slices: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// removed tasks that had closed all of their connections
+    #[prost(bytes = "bytes", repeated, tag = "9")]
+    pub closed_tasks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClearedBuckets {
+    #[prost(message, optional, tag = "1")]
+    pub scope: ::core::option::Option<SliceScope>,
+    #[prost(fixed64, tag = "2")]
+    pub buckets: u64,
+}
+/// Replaces the slice with the same scope, kind, ID and number. Without a body, it removes it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Slice {
+    #[prost(message, optional, tag = "1")]
+    pub scope: ::core::option::Option<SliceScope>,
+    /// 1 network, 2 peers, 3 service, 4 endpoints, 5 a part of the proxy's table
+    #[prost(uint32, tag = "2")]
+    pub kind: u32,
+    /// the service, or a digest of the proxy part's key
+    #[prost(bytes = "bytes", tag = "3")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub number: u32,
+    /// an encoded `SliceBody`
+    #[prost(bytes = "bytes", tag = "5")]
+    pub body: ::prost::bytes::Bytes,
+    /// if set, `body` is compressed with Zstandard, and this is its real size
+    #[prost(uint32, tag = "6")]
+    pub body_bytes: u32,
+    /// One of its endpoints is serving, and isn't on a suspected node.
+    #[prost(bool, tag = "7")]
+    pub has_responsive_endpoint: bool,
+}
+/// The parts leave out the network, and endpoints also the service, because the slice names them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SliceBody {
+    #[prost(message, repeated, tag = "1")]
+    pub networks: ::prost::alloc::vec::Vec<NetworkPart>,
+    #[prost(message, repeated, tag = "2")]
+    pub peers: ::prost::alloc::vec::Vec<PeerPart>,
+    #[prost(message, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<ServicePart>,
+    #[prost(message, repeated, tag = "4")]
+    pub endpoints: ::prost::alloc::vec::Vec<SliceEndpoint>,
+    #[prost(message, repeated, tag = "5")]
+    pub web: ::prost::alloc::vec::Vec<WebChange>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SliceEndpoint {
+    /// `serving` ignores suspicion, which the node applies
+    #[prost(message, optional, tag = "1")]
+    pub part: ::core::option::Option<EndpointPart>,
+    #[prost(bool, tag = "2")]
+    pub is_suspected: bool,
+    #[prost(bool, tag = "3")]
+    pub has_no_service: bool,
+    /// the node derives DNS names from it, which come before those in `part`
+    #[prost(message, optional, tag = "4")]
+    pub name: ::core::option::Option<TaskName>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskName {
+    /// empty once the service has been removed
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// zero for a global service
+    #[prost(uint32, tag = "2")]
+    pub slot: u32,
+    #[prost(bool, tag = "3")]
+    pub is_pre_deploy: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindNetworkRequest {
     #[prost(string, tag = "1")]
@@ -5625,6 +5750,9 @@ pub struct Hello {
     /// The node reads `NetworkMap.shared`.
     #[prost(bool, tag = "9")]
     pub reads_shared_parts: bool,
+    /// Set if the node reads `SliceUpdate`. An older leader sends `NetworkMap` regardless.
+    #[prost(message, optional, tag = "10")]
+    pub slices: ::core::option::Option<SliceInventory>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {
@@ -5770,7 +5898,7 @@ pub struct TaskReport {
 pub struct ManagerMessage {
     #[prost(
         oneof = "manager_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub message: ::core::option::Option<manager_message::Message>,
 }
@@ -5812,6 +5940,8 @@ pub mod manager_message {
         Duplicate(super::Duplicate),
         #[prost(message, tag = "17")]
         HeartbeatRequest(super::HeartbeatRequest),
+        #[prost(message, tag = "18")]
+        Slices(super::SliceUpdate),
     }
 }
 /// Sent when a second session opens for a node. The node sends it back, which proves that the first

@@ -25,6 +25,7 @@ use wire::v1::{self, NodeMessage};
 use super::duplicates::Contender;
 use super::flush::{FlushTimer, ReportWriter};
 use super::liveness::Liveness;
+use super::map_sender::MapSender;
 use super::network_check::PendingChecks;
 use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
@@ -190,7 +191,7 @@ impl Dispatcher {
         timers.into_iter().flatten().min().unwrap_or(Millis::MAX)
     }
 
-    /// Sessions outlast a short gap in the quorum, because every new one needs a full network map.
+    /// Sessions outlast a short gap in the quorum, because each new one costs a handshake.
     fn follow_leadership(&mut self, now: Leadership) {
         if !std::mem::replace(&mut self.has_quorum, now.is_leader) && now.is_leader {
             self.flush_soon();
@@ -373,8 +374,7 @@ impl Dispatcher {
             session.format_level = hello.format_level;
             self.published.set_session(node, session.number, hello.format_level);
             session.answers_calls = hello.answers_calls;
-            session.reads_shared_parts = hello.reads_shared_parts;
-            session.sent_network_map.declines_web = hello.declines_web;
+            session.network_map = MapSender::new(hello.slices, hello.declines_web);
             self.handle.add_floating_node(node, hello.declines_web);
         }
 

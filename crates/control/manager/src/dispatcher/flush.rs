@@ -9,18 +9,20 @@ use futures::future::BoxFuture;
 use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
 use state::{Change, ChangeSet, Proposal, Snapshot, StoredObject};
-use types::TaskState;
+use types::{NodeId, TaskState};
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
-use super::networks::Outdated;
+use super::networks::UpdateParts;
 use super::session::Inventory;
-use super::shared_parts::SharedParts;
 use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, FLUSH_PAUSE_MAX, NODES_PER_PAUSE_MS};
 use crate::proposals::{dry_run, propose_in_parts};
 
 /// Without this delay, an update that keeps panicking would make the loop spin.
 const RESEND_DELAY: Millis = Millis::from_secs(1);
 const CONGESTION_DELAY: Millis = Millis(100);
+/// A node's tasks wait this long for it to confirm a network update. After that they are sent with
+/// another update, so that a stuck data path can't keep tasks from stopping.
+const CONFIRMATION_WAIT_MAX: Millis = Millis::from_secs(1);
 const STORE_RETRY_DELAY: Millis = Millis(250);
 /// A quiet cluster skips this much of its pauses. One new task takes two flushes to all of its
 /// network's nodes: one for its address, and one when it runs.
@@ -54,6 +56,10 @@ impl FlushTimer {
     fn prolong(&mut self, now: Millis, extra: Millis) {
         let left = Millis(self.not_before.0.saturating_sub(now.0));
         self.pause(now, extra, left);
+    }
+
+    fn retry_at(&mut self, at: Millis) {
+        self.resend_at = Some(self.resend_at.map_or(at, |earlier| earlier.min(at)));
     }
 
     /// Shortens the pause, so that it ends at `latest` or earlier.
@@ -121,57 +127,75 @@ impl Dispatcher {
         }
     }
 
-    /// Sends networks first, since tasks refer to them. Returns how many nodes were sent anything.
+    /// Returns how many nodes were sent anything.
     fn flush_sessions(&mut self) -> usize {
         self.refresh_suspects();
         self.release_drained_tasks();
+        self.queue_outdated_nodes();
+
         let now = self.clock.monotonic();
-        // New messages would only queue up. Later, the changes can be sent merged, and in one
-        // encoding for all nodes.
-        if self.handle.bulk_gate.is_congested() {
-            self.flush.resend_at = Some(Millis(now.0 + CONGESTION_DELAY.0));
-            return 0;
+        let held_stops = self.networks.draining.held_count();
+        let mut reached = 0;
+        while let Some(node) = self.networks.queue.pop(now) {
+            reached += usize::from(self.update_node(node, now));
         }
 
-        let others = std::mem::take(&mut self.dirty);
-        let mut dirty = self.networks.take_dirty();
-        dirty.extend(&others);
-
-        let mut shared = SharedParts::default();
-        let mut reached = 0;
-        for node in dirty {
-            self.wake_if_needed(node);
-            let Some(session) = self.sessions.get_mut(&node) else { continue };
-            let outdated =
-                if others.contains(&node) { Outdated::Anything } else { Outdated::Networks };
-
-            // A suspected node needs its own version of each change, and is unlikely to get it.
-            if outdated == Outdated::Networks
-                && self.silence.is_silent(node)
-                && self.networks.is_suspected(node)
-            {
-                self.networks.postponed.insert(node);
-                continue;
-            }
-
-            if session.is_congested() {
-                self.dirty.insert(node);
-                self.flush.resend_at = Some(Millis(now.0 + CONGESTION_DELAY.0));
-                continue;
-            }
-
-            let before = session.sent_messages;
-            let keeps_up = self.networks.send_updates(node, session, outdated, &mut shared, now);
-            reached += usize::from(session.sent_messages > before);
-            if std::mem::take(&mut session.must_resend) {
-                self.dirty.insert(node);
-                self.flush.resend_at = Some(Millis(now.0 + RESEND_DELAY.0));
-            }
-            if !keeps_up {
-                self.disconnect_slow_node(node);
-            }
+        if !self.networks.queue.is_empty() {
+            self.flush.retry_at(Millis(now.0 + CONGESTION_DELAY.0));
+        }
+        // If the stop was put off, all nodes may already have confirmed that the task is draining.
+        if self.networks.draining.held_count() > held_stops {
+            self.flush_soon();
         }
         reached
+    }
+
+    fn queue_outdated_nodes(&mut self) {
+        let others = std::mem::take(&mut self.dirty);
+        let networks = self.networks.take_dirty();
+        for &node in networks.union(&others) {
+            self.wake_if_needed(node);
+            let Some(session) = self.sessions.get_mut(&node) else { continue };
+            session.network_map.has_changes |= networks.contains(&node);
+            session.has_changes |= others.contains(&node);
+            self.networks.queue.push(node);
+        }
+    }
+
+    /// Sends a node as much as it is ready for. Returns `true` if that was anything.
+    fn update_node(&mut self, node: NodeId, now: Millis) -> bool {
+        let Some(session) = self.sessions.get_mut(&node).filter(|it| it.has_hello) else {
+            return false;
+        };
+        if session.is_congested() {
+            self.dirty.insert(node);
+            self.flush.retry_at(Millis(now.0 + CONGESTION_DELAY.0));
+            return false;
+        }
+
+        // Tasks refer to networks, so they never overtake the network map.
+        let deadline =
+            session.network_map.unconfirmed_since().map(|it| it.0 + CONFIRMATION_WAIT_MAX.0);
+        let tasks_need_map = session.has_changes && session.network_map.has_changes;
+        let network_map = deadline.is_none_or(|deadline| tasks_need_map && deadline <= now.0);
+        let parts = UpdateParts { network_map, tasks: network_map || !tasks_need_map };
+        session.is_held_back = !network_map;
+        if let Some(deadline) = deadline.filter(|_| !parts.tasks) {
+            self.dirty.insert(node);
+            self.flush.retry_at(Millis(deadline));
+        }
+
+        let before = session.sent_messages;
+        let keeps_up = self.networks.send_updates(node, session, parts, now);
+        let is_reached = session.sent_messages > before;
+        if std::mem::take(&mut session.must_resend) {
+            self.dirty.insert(node);
+            self.flush.retry_at(Millis(now.0 + RESEND_DELAY.0));
+        }
+        if !keeps_up {
+            self.disconnect_slow_node(node);
+        }
+        is_reached
     }
 
     /// Stores the reports. A rejected one was about an object that is gone.

@@ -94,7 +94,8 @@ impl Dispatcher {
         conditions.retain(|it| {
             !matches!(it.code, ConditionCode::DataPathBehind | ConditionCode::Awaited)
         });
-        let behind = self.sessions.get(&node).and_then(|s| s.is_behind(self.clock.monotonic()));
+        let behind =
+            self.sessions.get(&node).and_then(|s| s.network_map.is_behind(self.clock.monotonic()));
         if behind.unwrap_or_else(|| known.has(ConditionCode::DataPathBehind)) {
             conditions.push(data_path_behind());
         }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use dispatch::{AssignmentChanges, SecretChanges};
 use prost::Message;
+use slices::SliceUpdate;
 use state::{Snapshot, StoredObject};
 use types::{
     EndpointMode, HostPort, NetworkMapUpdate, NodeId, NodeRole, PortProtocol, PortSpec,
@@ -289,26 +289,43 @@ pub(crate) fn images(
     (message.full || !message.changed.is_empty() || !message.removed.is_empty()).then_some(message)
 }
 
-/// An update of the network map and its shared parts, in as many messages as it takes. `room` is
-/// the free space in the session's queue: a node that is behind gets fewer and larger messages.
+/// Returns the size of the messages for a network map update. `room` is the free space in the
+/// session's queue: a node that is behind gets fewer and larger messages.
+fn piece_bytes(whole: &impl Message, room: usize) -> usize {
+    let count = (room / UPDATES_PER_QUEUE).max(1);
+    (whole.encoded_len() / count).clamp(MAP_MESSAGE_BYTES_MIN, PART_BYTES_MAX)
+}
+
+/// An update of a node's slices, in as many messages as it takes.
+pub(crate) fn slices(
+    view: &Snapshot,
+    update: &SliceUpdate,
+    room: usize,
+) -> impl Iterator<Item = v1::SliceUpdate> {
+    let whole = v1::SliceUpdate::from(update);
+    let bytes_max = piece_bytes(&whole, room);
+    let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
+    let head = v1::SliceUpdate { epoch, index: whole.index, ..Default::default() };
+    let first =
+        v1::SliceUpdate { full: whole.full, own: whole.own, far: whole.far, ..head.clone() };
+
+    let mut filled = MessageList { bytes_max, ..MessageList::new(head, first) };
+    filled.push_all(whole.cleared, |to| &mut to.cleared);
+    filled.push_all(whole.slices, |to| &mut to.slices);
+    filled.push_all(whole.closed_tasks, |to| &mut to.closed_tasks);
+    filled.finish(|message| &mut message.more).into_iter()
+}
+
+/// The same for a node that is too old to read slices.
 pub(crate) fn network_map(
     view: &Snapshot,
     update: &NetworkMapUpdate,
-    shared: Vec<Bytes>,
     room: usize,
-) -> Vec<NetworkMap> {
+) -> impl Iterator<Item = NetworkMap> {
+    let whole = NetworkMap::from(update);
+    let bytes_max = piece_bytes(&whole, room);
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
-    let whole = NetworkMap { epoch, shared, ..update.into() };
-    let count = (room / UPDATES_PER_QUEUE).max(1);
-    let bytes = (whole.encoded_len() / count).clamp(MAP_MESSAGE_BYTES_MIN, PART_BYTES_MAX);
-
-    let mut messages = split_network_map(whole, bytes);
-    messages.iter_mut().rev().skip(1).for_each(|message| message.more = true);
-    messages
-}
-
-pub(crate) fn split_network_map(whole: NetworkMap, bytes_max: usize) -> Vec<NetworkMap> {
-    let head = NetworkMap { epoch: whole.epoch, index: whole.index, ..NetworkMap::default() };
+    let head = NetworkMap { epoch, index: whole.index, ..NetworkMap::default() };
     let first = NetworkMap {
         full: whole.full,
         own: whole.own,
@@ -325,8 +342,7 @@ pub(crate) fn split_network_map(whole: NetworkMap, bytes_max: usize) -> Vec<Netw
     filled.push_all(whole.services, |to| &mut to.services);
     filled.push_all(whole.endpoints, |to| &mut to.endpoints);
     filled.push_all(whole.web, |to| &mut to.web);
-    filled.push_all(whole.shared, |to| &mut to.shared);
-    filled.messages
+    filled.finish(|message| &mut message.more).into_iter()
 }
 
 /// Returns the settings that the node itself should know and follow, such as its role, the

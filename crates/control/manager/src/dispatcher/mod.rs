@@ -3,7 +3,6 @@
 //! A session is a pair of channels, so this code runs over gRPC and in the simulation alike. Only
 //! the leader has sessions, and it closes them when its term ends.
 
-mod bulk_gate;
 mod changes;
 mod duplicates;
 mod event_loop;
@@ -12,6 +11,7 @@ mod flush;
 mod heartbeats;
 mod liveness;
 mod load;
+mod map_sender;
 mod messages;
 mod network_check;
 mod networks;
@@ -26,13 +26,13 @@ mod secret_values;
 mod session;
 mod session_info;
 mod session_reader;
-mod shared_parts;
 mod subscriptions;
 mod suspicion;
 mod templates;
 #[cfg(test)]
 mod tests;
 mod unknown_tasks;
+mod update_queue;
 pub(crate) mod volume_orders;
 mod volumes;
 
@@ -132,7 +132,6 @@ pub struct DispatcherHandle {
     pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
     pub(crate) load: Arc<load::SharedLoad>,
     pub(crate) plugins: PluginRegistry,
-    pub(crate) bulk_gate: Arc<bulk_gate::BulkGate>,
     /// When this leader's term began, on the monotonic clock. A pause doesn't change it.
     pub(crate) elected_at: watch::Sender<base::Millis>,
     /// Nodes whose grace period has passed, but which aren't marked as down yet.
@@ -181,7 +180,6 @@ impl DispatcherHandle {
                 unknown_tasks: watch::Sender::default(),
                 load: Arc::default(),
                 plugins: PluginRegistry::default(),
-                bulk_gate: Arc::default(),
                 elected_at: watch::Sender::default(),
                 overdue_nodes: watch::Sender::default(),
                 responder: Arc::new(responder::HeartbeatResponder::new(store, clock)),

@@ -6,27 +6,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
-use dispatch::{DrainingTasks, NetworkMap, ReleasedStop};
+use dispatch::{DrainingTasks, ReleasedStop};
 use interfaces::Clock;
+use network_map::NetworkMap;
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot, StateEvent};
 use types::{ConditionCode, NodeId, NodeState, ServiceId, ServiceReason, Task};
 use wire::v1;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::session::Session;
-use super::shared_parts::SharedParts;
 use super::suspicion::SuspicionTracker;
+use super::update_queue::UpdateQueue;
 
 type Sessions = BTreeMap<NodeId, Session>;
 
 /// How long a busy leader may hold back the news that a node is silent.
 const SUSPICION_DELAY_MAX: Millis = Millis(100);
 
-/// What may have changed for a node.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outdated {
-    Networks,
-    Anything,
+/// The parts of a node's update that are sent now.
+#[derive(Clone, Copy)]
+pub(super) struct UpdateParts {
+    pub(super) network_map: bool,
+    pub(super) tasks: bool,
 }
 
 /// The network map, and the stops that wait for nodes to apply it.
@@ -37,8 +38,7 @@ pub(super) struct NetworkSync {
     network_map: NetworkMap,
     /// The index of `view` at the last flush.
     pub(super) sent_index: u64,
-    /// Suspected nodes that have yet to be sent the latest changes.
-    pub(super) postponed: BTreeSet<NodeId>,
+    pub(super) queue: UpdateQueue,
     pub(super) draining: DrainingTasks,
     /// A node has fallen silent or responded since the suspects were last determined.
     suspects_are_stale: bool,
@@ -63,14 +63,7 @@ impl NetworkSync {
     /// Returns the nodes whose network map may have changed since the last call.
     pub(super) fn take_dirty(&mut self) -> BTreeSet<NodeId> {
         self.sent_index = self.view.index();
-        self.network_map.refresh_routes(&self.view);
-        let mut nodes = self.network_map.take_dirty();
-        nodes.append(&mut self.postponed);
-        nodes
-    }
-
-    pub(super) fn is_suspected(&self, node: NodeId) -> bool {
-        self.network_map.is_suspected(node)
+        self.network_map.take_dirty(&self.view)
     }
 
     pub(super) fn has_endpoints_for(&self, node: NodeId) -> bool {
@@ -83,8 +76,7 @@ impl NetworkSync {
         &mut self,
         node: NodeId,
         session: &mut Session,
-        outdated: Outdated,
-        shared: &mut SharedParts,
+        parts: UpdateParts,
         now: Millis,
     ) -> bool {
         let network_map = &self.network_map;
@@ -95,8 +87,14 @@ impl NetworkSync {
         };
 
         let keeps_up = self.view.isolate("node-updates", node, || {
-            session.update_network_map(&self.view, node, network_map, shared, now)
-                && (outdated == Outdated::Networks || session.update(&self.view, node, holds))
+            if parts.network_map {
+                let sent = session.update_network_map(&self.view, node, network_map, now);
+                let Some(bytes) = sent else { return false };
+                self.queue.record_sent(node, bytes, now);
+            }
+            !session.has_changes
+                || session.update_settings(&self.view, node)
+                    && (!parts.tasks || session.update_tasks(&self.view, node, holds))
         });
         if keeps_up.is_none() {
             session.forget_sent();
@@ -112,10 +110,14 @@ impl NetworkSync {
         now: Millis,
     ) -> Vec<NodeId> {
         let network_map = &self.network_map;
+        let published = self.sent_index;
         let lowest = |nodes: &mut dyn Iterator<Item = NodeId>| {
             let sessions = nodes.filter_map(|node| sessions.get(&node));
             let reported = sessions.filter(|session| session.has_hello);
-            reported.map(|session| session.programmed).min().unwrap_or(u64::MAX)
+            reported
+                .map(|session| session.network_map.applied_index(published))
+                .min()
+                .unwrap_or(u64::MAX)
         };
         let mut known = BTreeMap::new();
         let live = |network| network_map.members(network).filter(|node| !silence.is_silent(*node));
@@ -140,8 +142,8 @@ impl NetworkSync {
         for network in &departed.networks {
             for node in self.network_map.members(*network) {
                 let session = sessions.get(&node).filter(|session| session.has_hello);
-                if session.is_some_and(|session| session.programmed < departed.index)
-                    && laggards.insert(node)
+                let applied = session.map(|it| it.network_map.applied_index(self.sent_index));
+                if applied.is_some_and(|applied| applied < departed.index) && laggards.insert(node)
                 {
                     let task = departed.task;
                     let name = self.view.node(node).map(|n| n.hostname());
@@ -189,8 +191,13 @@ impl Dispatcher {
         let epoch = self.view.cluster().map_or(0, |cluster| cluster.epoch);
         let Some(session) = self.sessions.get_mut(&node) else { return };
         if done.epoch == epoch {
-            session.set_programmed(done.index, self.clock.monotonic());
-            if self.networks.draining.next_deadline().is_some() {
+            session.network_map.confirm(done.index, self.clock.monotonic());
+            let queue = &mut self.networks.queue;
+            queue.record_arrival(node);
+            if std::mem::take(&mut session.is_held_back) {
+                queue.push(node);
+            }
+            if !queue.is_empty() || self.networks.draining.next_deadline().is_some() {
                 self.flush_soon();
             }
             let behind = ConditionCode::DataPathBehind;
@@ -243,14 +250,14 @@ impl Dispatcher {
     /// That includes the nodes that have yet to connect to a new leader.
     pub(super) fn has_reached(&self, index: u64) -> bool {
         let networks = &self.networks;
-        let is_sent =
-            networks.sent_index >= index || networks.view.index() >= index && !networks.is_dirty();
+        let published = match networks.is_dirty() {
+            true => networks.sent_index,
+            false => networks.view.index(),
+        };
 
         self.view.nodes().filter(|node| !node.is_lost()).all(|node| {
-            let Some(session) = self.sessions.get(&node.id) else { return false };
-            // A node that the change doesn't affect gets no update to confirm.
-            let is_waiting = self.dirty.contains(&node.id) || networks.postponed.contains(&node.id);
-            session.programmed >= index || is_sent && !is_waiting && session.has_applied_all()
+            let session = self.sessions.get(&node.id);
+            session.is_some_and(|session| session.network_map.applied_index(published) >= index)
         })
     }
 
@@ -285,14 +292,12 @@ impl Dispatcher {
         }
     }
 
-    /// Rebuilds the network map and resends it in full.
     pub(super) fn rebuild_network_map(&mut self) {
         let networks = &mut self.networks;
         networks.view = self.view.clone();
         networks.network_map.set_template_expander(super::templates::expand);
         networks.network_map.rebuild(&networks.view);
         networks.draining = DrainingTasks::default();
-        self.sessions.values_mut().for_each(Session::reset_network_map);
         self.resend_changed_ports();
     }
 

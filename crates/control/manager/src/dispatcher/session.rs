@@ -6,16 +6,17 @@
 use std::collections::BTreeSet;
 
 use base::Millis;
-use dispatch::{NetworkMap, SentAssignments, SentNetworkMap, SentSecrets};
+use dispatch::{SentAssignments, SentSecrets};
+use network_map::NetworkMap;
 use state::Snapshot;
 use tokio::sync::mpsc;
-use types::limits::{BEAT_PERIOD_MAX, BEHIND_AFTER};
+use types::limits::BEAT_PERIOD_MAX;
 use types::{BadPath, NodeCondition, NodeId, SecretOrConfigId, Task, TaskId};
 use wire::v1::{Directive, ManagerMessage, manager_message::Message as Out};
 
+use super::map_sender::MapSender;
 use super::messages;
 use super::secret_values::WaitingTasks;
-use super::shared_parts::SharedParts;
 
 /// Progress in learning which tasks the node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +45,6 @@ pub(crate) struct Session {
     pub sent_messages: u64,
     /// The node opens connections on request.
     pub answers_calls: bool,
-    pub reads_shared_parts: bool,
     pub inventory: Inventory,
     /// It has reported unknown tasks after a restore, and that is not stored yet.
     pub is_unsettled: bool,
@@ -53,14 +53,12 @@ pub(crate) struct Session {
     pub conditions: Option<Vec<NodeCondition>>,
     /// Bad paths to other nodes that the node reports.
     pub bad_paths: Vec<BadPath>,
-    /// The index up to which the node has applied the network map.
-    pub programmed: u64,
-    /// Index of an update that it has not carried out, and since when; `None`: it owes nothing.
-    pending_update: Option<(u64, Millis)>,
-    /// Index of the last update.
-    last_sent_index: u64,
     tx: mpsc::Sender<ManagerMessage>,
-    pub sent_network_map: SentNetworkMap,
+    pub(super) network_map: MapSender,
+    /// Something other than the network map may have changed since the last update.
+    pub has_changes: bool,
+    /// An update was put off until the node confirms the last one.
+    pub is_held_back: bool,
     sent_assignments: SentAssignments,
     sent_secrets: SentSecrets,
     pub waiting_tasks: WaitingTasks,
@@ -87,17 +85,15 @@ impl Session {
             heartbeat_period: Millis::ZERO,
             sent_messages: 0,
             answers_calls: false,
-            reads_shared_parts: false,
             inventory: Inventory::Awaited,
             is_unsettled: false,
             sent_volumes: None,
             conditions: None,
             bad_paths: Vec::new(),
-            programmed: 0,
-            pending_update: None,
-            last_sent_index: 0,
             tx,
-            sent_network_map: SentNetworkMap::default(),
+            network_map: MapSender::default(),
+            has_changes: false,
+            is_held_back: false,
             sent_assignments: SentAssignments::default(),
             sent_secrets: SentSecrets::default(),
             waiting_tasks: WaitingTasks::default(),
@@ -108,27 +104,6 @@ impl Session {
             sent_images: None,
             directive: None,
         }
-    }
-
-    /// The node has applied its updates up to `index`.
-    pub(crate) fn set_programmed(&mut self, index: u64, now: Millis) {
-        self.programmed = self.programmed.max(index);
-        if self.programmed >= self.last_sent_index {
-            self.pending_update = None;
-        } else if self.pending_update.is_some_and(|(owed, _)| owed <= self.programmed) {
-            self.pending_update = Some((self.last_sent_index, now));
-        }
-    }
-
-    /// `true` if the node has a network map, and has applied every update that it was sent.
-    pub(crate) fn has_applied_all(&self) -> bool {
-        self.programmed > 0 && self.pending_update.is_none()
-    }
-
-    /// `true` if the node takes too long to apply updates. `None` until it has applied the first.
-    pub(crate) fn is_behind(&self, now: Millis) -> Option<bool> {
-        let late = self.pending_update.is_some_and(|(_, since)| since.0 + BEHIND_AFTER.0 <= now.0);
-        (late || self.programmed > 0).then_some(late)
     }
 
     /// Records a heartbeat, and the period in its reply. Without a reply, the last period holds.
@@ -175,7 +150,7 @@ impl Session {
 
     /// Makes the next update resend everything, because the last one was interrupted.
     pub(crate) fn forget_sent(&mut self) {
-        self.reset_network_map();
+        self.network_map.reset();
         self.sent_assignments = SentAssignments::default();
         self.sent_secrets = SentSecrets::default();
         self.waiting_tasks.forget_sent();
@@ -187,55 +162,25 @@ impl Session {
         self.directive = None;
     }
 
-    /// Makes the next network map update a full one.
-    pub(crate) fn reset_network_map(&mut self) {
-        self.sent_network_map.reset();
-    }
-
-    /// Sends network map changes. Returns `false` if the node doesn't keep up.
+    /// Sends network map changes, and returns their size. Returns `None` if the queue is full.
     #[must_use]
     pub(super) fn update_network_map(
         &mut self,
         view: &Snapshot,
         node: NodeId,
         network_map: &NetworkMap,
-        shared: &mut SharedParts,
         now: Millis,
-    ) -> bool {
-        if !self.has_hello {
-            return true;
-        }
-
-        let sent = &mut self.sent_network_map;
-        let mut pieces = Vec::new();
-        let update = match self.reads_shared_parts {
-            true => network_map.update_sharing(view, node, sent, &mut |key, derive| {
-                pieces.extend(shared.pieces_for(node, key, derive));
-            }),
-            false => network_map.update(view, node, sent),
-        };
-        let Some(update) = update.filter(|it| !it.is_empty() || !pieces.is_empty()) else {
-            return true;
-        };
-
-        self.last_sent_index = update.index;
-        self.pending_update.get_or_insert((update.index, now));
-        let messages = messages::network_map(view, &update, pieces, self.tx.capacity());
-        messages.into_iter().all(|message| self.send(Out::NetworkMap(message)))
+    ) -> Option<usize> {
+        let room = self.tx.capacity();
+        let messages = self.network_map.next_update(view, node, network_map, room, now);
+        let bytes = messages.iter().map(Out::encoded_len).sum();
+        messages.into_iter().all(|message| self.send(message)).then_some(bytes)
     }
 
-    /// Sends what the node doesn't know yet. Tasks are only sent after its inventory. Returns
-    /// `false` if the node doesn't keep up.
+    /// Sends the changes that don't depend on the network map. Returns `false` if the queue is
+    /// full.
     #[must_use]
-    pub(crate) fn update(
-        &mut self,
-        view: &Snapshot,
-        node: NodeId,
-        holds: impl FnMut(&Task) -> bool,
-    ) -> bool {
-        if !self.has_hello {
-            return true;
-        }
+    pub(super) fn update_settings(&mut self, view: &Snapshot, node: NodeId) -> bool {
         if let Some(images) = messages::images(view, &mut self.sent_images)
             && !self.send(Out::Images(images))
         {
@@ -245,10 +190,21 @@ impl Session {
         if directive.is_some() && directive != self.directive {
             self.directive.clone_from(&directive);
             let Some(directive) = directive else { return true };
-            if !self.send(Out::Directive(directive)) {
-                return false;
-            }
+            return self.send(Out::Directive(directive));
         }
+        true
+    }
+
+    /// Sends the tasks and secrets that the node doesn't know yet, once its inventory is settled.
+    /// Returns `false` if the queue is full.
+    #[must_use]
+    pub(super) fn update_tasks(
+        &mut self,
+        view: &Snapshot,
+        node: NodeId,
+        holds: impl FnMut(&Task) -> bool,
+    ) -> bool {
+        self.has_changes = false;
         if self.inventory != Inventory::Settled {
             return true;
         }
@@ -295,28 +251,4 @@ impl Session {
 /// `false` if a reply to a heartbeat could crowd out a message that must not be lost.
 pub(super) fn has_room(tx: &mpsc::Sender<ManagerMessage>) -> bool {
     tx.capacity() > tx.max_capacity() / 4
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_is_behind_when_an_update_stays_unapplied() {
-        let mut session = Session::new(1, String::new(), mpsc::channel(1).0);
-        assert_eq!(session.is_behind(Millis(0)), None);
-        let owes = |session: &mut Session, index, at| {
-            session.last_sent_index = index;
-            session.pending_update.get_or_insert((index, Millis(at)));
-        };
-        owes(&mut session, 5, 100);
-        owes(&mut session, 9, 200);
-        let late = Millis(100 + BEHIND_AFTER.0);
-        assert_eq!(session.is_behind(late), Some(true));
-        session.set_programmed(5, late);
-        assert_eq!(session.is_behind(late), Some(false), "it makes progress");
-        assert_eq!(session.is_behind(Millis(late.0 + BEHIND_AFTER.0)), Some(true));
-        session.set_programmed(9, late);
-        assert_eq!(session.is_behind(Millis::MAX), Some(false));
-    }
 }

@@ -4,5 +4,4 @@
 
 mod image_names;
 mod network_check;
-mod network_map;
 mod reachability;

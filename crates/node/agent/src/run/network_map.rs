@@ -1,24 +1,25 @@
 //! Applies the managers' network map updates, one at a time and in order.
 //!
-//! A failed update is retried until it succeeds or a full update replaces it. Queued updates are
-//! merged, so a data path that was slow for a while catches up quickly.
+//! A failed update is retried until it succeeds or a full update replaces it. The leader normally
+//! waits until an update has been applied. Older leaders don't, so queued updates are merged.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Millis, chain};
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use parking_lot::Mutex;
+use slices::{SliceReader, SliceUpdate};
 use supervision::Backoff;
 use tokio::sync::{Notify, watch};
-use types::NetworkMapUpdate;
+use types::{Fault, NetworkMapUpdate};
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::{Agent, Connection};
-use crate::db::DbError;
 use crate::logs::LogUplink;
 use crate::task::{TaskContext, TaskUpdate};
 
@@ -49,6 +50,8 @@ impl Item {
 pub(crate) struct Queue {
     items: Mutex<VecDeque<Item>>,
     filled: Notify,
+    /// The last attempt to apply an update has failed.
+    is_failing: AtomicBool,
 }
 
 impl Queue {
@@ -112,7 +115,9 @@ async fn try_until_done<R: ContainerBackend, N: NodeNetworking, C: Clock>(
     let mut failures: u32 = 0;
     loop {
         // Many nodes get the same map, so one that causes a panic must not make them exit.
-        let error = match supervision::catch_future(node.network.update(update.clone())).await {
+        let result = supervision::catch_future(node.network.update(update.clone())).await;
+        queue.is_failing.store(!matches!(result, Ok(Ok(_))), Ordering::Relaxed);
+        let error = match result {
             Ok(Ok(_)) => return true,
             Ok(Err(error)) => chain(&error).to_string(),
             Err(panic) => panic.to_string(),
@@ -135,18 +140,46 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Collects the parts of an update, then queues it as a whole.
-    pub(super) fn receive_network_map(&mut self, message: v1::NetworkMap) -> Result<(), DbError> {
-        let Connection::Up(session) = &mut self.connection else { return Ok(()) };
+    /// Returns the slices that a new session doesn't have to send again.
+    pub(super) fn resume_network_map(&mut self) -> v1::SliceInventory {
+        // An update that keeps failing can only be skipped by a full one.
+        if self.map_queue.is_failing.load(Ordering::Relaxed) {
+            self.slices.restart();
+        }
+        (&self.slices.inventory()).into()
+    }
+
+    /// Collects the messages of an update, then queues the parts that it changes.
+    pub(super) fn receive_slices(&mut self, message: v1::SliceUpdate) {
+        let Connection::Up(session) = &mut self.connection else { return };
+        let v1::SliceUpdate { epoch, more, .. } = message;
+        let piece = match SliceUpdate::try_from(message) {
+            Ok(piece) => piece,
+            Err(fault) => return self.reject_network_map(&fault),
+        };
+        match &mut session.slices {
+            Some(gathered) => gathered.join(piece),
+            none => *none = Some(piece),
+        }
+
+        let Some(update) = session.slices.take_if(|_| !more) else { return };
+        match self.slices.apply(update) {
+            Ok(update) => self.queue_network_map(epoch, update),
+            Err(fault) => self.reject_network_map(&fault),
+        }
+    }
+
+    /// Collects the messages of an older leader's update, then queues it as a whole.
+    pub(super) fn receive_network_map(&mut self, message: v1::NetworkMap) {
+        // The slices no longer describe what the data path has.
+        self.slices = SliceReader::default();
+
+        let Connection::Up(session) = &mut self.connection else { return };
         let epoch = message.epoch;
         let more = message.more;
         let part: NetworkMapUpdate = match message.try_into() {
             Ok(part) => part,
-            Err(fault) => {
-                tracing::error!(%fault, "received an invalid network map");
-                self.close_session("received an invalid network map");
-                return Ok(());
-            }
+            Err(fault) => return self.reject_network_map(&fault),
         };
         let gathered = match session.network_map.take() {
             None => part,
@@ -155,16 +188,23 @@ where
                 gathered
             }
         };
-        if more {
-            session.network_map = Some(gathered);
-            return Ok(());
+        match more {
+            true => session.network_map = Some(gathered),
+            false => self.queue_network_map(epoch, gathered),
         }
+    }
+
+    fn queue_network_map(&mut self, epoch: u64, update: NetworkMapUpdate) {
         self.network_maps += 1;
-        let item = Item { number: self.network_maps, epoch, update: gathered };
-        if !self.map_queue.push(item) {
+        if !self.map_queue.push(Item { number: self.network_maps, epoch, update }) {
+            self.slices.restart();
             self.close_session("too many pending network updates");
         }
-        Ok(())
+    }
+
+    fn reject_network_map(&mut self, fault: &Fault) {
+        tracing::error!(%fault, "received an invalid network map");
+        self.close_session("received an invalid network map");
     }
 
     /// Reports to the manager how much of the network map has been applied.

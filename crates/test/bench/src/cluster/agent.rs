@@ -12,6 +12,7 @@ use agent::{GrpcDialer, HeartbeatSchedule, ManagerChoice};
 use base::{IdGenerator, Millis};
 use bytes::Bytes;
 use interfaces::{DialledSession, SessionDialer as _, SessionLink};
+use slices::SliceUpdate;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::limits::{BEAT_PERIOD_MAX, FORMAT_LEVEL, HEARTBEAT_DEFAULT};
@@ -19,6 +20,8 @@ use types::{NetworkMapUpdate, NodeDescription, TaskState};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
+
+use super::slice_store::{SharedSlices, SliceStore};
 
 /// What all agents have seen, together.
 #[derive(Debug, Default)]
@@ -35,6 +38,7 @@ pub(super) struct FleetCounters {
     pub update_bytes: AtomicUsize,
     /// Network maps that a real agent would have rejected.
     pub invalid_maps: AtomicUsize,
+    pub slices: SharedSlices,
     /// When an agent last received a new task.
     pub last_assignment: watch::Sender<Option<Instant>>,
     /// When an agent last reported a task as running.
@@ -63,16 +67,20 @@ pub(super) struct SimulatedAgent {
     pub tasks: BTreeMap<Bytes, TaskState>,
     /// The desired states of the tasks that haven't reached them yet.
     pub goals: BTreeMap<Bytes, TaskState>,
+    pub slices: SliceStore,
     /// Makes one of the running tasks fail.
     pub failure: Arc<Notify>,
 }
 
 struct Session {
+    address: String,
     link: SessionLink<NodeMessage, ManagerMessage>,
     heartbeats: Option<SessionLink<NodeMessage, ManagerMessage>>,
     opened: Instant,
     schedule: HeartbeatSchedule,
     has_assignments: bool,
+    /// The messages so far of an update that was split.
+    slices: Option<SliceUpdate>,
     next_step: Instant,
 }
 
@@ -87,11 +95,13 @@ impl SimulatedAgent {
                 let opened = Instant::now();
                 let schedule = HeartbeatSchedule::new(Millis::ZERO);
                 let mut session = Session {
+                    address: address.clone(),
                     link,
                     heartbeats,
                     opened,
                     schedule,
                     has_assignments: false,
+                    slices: None,
                     next_step: opened,
                 };
                 self.serve(&mut session).await;
@@ -109,6 +119,7 @@ impl SimulatedAgent {
             description: Some((&self.description).into()),
             format_level: FORMAT_LEVEL,
             reads_shared_parts: true,
+            slices: Some(self.slices.inventory()),
             ..v1::Hello::default()
         }))?;
         let tasks = self.tasks.iter().map(|(id, state)| report(id.clone(), *state)).collect();
@@ -149,7 +160,11 @@ impl SimulatedAgent {
                 self.managers.redirected(redirect.leader);
                 return None;
             }
-            In::Directive(directive) => _ = self.managers.learn(directive.managers),
+            In::Directive(directive) => {
+                let followers = directive.managers.iter().filter(|it| **it != session.address);
+                self.dialer.keep_connected(&Vec::from_iter(followers.map(String::as_str)));
+                self.managers.learn(directive.managers);
+            }
             In::Assignments(assignments) => self.assign(session, assignments)?,
             In::NetworkMap(map) => {
                 let done =
@@ -158,6 +173,14 @@ impl SimulatedAgent {
                 self.counters.invalid_maps.fetch_add(is_invalid.into(), Ordering::Relaxed);
                 if let Some(done) = done {
                     session.send(Out::Programmed(done))?;
+                }
+            }
+            In::Slices(piece) => {
+                let v1::SliceUpdate { epoch, index, more, .. } = piece;
+                let read = self.slices.receive(piece, &mut session.slices, &self.counters.slices);
+                self.counters.invalid_maps.fetch_add(read.is_err().into(), Ordering::Relaxed);
+                if !more {
+                    session.send(Out::Programmed(v1::Programmed { epoch, index }))?;
                 }
             }
             In::Heartbeat(ack) => session.schedule.follow(Millis(ack.next_ms)),

@@ -191,6 +191,7 @@ impl Enrolment {
             startup: self.startup,
             tasks: BTreeMap::new(),
             goals: BTreeMap::new(),
+            slices: Default::default(),
             failure: Arc::clone(&failure),
         };
         let task = tokio::spawn(futures::future::join(agent.run(), echo.run()));

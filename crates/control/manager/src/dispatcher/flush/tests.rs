@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::FutureExt as _;
 use interfaces::Clock;
 use state::{FailedStep, PanicGuard, Snapshot, StoredObject};
 use testkit::fake::SimClock;
 use testkit::{fixture, node_id};
 use tokio::sync::mpsc;
 use wire::v1::manager_message::Message as Out;
-use wire::v1::{Assignments, ManagerMessage, NetworkMap};
+use wire::v1::{self, Assignments, ManagerMessage};
 
 use crate::dispatcher::event_loop::Dispatcher;
+use crate::dispatcher::map_sender::MapSender;
 use crate::dispatcher::session::{Inventory, Session};
 use crate::dispatcher::tests::ReadOnlyStore;
 use crate::options::ManagerTiming;
@@ -59,19 +59,48 @@ impl Scene {
         let (tx, sent) = mpsc::channel(64);
         let mut session = Session::new(1, String::new(), tx);
         session.has_hello = true;
+        session.network_map = MapSender::new(Some(v1::SliceInventory::default()), false);
         session.inventory = Inventory::Settled;
         dispatcher.sessions.insert(node_id("a"), session);
         dispatcher.dirty.insert(node_id("a"));
         Self { dispatcher, sent }
     }
 
+    /// Flushes, and confirms the network map as the node would.
     fn flush(&mut self) -> Option<Assignments> {
         self.dispatcher.flush();
-        std::iter::from_fn(|| self.sent.try_recv().ok()).find_map(|sent| match sent.message {
-            Some(Out::Assignments(assignments)) => Some(assignments),
+        let sent = self.take_sent();
+        self.confirm();
+        sent.into_iter().find_map(|sent| match sent {
+            Out::Assignments(assignments) => Some(assignments),
             _ => None,
         })
     }
+
+    fn take_sent(&mut self) -> Vec<Out> {
+        std::iter::from_fn(|| self.sent.try_recv().ok()?.message).collect()
+    }
+
+    fn confirm(&mut self) {
+        let epoch = self.dispatcher.view.cluster().unwrap().epoch;
+        let index = self.dispatcher.view.index();
+        self.dispatcher.handle_programmed(node_id("a"), v1::Programmed { epoch, index });
+    }
+
+    fn session(&mut self) -> &mut Session {
+        self.dispatcher.sessions.get_mut(&node_id("a")).unwrap()
+    }
+
+    /// Flushes after a change to the node's network map.
+    fn change_network_map(&mut self) {
+        self.session().network_map.reset();
+        self.dispatcher.networks.queue.push(node_id("a"));
+        self.dispatcher.flush();
+    }
+}
+
+fn count_maps(sent: &[Out]) -> usize {
+    sent.iter().filter(|message| matches!(message, Out::Slices(_))).count()
 }
 
 #[tokio::test]
@@ -107,17 +136,18 @@ async fn a_task_is_never_sent_without_its_revision() {
 #[tokio::test]
 async fn a_node_confirms_only_the_network_changes_that_it_was_sent() {
     let mut scene = Scene::failing_once("no step");
-    let index = scene.dispatcher.view.index() + 1;
-    scene.flush();
-    scene.dispatcher.networks.sent_index = index;
+    let index = scene.dispatcher.view.index();
+    scene.dispatcher.flush();
     assert!(!scene.dispatcher.has_reached(index));
 
-    let session = scene.dispatcher.sessions.get_mut(&node_id("a")).unwrap();
-    session.set_programmed(index, base::Millis::ZERO);
+    scene.confirm();
+    assert!(scene.dispatcher.has_reached(index));
     assert!(!scene.dispatcher.has_reached(index + 1));
 
-    scene.dispatcher.networks.sent_index = index + 1;
-    assert!(scene.dispatcher.has_reached(index + 1));
+    let map = &mut scene.session().network_map;
+    assert_eq!(map.applied_index(index + 1), index + 1, "that change didn't affect it");
+    map.has_changes = true;
+    assert_eq!(map.applied_index(index + 1), index);
 }
 
 #[test]
@@ -128,37 +158,48 @@ fn only_a_slow_flush_to_many_nodes_is_followed_by_a_long_pause() {
 }
 
 #[tokio::test]
-async fn updates_wait_while_many_sessions_are_sending_large_messages() {
+async fn a_node_has_one_network_update_outstanding() {
+    for changes in [10, 10_000] {
+        let mut scene = Scene::failing_once("no step");
+        scene.flush();
+        (0..changes).for_each(|_| scene.change_network_map());
+        assert_eq!(count_maps(&scene.take_sent()), 1);
+        assert_eq!(scene.dispatcher.flush.due_at(), None, "waiting for it costs nothing");
+
+        scene.confirm();
+        assert!(scene.dispatcher.flush.due_at().is_some());
+        scene.dispatcher.flush();
+        assert_eq!(count_maps(&scene.take_sent()), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tasks_never_overtake_the_network_map_and_wait_only_briefly() {
     let mut scene = Scene::failing_once("no step");
-    let gate = Arc::clone(&scene.dispatcher.handle.bulk_gate);
-    let pass = |bytes: usize| {
-        let map = NetworkMap { shared: vec![vec![0; bytes].into()], ..NetworkMap::default() };
-        Box::pin(Arc::clone(&gate).pass(ManagerMessage { message: Some(Out::NetworkMap(map)) }))
-    };
-    let mut large: Vec<_> = (0..100).map(|_| pass(64 * 1024)).collect();
-    assert!(large.iter_mut().all(|passing| passing.now_or_never().is_none()));
-    assert!(pass(100).now_or_never().is_some());
+    scene.flush();
+    scene.change_network_map();
+    scene.take_sent();
 
-    assert_eq!(scene.flush(), None);
-    assert!(scene.dispatcher.flush.due_at().is_some());
+    scene.session().forget_sent();
+    scene.dispatcher.dirty.insert(node_id("a"));
+    scene.dispatcher.flush();
+    let sent = scene.take_sent();
+    assert!(sent.iter().all(|it| matches!(it, Out::Directive(_) | Out::Images(_))), "{sent:?}");
 
-    futures::future::join_all(large).await;
-    assert_eq!(scene.flush().unwrap().tasks.len(), 2);
+    scene.dispatcher.clock.sleep_until(scene.dispatcher.flush.due_at().unwrap()).await;
+    scene.dispatcher.flush();
+    let sent = scene.take_sent();
+    assert!(matches!(sent[..], [Out::Slices(_), .., Out::Assignments(_)]), "{sent:?}");
 }
 
 #[tokio::test]
-async fn a_suspected_node_gets_the_network_changes_when_it_is_heard_again() {
+async fn an_older_node_is_sent_the_map_that_it_can_read() {
     let mut scene = Scene::failing_once("no step");
-    scene.dispatcher.dirty.clear();
-    scene.dispatcher.silence.mark_silent(node_id("a"));
-    scene.dispatcher.suspect_down_node(node_id("a"));
+    scene.session().network_map = MapSender::new(None, false);
     scene.dispatcher.flush();
-    assert!(scene.sent.is_empty());
 
-    scene.dispatcher.record_contact(node_id("a"));
-    assert!(scene.dispatcher.flush.due_at().is_some());
-    scene.dispatcher.flush();
-    assert!(matches!(scene.sent.try_recv().unwrap().message, Some(Out::NetworkMap(_))));
+    let Out::NetworkMap(map) = &scene.take_sent()[0] else { panic!("the map comes first") };
+    assert!(map.full && map.own.is_some());
 }
 
 #[tokio::test]
@@ -168,6 +209,7 @@ async fn a_node_that_stops_reading_keeps_its_session_and_catches_up() {
         scene.dispatcher.sessions.get_mut(&node_id("a")).unwrap().forget_sent();
         scene.dispatcher.dirty.insert(node_id("a"));
         scene.dispatcher.flush();
+        scene.confirm();
     }
 
     while scene.sent.try_recv().is_ok() {}

@@ -1,30 +1,32 @@
-//! Maintains the network map on the leader, and computes incremental updates for each node.
+//! Derives the network map on the leader, and tracks what each node has been sent.
 //!
-//! The map is derived from the snapshot and kept current through events. Each network has a journal
-//! of its changes, so the cost of an update depends on what changed, not on the size of the
-//! cluster.
-//!
-//! After `update`, a session knows exactly the parts of its node's networks.
+//! The map is derived from the snapshot and kept current through events. It is stored as encoded
+//! slices (see the `slices` crate), so an event costs one encoding for each slice that it changes,
+//! however many nodes need that slice. This crate does no I/O.
 
+mod endpoints;
 mod hostnames;
 mod journal;
+mod members;
 mod parts;
-mod recent;
 mod site_table;
+mod slice_table;
 mod updates;
 mod web_table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use slices::{EncodedPart, Item};
 use state::{Snapshot, StateEvent, StoredObject};
-use types::{NetworkId, NodeId, PeerPart, ServiceId, ServicePart, TaskId};
+use types::{NetworkId, NodeId, ServiceId, ServicePart, TaskId};
 
+use self::endpoints::PublishedTask;
 use self::hostnames::Hostnames;
 pub use self::hostnames::TemplateExpander;
-use self::journal::Journal;
-use self::recent::RecentChanges;
+use self::members::Network;
 use self::site_table::SiteTable;
-pub use self::updates::{SentNetworkMap, SharedKey};
+use self::slice_table::{Feed, Place, SliceTable};
+pub use self::updates::SentNetworkMap;
 use self::web_table::WebTable;
 
 /// An object for which this step fails keeps the parts that it has.
@@ -35,13 +37,12 @@ const STEP: &str = "network-map";
 pub struct NetworkMap {
     /// Raft index of the state that it was derived from.
     index: u64,
-    /// Counts the changes of parts.
-    sequence: u64,
-    journals: BTreeMap<NetworkId, Journal>,
+    table: SliceTable,
+    networks: BTreeMap<NetworkId, Network>,
     /// The network of the mesh, which every node takes part in.
     ingress: Option<NetworkId>,
     services: BTreeMap<ServiceId, BTreeSet<NetworkId>>,
-    tasks: BTreeMap<TaskId, Vec<NetworkId>>,
+    tasks: BTreeMap<TaskId, PublishedTask>,
     hostnames: Hostnames,
     memberships: BTreeMap<NodeId, BTreeSet<NetworkId>>,
     /// The node numbers, which are sent with the endpoints of their tasks.
@@ -56,12 +57,6 @@ pub struct NetworkMap {
     mesh_specs: BTreeMap<ServiceId, u64>,
     /// The key generation that nodes should have, which is sent in each node's own part.
     generation: u32,
-    /// Networks that have changed since the last `take_dirty`.
-    dirty_networks: BTreeSet<NetworkId>,
-    /// Those that changed before it.
-    recent: RecentChanges,
-    /// A peer has changed that only the nodes with tasks on the ingress network know.
-    has_dirty_idle_peers: bool,
     /// Nodes whose own part or memberships have changed.
     dirty_nodes: BTreeSet<NodeId>,
     web: WebTable,
@@ -76,16 +71,18 @@ impl NetworkMap {
         self.hostnames.expander = Some(expander);
     }
 
-    /// Rebuilds the map from scratch, which invalidates what sessions were sent.
+    /// Derives the whole map again. Sessions are only sent the slices that this changes.
     pub fn rebuild(&mut self, view: &Snapshot) {
         let suspected = std::mem::take(&mut self.suspected);
         let expander = self.hostnames.expander;
-        *self = Self { index: view.index(), sequence: self.sequence, ..Self::default() };
-        self.suspected = suspected;
+        let mut table = std::mem::take(&mut self.table);
+        table.clear_all();
+        let sites = self.sites.emptied();
+        *self = Self { index: view.index(), table, suspected, sites, ..Self::default() };
         self.hostnames.expander = expander;
         self.generation = generation(view);
         self.dialect = view.label_dialect();
-        self.web.refresh(view);
+        self.web.refresh(view, &mut self.table);
         for network in view.networks() {
             self.refresh_network(view, network.id);
         }
@@ -125,36 +122,36 @@ impl NetworkMap {
         }
     }
 
-    /// Brings the proxy's routes and the sites up to date. That is done once for a batch of events.
-    pub fn refresh_routes(&mut self, view: &Snapshot) {
-        let have_sites_changed = self.sites.refresh();
-        if self.web.is_stale && self.web.refresh(view) || have_sites_changed {
-            self.dirty_nodes.extend(view.nodes().map(|node| node.id));
-        }
-    }
-
     /// `true` if the network map has changes that nodes may have to be sent.
     #[must_use]
     pub fn is_dirty(&self) -> bool {
-        self.has_dirty_idle_peers
+        self.table.is_stale()
             || self.web.is_stale
             || self.sites.is_stale()
-            || !(self.dirty_networks.is_empty() && self.dirty_nodes.is_empty())
+            || !self.dirty_nodes.is_empty()
     }
 
-    /// Returns the nodes that may need an update since the last call.
-    pub fn take_dirty(&mut self) -> BTreeSet<NodeId> {
-        let mut nodes = std::mem::take(&mut self.dirty_nodes);
-        if std::mem::take(&mut self.has_dirty_idle_peers) {
-            nodes.extend(self.ingress_journal().into_iter().flat_map(Journal::members_with_tasks));
+    /// Encodes the changes since the last call, and returns the nodes that may need an update.
+    pub fn take_dirty(&mut self, view: &Snapshot) -> BTreeSet<NodeId> {
+        // No node is sent anything while the routes are missing.
+        let were_routes_missing = self.web.is_missing;
+        if self.web.is_stale {
+            self.web.refresh(view, &mut self.table);
         }
-        for network in std::mem::take(&mut self.dirty_networks) {
-            self.recent.add(self.sequence, network);
-            if let Some(journal) = self.journals.get(&network) {
-                nodes.extend(journal.members());
-            }
+        if self.sites.refresh() || were_routes_missing && !self.web.is_missing {
+            self.dirty_nodes.extend(view.nodes().map(|node| node.id));
         }
-        nodes
+
+        for feed in self.table.encode() {
+            self.mark_followers(view, feed);
+        }
+        std::mem::take(&mut self.dirty_nodes)
+    }
+
+    /// Returns how many slices have been encoded so far.
+    #[must_use]
+    pub fn encodings(&self) -> u64 {
+        self.table.encodings()
     }
 
     /// Returns the services whose tasks may have to listen on other ports since the last call.
@@ -162,26 +159,22 @@ impl NetworkMap {
         std::mem::take(&mut self.changed_ports)
     }
 
-    fn ingress_journal(&self) -> Option<&Journal> {
-        self.journals.get(&self.ingress?)
-    }
-
     /// `true` if any of the node's networks has an endpoint, so that the node may handle traffic.
     #[must_use]
     pub fn has_endpoints_for(&self, node: NodeId) -> bool {
         let networks = self.memberships.get(&node).into_iter().flatten();
-        networks.filter_map(|id| self.journals.get(id)).any(Journal::has_endpoints)
+        networks.filter_map(|id| self.networks.get(id)).any(|it| !it.endpoints_on.is_empty())
     }
 
     /// Nodes that take part in a network.
     pub fn members(&self, network: NetworkId) -> impl Iterator<Item = NodeId> {
-        self.journals.get(&network).into_iter().flat_map(Journal::members)
+        self.networks.get(&network).into_iter().flat_map(|it| it.members.keys().copied())
     }
 
     /// Networks on which others may send to a task.
     #[must_use]
     pub fn networks_of(&self, task: TaskId) -> &[NetworkId] {
-        self.tasks.get(&task).map_or(&[], Vec::as_slice)
+        self.tasks.get(&task).map_or(&[], |task| &task.networks)
     }
 
     /// Nodes whose silence counts.
@@ -219,26 +212,16 @@ impl NetworkMap {
 
     fn derive_network(&mut self, view: &Snapshot, id: NetworkId) {
         let part = view.network(id).and_then(|network| parts::network(network));
-        let Some(part) = part else {
-            if self.journals.remove(&id).is_some() {
-                let left = self.leave_all(id);
-                self.dirty_nodes.extend(left);
-                self.sequence += 1;
-                self.dirty_networks.insert(id);
-            }
-            if self.ingress == Some(id) {
-                self.ingress = None;
-            }
-            return;
-        };
-        let ingress = part.ingress;
-        let is_new = !self.journals.contains_key(&id);
-        self.sequence += 1;
-        let journal = self.journals.entry(id).or_default();
-        if journal.set_network(part, self.sequence) {
-            self.dirty_networks.insert(id);
-        }
-        if ingress && self.ingress != Some(id) {
+        let Some(part) = part else { return self.remove_network(id) };
+
+        let is_new = !self.networks.contains_key(&id);
+        let network = self.networks.entry(id).or_default();
+        network.mtu = part.mtu;
+        network.is_per_node = part.driver.is_per_node();
+        let place = Place { feed: Feed::Network(id), item: Item::Network };
+        self.table.put(place, id.0, Some(EncodedPart::network(&part)));
+
+        if part.ingress && self.ingress != Some(id) {
             self.ingress = Some(id);
             let nodes: Vec<NodeId> = view.nodes().map(|node| node.id).collect();
             nodes.into_iter().for_each(|node| self.refresh_node(view, node));
@@ -261,14 +244,16 @@ impl NetworkMap {
         }
     }
 
-    fn leave_all(&mut self, network: NetworkId) -> Vec<NodeId> {
-        let mut left = Vec::new();
-        for (node, networks) in &mut self.memberships {
-            if networks.remove(&network) {
-                left.push(*node);
-            }
+    fn remove_network(&mut self, id: NetworkId) {
+        let Some(network) = self.networks.remove(&id) else { return };
+        self.table.clear(Feed::Network(id));
+        self.table.clear(Feed::IdlePeers(id));
+        for node in network.members.into_keys() {
+            self.table.clear(Feed::Local(id, node));
+            self.forget_membership(id, node);
+            self.dirty_nodes.insert(node);
         }
-        left
+        self.ingress.take_if(|ingress| *ingress == id);
     }
 
     fn refresh_node(&mut self, view: &Snapshot, id: NodeId) {
@@ -286,8 +271,7 @@ impl NetworkMap {
             }
         }
         for network in self.memberships.get(&id).cloned().unwrap_or_default() {
-            let part = parts::peer(view, network, id, self.mtu_of(network));
-            self.set_peer(network, id, part);
+            self.refresh_peer(view, network, id);
         }
         if !is_there {
             self.suspected.remove(&id);
@@ -314,17 +298,6 @@ impl NetworkMap {
         self.refresh_endpoints_on(view, id);
     }
 
-    fn refresh_endpoints_on(&mut self, view: &Snapshot, node: NodeId) {
-        let external = view.external_endpoints_on_node(node).map(|endpoint| endpoint.id);
-        let all = view.task_ids_on_node(node).chain(external);
-        let known: Vec<TaskId> = all.filter(|task| self.tasks.contains_key(task)).collect();
-        known.into_iter().for_each(|task| self.refresh_task(view, task));
-    }
-
-    fn mtu_of(&self, network: NetworkId) -> u32 {
-        self.journals.get(&network).map_or(0, Journal::mtu)
-    }
-
     fn refresh_service(&mut self, view: &Snapshot, id: ServiceId) {
         view.isolate(STEP, id, || self.derive_service(view, id));
     }
@@ -337,7 +310,7 @@ impl NetworkMap {
         let wanted: BTreeSet<NetworkId> = parts
             .iter()
             .map(|part| part.network)
-            .filter(|network| self.journals.contains_key(network))
+            .filter(|network| self.networks.get(network).is_some_and(|it| !it.is_per_node))
             .collect();
         let old = self.services.get(&id).cloned().unwrap_or_default();
         for network in old.difference(&wanted) {
@@ -371,124 +344,15 @@ impl NetworkMap {
     }
 
     fn set_service(&mut self, network: NetworkId, id: ServiceId, part: Option<ServicePart>) {
-        let has_changed = self.record(network, |journal, at| journal.set_service(id, part, at));
+        let place = Place { feed: Feed::Network(network), item: Item::Service(id) };
+        let has_changed = self.table.put(place, id.0, part.as_ref().map(EncodedPart::service));
         if has_changed && self.ingress == Some(network) {
             self.changed_ports.insert(id);
             self.mesh_specs.remove(&id);
-        }
-    }
-
-    fn refresh_task(&mut self, view: &Snapshot, id: TaskId) {
-        view.isolate(STEP, StoredObject::Task(id), || self.derive_task(view, id));
-    }
-
-    fn derive_task(&mut self, view: &Snapshot, id: TaskId) {
-        let seat = parts::locate(view, id);
-        let wanted = seat.as_ref().map(|seat| seat.networks.clone()).unwrap_or_default();
-        let old = self.tasks.get(&id).cloned().unwrap_or_default();
-        for network in old.iter().filter(|network| !wanted.contains(network)) {
-            let gone = self.record(*network, |journal, at| journal.remove_endpoint(view, id, at));
-            if let Some(node) = gone {
-                self.leave_if_idle(*network, node);
-            }
-        }
-        if let Some(seat) = seat {
-            for network in &wanted {
-                self.join(view, *network, seat.node);
-                let suspected = self.suspected.contains(&seat.node);
-                self.record(*network, |journal, at| {
-                    journal.set_endpoint(id, seat.entry(suspected), at)
-                });
-            }
-        }
-
-        if wanted.is_empty() {
-            self.hostnames.remove(id);
-        } else if old.is_empty() {
-            self.hostnames.insert(view, id);
-        }
-        match wanted.is_empty() {
-            true => self.tasks.remove(&id),
-            false => self.tasks.insert(id, wanted),
-        };
-    }
-
-    /// Makes a change in one journal, with the next number.
-    fn record<T: ChangeResult>(
-        &mut self,
-        network: NetworkId,
-        change: impl FnOnce(&mut Journal, u64) -> T,
-    ) -> T {
-        let Some(journal) = self.journals.get_mut(&network) else { return T::default() };
-        self.sequence += 1;
-        let changed = change(journal, self.sequence);
-        // A change of one part may have made changes of others.
-        self.sequence = self.sequence.max(journal.last());
-        if changed.changed() {
-            self.dirty_networks.insert(network);
-        }
-        changed
-    }
-
-    fn join(&mut self, view: &Snapshot, network: NetworkId, node: NodeId) {
-        if !self.journals.contains_key(&network)
-            || !self.memberships.entry(node).or_default().insert(network)
-        {
-            return;
-        }
-        self.dirty_nodes.insert(node);
-        let part = parts::peer(view, network, node, self.mtu_of(network));
-        self.set_peer(network, node, part);
-    }
-
-    fn set_peer(&mut self, network: NetworkId, node: NodeId, part: Option<PeerPart>) {
-        match self.journals.get_mut(&network) {
-            Some(journal) if journal.is_sparse_for(node) => {
-                self.sequence += 1;
-                self.has_dirty_idle_peers |= journal.set_peer(node, part, self.sequence);
-            }
-            _ => _ = self.record(network, |journal, at| journal.set_peer(node, part, at)),
-        }
-    }
-
-    fn leave(&mut self, network: NetworkId, node: NodeId) {
-        let was = self.memberships.get_mut(&node).is_some_and(|all| all.remove(&network));
-        if was {
-            self.dirty_nodes.insert(node);
-            self.record(network, |journal, at| journal.remove_peer(node, at));
-        }
-        if self.memberships.get(&node).is_some_and(BTreeSet::is_empty) {
-            self.memberships.remove(&node);
-        }
-    }
-
-    /// A node leaves a network when its last task there is gone.
-    fn leave_if_idle(&mut self, network: NetworkId, node: NodeId) {
-        let idle = self.journals.get(&network).is_some_and(|journal| journal.tasks_on(node) == 0);
-        if idle && self.ingress != Some(network) {
-            self.leave(network, node);
         }
     }
 }
 
 fn generation(view: &Snapshot) -> u32 {
     view.cluster().map_or(0, |cluster| cluster.network_key_generation)
-}
-
-/// The result of a change in a journal: whether there was one.
-trait ChangeResult: Default {
-    fn changed(&self) -> bool;
-}
-
-impl ChangeResult for bool {
-    fn changed(&self) -> bool {
-        *self
-    }
-}
-
-/// The node that an endpoint was on.
-impl ChangeResult for Option<NodeId> {
-    fn changed(&self) -> bool {
-        self.is_some()
-    }
 }

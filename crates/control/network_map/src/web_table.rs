@@ -3,33 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use slices::{EncodedPart, Item};
 use state::{Snapshot, StateEvent, StoredObject};
 use types::delivery::LoadOrder;
-use types::web::{WebChanges, WebPart};
+use types::web::WebPart;
 use types::{Service, ServiceId};
 use web::{WebAudience, WebPlan, WebWatch};
 
-/// All parts by key. Sessions share the version that they were last sent.
-#[derive(Clone, Debug, Default)]
-pub(super) struct WebParts {
-    /// No other content in the table has had this number. Zero has no parts.
-    pub(super) version: u64,
-    parts: Arc<BTreeMap<String, Arc<WebPart>>>,
-}
-
-impl WebParts {
-    pub(super) fn changes_since(&self, before: &Self) -> WebChanges {
-        let removed = before.parts.keys().filter(|key| !self.parts.contains_key(*key));
-        let changed = self.parts.iter().filter(|(key, part)| before.parts.get(*key) != Some(part));
-        let changed = changed.map(|(key, part)| (key.clone(), Some(Arc::clone(part))));
-        removed.map(|key| (key.clone(), None)).chain(changed).collect()
-    }
-}
+use crate::slice_table::{Feed, Place, SliceTable};
 
 #[derive(Debug, Default)]
 pub(super) struct WebTable {
-    parts: BTreeMap<WebAudience, WebParts>,
-    last_version: u64,
+    /// The parts that are in the table of slices, by key.
+    parts: BTreeMap<WebAudience, BTreeMap<String, Arc<WebPart>>>,
     watch: WebWatch,
     deliveries: BTreeMap<ServiceId, DeliveryFacts>,
     pub(super) is_stale: bool,
@@ -82,18 +68,15 @@ impl WebTable {
         }
     }
 
-    /// Derives the parts again. Returns `true` if they have changed.
-    pub(super) fn refresh(&mut self, view: &Snapshot) -> bool {
+    /// Derives the parts again, and puts those that have changed into the table.
+    pub(super) fn refresh(&mut self, view: &Snapshot, table: &mut SliceTable) {
         self.is_stale = false;
         let is_first = self.is_missing || self.parts.is_empty();
-        let has_changed = view.isolate("routes", StoredObject::Cluster, || self.derive(view));
-
-        let was_missing =
-            std::mem::replace(&mut self.is_missing, is_first && has_changed.is_none());
-        has_changed.is_some_and(|has_changed| has_changed || was_missing)
+        let derived = view.isolate("routes", StoredObject::Cluster, || self.derive(view, table));
+        self.is_missing = is_first && derived.is_none();
     }
 
-    fn derive(&mut self, view: &Snapshot) -> bool {
+    fn derive(&mut self, view: &Snapshot, table: &mut SliceTable) {
         self.watch = WebWatch::new(view);
         let plan = WebPlan::new(view);
 
@@ -102,27 +85,27 @@ impl WebTable {
         let services = self.deliveries.keys().filter_map(|id| view.service(*id));
         let for_all: Vec<_> = services.flat_map(|it| web::delivery_parts(view, it)).collect();
 
-        let mut has_changed = false;
         for audience in WebAudience::ALL {
-            let known = self.parts.entry(audience).or_default();
-            // Unchanged parts keep their allocation, so comparing them for each session is cheap.
-            let share = |part: WebPart| {
-                let key = part.key();
-                let same = known.parts.get(&key).filter(|known| ***known == part).cloned();
-                (key, same.unwrap_or_else(|| Arc::new(part)))
-            };
             let parts = plan.parts(view, audience).into_iter().chain(for_all.iter().cloned());
-            let parts: BTreeMap<_, _> = parts.map(share).collect();
-            if parts != *known.parts {
-                self.last_version += 1;
-                *known = WebParts { version: self.last_version, parts: Arc::new(parts) };
-                has_changed = true;
+            let parts: BTreeMap<String, WebPart> = parts.map(|part| (part.key(), part)).collect();
+            let known = self.parts.entry(audience).or_default();
+
+            for (key, _) in known.extract_if(.., |key, _| !parts.contains_key(key)) {
+                publish(table, audience, &key, None);
+            }
+            for (key, part) in parts {
+                if known.get(&key).is_none_or(|known| **known != part) {
+                    let part = Arc::new(part);
+                    publish(table, audience, &key, Some(&part));
+                    known.insert(key, part);
+                }
             }
         }
-        has_changed
     }
+}
 
-    pub(super) fn get(&self, audience: WebAudience) -> Option<&WebParts> {
-        self.parts.get(&audience)
-    }
+fn publish(table: &mut SliceTable, audience: WebAudience, key: &str, part: Option<&Arc<WebPart>>) {
+    let id = slices::web_part_id(key);
+    let place = Place { feed: Feed::Web(audience), item: Item::Web(id) };
+    table.put(place, id, part.map(|part| EncodedPart::web(key, part)));
 }

@@ -1,4 +1,4 @@
-//! Tests the sparse view of the ingress network in a large cluster.
+//! Tests which peers a node has on the ingress network of a large cluster.
 
 use types::limits::FULL_MESH_NODES_MAX;
 
@@ -17,7 +17,7 @@ fn extra(number: usize) -> NodeId {
     id(5_000 + number as u128)
 }
 
-fn join(world: &mut World, number: usize) {
+pub(super) fn join(world: &mut World, number: usize) {
     let mut node = (**world.view.node(node_id("a")).unwrap()).clone();
     node.id = extra(number);
     node.number = 100 + number as u32;
@@ -67,16 +67,18 @@ fn nodes_without_tasks_know_only_the_nodes_with_tasks() {
 fn a_first_or_last_task_does_not_resend_the_whole_map() {
     let (mut world, ingress) = crowded();
     join(&mut world, FULL_MESH_NODES_MAX);
-    let mut sent = dispatch::SentNetworkMap::default();
-    let mut is_full = |world: &World| {
-        world.network_map.update(&world.view, node_id("a"), &mut sent).unwrap().full
+    let mut session = Session::default();
+    let mut networks_sent = |world: &mut World| {
+        let update = world.update(node_id("a"), &mut session).unwrap();
+        assert_eq!(update.full, !update.networks.is_empty());
+        update.networks.len()
     };
-    assert!(is_full(&world));
+    assert_eq!(networks_sent(&mut world), 1);
 
     let task = start_on_ingress(&mut world, ingress, "a", 1);
-    assert!(!is_full(&world));
+    assert_eq!(networks_sent(&mut world), 0);
     world.report(task, TaskState::Failed);
-    assert!(!is_full(&world));
+    assert_eq!(networks_sent(&mut world), 0);
 }
 
 #[test]
@@ -87,7 +89,7 @@ fn a_join_concerns_only_the_nodes_with_tasks() {
     world.send_updates();
     join(&mut world, FULL_MESH_NODES_MAX + 1);
     assert_eq!(
-        world.network_map.take_dirty(),
+        world.network_map.take_dirty(&world.view),
         [node_id("a"), extra(FULL_MESH_NODES_MAX + 1)].into()
     );
 }

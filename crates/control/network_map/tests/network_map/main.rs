@@ -1,14 +1,17 @@
 //! Tests that any series of incremental updates equals a full update, and that suspicion never
 //! leaves a service without endpoints.
 
+mod access;
+mod costs;
 mod large;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use base::{Id, IdGenerator};
-use dispatch::{NetworkMap, SentNetworkMap};
+use network_map::{NetworkMap, SentNetworkMap};
+use slices::{SliceReader, SliceUpdate};
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, StateEvent};
 use testkit::{fixture, node_id, service_id};
 use types::{
@@ -24,8 +27,28 @@ const NODES: [&str; 4] = ["a", "b", "c", "d"];
 struct World {
     view: Snapshot,
     network_map: NetworkMap,
-    sessions: BTreeMap<NodeId, (SentNetworkMap, NodeCopy)>,
+    sessions: BTreeMap<NodeId, Session>,
+    /// The nodes that the map has reported as dirty since the last `send_updates`.
+    dirty: BTreeSet<NodeId>,
     next_address: u32,
+}
+
+/// Both ends of a session.
+#[derive(Default)]
+struct Session {
+    sent: SentNetworkMap,
+    reader: SliceReader,
+    copy: NodeCopy,
+    /// The last update, as it was sent.
+    message: wire::v1::SliceUpdate,
+}
+
+impl Session {
+    /// Starts a new session, in which the node keeps its slices.
+    fn reconnect(&mut self, declines_web: bool) {
+        let inventory = wire::v1::SliceInventory::from(&self.reader.inventory());
+        self.sent = SentNetworkMap::new(Some(inventory.try_into().unwrap()), declines_web);
+    }
 }
 
 /// One node's copy of the network map.
@@ -36,6 +59,8 @@ struct NodeCopy {
     peers: BTreeMap<(NetworkId, NodeId), PeerPart>,
     services: BTreeMap<(NetworkId, ServiceId), ServicePart>,
     endpoints: BTreeMap<(NetworkId, TaskId), EndpointPart>,
+    web: types::web::WebChanges,
+    far: types::site::FarMap,
 }
 
 impl NodeCopy {
@@ -44,6 +69,9 @@ impl NodeCopy {
             *self = Self::default();
         }
         self.own = update.own.or(self.own.take());
+        self.far = update.far.unwrap_or_else(|| self.far.clone());
+        self.web.extend(update.web);
+        self.web.retain(|_, part| part.is_some());
         for id in update.removed_networks {
             self.networks.remove(&id);
             self.peers.retain(|(network, _), _| *network != id);
@@ -82,6 +110,7 @@ impl World {
             view,
             network_map: NetworkMap::default(),
             sessions: BTreeMap::new(),
+            dirty: BTreeSet::new(),
             next_address: 10,
         };
         world.network_map.rebuild(&world.view);
@@ -208,36 +237,42 @@ impl World {
         self.apply(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task, status)]));
     }
 
-    /// Updates every session, and compares its node's copy with a full update.
+    /// Sends a session its next update, and returns the parts that this changes on the node.
+    fn update(&mut self, node: NodeId, session: &mut Session) -> Option<NetworkMapUpdate> {
+        self.dirty.extend(self.network_map.take_dirty(&self.view));
+        let update = self.network_map.update(&self.view, node, &mut session.sent);
+        session.message = update.as_ref().map(Into::into).unwrap_or_default();
+        update?;
+
+        let received = SliceUpdate::try_from(session.message.clone()).unwrap();
+        let update = session.reader.apply(received).unwrap();
+        session.copy.apply(update.clone());
+        Some(update)
+    }
+
+    /// Updates every dirty session, and compares each node's copy with a full update.
     fn send_updates(&mut self) {
-        let touched = self.network_map.take_dirty();
-        // A session must be able to get its updates both ways.
-        let is_sharing = !self.view.index().is_multiple_of(3);
-        let mut shared = BTreeMap::new();
-        for (node, (received, known)) in &mut self.sessions {
-            if touched.contains(node) || known.own.is_none() {
-                let mut keys = Vec::new();
-                let mut share = |key, derive: &dyn Fn() -> NetworkMapUpdate| {
-                    shared.entry(key).or_insert_with(derive);
-                    keys.push(key);
-                };
-                let update = match is_sharing {
-                    true => {
-                        self.network_map.update_sharing(&self.view, *node, received, &mut share)
-                    }
-                    false => self.network_map.update(&self.view, *node, received),
-                };
-                let updates = update.into_iter().chain(keys.iter().map(|key| shared[key].clone()));
-                updates.for_each(|update| known.apply(update));
-                known.peers.retain(|(_, peer), _| !is_sharing || peer != node);
+        self.dirty.extend(self.network_map.take_dirty(&self.view));
+        let dirty = std::mem::take(&mut self.dirty);
+        let mut sessions = std::mem::take(&mut self.sessions);
+        for (node, session) in &mut sessions {
+            if dirty.contains(node) || session.copy.own.is_none() {
+                self.update(*node, session);
             }
-            let mut fresh = NodeCopy::default();
-            let full =
-                self.network_map.update(&self.view, *node, &mut SentNetworkMap::default()).unwrap();
-            assert!(full.full);
-            fresh.apply(full);
-            assert_eq!(*known, fresh, "node {node}");
+            let mut fresh = Session::default();
+            assert!(self.update(*node, &mut fresh).unwrap().full);
+            assert_eq!(session.copy, fresh.copy, "node {node}");
         }
+        self.sessions = sessions;
+    }
+
+    /// Replaces the leader. The new one has yet to send anything.
+    fn fail_over(&mut self) {
+        let suspected = self.network_map.suspected();
+        self.network_map = NetworkMap::default();
+        self.network_map.rebuild(&self.view);
+        suspected.iter().for_each(|node| self.network_map.set_suspected(&self.view, *node, true));
+        self.sessions.values_mut().for_each(|session| session.reconnect(false));
     }
 
     /// A removed node gets no more updates.
@@ -247,7 +282,7 @@ impl World {
     }
 
     fn map_of(&self, node: &str) -> &NodeCopy {
-        &self.sessions[&node_id(node)].1
+        &self.sessions[&node_id(node)].copy
     }
 
     fn serving(&self, node: &str) -> usize {
@@ -290,16 +325,17 @@ fn only_a_task_that_has_closed_its_connections_is_marked_as_closed() {
     world.attach("web", network);
     let [closed, rebooted, _] =
         [("a", 1), ("a", 2), ("b", 3)].map(|(on, seed)| world.start("web", on, seed));
-    let mut sent = SentNetworkMap::default();
-    world.network_map.update(&world.view, node_id("b"), &mut sent);
+    let mut session = Session::default();
+    world.update(node_id("b"), &mut session);
 
     let state = TaskState::Shutdown;
     let status = TaskStatus { state, has_closed_connections: true, ..TaskStatus::default() };
     world.apply(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(closed, status)]));
     world.report(rebooted, state);
 
-    let update = world.network_map.update(&world.view, node_id("b"), &mut sent).unwrap();
-    assert_eq!(update.removed_endpoints, [(network, closed), (network, rebooted)]);
+    let update = world.update(node_id("b"), &mut session).unwrap();
+    let removed = BTreeSet::from_iter(update.removed_endpoints);
+    assert_eq!(removed, [(network, closed), (network, rebooted)].into());
     assert_eq!(update.closed_endpoints, [(network, closed)].into());
 }
 
@@ -357,10 +393,8 @@ fn keys_are_sent_only_on_encrypted_networks() {
     assert_eq!(key_of(&world, "a", secret, "b"), Some(Some(output(&[(1, 7), (2, 9)], 1))));
 
     // The next update takes a removed node's keys away, though its task is still known.
-    world.apply(ChangeAuthor::Api, Change::RemoveNode(node_id("b")));
-    let view = &world.view;
-    let (received, known) = world.sessions.get_mut(&node_id("a")).unwrap();
-    known.apply(world.network_map.update(view, node_id("a"), received).unwrap());
+    world.remove_node("b");
+    world.send_updates();
     assert_eq!(key_of(&world, "a", secret, "b"), None);
 }
 
@@ -455,6 +489,28 @@ fn a_suspected_node_stops_serving_unless_it_is_the_last() {
     world.send_updates();
     assert_eq!(world.serving("a"), 2, "silence empties no service");
     world.network_map.set_suspected(&view, node_id("a"), false);
+    world.send_updates();
+    assert_eq!(world.serving("a"), 1);
+}
+
+#[test]
+fn suspicion_applies_to_all_slices_of_a_service_together() {
+    let mut world = World::new();
+    let network = world.make_network(1, false);
+    world.attach("web", network);
+    let nodes = std::iter::repeat_n("b", 70).chain(["c", "a"]);
+    let tasks = Vec::from_iter(nodes.zip(1..).map(|(node, seed)| world.start("web", node, seed)));
+    tasks[..71].iter().for_each(|task| world.report(*task, TaskState::Running));
+
+    world.network_map.set_suspected(&world.view, node_id("b"), true);
+    world.send_updates();
+    assert_eq!(world.serving("a"), 1);
+
+    world.report(tasks[70], TaskState::Failed);
+    world.send_updates();
+    assert_eq!(world.serving("a"), 70);
+
+    world.report(tasks[71], TaskState::Running);
     world.send_updates();
     assert_eq!(world.serving("a"), 1);
 }
@@ -608,22 +664,20 @@ fn incremental_updates_equal_a_full_update() {
                     world.network_map.set_suspected(&view, node_id(node), suspected);
                 }
             }
-            if random.random_below(3) == 0 {
-                world.send_updates();
+            match random.random_below(12) {
+                0..=3 => world.send_updates(),
+                4 => world.fail_over(),
+                5 => world.network_map.rebuild(&world.view),
+                _ => {}
             }
         }
         world.send_updates();
-        let mut anew = NetworkMap::default();
-        anew.rebuild(&world.view);
-        let silent = world.network_map.suspected();
-        silent.iter().for_each(|node| anew.set_suspected(&world.view, *node, true));
-        world.network_map = anew;
-        world.sessions.values_mut().for_each(|(received, _)| *received = SentNetworkMap::default());
-        for (node, (received, known)) in &mut world.sessions {
-            let full = world.network_map.update(&world.view, *node, received).unwrap();
-            let mut fresh = NodeCopy::default();
-            fresh.apply(full);
-            assert_eq!(*known, fresh, "seed {seed}, node {node}: derived anew");
+
+        world.fail_over();
+        world.send_updates();
+        for (node, Session { message, .. }) in &world.sessions {
+            let is_empty = message.slices.is_empty() && message.cleared.is_empty();
+            assert!(is_empty, "seed {seed}, node {node}: a new leader derives other slices");
         }
     }
 }
@@ -632,9 +686,7 @@ fn incremental_updates_equal_a_full_update() {
 fn only_a_cluster_with_several_sites_is_sent_far_peers() {
     let mut world = World::new();
     let far_map = |world: &mut World, name: &str| {
-        world.network_map.refresh_routes(&world.view);
-        let update =
-            world.network_map.update(&world.view, node_id(name), &mut SentNetworkMap::default());
+        let update = world.update(node_id(name), &mut Session::default());
         let peers = update.unwrap().far.unwrap_or_default().peers;
         peers.into_iter().map(|peer| peer.name).collect::<Vec<_>>().join(" ")
     };
@@ -649,9 +701,14 @@ fn only_a_cluster_with_several_sites_is_sent_far_peers() {
     assert_eq!(far_map(&mut world, "a"), "");
     world.describe("c", place(types::site::SiteOrigin::Remote));
     assert_eq!(["a", "b", "c"].map(|name| far_map(&mut world, name)), ["c", "c", "a b"]);
+    world.send_updates();
     // A release without the tunnel keeps using VXLAN.
     world.describe("c", |path| path.far_port = 0);
     assert_eq!(far_map(&mut world, "a"), "");
+
+    world.fail_over();
+    world.send_updates();
+    assert!(world.map_of("a").far.peers.is_empty(), "a resumed session drops its old tunnel");
 }
 
 #[test]
@@ -663,10 +720,10 @@ fn a_node_that_gets_a_task_before_its_number_is_sent_its_networks_again() {
     let node = types::Node { id, number: 0, ..(**world.view.node(node_id("a")).unwrap()).clone() };
     world.apply(ChangeAuthor::Api, Change::CreateNode(Box::new(node)));
     world.start("web", "new", 1);
-    let mut sent = SentNetworkMap::default();
-    assert_eq!(world.network_map.update(&world.view, id, &mut sent).unwrap().own, None);
+    let mut session = Session::default();
+    assert_eq!(world.update(id, &mut session).unwrap().own, None);
 
     world.apply(ChangeAuthor::Allocator, Change::SetNodeNumber { id, number: 9 });
-    let update = world.network_map.update(&world.view, id, &mut sent).unwrap();
+    let update = world.update(id, &mut session).unwrap();
     assert!(update.own.is_some() && update.networks.iter().any(|part| part.id == network));
 }

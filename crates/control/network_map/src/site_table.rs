@@ -83,6 +83,11 @@ impl Member {
 }
 
 impl SiteTable {
+    /// Returns an empty table, whose version no session has seen.
+    pub(super) fn emptied(&self) -> Self {
+        Self { version: self.version + 1, ..Self::default() }
+    }
+
     fn has_far_pairs(&self) -> bool {
         self.members.len() > 1 && (self.sizes.len() > 1 || self.sizes.contains_key(&None))
     }

@@ -2,18 +2,16 @@
 
 use std::net::IpAddr;
 
+use slices::{Item, TaskName};
 use state::Snapshot;
 use types::web::LabelDialect;
 use types::{
     EndpointPart, IpFamily, LocalEncryption, LocalNodePart, Network, NetworkId, NetworkPart, Node,
-    NodeId, PeerEncryption, PeerPart, PortPart, PublishMode, Service, ServiceId, ServicePart, Slot,
-    Task, TaskId, TaskState, limits,
+    NodeId, PeerEncryption, PeerPart, PortPart, PublishMode, Service, ServicePart, Slot, Task,
+    TaskId, TaskState, limits,
 };
 
-use super::journal::EndpointEntry;
-
-/// Characters of a task's id by which it is known, as Docker's short ids.
-const SHORT_ID_CHARS: usize = 12;
+use crate::endpoints::PublishedTask;
 
 /// `None` until it has a number.
 pub(super) fn local_node(
@@ -136,108 +134,94 @@ pub(super) fn services(
     all
 }
 
-/// Where a task or external endpoint is, and whether it serves.
-pub(super) struct EndpointLocation {
-    pub(super) node: NodeId,
-    number: u32,
-    service: Option<ServiceId>,
-    version: u64,
-    running: bool,
-    is_abandoned: bool,
-    pub(super) networks: Vec<NetworkId>,
-}
-
-impl EndpointLocation {
-    pub(super) fn entry(&self, suspected: bool) -> EndpointEntry {
-        let Self { node, number, service, version, running, is_abandoned, .. } = *self;
-        EndpointEntry { node, number, service, version, running, is_abandoned, suspected }
-    }
-}
-
 /// Returns `None` for a task that can't receive traffic: it has no network or no node, or has
 /// exited.
-pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<EndpointLocation> {
+pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<PublishedTask> {
     if let Some(endpoint) = view.external_endpoint(id) {
         let node = endpoint.node;
-        let version = endpoint.version;
-        let number = view.node(node).map_or(0, |node| node.number);
         let networks = endpoint.attachments().map(|item| item.network).collect();
-        return Some(EndpointLocation {
-            node,
-            number,
-            service: None,
-            version,
-            running: number != 0,
-            is_abandoned: false,
-            networks,
-        });
+        let item = Item::Endpoints(None, number_of(view, node));
+        return Some(PublishedTask { node, item, networks });
     }
+
     let task = view.task(id)?;
     let state = task.status.state;
     let given = task.network.as_deref()?;
     if state < TaskState::Assigned || state.is_terminal() {
         return None;
     }
+
     let networks = given.all().map(|item| item.network).filter(|id| !id.is_predefined());
     let node = task.node?;
-    let number = view.node(node).map_or(0, |node| node.number);
-    let runs = state == TaskState::Running && task.desired <= TaskState::Running;
-    Some(EndpointLocation {
+    let slot = match task.slot {
+        Slot::Replica(number) => number,
+        Slot::Node => number_of(view, node),
+    };
+    Some(PublishedTask {
         node,
-        number,
-        service: Some(task.service),
-        version: ports_version(view, task),
-        running: runs && number != 0 && view.takes_traffic(task),
-        is_abandoned: is_abandoned(view, task),
+        item: Item::tasks(task.service, slot),
         networks: networks.collect(),
     })
 }
 
+/// Returns zero if the node has no number or is gone, so that nothing routes there.
+fn number_of(view: &Snapshot, node: NodeId) -> u32 {
+    view.node(node).map_or(0, |node| node.number)
+}
+
+/// The result ignores suspicion, and lacks the names that nodes derive from [`task_name`].
 pub(super) fn endpoint(
     view: &Snapshot,
-    network: &NetworkPart,
+    network: NetworkId,
+    is_ingress: bool,
     id: TaskId,
-    serving: bool,
 ) -> Option<EndpointPart> {
-    let NetworkPart { id: network, ingress: is_ingress, .. } = *network;
     if let Some(endpoint) = view.external_endpoint(id) {
         let connection = endpoint.connection(network)?;
+        let number = number_of(view, endpoint.node);
         return Some(EndpointPart {
             network,
             task: id,
             service: None,
             node: endpoint.node,
-            number: view.node(endpoint.node).map_or(0, |node| node.number),
+            number,
             v4: connection.attachment.v4,
             v6: connection.attachment.v6,
             names: endpoint.names.iter().chain(&connection.aliases).cloned().collect(),
-            serving,
+            serving: number != 0,
             is_abandoned: false,
             own_ports: Vec::new(),
         });
     }
+
     let task = view.task(id)?;
     let given = task.network.as_deref()?;
     let held = given.all().find(|item| item.network == network)?;
     let node = task.node?;
+    let number = number_of(view, node);
     let connection = given.connection(network);
-    // Nobody looks up names on the ingress network, whose endpoints are sent to every node.
-    let mut names = if is_ingress { Vec::new() } else { dns_names(view, task) };
-    names.extend(connection.into_iter().flat_map(|connection| connection.aliases.clone()));
+    let runs = task.status.state == TaskState::Running && task.desired <= TaskState::Running;
     Some(EndpointPart {
         network,
         task: id,
         // On a network that was connected later, the task belongs to no service.
         service: connection.is_none().then_some(task.service),
         node,
-        number: view.node(node).map_or(0, |node| node.number),
+        number,
         v4: held.v4,
         v6: held.v6,
-        names,
-        serving,
+        names: connection.map(|connection| connection.aliases.clone()).unwrap_or_default(),
+        serving: runs && number != 0 && view.takes_traffic(task),
         is_abandoned: is_abandoned(view, task),
         own_ports: if is_ingress { own_ports(view, task) } else { Vec::new() },
     })
+}
+
+/// Returns `None` for a standalone container.
+pub(super) fn task_name(view: &Snapshot, id: TaskId) -> Option<TaskName> {
+    let task = view.task(id)?;
+    let service = view.service(task.service).map(|it| it.spec.name.clone()).unwrap_or_default();
+    Some(TaskName { service, slot: task.slot, is_pre_deploy: view.is_pre_deploy(task) })
 }
 
 /// Returns the task's mesh ports whose target differs from the one that is published now.
@@ -256,30 +240,7 @@ fn own_ports(view: &Snapshot, task: &Task) -> Vec<PortPart> {
     own.iter().filter(differs).cloned().collect()
 }
 
-/// Changes whenever [`own_ports`] may have changed, and is zero while there are none.
-fn ports_version(view: &Snapshot, task: &Task) -> u64 {
-    let service = view.service(task.service).filter(|_| !own_ports(view, task).is_empty());
-    service.map_or(0, |service| service.meta.version)
-}
-
 /// A task on a node that is down stays wanted for as long as the node's return would save it.
 fn is_abandoned(view: &Snapshot, task: &Task) -> bool {
     task.desired > TaskState::Running && view.node_of(task).is_none_or(|node| node.is_lost())
-}
-
-/// The container's name comes first, because it answers reverse lookups.
-fn dns_names(view: &Snapshot, task: &Task) -> Vec<String> {
-    let id = task.id.to_string();
-    let short = id[..SHORT_ID_CHARS].to_owned();
-    let Some(service) = view.service(task.service) else { return vec![short] };
-    let name = match (task.slot, task.node) {
-        (Slot::Node, Some(node)) => format!("{}.{node}", service.spec.name),
-        (slot, _) => format!("{}.{}", service.spec.name, slot.number()),
-    };
-    let container = types::container_id(task.id)[..SHORT_ID_CHARS].to_owned();
-    if view.is_pre_deploy(task) {
-        // The slot's name belongs to its replica.
-        return vec![format!("{name}.{id}"), container, short];
-    }
-    vec![format!("{name}.{id}"), name, container, short]
 }

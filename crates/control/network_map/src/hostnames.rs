@@ -1,13 +1,13 @@
 //! Adds the host names that services give their tasks to the tasks' DNS names.
 //!
-//! A template is expanded once for each task, rather than for each node that learns of the task.
+//! A template is expanded once for each task, rather than at each change of the task.
 
 use std::collections::BTreeMap;
 
 use state::Snapshot;
 use types::{EndpointPart, Task, TaskId, is_valid_endpoint_name};
 
-/// Expands a template as the task's node does. The template engine is outside the core.
+/// Expands a template as the task's node does.
 pub type TemplateExpander = fn(&Snapshot, &Task, &str) -> Option<String>;
 
 #[derive(Debug, Default)]

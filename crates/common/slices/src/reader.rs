@@ -1,0 +1,173 @@
+//! Turns a node's slices into the updates that its data path applies.
+//!
+//! This is also where suspicion is applied, so that all nodes can be sent the same slices. A task
+//! on a suspected node gets no new connections, with two exceptions. Its own node still uses it,
+//! because the problem lies between that node and the leader. And if all of a service's tasks are
+//! suspected, they all keep serving.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use types::site::FarMap;
+use types::{Fault, LocalNodePart, NetworkMapUpdate, ServiceId};
+
+use crate::difference;
+use crate::inventory::Inventory;
+use crate::key::{Item, Scope, SliceKey};
+use crate::part::SliceContent;
+use crate::set::{Replaced, SliceSet};
+use crate::slice::Slice;
+use crate::update::SliceUpdate;
+
+/// One node's copy of the network map.
+#[derive(Debug, Default)]
+pub struct SliceReader {
+    slices: SliceSet,
+    own: Option<LocalNodePart>,
+    far: FarMap,
+    /// The data path has had a full update, and all updates since.
+    has_started: bool,
+}
+
+/// The endpoints of one service on one network, which can span several slices.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Pool {
+    scope: Scope,
+    service: Option<ServiceId>,
+}
+
+/// Whether a pool has a serving endpoint that isn't suspected.
+#[derive(Clone, Copy, Default)]
+struct Responsive {
+    before: bool,
+    after: bool,
+}
+
+impl Pool {
+    fn of(key: &SliceKey) -> Option<Self> {
+        let Item::Endpoints(service, _) = key.item else { return None };
+        Some(Self { scope: key.scope, service })
+    }
+
+    fn slices(self, set: &SliceSet) -> impl Iterator<Item = &Arc<Slice>> {
+        let items = Item::Endpoints(self.service, 0)..=Item::Endpoints(self.service, u32::MAX);
+        set.range(self.scope, items)
+    }
+}
+
+impl SliceReader {
+    #[must_use]
+    pub fn inventory(&self) -> Inventory {
+        self.slices.inventory()
+    }
+
+    /// Makes the next result of [`Self::apply`] a full update. The slices are kept.
+    pub fn restart(&mut self) {
+        self.has_started = false;
+    }
+
+    /// Applies an update, and returns the parts that it has changed.
+    ///
+    /// # Errors
+    /// Fails if a slice is malformed. The reader is then empty, and the session has to start again.
+    pub fn apply(&mut self, update: SliceUpdate) -> Result<NetworkMapUpdate, Fault> {
+        self.try_apply(update).inspect_err(|_| *self = Self::default())
+    }
+
+    fn try_apply(&mut self, update: SliceUpdate) -> Result<NetworkMapUpdate, Fault> {
+        let mut replaced = self.slices.apply(&update);
+        let own = update.own.filter(|own| self.own.as_ref() != Some(own));
+        let far = update.far.filter(|far| *far != self.far);
+
+        // The data path ignores the networks that it gets before the node's number.
+        let is_newly_numbered = self.own.is_none() && own.is_some();
+        let full = !std::mem::replace(&mut self.has_started, true) || is_newly_numbered;
+        self.own = own.clone().or(self.own.take());
+        if let Some(far) = &far {
+            self.far.clone_from(far);
+        }
+        if full {
+            replaced = self.slices.iter().map(|slice| (*slice.key(), None)).collect();
+        }
+
+        let mut result = self.changes(replaced)?;
+        result.full = full;
+        result.index = update.index;
+        result.own = if full { self.own.clone() } else { own };
+        result.far = match full {
+            true => Some(self.far.clone()).filter(|far| *far != FarMap::default()),
+            false => far,
+        };
+        let removed = result.removed_endpoints.iter().copied();
+        result.closed_endpoints =
+            removed.filter(|(_, task)| update.closed_tasks.contains(task)).collect();
+        Ok(result)
+    }
+
+    fn changes(&self, mut replaced: Replaced) -> Result<NetworkMapUpdate, Fault> {
+        replaced.retain(|key, old| old.as_ref() != self.slices.get(key));
+
+        // If suspicion starts or stops to apply to a pool, its other slices are affected too.
+        let pools = self.responsiveness(&replaced);
+        for (pool, _) in pools.iter().filter(|(_, it)| it.before != it.after) {
+            for slice in pool.slices(&self.slices) {
+                replaced.entry(*slice.key()).or_insert_with(|| Some(Arc::clone(slice)));
+            }
+        }
+
+        let mut before = SliceContent::default();
+        let mut after = SliceContent::default();
+        for (key, old) in &replaced {
+            let responsive = Pool::of(key).and_then(|pool| pools.get(&pool).copied());
+            let responsive = responsive.unwrap_or_default();
+            if let Some(old) = old {
+                self.read(old, responsive.before, &mut before)?;
+            }
+            if let Some(new) = self.slices.get(key) {
+                self.read(new, responsive.after, &mut after)?;
+            }
+        }
+
+        // A node is not its own peer.
+        let own = self.own.as_ref().map(|own| own.node);
+        before.peers.retain(|peer| Some(peer.node) != own);
+        after.peers.retain(|peer| Some(peer.node) != own);
+        Ok(difference::between(before, after))
+    }
+
+    /// Looks at each pool of which a slice was replaced.
+    fn responsiveness(&self, replaced: &Replaced) -> BTreeMap<Pool, Responsive> {
+        let mut pools = BTreeMap::<Pool, Responsive>::new();
+        for pool in BTreeSet::from_iter(replaced.keys().filter_map(Pool::of)) {
+            let responsive = pools.entry(pool).or_default();
+            for slice in pool.slices(&self.slices).filter(|it| it.has_responsive_endpoint) {
+                responsive.after = true;
+                responsive.before |= !replaced.contains_key(slice.key());
+            }
+        }
+
+        let old = replaced.values().flatten().filter(|old| old.has_responsive_endpoint);
+        for pool in old.filter_map(|old| Pool::of(old.key())) {
+            pools.entry(pool).or_default().before = true;
+        }
+        pools
+    }
+
+    fn read(
+        &self,
+        slice: &Slice,
+        has_alternative: bool,
+        content: &mut SliceContent,
+    ) -> Result<(), Fault> {
+        let first = content.endpoints.len();
+        slice.read_into(content)?;
+
+        let own = self.own.as_ref().map(|own| own.node);
+        for endpoint in &mut content.endpoints[first..] {
+            if endpoint.is_suspected && has_alternative && Some(endpoint.part.node) != own {
+                endpoint.part.serving = false;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! One encoded slice, which all sessions share.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use prost::Message as _;
+use twox_hash::XxHash3_64;
+use types::Fault;
+use wire::v1;
+use zstd::bulk::Decompressor;
+
+use crate::key::SliceKey;
+use crate::part::{EncodedPart, SliceContent};
+
+/// Smaller bodies are mostly random IDs, which don't compress.
+const COMPRESSED_BYTES_MIN: usize = 512;
+const COMPRESSION_LEVEL: i32 = 1;
+
+thread_local! {
+    /// Creating a context takes longer than decompressing a slice.
+    static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
+}
+
+/// A piece of the network map, or the notice that one has been removed.
+#[derive(PartialEq, Eq)]
+pub struct Slice {
+    key: SliceKey,
+    hash: u64,
+    is_removal: bool,
+    pub(crate) has_responsive_endpoint: bool,
+    /// An encoded [`v1::Slice`].
+    pub(crate) encoded: Bytes,
+}
+
+impl Slice {
+    /// Encodes a slice. Without parts, it is a removal.
+    pub fn new<'a>(key: SliceKey, parts: impl IntoIterator<Item = &'a EncodedPart>) -> Self {
+        let mut message = v1::Slice::from(key);
+        let mut body = Vec::new();
+        for part in parts {
+            body.extend_from_slice(&part.bytes);
+            message.has_responsive_endpoint |= part.is_responsive_endpoint;
+        }
+
+        if body.len() >= COMPRESSED_BYTES_MIN
+            && let Ok(compressed) = zstd::bulk::compress(&body, COMPRESSION_LEVEL)
+            && compressed.len() < body.len()
+        {
+            message.body_bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
+            body = compressed;
+        }
+        message.body = body.into();
+        Self::of(key, &message, message.encode_to_vec().into())
+    }
+
+    /// Reads a slice's header. Its body is only checked by [`Self::read_into`].
+    ///
+    /// # Errors
+    /// Fails if the header is malformed.
+    pub fn parse(encoded: &[u8]) -> Result<Self, Fault> {
+        // Without the copy, each slice would keep its whole message in memory.
+        let encoded = Bytes::copy_from_slice(encoded);
+        let message = v1::Slice::decode(encoded.clone()).map_err(invalid)?;
+        Ok(Self::of(SliceKey::try_from(&message)?, &message, encoded))
+    }
+
+    fn of(key: SliceKey, message: &v1::Slice, encoded: Bytes) -> Self {
+        Self {
+            key,
+            hash: XxHash3_64::oneshot(&encoded),
+            is_removal: message.body.is_empty(),
+            has_responsive_endpoint: message.has_responsive_endpoint,
+            encoded,
+        }
+    }
+
+    #[must_use]
+    pub fn key(&self) -> &SliceKey {
+        &self.key
+    }
+
+    #[must_use]
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    #[must_use]
+    pub fn is_removal(&self) -> bool {
+        self.is_removal
+    }
+
+    /// Decodes the slice's parts, and adds them to `content`.
+    ///
+    /// # Errors
+    /// Fails if the body is malformed.
+    pub fn read_into(&self, content: &mut SliceContent) -> Result<(), Fault> {
+        let message = v1::Slice::decode(self.encoded.clone()).map_err(invalid)?;
+        let body = match message.body_bytes as usize {
+            0 => message.body,
+            bytes if bytes > wire::MESSAGE_BYTES_MAX => return Err(invalid("it is too large")),
+            bytes => DECOMPRESSOR
+                .with_borrow_mut(|decompressor| decompressor.decompress(&message.body, bytes))
+                .map_err(invalid)?
+                .into(),
+        };
+        content.read(self.key, v1::SliceBody::decode(body).map_err(invalid)?)
+    }
+}
+
+/// Leaves out the body, which may be a private key.
+impl std::fmt::Debug for Slice {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = f.debug_struct("Slice");
+        fields.field("key", &self.key).field("hash", &self.hash).finish_non_exhaustive()
+    }
+}
+
+fn invalid(problem: impl std::fmt::Display) -> Fault {
+    Fault::invalid("slice", problem.to_string())
+}

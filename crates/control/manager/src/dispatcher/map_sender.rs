@@ -1,0 +1,150 @@
+//! Sends the network map to one node, and tracks how much of it the node has applied.
+//!
+//! The node confirms each update, and that asks for the next. A slow node therefore gets fewer
+//! updates, each with the latest version of the slices that have changed.
+
+use base::Millis;
+use network_map::{NetworkMap, SentNetworkMap};
+use slices::{Inventory, SliceReader};
+use state::Snapshot;
+use types::NodeId;
+use types::limits::BEHIND_AFTER;
+use wire::v1;
+use wire::v1::manager_message::Message as Out;
+
+use super::messages;
+
+#[derive(Default)]
+pub(super) struct MapSender {
+    sent: SentNetworkMap,
+    /// Reads the slices on behalf of a node that is too old for them.
+    expander: Option<SliceReader>,
+    /// The map has changed for this node since its last update.
+    pub(super) has_changes: bool,
+    /// The index up to which the node has applied the map. Zero until its first confirmation.
+    programmed: u64,
+    outstanding: Option<Outstanding>,
+}
+
+/// The updates that the node has yet to confirm. There is usually only one.
+#[derive(Clone, Copy)]
+struct Outstanding {
+    oldest_index: u64,
+    /// When the node was sent the oldest update, or last made progress.
+    oldest_since: Millis,
+    last_index: u64,
+    last_sent: Millis,
+}
+
+impl MapSender {
+    pub(super) fn new(slices: Option<v1::SliceInventory>, declines_web: bool) -> Self {
+        let expander = slices.is_none().then(SliceReader::default);
+        // A node whose inventory is unreadable gets a full update.
+        let inventory = slices.and_then(|slices| Inventory::try_from(slices).ok());
+        let sent = SentNetworkMap::new(inventory, declines_web);
+        Self { sent, expander, has_changes: true, ..Self::default() }
+    }
+
+    /// Makes the next update a full one.
+    pub(super) fn reset(&mut self) {
+        self.sent.reset();
+        self.expander.iter_mut().for_each(SliceReader::restart);
+        self.has_changes = true;
+    }
+
+    /// Returns the messages of the next update, and counts them as sent. `room` is the free space
+    /// in the session's queue.
+    pub(super) fn next_update(
+        &mut self,
+        view: &Snapshot,
+        node: NodeId,
+        network_map: &NetworkMap,
+        room: usize,
+        now: Millis,
+    ) -> Vec<Out> {
+        self.has_changes = false;
+        let Some(update) = network_map.update(view, node, &mut self.sent) else {
+            return Vec::new();
+        };
+
+        let index = update.index;
+        let messages = match self.expander.as_mut() {
+            None => Vec::from_iter(messages::slices(view, &update, room).map(Out::Slices)),
+            Some(expander) => match expander.apply(update) {
+                Ok(update) if update.is_empty() => return Vec::new(),
+                Ok(update) => {
+                    messages::network_map(view, &update, room).map(Out::NetworkMap).collect()
+                }
+                Err(fault) => {
+                    tracing::error!(node.id = %node, %fault, "cannot build the node's network map");
+                    self.reset();
+                    return Vec::new();
+                }
+            },
+        };
+        self.record_sent(index, now);
+        messages
+    }
+
+    fn record_sent(&mut self, index: u64, now: Millis) {
+        let first = Outstanding {
+            oldest_index: index,
+            oldest_since: now,
+            last_index: index,
+            last_sent: now,
+        };
+        let earlier = self.outstanding.unwrap_or(first);
+        self.outstanding = Some(Outstanding { last_index: index, last_sent: now, ..earlier });
+    }
+
+    /// Records that the node has applied its updates up to `index`.
+    pub(super) fn confirm(&mut self, index: u64, now: Millis) {
+        self.programmed = self.programmed.max(index);
+        self.outstanding.take_if(|it| it.last_index <= self.programmed);
+        if let Some(outstanding) = &mut self.outstanding
+            && outstanding.oldest_index <= self.programmed
+        {
+            outstanding.oldest_index = outstanding.last_index;
+            outstanding.oldest_since = now;
+        }
+    }
+
+    /// Returns when the last update was sent, unless the node has confirmed it.
+    pub(super) fn unconfirmed_since(&self) -> Option<Millis> {
+        self.outstanding.map(|outstanding| outstanding.last_sent)
+    }
+
+    /// Returns the index up to which the node has applied the map. A node gets no update for a
+    /// change that doesn't affect it, so it may have reached `published` without confirming that.
+    pub(super) fn applied_index(&self, published: u64) -> u64 {
+        let is_current = self.programmed > 0 && self.outstanding.is_none() && !self.has_changes;
+        if is_current { self.programmed.max(published) } else { self.programmed }
+    }
+
+    /// `true` if the node takes too long to apply updates. `None` until it has applied the first.
+    pub(super) fn is_behind(&self, now: Millis) -> Option<bool> {
+        let is_late =
+            self.outstanding.is_some_and(|it| it.oldest_since.0 + BEHIND_AFTER.0 <= now.0);
+        (is_late || self.programmed > 0).then_some(is_late)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_behind_when_an_update_stays_unapplied() {
+        let mut sender = MapSender::default();
+        assert_eq!(sender.is_behind(Millis(0)), None);
+        sender.record_sent(5, Millis(100));
+        sender.record_sent(9, Millis(200));
+        let late = Millis(100 + BEHIND_AFTER.0);
+        assert_eq!(sender.is_behind(late), Some(true));
+        sender.confirm(5, late);
+        assert_eq!(sender.is_behind(late), Some(false), "it makes progress");
+        assert_eq!(sender.is_behind(Millis(late.0 + BEHIND_AFTER.0)), Some(true));
+        sender.confirm(9, late);
+        assert_eq!(sender.is_behind(Millis::MAX), Some(false));
+    }
+}

@@ -1,0 +1,125 @@
+//! All slices of the cluster, with one journal for each scope and audience.
+//!
+//! Parts are put in as events arrive. Their slices are encoded once for a whole batch of events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::Id;
+use slices::{EncodedPart, Item, Scope, SliceKey};
+use types::{NetworkId, NodeId, TaskId};
+use web::WebAudience;
+
+use crate::journal::Journal;
+
+/// A scope together with the nodes that it is meant for. Nodes can't name one in a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Feed {
+    Network(NetworkId),
+    IdlePeers(NetworkId),
+    Local(NetworkId, NodeId),
+    Web(WebAudience),
+}
+
+impl Feed {
+    pub(crate) fn scope(self) -> Scope {
+        match self {
+            Self::Network(id) => Scope::Network(id),
+            Self::IdlePeers(id) => Scope::IdlePeers(id),
+            Self::Local(id, _) => Scope::Local(id),
+            Self::Web(_) => Scope::Web,
+        }
+    }
+}
+
+/// The slice that a part is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) feed: Feed,
+    pub(crate) item: Item,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SliceTable {
+    journals: BTreeMap<Feed, Journal>,
+    /// The slices whose parts have changed since they were encoded.
+    stale: BTreeMap<Feed, BTreeSet<Item>>,
+    /// The last position that was given out. All journals share these numbers.
+    position: u64,
+    encodings: u64,
+}
+
+impl SliceTable {
+    pub(crate) fn position(&self) -> u64 {
+        self.position
+    }
+
+    pub(crate) fn encodings(&self) -> u64 {
+        self.encodings
+    }
+
+    pub(crate) fn is_stale(&self) -> bool {
+        !self.stale.is_empty()
+    }
+
+    pub(crate) fn journal(&self, feed: Feed) -> Option<&Journal> {
+        self.journals.get(&feed)
+    }
+
+    /// Sets or removes a part. Returns `true` if that has changed it.
+    pub(crate) fn put(&mut self, place: Place, id: Id, part: Option<EncodedPart>) -> bool {
+        let Place { feed, item } = place;
+        if part.is_some() && !self.journals.contains_key(&feed) {
+            // A session may still have the slices of an earlier journal for this feed.
+            self.position += 1;
+            self.journals.insert(feed, Journal::starting_at(self.position));
+        }
+
+        let has_changed = self.journals.get_mut(&feed).is_some_and(|it| it.put(item, id, part));
+        if has_changed {
+            self.stale.entry(feed).or_default().insert(item);
+        }
+        has_changed
+    }
+
+    pub(crate) fn log_closed(&mut self, feed: Feed, task: TaskId) {
+        if let Some(journal) = self.journals.get_mut(&feed) {
+            self.position += 1;
+            journal.log_closed(task, self.position);
+        }
+    }
+
+    pub(crate) fn clear(&mut self, feed: Feed) {
+        if let Some(journal) = self.journals.get_mut(&feed) {
+            self.stale.entry(feed).or_default().extend(journal.clear());
+        }
+    }
+
+    /// Removes all parts. A slice that gets the same parts back isn't sent again.
+    pub(crate) fn clear_all(&mut self) {
+        for feed in Vec::from_iter(self.journals.keys().copied()) {
+            self.clear(feed);
+        }
+    }
+
+    /// Encodes the stale slices, and returns the feeds that have changed.
+    pub(crate) fn encode(&mut self) -> Vec<Feed> {
+        let mut changed = Vec::new();
+        for (feed, items) in std::mem::take(&mut self.stale) {
+            let Some(journal) = self.journals.get_mut(&feed) else { continue };
+            let mut has_changed = false;
+            for item in items {
+                self.position += 1;
+                self.encodings += 1;
+                has_changed |=
+                    journal.encode(SliceKey { scope: feed.scope(), item }, self.position);
+            }
+
+            journal.trim();
+            if journal.is_empty() {
+                self.journals.remove(&feed);
+            }
+            changed.extend(has_changed.then_some(feed));
+        }
+        changed
+    }
+}

@@ -1,0 +1,163 @@
+//! Decides which slices a node may have, and which of them it still has to be sent.
+//!
+//! The cluster's state alone decides what a node may have. Its inventory can only make an update
+//! smaller.
+
+use std::collections::BTreeMap;
+
+use slices::{Buckets, Inventory, Scope, SliceUpdate};
+use state::Snapshot;
+use types::{LocalNodePart, NodeId};
+use web::WebAudience;
+
+use crate::journal::Journal;
+use crate::site_table::SentSites;
+use crate::slice_table::Feed;
+use crate::{NetworkMap, parts};
+
+/// One session's position in the network map.
+#[derive(Debug, Default)]
+pub struct SentNetworkMap {
+    progress: Progress,
+    own: Option<LocalNodePart>,
+    sites: SentSites,
+    /// The node has turned its proxy off.
+    declines_web: bool,
+}
+
+#[derive(Debug, Default)]
+enum Progress {
+    /// The node's slices are unknown, so it has to drop them.
+    #[default]
+    Unknown,
+    /// The node has these slices from earlier sessions.
+    Resuming(Inventory),
+    /// The node has these feeds, up to a position in the table.
+    Following { feeds: BTreeMap<Scope, Feed>, position: u64 },
+}
+
+impl SentNetworkMap {
+    /// Without an inventory, the first update is a full one.
+    #[must_use]
+    pub fn new(inventory: Option<Inventory>, declines_web: bool) -> Self {
+        let progress = inventory.map_or(Progress::Unknown, Progress::Resuming);
+        Self { progress, declines_web, ..Self::default() }
+    }
+
+    /// Makes the next update a full one.
+    pub fn reset(&mut self) {
+        *self = Self::new(None, self.declines_web);
+    }
+}
+
+impl Progress {
+    fn scopes(&self) -> Vec<Scope> {
+        match self {
+            Self::Unknown => Vec::new(),
+            Self::Resuming(inventory) => inventory.0.keys().copied().collect(),
+            Self::Following { feeds, .. } => feeds.keys().copied().collect(),
+        }
+    }
+
+    /// Adds the slices of a feed that the node lacks.
+    fn catch_up(&self, feed: Feed, journal: &Journal, update: &mut SliceUpdate) {
+        let scope = feed.scope();
+        let outdated = match self {
+            Self::Unknown => None,
+            Self::Resuming(inventory) => {
+                inventory.0.get(&scope).map(|hashes| hashes.difference(&journal.hashes()))
+            }
+            Self::Following { feeds, position } => match feeds.get(&scope) {
+                Some(known) if *known == feed && journal.can_resume_at(*position) => {
+                    return journal.append_changes(*position, update);
+                }
+                known => known.map(|_| Buckets::ALL),
+            },
+        };
+
+        if outdated != Some(Buckets::NONE) {
+            update.cleared.extend(outdated.map(|buckets| (scope, buckets)));
+            journal.append_buckets(outdated.unwrap_or(Buckets::ALL), update);
+        }
+    }
+}
+
+impl NetworkMap {
+    /// Returns the update that a session must be sent now, and counts it as sent. The first one is
+    /// never empty. Call [`Self::take_dirty`] first, which encodes the latest changes.
+    pub fn update(
+        &self,
+        view: &Snapshot,
+        node: NodeId,
+        sent: &mut SentNetworkMap,
+    ) -> Option<SliceUpdate> {
+        // Until its first report is stored, a node has no site, and would send to all in the clear.
+        let status = view.node(node).map(|node| &node.status);
+        if status.is_some_and(|it| it.address.is_empty() && it.state == types::NodeState::Unknown) {
+            return None;
+        }
+        // An update without the routes would remove them from the node's proxy.
+        if self.web.is_missing {
+            return None;
+        }
+
+        let full = matches!(sent.progress, Progress::Unknown);
+        let mut update = SliceUpdate { full, index: self.index, ..SliceUpdate::default() };
+        update.far = self.sites.changes_since(node, &mut sent.sites);
+        if !matches!(sent.progress, Progress::Following { .. }) {
+            // The node may still have a tunnel from its last session.
+            update.far.get_or_insert_default();
+        }
+        let own = parts::local_node(view, node, self.sites.placed_address(node));
+        if own != sent.own {
+            sent.own.clone_from(&own);
+            update.own = own;
+        }
+
+        let mut feeds = BTreeMap::new();
+        for feed in self.feeds_for(view, node, sent.declines_web) {
+            if let Some(journal) = self.table.journal(feed) {
+                sent.progress.catch_up(feed, journal, &mut update);
+                feeds.insert(feed.scope(), feed);
+            }
+        }
+        let left = sent.progress.scopes().into_iter().filter(|scope| !feeds.contains_key(scope));
+        update.cleared.extend(left.map(|scope| (scope, Buckets::ALL)));
+
+        sent.progress = Progress::Following { feeds, position: self.table.position() };
+        Some(update).filter(|update| !update.is_empty())
+    }
+
+    /// Returns the feeds that a node may have.
+    fn feeds_for(&self, view: &Snapshot, node: NodeId, declines_web: bool) -> Vec<Feed> {
+        let serving = view.node(node).filter(|_| !declines_web);
+        let mut feeds =
+            vec![Feed::Web(serving.map_or(WebAudience::Others, |it| WebAudience::of(it)))];
+
+        for &id in self.memberships.get(&node).into_iter().flatten() {
+            let Some(network) = self.networks.get(&id) else { continue };
+            feeds.push(Feed::Network(id));
+            if network.is_per_node {
+                feeds.push(Feed::Local(id, node));
+            } else if self.ingress == Some(id) && network.needs_idle_peers(node) {
+                feeds.push(Feed::IdlePeers(id));
+            }
+        }
+        feeds
+    }
+
+    /// Marks the nodes that may follow a feed as dirty.
+    pub(crate) fn mark_followers(&mut self, view: &Snapshot, feed: Feed) {
+        let network = feed.scope().network().and_then(|id| self.networks.get(&id));
+        match (feed, network) {
+            (Feed::Web(_), _) => self.dirty_nodes.extend(view.nodes().map(|node| node.id)),
+            (Feed::Local(_, node), _) => _ = self.dirty_nodes.insert(node),
+            (Feed::IdlePeers(_), Some(network)) if !network.is_full_mesh() => {
+                self.dirty_nodes.extend(network.endpoints_on.keys());
+            }
+            (_, Some(network)) => self.dirty_nodes.extend(network.members.keys()),
+            // The members were marked when the network was removed.
+            (_, None) => {}
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Counts the work and the bytes that each event causes, in a small cluster and in a larger one.
+
+use super::*;
+
+const SIZES: [u128; 2] = [40, 400];
+
+/// Returns a cluster with as many running tasks as further nodes, and its first task.
+fn cluster(size: u128) -> (World, TaskId) {
+    let mut world = World::new();
+    world.make_network(1, true);
+    (0..size as usize).for_each(|number| large::join(&mut world, number));
+    for number in [2, 3] {
+        let network = world.make_network(number, false);
+        world.attach("web", network);
+    }
+
+    let start = |seed: u128| world.start("web", NODES[seed as usize % NODES.len()], seed);
+    let tasks = Vec::from_iter((1..=size).map(start));
+    tasks.iter().for_each(|task| world.report(*task, TaskState::Running));
+    world.send_updates();
+    (world, tasks[0])
+}
+
+fn sent_bytes(session: &Session) -> usize {
+    session.message.slices.iter().map(|slice| slice.len()).sum()
+}
+
+#[test]
+fn one_endpoint_costs_one_encoding_per_network_for_all_nodes() {
+    for size in SIZES {
+        let (mut world, task) = cluster(size);
+        let before = world.network_map.encodings();
+        world.report(task, TaskState::Failed);
+        world.send_updates();
+
+        assert_eq!(world.network_map.encodings() - before, 2, "{size}");
+        let first = &world.sessions[&node_id("a")].message.slices;
+        for session in world.sessions.values() {
+            assert_eq!(session.message.slices.len(), 2, "{size}");
+            assert!(sent_bytes(session) <= 2 * 2_000, "{size}: {}", sent_bytes(session));
+            assert_eq!(session.message.slices[0].as_ptr(), first[0].as_ptr(), "shared bytes");
+        }
+    }
+}
+
+#[test]
+fn a_new_leader_sends_no_slice_that_a_node_already_has() {
+    for size in SIZES {
+        let (mut world, _) = cluster(size);
+        world.fail_over();
+
+        let mut session = world.sessions.remove(&node_id("a")).unwrap();
+        let update = world.update(node_id("a"), &mut session).unwrap();
+        assert_eq!(sent_bytes(&session), 0, "{size}");
+        assert!(update.is_empty(), "the data path has nothing to do: {update:?}");
+    }
+}
+
+#[test]
+fn a_change_that_a_node_has_missed_costs_only_its_bucket() {
+    let (mut world, task) = cluster(SIZES[0]);
+    world.report(task, TaskState::Failed);
+    world.fail_over();
+
+    let mut session = world.sessions.remove(&node_id("a")).unwrap();
+    let update = world.update(node_id("a"), &mut session).unwrap();
+    assert_eq!((update.len(), update.removed_endpoints.len()), (2, 2));
+    let cleared = session.message.cleared.iter().map(|it| it.buckets.count_ones());
+    assert_eq!(Vec::from_iter(cleared), [1, 1]);
+}
+
+#[test]
+fn deriving_the_map_again_sends_nothing() {
+    let (mut world, _) = cluster(SIZES[0]);
+    world.network_map.rebuild(&world.view);
+    world.send_updates();
+    assert_eq!(world.sessions.values().map(sent_bytes).sum::<usize>(), 0);
+}
+
+#[test]
+fn a_node_that_has_missed_many_changes_gets_each_slice_once() {
+    let (mut world, _) = cluster(SIZES[0]);
+    for round in 0..200 {
+        world.network_map.set_suspected(&world.view, node_id("b"), round % 2 == 1);
+        world.dirty.extend(world.network_map.take_dirty(&world.view));
+    }
+
+    world.send_updates();
+    assert_eq!(world.sessions[&node_id("a")].message.slices.len(), 2 * 2);
+}

@@ -1,0 +1,61 @@
+//! Keeps a simulated agent's slices of the network map, so that it can resume a session.
+//!
+//! Every agent decodes each slice that it receives. Equal slices then share their memory, because a
+//! thousand copies of the map wouldn't fit beside the managers.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use slices::{Slice, SliceContent, SliceSet, SliceUpdate};
+use types::Fault;
+use wire::v1;
+
+/// The slices that any agent has, by hash.
+#[derive(Debug, Default)]
+pub(super) struct SharedSlices(Mutex<HashMap<u64, Weak<Slice>>>);
+
+#[derive(Debug, Default)]
+pub(super) struct SliceStore(SliceSet);
+
+impl SharedSlices {
+    fn deduplicate(&self, slices: &mut [Arc<Slice>]) {
+        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for slice in slices {
+            let known = shared.entry(slice.hash()).or_default();
+            match known.upgrade() {
+                Some(equal) => *slice = equal,
+                None => *known = Arc::downgrade(slice),
+            }
+        }
+    }
+}
+
+impl SliceStore {
+    pub(super) fn inventory(&self) -> v1::SliceInventory {
+        (&self.0.inventory()).into()
+    }
+
+    /// Decodes one message. The slices are stored with the last message of their update.
+    pub(super) fn receive(
+        &mut self,
+        message: v1::SliceUpdate,
+        gathered: &mut Option<SliceUpdate>,
+        shared: &SharedSlices,
+    ) -> Result<(), Fault> {
+        let more = message.more;
+        let mut piece = SliceUpdate::try_from(message)?;
+        let mut content = SliceContent::default();
+        piece.slices.iter().try_for_each(|slice| slice.read_into(&mut content))?;
+        std::hint::black_box(content);
+
+        shared.deduplicate(&mut piece.slices);
+        match gathered {
+            Some(gathered) => gathered.join(piece),
+            None => *gathered = Some(piece),
+        }
+        if let Some(update) = gathered.take_if(|_| !more) {
+            self.0.apply(&update);
+        }
+        Ok(())
+    }
+}
