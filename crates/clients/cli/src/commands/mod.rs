@@ -31,6 +31,7 @@ pub(crate) mod plugin;
 pub(crate) mod port_forward;
 pub(crate) mod secret_and_config;
 pub(crate) mod service;
+mod service_change;
 mod service_history;
 pub(crate) mod service_logs;
 mod service_stats;

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use clap::Subcommand;
 use docker_api::object::{self, Created, Network, SecretOrConfigObject, ServiceStatus};
 use docker_api::percent_encode;
-use http::{HeaderValue, Method};
+use http::Method;
 use serde_json::{Value as Json, json};
 use types::delivery::WaitIntent;
-use types::{ErrorCode, Service, ServiceMode, ServiceSpec};
+use types::{Service, ServiceMode, ServiceSpec};
 
 use super::batch::{self, IfMissing};
 use super::image::login;
 use super::pin_image::pin;
-use super::swarm::ATTEMPTS_MAX;
+use super::service_change::{ChangeOptions, change};
 use super::task::{self, PsOptions, without_digest};
 use super::{
     Failures, legacy_output, print, print_inspected, print_line, service_history, service_logs,
@@ -263,7 +263,10 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
 }
 
 /// Users name secrets and configs, but a spec needs their IDs.
-async fn resolve_secret_ids(daemon: &mut Daemon, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) async fn resolve_secret_ids(
+    daemon: &mut Daemon,
+    spec: &mut ServiceSpec,
+) -> Result<(), CliError> {
     let container = &mut spec.task.container;
     for (kind, files) in [("secret", &mut container.secrets), ("config", &mut container.configs)] {
         for file in files.iter_mut().filter(|file| file.id == PLACEHOLDER_ID) {
@@ -398,47 +401,6 @@ async fn network_names(
     }
     let networks: Vec<Network> = daemon.get(&wanted.append_to("/networks")).await?;
     Ok(networks.into_iter().map(|network| (network.id, network.name)).collect())
-}
-
-#[derive(Default)]
-struct ChangeOptions<'a> {
-    login: Option<&'a HeaderValue>,
-    /// Without a version, a conflict is retried.
-    version: Option<u64>,
-    is_scale: bool,
-}
-
-/// Changes a service's spec, and returns its ID.
-async fn change(
-    daemon: &mut Daemon,
-    name: &str,
-    edit: impl Fn(&mut ServiceSpec) -> Result<(), CliError>,
-    ChangeOptions { login, version, is_scale }: ChangeOptions<'_>,
-) -> Result<String, CliError> {
-    // Like Docker's CLI, only a scale leaves this out. That is how the daemon knows to start an
-    // imported service that had completed.
-    let credentials = if is_scale { "" } else { "&registryAuthFrom=spec" };
-
-    let mut attempt = 1;
-    loop {
-        let service = find(daemon, name).await?;
-        let mut spec = ServiceSpec::clone(&service.spec);
-        edit(&mut spec)?;
-        resolve_secret_ids(daemon, &mut spec).await?;
-        let index = version.unwrap_or(service.version.index);
-        let path = format!("/services/{}/update?version={index}{credentials}", service.id);
-        match daemon.post_with_login::<Created>(&path, &spec, login).await {
-            Ok(response) => {
-                warn(&response.warnings.unwrap_or_default());
-                return Ok(service.id);
-            }
-            Err(error) if version.is_some() => return Err(error),
-            Err(error) if error.code == Some(ErrorCode::OutOfDate) && attempt < ATTEMPTS_MAX => {
-                attempt += 1;
-            }
-            Err(error) => return Err(error),
-        }
-    }
 }
 
 async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> {

@@ -56,7 +56,10 @@ impl<'a> Migration<'a> {
 
     pub(super) async fn run(mut self, goal: Goal) -> Result<(), CliError> {
         if goal != Goal::Finish {
-            self.journal.phase = Box::pin(self.phase_to_resume()).await?;
+            let phase = Box::pin(self.phase_to_resume()).await?;
+            if phase != self.journal.phase {
+                self.journal.store(self.clusters, self.journal.run + 1, phase).await?;
+            }
         }
 
         let first = self.journal.phase;
