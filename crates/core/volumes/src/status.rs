@@ -65,7 +65,7 @@ pub fn check_start(
     failover::fallback_node(input, &group).map(|_| failover::failover_blocker(input, &group))
 }
 
-/// Warns of each copy that accepting the loss would promote unverified, or would have to do without.
+/// Warns of each copy that accepting the loss would promote unverified, or do without.
 #[must_use]
 pub fn start_warnings(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     let warning = |member: &Volume| {
@@ -293,7 +293,8 @@ pub fn explain(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
                 format!("restored at {at} from the backup of {of}; {from} keeps any newer data")
             }
             (HandoverKind::Move, _) if volume.losses.iter().any(|it| it.is_problem(input.now)) => {
-                format!("moved from {from} at {at}; writes may have been lost before that: see `shoal status`")
+                let loss = "writes may have been lost before that: see `shoal status`";
+                format!("moved from {from} at {at}; {loss}")
             }
             (HandoverKind::Move, _) => format!("moved from {from} at {at}; nothing was lost"),
             (HandoverKind::Empty, _) if volume.primary == Some(arrival.from) => {

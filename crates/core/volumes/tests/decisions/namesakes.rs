@@ -274,7 +274,7 @@ fn further_replicas_stay_off_the_nodes_of_other_services_data() {
 fn a_backup_is_restored_elsewhere_if_a_namesake_has_the_node_with_the_copy() {
     let mut scene = Scene::stranded(16_000, 20_000);
     scene.has_directory("c");
-    scene.report("b");
+    scene.report("b").volumes.runs_group_jobs = true;
     let mut description = Box::new(scene.view.node(node_id("b")).unwrap().description.clone());
     description.format_level = types::limits::FORMAT_LEVEL;
     let change = Change::DescribeNode { id: node_id("b"), description };
