@@ -35,6 +35,7 @@ pub struct TlsDialer {
     config: Arc<ClientConfig>,
     own_route: OwnRoute,
     detours: Detours,
+    takes_detours: bool,
 }
 
 /// A TCP connection, or a stream that another manager passes on.
@@ -47,7 +48,13 @@ pub(crate) type OwnRoute = Arc<OnceLock<(String, SocketAddr)>>;
 
 impl TlsDialer {
     pub(crate) fn from_config(config: Arc<ClientConfig>, detours: Detours) -> Self {
-        Self { config, own_route: OwnRoute::default(), detours }
+        Self { config, own_route: OwnRoute::default(), detours, takes_detours: true }
+    }
+
+    /// Returns a dialer that never goes through another manager.
+    #[must_use]
+    pub fn direct(self) -> Self {
+        Self { takes_detours: false, ..self }
     }
 }
 
@@ -70,6 +77,7 @@ pub fn connector_for(
         config: tls.client_config(expected, protocol)?,
         own_route: tls.own_route(),
         detours: tls.detours().clone(),
+        takes_detours: true,
     })
 }
 
@@ -127,7 +135,8 @@ impl TlsDialer {
     }
 
     async fn dial(&self, address: &str) -> io::Result<TlsStream<Box<dyn Transport>>> {
-        let Some((via, head_start)) = self.detours.find(address) else {
+        let Some((via, head_start)) = self.detours.find(address).filter(|_| self.takes_detours)
+        else {
             let tcp: Box<dyn Transport> = Box::new(connect(address).await?);
             let stream = handshake(Arc::clone(&self.config), tcp, address).await?;
             self.detours.set_needed(address, false);
@@ -156,7 +165,8 @@ impl TlsDialer {
         let (stream, was_needed) = tokio::select! {
             biased;
             result = &mut direct => match result {
-                Err(error) if is_busy(&error) || self.detours.has_just_stopped(address, &error) => return Err(error),
+                Err(error) if is_busy(&error) => return Err(error),
+                Err(error) if self.detours.has_just_stopped(address, &error) => return Err(error),
                 Err::<_, io::Error>(error) => {
                     has_failed.notify_one();
                     detour.await.map_err(|_: io::Error| error)?

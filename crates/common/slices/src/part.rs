@@ -21,6 +21,8 @@ const SHORT_ID_CHARS: usize = 12;
 pub struct Endpoint {
     pub part: EndpointPart,
     pub is_suspected: bool,
+    /// Zero for a task. It makes each version of a standalone container's record change its slice.
+    pub version: u64,
 }
 
 /// The facts from which a node derives a task's DNS names.
@@ -74,12 +76,14 @@ impl EncodedPart {
 
     /// With `name`, the receiver puts the task's DNS names before those of the endpoint.
     #[must_use]
-    pub fn endpoint(Endpoint { part, is_suspected }: &Endpoint, name: Option<TaskName>) -> Self {
+    pub fn endpoint(endpoint: &Endpoint, name: Option<TaskName>) -> Self {
+        let Endpoint { part, is_suspected, version } = endpoint;
         let compact =
             v1::EndpointPart { network: Bytes::new(), service: Bytes::new(), ..part.into() };
         let endpoint = v1::SliceEndpoint {
             part: Some(compact),
             is_suspected: *is_suspected,
+            version: *version,
             has_no_service: part.service.is_none(),
             name: name.map(|name| v1::TaskName {
                 service: name.service,
@@ -136,7 +140,8 @@ impl SliceContent {
                 let derived = dns_names(name, &part);
                 part.names.splice(..0, derived);
             }
-            self.endpoints.push(Endpoint { part, is_suspected: endpoint.is_suspected });
+            let v1::SliceEndpoint { is_suspected, version, .. } = endpoint;
+            self.endpoints.push(Endpoint { part, is_suspected, version });
         }
         self.web.extend(wire::web_changes_from_wire(body.web));
         Ok(())

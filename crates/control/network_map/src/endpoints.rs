@@ -110,6 +110,7 @@ impl NetworkMap {
         }
 
         let is_suspected = part.serving && self.suspected.contains(&part.node);
-        Some(EncodedPart::endpoint(&Endpoint { part, is_suspected }, name))
+        let version = view.external_endpoint(id).map_or(0, |endpoint| endpoint.version);
+        Some(EncodedPart::endpoint(&Endpoint { part, is_suspected, version }, name))
     }
 }

@@ -3,6 +3,7 @@
 //! Every slice appears in the log exactly once, as does every removal that a session may not have
 //! seen yet. A session is therefore only a position in the log, however far behind it is.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use types::TaskId;
 /// A session that has missed more removals than this is sent the whole scope again.
 const REMOVALS_MAX: usize = 50_000;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Journal {
     entries: BTreeMap<Item, Entry>,
     log: BTreeMap<u64, Logged>,
@@ -23,6 +24,8 @@ pub(crate) struct Journal {
     live: usize,
     /// Sessions before this position have missed removals.
     floor: u64,
+    /// Computed once for all the nodes that resume their sessions.
+    hashes: OnceCell<BucketHashes>,
 }
 
 #[derive(Debug, Default)]
@@ -42,8 +45,7 @@ enum Logged {
 
 impl Journal {
     pub(crate) fn starting_at(floor: u64) -> Self {
-        let removals = VecDeque::new();
-        Self { entries: BTreeMap::new(), log: BTreeMap::new(), removals, live: 0, floor }
+        Self { floor, ..Self::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -94,6 +96,7 @@ impl Journal {
         }
 
         self.live -= usize::from(old.is_some_and(|old| !old.is_removal()));
+        self.hashes.take();
         if let Some(at) = entry.position.replace(position) {
             self.log.remove(&at);
         }
@@ -122,8 +125,8 @@ impl Journal {
         }
     }
 
-    pub(crate) fn hashes(&self) -> BucketHashes {
-        BucketHashes::of(self.slices().map(|slice| &**slice))
+    pub(crate) fn hashes(&self) -> &BucketHashes {
+        self.hashes.get_or_init(|| BucketHashes::of(self.slices().map(|slice| &**slice)))
     }
 
     pub(crate) fn append_buckets(&self, buckets: Buckets, update: &mut SliceUpdate) {

@@ -55,8 +55,6 @@ pub struct NetworkMap {
     changed_ports: BTreeSet<ServiceId>,
     /// The spec version of each service in the routing mesh when its tasks were last refreshed.
     mesh_specs: BTreeMap<ServiceId, u64>,
-    /// The key generation that nodes should have, which is sent in each node's own part.
-    generation: u32,
     /// Nodes whose own part or memberships have changed.
     dirty_nodes: BTreeSet<NodeId>,
     web: WebTable,
@@ -80,7 +78,6 @@ impl NetworkMap {
         let sites = self.sites.emptied();
         *self = Self { index: view.index(), table, suspected, sites, ..Self::default() };
         self.hostnames.expander = expander;
-        self.generation = generation(view);
         self.dialect = view.label_dialect();
         self.web.refresh(view, &mut self.table);
         for network in view.networks() {
@@ -238,10 +235,8 @@ impl NetworkMap {
         if std::mem::replace(&mut self.dialect, view.label_dialect()) != self.dialect {
             view.services().for_each(|service| self.refresh_service(view, service.id));
         }
-        let generation = generation(view);
-        if std::mem::replace(&mut self.generation, generation) != generation {
-            self.dirty_nodes.extend(view.nodes().map(|node| node.id));
-        }
+        // Each node's own part has some of the cluster's settings.
+        self.dirty_nodes.extend(view.nodes().map(|node| node.id));
     }
 
     fn remove_network(&mut self, id: NetworkId) {
@@ -351,8 +346,4 @@ impl NetworkMap {
             self.mesh_specs.remove(&id);
         }
     }
-}
-
-fn generation(view: &Snapshot) -> u32 {
-    view.cluster().map_or(0, |cluster| cluster.network_key_generation)
 }

@@ -1,7 +1,8 @@
 //! Tracks which nodes are on which networks, and publishes them as each other's peers.
 //!
 //! A node is on the ingress network, and on the networks of its tasks. Two nodes without tasks on
-//! the ingress network never exchange traffic, so in a large cluster they don't learn of each other.
+//! the ingress network never exchange traffic, so in a large cluster they don't learn of each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 

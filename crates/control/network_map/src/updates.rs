@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use slices::{Buckets, Inventory, Scope, SliceUpdate};
 use state::Snapshot;
-use types::{LocalNodePart, NodeId};
+use types::{LocalNodePart, NodeId, NodeState};
 use web::WebAudience;
 
 use crate::journal::Journal;
@@ -65,7 +65,7 @@ impl Progress {
         let outdated = match self {
             Self::Unknown => None,
             Self::Resuming(inventory) => {
-                inventory.0.get(&scope).map(|hashes| hashes.difference(&journal.hashes()))
+                inventory.0.get(&scope).map(|hashes| hashes.difference(journal.hashes()))
             }
             Self::Following { feeds, position } => match feeds.get(&scope) {
                 Some(known) if *known == feed && journal.can_resume_at(*position) => {
@@ -83,6 +83,17 @@ impl Progress {
 }
 
 impl NetworkMap {
+    /// Returns `false` while the node must not be sent any update.
+    #[must_use]
+    pub fn is_ready_for(&self, view: &Snapshot, node: NodeId) -> bool {
+        // Until its first report is stored, a node has no site, and would send to all in the clear.
+        let status = view.node(node).map(|node| &node.status);
+        let is_new =
+            status.is_some_and(|it| it.address.is_empty() && it.state == NodeState::Unknown);
+        // An update without the routes would remove them from the node's proxy.
+        !is_new && !self.web.is_missing
+    }
+
     /// Returns the update that a session must be sent now, and counts it as sent. The first one is
     /// never empty. Call [`Self::take_dirty`] first, which encodes the latest changes.
     pub fn update(
@@ -91,13 +102,7 @@ impl NetworkMap {
         node: NodeId,
         sent: &mut SentNetworkMap,
     ) -> Option<SliceUpdate> {
-        // Until its first report is stored, a node has no site, and would send to all in the clear.
-        let status = view.node(node).map(|node| &node.status);
-        if status.is_some_and(|it| it.address.is_empty() && it.state == types::NodeState::Unknown) {
-            return None;
-        }
-        // An update without the routes would remove them from the node's proxy.
-        if self.web.is_missing {
+        if !self.is_ready_for(view, node) {
             return None;
         }
 

@@ -335,7 +335,7 @@ impl NodeNetwork {
         if update.full {
             *known = Some(BTreeMap::new());
         }
-        // A session begins with a full update.
+        // The agent's first update is a full one.
         let Some(parts) = known.as_mut() else { return };
         for id in &update.removed_networks {
             parts.remove(id);

@@ -35,20 +35,28 @@ struct Spare {
 }
 
 impl SpareConnections {
-    /// Returns the connection to `address`, and runs `connect` only if there is none with
-    /// these credentials. A manager knows a node by the certificate from its handshake.
+    /// Returns the connection to `address` if it was opened with these credentials. A manager knows
+    /// a node by the certificate from its handshake.
+    pub(crate) fn find(&self, address: &str, credentials: &str) -> Option<Attempt> {
+        let spares = self.0.lock();
+        let spare = spares.get(address).filter(|spare| spare.credentials == credentials)?;
+        spare.used.notify_one();
+        Some(spare.attempt.clone())
+    }
+
+    /// Like [`Self::find`], but runs `connect` if there is no such connection.
     pub(crate) fn get(
         &self,
         address: &str,
         credentials: String,
         connect: impl Future<Output = Result<Channel, String>> + Send + 'static,
     ) -> Attempt {
-        let mut spares = self.0.lock();
-        if let Some(spare) = spares.get(address).filter(|it| it.credentials == credentials) {
-            spare.used.notify_one();
-            return spare.attempt.clone();
+        if let Some(attempt) = self.find(address, &credentials) {
+            return attempt;
         }
 
+        // The lock keeps the driver from removing its entry before that exists.
+        let mut spares = self.0.lock();
         let attempt = connect.boxed().shared();
         let driven = attempt.clone();
         let owner = Arc::downgrade(&self.0);

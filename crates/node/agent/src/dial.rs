@@ -4,12 +4,13 @@
 //! to the followers, so that thousands of nodes can move to a new leader without a TLS handshake.
 
 use std::collections::BTreeMap;
+use std::convert::identity;
 use std::sync::Arc;
 use std::time::Duration;
 
 use interfaces::{DialError, DialledSession, SessionDialer, SessionLink};
 use parking_lot::Mutex;
-use pki::NodeTls;
+use pki::{NodeTls, TlsDialer};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,8 +31,8 @@ const QUEUE_MAX: usize = 256;
 const FOLLOWERS_MAX: usize = 4;
 /// The handshakes with the followers wait until the node has received its tasks.
 const FOLLOWER_DELAY: Duration = Duration::from_secs(2);
-/// A request this often keeps a connection, and opens it again if the follower has restarted.
-const FOLLOWER_PERIOD: Duration = Duration::from_secs(KEEP_TIME.as_secs() * 2 / 3);
+/// A request at least this often keeps a connection, and opens it again after a follower's restart.
+const FOLLOWER_PERIOD_MAX: Duration = Duration::from_secs(KEEP_TIME.as_secs() * 2 / 3);
 
 /// Dials managers with this node's certificate.
 #[derive(Clone)]
@@ -56,36 +57,64 @@ impl GrpcDialer {
 }
 
 impl Connector {
-    fn connect(&self, address: &str) -> impl Future<Output = Result<Channel, String>> + use<> {
+    /// `route` may restrict how the manager is reached.
+    fn connect(
+        &self,
+        address: &str,
+        route: fn(TlsDialer) -> TlsDialer,
+    ) -> impl Future<Output = Result<Channel, String>> + use<> {
         let tls = Arc::clone(&self.tls);
         let endpoint = pki::endpoint(address).map_err(|error| error.to_string());
         async move {
             let connector = pki::connector(&tls, pki::ExpectedPeer::default())
                 .map_err(|error| error.to_string())?;
-            let channel = endpoint?.connect_with_connector(connector).await;
+            let channel = endpoint?.connect_with_connector(route(connector)).await;
             channel.map_err(|error| base::chain(&error).to_string())
         }
     }
 
+    fn credentials(&self) -> String {
+        format!("{} {}", self.tls.identity().serial, self.tls.trust_digest())
+    }
+
     async fn spare_client(&self, address: &str) -> Result<DispatcherClient<Channel>, DialError> {
-        let credentials = format!("{} {}", self.tls.identity().serial, self.tls.trust_digest());
-        let channel = self.spares.get(address, credentials, self.connect(address)).await;
+        let connect = self.connect(address, identity);
+        let channel = self.spares.get(address, self.credentials(), connect).await;
         channel
             .map(client)
             .map_err(|problem| DialError::Unreachable { address: address.to_owned(), problem })
     }
 
-    async fn request_leader(&self, manager: &str) -> Option<String> {
-        let mut client = self.spare_client(manager).await.ok()?;
-        Some(client.managers(ManagersRequest::default()).await.ok()?.into_inner().leader)
-    }
-
     async fn stay_connected(self, follower: String) {
+        // The period differs by node, so that a follower that returns gets no storm of handshakes.
+        let percent = 50 + (self.tls.identity().node.as_u128() % 51) as u32;
+        let period = FOLLOWER_PERIOD_MAX * percent / 100;
+
         tokio::time::sleep(FOLLOWER_DELAY).await;
         loop {
-            let _ = tokio::time::timeout(FOLLOWER_PERIOD, self.request_leader(&follower)).await;
-            tokio::time::sleep(FOLLOWER_PERIOD).await;
+            let _ = tokio::time::timeout(period, self.refresh(&follower)).await;
+            tokio::time::sleep(period).await;
         }
+    }
+
+    /// Opens the connection to a follower if necessary, and uses it. A detour would cost another
+    /// manager a handshake, usually for a follower that is down.
+    async fn refresh(&self, follower: &str) -> Result<(), String> {
+        let credentials = self.credentials();
+        let channel = match self.spares.find(follower, &credentials) {
+            Some(attempt) => attempt.await?,
+            // It is only shared once it is open, because a session may need a detour.
+            None => {
+                let opened = self.connect(follower, TlsDialer::direct).await?;
+                self.spares.get(follower, credentials, std::future::ready(Ok(opened))).await?
+            }
+        };
+
+        let response = client(channel).managers(ManagersRequest::default()).await;
+        response.map(drop).map_err(|status| {
+            self.spares.release(follower);
+            status.to_string()
+        })
     }
 }
 
@@ -138,7 +167,8 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
     }
 
     async fn find_leader(&self, manager: &str) -> Option<String> {
-        let leader = self.connector.request_leader(manager).await?;
+        let mut client = self.connector.spare_client(manager).await.ok()?;
+        let leader = client.managers(ManagersRequest::default()).await.ok()?.into_inner().leader;
         self.connector.tls.detours().add(&leader, manager);
         Some(leader).filter(|leader| !leader.is_empty())
     }
@@ -197,7 +227,9 @@ async fn pump(
 
 impl LogUplink for GrpcDialer {
     async fn publish(&self, address: &str, stream: mpsc::Receiver<LogsPublish>) {
-        let Ok(mut client) = self.connector.connect(address).await.map(client) else { return };
+        let Ok(mut client) = self.connector.connect(address, identity).await.map(client) else {
+            return;
+        };
         if let Err(status) = client.publish_logs(ReceiverStream::new(stream)).await {
             tracing::debug!(%status, "log upload ended");
         }

@@ -363,6 +363,7 @@ where
             Err(error) => {
                 if let DialError::Refused { cause: types::FaultCause::NodeRemoved, .. } = error {
                     self.orders.send_modify(|orders| orders.removed = true);
+                    self.dialer.keep_connected(&[]);
                 }
                 self.close_session(&error.to_string());
             }

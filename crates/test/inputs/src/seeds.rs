@@ -26,6 +26,9 @@ const CLUSTER: &str = "node a ready
      task web.2 @b assigned
      task web.3 pending";
 
+const JOIN_TOKEN: &str =
+    "SWMTKN-1-3pu6hszjas19xyp7ghgosyx9k8atbfcr8p2is99znpy26u2lkl-1awxwuwd3z9j1z3puu7rcgdbx";
+
 /// As Docker's CLI sends them.
 const API_BODIES: [&str; 4] = [
     r#"{"TaskTemplate":{"ContainerSpec":{"Mounts":[{"Type":"volume","Source":"d-{{.Task.Slot}}",
@@ -116,8 +119,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "cdi_file" => texts(&CDI_FILES),
         "plugin_config" => texts(&[PLUGIN_CONFIG]),
         "plugin_documents" => texts(&PLUGIN_DOCUMENTS),
-        "join_token" => texts(&["SWMTKN-1-\
-            3pu6hszjas19xyp7ghgosyx9k8atbfcr8p2is99znpy26u2lkl-1awxwuwd3z9j1z3puu7rcgdbx"]),
+        "join_token" => texts(&[JOIN_TOKEN]),
         "network_check" => vec![network_check()],
         "slice_update" => slices::fuzzing::slice_update_seeds(),
         "tunnel_split" => vec![super_packet(&[]), super_packet(&VXLAN), vec![0; 60]],

@@ -42,6 +42,7 @@ mod init_and_join;
 mod jobs;
 mod lab_command;
 mod leader;
+mod leader_connections;
 mod leader_hangs;
 mod legacy_grpc;
 mod linearizability;

@@ -5573,6 +5573,9 @@ pub struct SliceEndpoint {
     /// the node derives DNS names from it, which come before those in `part`
     #[prost(message, optional, tag = "4")]
     pub name: ::core::option::Option<TaskName>,
+    /// Set for a standalone container, whose node waits for an update with each version.
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskName {

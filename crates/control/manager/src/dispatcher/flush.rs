@@ -130,6 +130,8 @@ impl Dispatcher {
     /// Returns how many nodes were sent anything.
     fn flush_sessions(&mut self) -> usize {
         self.refresh_suspects();
+        // A stop is only released after each node's changes are known, and then adds its own.
+        self.queue_outdated_nodes();
         self.release_drained_tasks();
         self.queue_outdated_nodes();
 
@@ -179,7 +181,6 @@ impl Dispatcher {
         let tasks_need_map = session.has_changes && session.network_map.has_changes;
         let network_map = deadline.is_none_or(|deadline| tasks_need_map && deadline <= now.0);
         let parts = UpdateParts { network_map, tasks: network_map || !tasks_need_map };
-        session.is_held_back = !network_map;
         if let Some(deadline) = deadline.filter(|_| !parts.tasks) {
             self.dirty.insert(node);
             self.flush.retry_at(Millis(deadline));

@@ -7,8 +7,8 @@ use base::Millis;
 use network_map::{NetworkMap, SentNetworkMap};
 use slices::{Inventory, SliceReader};
 use state::Snapshot;
-use types::NodeId;
 use types::limits::BEHIND_AFTER;
+use types::{Fault, NodeId};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
@@ -61,29 +61,28 @@ impl MapSender {
         network_map: &NetworkMap,
         room: usize,
         now: Millis,
-    ) -> Vec<Out> {
+    ) -> Result<Vec<Out>, Fault> {
+        if !self.has_changes || !network_map.is_ready_for(view, node) {
+            return Ok(Vec::new());
+        }
         self.has_changes = false;
         let Some(update) = network_map.update(view, node, &mut self.sent) else {
-            return Vec::new();
+            return Ok(Vec::new());
         };
 
-        let index = update.index;
-        let messages = match self.expander.as_mut() {
-            None => Vec::from_iter(messages::slices(view, &update, room).map(Out::Slices)),
-            Some(expander) => match expander.apply(update) {
-                Ok(update) if update.is_empty() => return Vec::new(),
-                Ok(update) => {
-                    messages::network_map(view, &update, room).map(Out::NetworkMap).collect()
-                }
-                Err(fault) => {
-                    tracing::error!(node.id = %node, %fault, "cannot build the node's network map");
-                    self.reset();
-                    return Vec::new();
-                }
-            },
-        };
-        self.record_sent(index, now);
-        messages
+        self.record_sent(update.index, now);
+        Ok(match &mut self.expander {
+            None => messages::slices(view, &update, room).map(Out::Slices).collect(),
+            Some(expander) => {
+                let update = expander.apply(update)?;
+                messages::network_map(view, &update, room).map(Out::NetworkMap).collect()
+            }
+        })
+    }
+
+    /// Returns `true` if the node's messages share their bytes with those of other nodes.
+    pub(super) fn shares_bytes(&self) -> bool {
+        self.expander.is_none()
     }
 
     fn record_sent(&mut self, index: u64, now: Millis) {

@@ -90,7 +90,7 @@ impl NetworkSync {
             if parts.network_map {
                 let sent = session.update_network_map(&self.view, node, network_map, now);
                 let Some(bytes) = sent else { return false };
-                self.queue.record_sent(node, bytes, now);
+                self.queue.record_sent(node, bytes, session.network_map.shares_bytes(), now);
             }
             !session.has_changes
                 || session.update_settings(&self.view, node)
@@ -194,7 +194,7 @@ impl Dispatcher {
             session.network_map.confirm(done.index, self.clock.monotonic());
             let queue = &mut self.networks.queue;
             queue.record_arrival(node);
-            if std::mem::take(&mut session.is_held_back) {
+            if session.network_map.has_changes {
                 queue.push(node);
             }
             if !queue.is_empty() || self.networks.draining.next_deadline().is_some() {

@@ -57,8 +57,6 @@ pub(crate) struct Session {
     pub(super) network_map: MapSender,
     /// Something other than the network map may have changed since the last update.
     pub has_changes: bool,
-    /// An update was put off until the node confirms the last one.
-    pub is_held_back: bool,
     sent_assignments: SentAssignments,
     sent_secrets: SentSecrets,
     pub waiting_tasks: WaitingTasks,
@@ -93,7 +91,6 @@ impl Session {
             tx,
             network_map: MapSender::default(),
             has_changes: false,
-            is_held_back: false,
             sent_assignments: SentAssignments::default(),
             sent_secrets: SentSecrets::default(),
             waiting_tasks: WaitingTasks::default(),
@@ -162,7 +159,7 @@ impl Session {
         self.directive = None;
     }
 
-    /// Sends network map changes, and returns their size. Returns `None` if the queue is full.
+    /// Sends network map changes, and returns their size. Returns `None` if the session must end.
     #[must_use]
     pub(super) fn update_network_map(
         &mut self,
@@ -173,6 +170,9 @@ impl Session {
     ) -> Option<usize> {
         let room = self.tx.capacity();
         let messages = self.network_map.next_update(view, node, network_map, room, now);
+        let report = |fault: &_| tracing::error!(node.id = %node, %fault, "cannot read a slice");
+        let messages = messages.inspect_err(report).ok()?;
+
         let bytes = messages.iter().map(Out::encoded_len).sum();
         messages.into_iter().all(|message| self.send(message)).then_some(bytes)
     }

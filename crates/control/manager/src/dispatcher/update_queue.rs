@@ -10,7 +10,8 @@ use base::Millis;
 use types::NodeId;
 
 const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// A few nodes on slow links must not use up the limit, so each counts for at most this much.
+/// A few nodes on slow links must not use up the limit, so each counts for at most this much
+/// of the bytes that it shares with others. An older node's own copy counts in full.
 const NODE_BYTES_MAX: usize = 1024 * 1024;
 /// Smaller updates aren't counted.
 const NODE_BYTES_MIN: usize = 16 * 1024;
@@ -58,10 +59,10 @@ impl UpdateQueue {
         Some(node)
     }
 
-    pub(super) fn record_sent(&mut self, node: NodeId, bytes: usize, now: Millis) {
+    pub(super) fn record_sent(&mut self, node: NodeId, bytes: usize, is_shared: bool, now: Millis) {
         if bytes >= NODE_BYTES_MIN {
             self.record_arrival(node);
-            let bytes = bytes.min(NODE_BYTES_MAX);
+            let bytes = if is_shared { bytes.min(NODE_BYTES_MAX) } else { bytes };
             self.in_flight.insert(node, InFlight { bytes, since: now });
             self.in_flight_bytes += bytes;
         }
@@ -87,7 +88,7 @@ mod tests {
             due.iter().for_each(|node| queue.push(*node));
             let mut served = Vec::new();
             while let Some(node) = queue.pop(now) {
-                queue.record_sent(node, 100 * NODE_BYTES_MAX, now);
+                queue.record_sent(node, 100 * NODE_BYTES_MAX, true, now);
                 served.push(node);
             }
             served

@@ -75,7 +75,8 @@ fn a_node_drops_the_keys_that_it_may_no_longer_have() {
             let mut spec = node.spec.clone();
             spec.role = NodeRole::Manager;
             spec.labels.insert("shoal.web".into(), "false".into());
-            let (id, expect) = (node.id, node.meta.spec_version);
+            let id = node.id;
+            let expect = node.meta.spec_version;
             world.apply(ChangeAuthor::Api, Change::UpdateNode { id, expect, spec });
         }
         if !is_connected {

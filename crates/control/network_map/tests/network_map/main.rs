@@ -568,6 +568,12 @@ fn an_external_endpoint_is_sent_renamed_and_removed_with_its_node() {
         state::verify(&world.view).unwrap();
     }
     assert!(world.map_of("c").networks.is_empty());
+
+    // The node waits for an update with the record's version, even if that changes nothing else.
+    world.apply(ChangeAuthor::Allocator, external_endpoint(2, "b", "renamed", network, 2));
+    world.send_updates();
+    assert_eq!(world.sessions[&node_id("b")].message.index, world.view.index());
+
     world.apply(ChangeAuthor::Api, Change::RemoveNode(node_id("b")));
     world.sessions.remove(&node_id("b"));
     world.send_updates();

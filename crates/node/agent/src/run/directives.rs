@@ -50,6 +50,7 @@ where
         if duplicate.rejected {
             self.close_session("another host is connected as this node");
             self.connection = Connection::Waiting { until: Millis::MAX };
+            self.dialer.keep_connected(&[]);
             self.orders.send_modify(|orders| orders.original = Some(duplicate.other));
         } else {
             let now = self.node.clock.monotonic();
