@@ -1,6 +1,8 @@
 //! Tests that any series of incremental updates equals a full update, and that suspicion never
 //! leaves a service without endpoints.
 
+#![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
+
 mod access;
 mod costs;
 mod large;
