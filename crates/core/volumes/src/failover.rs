@@ -17,7 +17,11 @@ use types::{
 use crate::group::{VolumeGroup, is_in_use, tasks};
 use crate::namesakes::is_occupied;
 use crate::status::seconds;
+use crate::timers::Wait;
 use crate::{CONFIRMATION_MAX, VolumeInput, VolumeTimers, jobs, moves};
+
+/// A standby reports its copies every second.
+const REPORT_DELAY_MAX: Millis = Millis(1_500);
 
 pub(crate) fn is_stranded(input: VolumeInput<'_>, volume: &Volume) -> bool {
     volume.phase == VolumePhase::Missing || is_primary_down(input, volume)
@@ -91,7 +95,15 @@ fn may_have_standby_lease(input: VolumeInput<'_>, volume: &Volume) -> bool {
     volume.phase != VolumePhase::Missing && silence.is_some_and(|silence| silence < LEASE_PROMISE)
 }
 
-pub(crate) fn decide(input: VolumeInput<'_>, group: &mut VolumeGroup) {
+/// `true` if the standby may not have reported the last sync before the primary lost its data. A
+/// primary of an earlier release syncs each volume alone, so that sync may have parted the copies.
+fn may_miss_last_sync(input: VolumeInput<'_>, memory: &mut VolumeTimers, volume: &Volume) -> bool {
+    !is_primary_down(input, volume)
+        && volume.loss_guard != LossGuard::Enforced
+        && memory.timers.elapsed(input, volume.id, Wait::LastReport) < REPORT_DELAY_MAX
+}
+
+pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &mut VolumeGroup) {
     group.volumes.iter_mut().for_each(|volume| volume.accepts_loss &= is_stranded(input, volume));
     let stranded = || group.volumes.iter().filter(|volume| is_stranded(input, volume));
     if stranded().next().is_none() || !stranded().all(|volume| is_fenced(input, volume)) {
@@ -101,7 +113,8 @@ pub(crate) fn decide(input: VolumeInput<'_>, group: &mut VolumeGroup) {
     // waits for its own lease promise to expire before it promotes the copy.
     let is_accepted = stranded().any(|volume| volume.accepts_loss);
     let is_needless = stranded().all(|volume| volume.services.is_empty())
-        || !stranded().all(|volume| can_take_over(input, volume));
+        || !stranded().all(|volume| can_take_over(input, volume))
+        || stranded().count() > 1 && stranded().any(|it| may_miss_last_sync(input, memory, it));
     if !is_accepted && (is_needless || failover_blocker(input, group).is_some()) {
         return;
     }

@@ -88,7 +88,7 @@ fn decide_group(
         jobs::decide(input, memory, &mut group);
         failover::decide_missing(input, &mut group);
         moves::decide(input, memory, &mut group, balancing);
-        failover::decide(input, &mut group);
+        failover::decide(input, memory, &mut group);
         // Again, so that a restore can take over a volume before it admits tasks.
         jobs::decide(input, memory, &mut group);
         former_standby::decide(input, &mut group);

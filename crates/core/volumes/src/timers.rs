@@ -24,6 +24,8 @@ pub(crate) enum Wait {
     PrimaryPresent,
     /// The primary's disk is full.
     DiskFull,
+    /// A failover waits until the standby has reported the primary's last sync.
+    LastReport,
 }
 
 #[derive(Debug, Default)]

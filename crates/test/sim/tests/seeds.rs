@@ -66,6 +66,13 @@ fn volumes_never_have_two_writers() {
     assert!(failovers >= 12 && moves >= 6, "too little has happened");
 }
 
+/// A primary of an earlier release syncs one of its two volumes just before it loses its disk.
+#[test]
+fn a_group_does_not_fail_over_on_a_report_from_before_the_last_sync() {
+    let outcome = run(SimPlan::for_volumes(75_514));
+    assert_eq!(outcome.violation, None, "{}", outcome.state);
+}
+
 /// The leader is suspended, and is re-elected before its loops learn that another manager has led.
 #[test]
 fn a_leader_that_was_held_up_does_not_fail_over_on_old_silences() {
