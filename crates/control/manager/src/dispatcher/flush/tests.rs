@@ -70,7 +70,9 @@ impl Scene {
     fn flush(&mut self) -> Option<Assignments> {
         self.dispatcher.flush();
         let sent = self.take_sent();
-        self.confirm();
+        if count_maps(&sent) > 0 {
+            self.confirm();
+        }
         sent.into_iter().find_map(|sent| match sent {
             Out::Assignments(assignments) => Some(assignments),
             _ => None,
