@@ -3,6 +3,7 @@
 //! Every descriptor that is created here is closed on exec.
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 /// Fails unless this process has exactly one thread.
@@ -209,39 +210,49 @@ pub(crate) fn set_name(name: &std::ffi::CStr) -> io::Result<()> {
     check(unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr(), 0, 0, 0) })
 }
 
-/// Drops the pages of the binary that only starting the container needed. The kernel loads them
-/// again on demand.
+/// Drops the pages of the binary and its libraries that only starting the container needed. The
+/// kernel loads them again on demand.
 pub(crate) fn release_code_pages() {
-    let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else { return };
-    for (start, end) in clean_file_mappings(&smaps) {
-        // SAFETY: the range is a mapping of a file in which this process has changed nothing
-        // (that is checked), so dropping its pages loses nothing: the next access reads them again.
-        unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_DONTNEED) };
+    for pages in read_only_pages() {
+        // SAFETY: the range maps a file and has never been writable, so dropping its pages loses
+        // nothing: the next access reads them again.
+        unsafe {
+            libc::madvise(pages.start as *mut libc::c_void, pages.len(), libc::MADV_DONTNEED)
+        };
     }
 }
 
-/// Returns the private, read-only file mappings that have no dirty pages. Relocated data is
-/// read-only too, but dirty.
-fn clean_file_mappings(smaps: &str) -> Vec<(usize, usize)> {
-    let mut clean = Vec::new();
-    let mut current = None;
-    for line in smaps.lines() {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        match words.as_slice() {
-            ["Anonymous:", "0", "kB"] => clean.extend(current.take()),
-            [name, ..] if name.ends_with(':') => {}
-            [range, permissions, _, _, inode, ..] => {
-                let bounds = range.split_once('-').and_then(|(start, end)| {
-                    let number = |text| usize::from_str_radix(text, 16).ok();
-                    Some((number(start)?, number(end)?))
-                });
-                let readable = matches!(*permissions, "r-xp" | "r--p");
-                current = bounds.filter(|_| readable && *inode != "0");
-            }
-            _ => {}
+/// Returns the whole pages of the loaded segments that are not writable. Relocated data is in a
+/// writable segment, although the loader protects it afterwards.
+fn read_only_pages() -> Vec<Range<usize>> {
+    unsafe extern "C" fn add_object(
+        object: *mut libc::dl_phdr_info,
+        _size: usize,
+        found: *mut libc::c_void,
+    ) -> libc::c_int {
+        // SAFETY: the C library passes a valid description, and our own pointer to the list.
+        let (object, found) = unsafe { (&*object, &mut *found.cast::<Vec<Range<usize>>>()) };
+        // SAFETY: a loaded object has this many program headers.
+        let headers =
+            unsafe { std::slice::from_raw_parts(object.dlpi_phdr, object.dlpi_phnum.into()) };
+
+        for segment in
+            headers.iter().filter(|it| it.p_type == libc::PT_LOAD && it.p_flags & libc::PF_W == 0)
+        {
+            let start = (object.dlpi_addr + segment.p_vaddr) as usize;
+            found.push(start..start + segment.p_filesz as usize);
         }
+        0
     }
-    clean
+
+    let mut found: Vec<Range<usize>> = Vec::new();
+    // SAFETY: the callback only runs during the call, while the list is live.
+    unsafe { libc::dl_iterate_phdr(Some(add_object), (&raw mut found).cast()) };
+
+    // SAFETY: the call takes no pointers.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let pages = found.into_iter().map(|it| it.start.next_multiple_of(page)..it.end / page * page);
+    pages.filter(|pages| !pages.is_empty()).collect()
 }
 
 /// Turns a negative result of a system call into the last OS error.
@@ -253,25 +264,22 @@ pub(crate) fn check(result: libc::c_int) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const SMAPS: &str = "\
-1000-3000 r-xp 00001000 00:01 77                         /memfd:x (deleted)
-Size:                  8 kB
-Anonymous:             0 kB
-VmFlags: rd ex mr mw me
-3000-4000 r--p 00003000 00:01 77                         /memfd:x (deleted)
-Anonymous:             4 kB
-4000-5000 rw-p 00004000 00:01 77                         /memfd:x (deleted)
-Anonymous:             0 kB
-5000-6000 r--p 00000000 00:00 0                          [vvar]
-Anonymous:             0 kB
-7000-9000 r--p 00000000 fe:00 12                         /lib/libc.so.6
-Anonymous:             0 kB
-";
-
     #[test]
-    fn only_clean_read_only_file_pages_are_released() {
-        assert_eq!(clean_file_mappings(SMAPS), [(0x1000, 0x3000), (0x7000, 0x9000)]);
-        assert_eq!(clean_file_mappings("nonsense"), []);
+    fn only_unchanged_pages_are_released() {
+        let released = read_only_pages();
+        assert!(released.iter().any(|pages| pages.contains(&(check as *const () as usize))));
+
+        let smaps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let mut is_released = false;
+        for line in smaps.lines() {
+            let first = line.split(' ').next().unwrap();
+            if let Some((start, end)) = first.split_once('-') {
+                let [start, end] = [start, end].map(|it| usize::from_str_radix(it, 16).unwrap());
+                is_released = released.iter().any(|pages| pages.start < end && start < pages.end);
+            } else if is_released && first == "Anonymous:" {
+                assert!(line.ends_with(" 0 kB"), "{line}");
+            }
+        }
     }
 
     /// Runs in a child process, so that it doesn't close the descriptors of other tests.
@@ -308,7 +316,8 @@ Anonymous:             0 kB
 
     #[test]
     fn the_process_keeps_running_after_releasing_pages() {
+        let before = read_only_pages();
         release_code_pages();
-        assert_eq!(format!("{:?}", clean_file_mappings("")), "[]");
+        assert_eq!(read_only_pages(), before);
     }
 }

@@ -258,7 +258,6 @@ impl Shim {
         let config = running.config;
         self.runtime = running.runtime;
         let mut streams = Stdio::new(running.stdio, log);
-        crate::sys::release_code_pages();
         let status = loop {
             self.poll_once(&mut streams, checks.as_mut(), PollTimeout::NONE);
             self.arm_watchdog(pid);
