@@ -12,6 +12,7 @@ use interfaces::store::{ProposeError, Store};
 use interfaces::{AnyClock, AnyStore, ChangeBatch, ChangeCursor, Clock};
 use state::{
     ChangeSet, Decider, DecisionContext, EntryStamp, Plan, Snapshot, StateEvent, StoredObject,
+    Timers,
 };
 use supervision::LoopProgress;
 use tokio::sync::watch;
@@ -75,11 +76,13 @@ pub fn run(
 struct Queue<D: Decider> {
     dirty: BTreeSet<D::Key>,
     wakes: Timers<D::Key>,
+    /// The keys that the last pass has decided.
+    decided: Vec<D::Key>,
 }
 
 impl<D: Decider> Default for Queue<D> {
     fn default() -> Self {
-        Self { dirty: BTreeSet::new(), wakes: Timers::default() }
+        Self { dirty: BTreeSet::new(), wakes: Timers::default(), decided: Vec::new() }
     }
 }
 
@@ -88,47 +91,15 @@ impl<D: Decider> Queue<D> {
         view.isolate(step, StoredObject::Cluster, || D::mark_all(view, &mut self.dirty));
     }
 
-    fn mark_due(&mut self, now: Timestamp) {
+    fn begin_pass(&mut self, now: Timestamp) {
+        self.decided.clear();
         while let Some(key) = self.wakes.take_due(now) {
             self.dirty.insert(key);
         }
     }
-}
 
-/// At most one wake-up time per key, ordered by time.
-#[derive(Debug)]
-struct Timers<K> {
-    times: BTreeMap<K, Timestamp>,
-    order: BTreeSet<(Timestamp, K)>,
-}
-
-impl<K> Default for Timers<K> {
-    fn default() -> Self {
-        Self { times: BTreeMap::new(), order: BTreeSet::new() }
-    }
-}
-
-impl<K: Ord + Copy> Timers<K> {
-    /// Sets a key's wake-up time, replacing any earlier one.
-    fn set(&mut self, key: K, at: Option<Timestamp>) {
-        if let Some(old) = self.times.remove(&key) {
-            self.order.remove(&(old, key));
-        }
-        if let Some(at) = at {
-            self.times.insert(key, at);
-            self.order.insert((at, key));
-        }
-    }
-
-    /// Removes and returns a key that is due.
-    fn take_due(&mut self, now: Timestamp) -> Option<K> {
-        let (_, key) = *self.order.first().filter(|(at, _)| *at <= now)?;
-        self.set(key, None);
-        Some(key)
-    }
-
-    fn next(&self) -> Option<Timestamp> {
-        self.order.first().map(|(at, _)| *at)
+    fn repeat_pass(&mut self) {
+        self.dirty.extend(self.decided.drain(..));
     }
 }
 
@@ -228,10 +199,10 @@ impl Reconciler {
             return self.retry_at.unwrap_or(now);
         }
         let wakes = [
-            self.allocator.wakes.next(),
-            self.orchestrator.wakes.next(),
-            self.orphans.wakes.next(),
-            self.scheduler.wakes.next(),
+            self.allocator.wakes.earliest(),
+            self.orchestrator.wakes.earliest(),
+            self.orphans.wakes.earliest(),
+            self.scheduler.wakes.earliest(),
         ];
         let wall = self.clock.now();
         let wake = wakes.into_iter().flatten().min();
@@ -296,10 +267,10 @@ impl Reconciler {
             self.mark_everything(&view);
         }
         let now = self.clock.now().max(self.working_copy.time());
-        self.allocator.mark_due(now);
-        self.orchestrator.mark_due(now);
-        self.orphans.mark_due(now);
-        self.scheduler.mark_due(now);
+        self.allocator.begin_pass(now);
+        self.orchestrator.begin_pass(now);
+        self.orphans.begin_pass(now);
+        self.scheduler.begin_pass(now);
         let change_sets = self.decide_dirty_keys(now);
         // The copy would keep an old version of every object that changes from now on.
         self.working_copy = Snapshot::default();
@@ -355,6 +326,7 @@ impl Reconciler {
         change_sets: &mut Vec<ChangeSet>,
     ) -> bool {
         let Some(key) = queue(self).dirty.pop_first() else { return false };
+        queue(self).decided.push(key);
         let view = self.working_copy.clone();
 
         // Each change set is applied whole or not at all, so a panic leaves the copy consistent.
@@ -406,9 +378,13 @@ impl Reconciler {
         match propose_in_parts(&self.store, self.led_term, now, change_sets).await {
             Ok(skipped) if skipped.oversized > 0 => self.retry_later(),
             Ok(skipped) if skipped.rejected > 0 => {
-                // Another entry was committed in between, so rescan everything.
+                // Another entry was committed in between. Any key of this pass may have been
+                // decided on the effects of a rejected change.
                 tracing::debug!(skipped.rejected, "some changes were rejected; planning again");
-                self.next_scan = Millis::ZERO;
+                self.allocator.repeat_pass();
+                self.orchestrator.repeat_pass();
+                self.orphans.repeat_pass();
+                self.scheduler.repeat_pass();
             }
             Ok(_) => {}
             Err(ProposeError::NotLeader { .. }) => {
@@ -435,26 +411,4 @@ fn trace_plan<D: Decider>(key: D::Key, plan: &Plan) {
     }
     let notes = plan.notes.iter().map(|note| note.text.as_str()).collect::<Vec<_>>().join("; ");
     tracing::debug!(decider = D::NAME, ?key, atoms = plan.change_sets.len(), notes, "decided");
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wakes_come_in_order_and_once() {
-        let mut wakes: Timers<u32> = Timers::default();
-        for (key, at) in [(1, 30), (2, 10), (3, 20), (2, 25), (4, 10)] {
-            wakes.set(key, Some(Timestamp(at)));
-        }
-        wakes.set(4, None);
-        assert_eq!(wakes.next(), Some(Timestamp(20)));
-        assert_eq!(wakes.take_due(Timestamp(19)), None);
-        let mut due = Vec::new();
-        while let Some(key) = wakes.take_due(Timestamp(25)) {
-            due.push(key);
-        }
-        assert_eq!(due, [3, 2]);
-        assert_eq!((wakes.next(), wakes.times.len()), (Some(Timestamp(30)), 1));
-    }
 }

@@ -16,7 +16,7 @@ use state::{
     Change, ChangeAuthor, ChangeSet, Decider, DecisionContext, Plan, Snapshot, StateEvent,
     StoredObject,
 };
-use types::{NetworkDriver, NetworkId, NodeId, Service, ServiceId};
+use types::{NetworkId, NodeId, Service, ServiceId};
 
 pub use connect::{ConnectOutcome, allocate_external_endpoint, connect};
 pub use network::{check_new_network, resolve_size_requests};
@@ -54,7 +54,7 @@ impl Decider for Allocator {
         dirty.extend(
             view.nodes().filter(|node| node.number == 0).map(|node| AllocatorKey::Node(node.id)),
         );
-        dirty.extend(view.networks().map(|network| AllocatorKey::Network(network.id)));
+        dirty.extend(waiting_networks(view));
         dirty.extend(view.services_with_new_tasks().map(AllocatorKey::Service));
         let networked = view.services().filter(|service| is_networked(service));
         dirty.extend(networked.map(|service| AllocatorKey::Service(service.id)));
@@ -131,10 +131,7 @@ fn waiting_services(view: &Snapshot) -> impl Iterator<Item = AllocatorKey> {
 
 /// Networks without a subnet or VNI. Only removing another network frees one.
 fn waiting_networks(view: &Snapshot) -> impl Iterator<Item = AllocatorKey> {
-    let waits = |network: &&std::sync::Arc<types::Network>| {
-        network.spec.driver == NetworkDriver::Overlay && !network.is_allocated()
-    };
-    view.networks().filter(waits).map(|network| AllocatorKey::Network(network.id))
+    view.unallocated_networks().map(AllocatorKey::Network)
 }
 
 fn allocate_node_number(view: &Snapshot, id: NodeId) -> Plan {

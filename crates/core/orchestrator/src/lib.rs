@@ -33,7 +33,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use state::{Decider, DecisionContext, Plan, Snapshot, StateEvent};
+use state::{Decider, DecisionContext, Plan, ServiceClass, Snapshot, StateEvent};
 use types::ServiceId;
 
 pub use drain_and_rebalance::rebalance_moves;
@@ -68,10 +68,7 @@ impl Decider for Orchestrator {
             StateEvent::Node(node) => {
                 dirty.extend(view.tasks_on_node(*node).map(|task| task.service));
                 // The services that may want a task on this node.
-                let minds = |s: &&std::sync::Arc<types::Service>| {
-                    s.spec.mode.is_global() || s.spec.rebalances()
-                };
-                dirty.extend(view.services().filter(minds).map(|service| service.id));
+                dirty.extend(view.services_in(ServiceClass::WatchesNodes).map(|it| it.id));
             }
             StateEvent::Volume(service) => dirty.extend(*service),
             StateEvent::Cluster => Self::mark_all(view, dirty),

@@ -193,7 +193,8 @@ impl Planner<'_> {
 
         let detail = format!("{} was {action} before it finished", service.spec.name);
         let verdict = Verdict { detail, ..Verdict::new(HoldCause::DependencyFailed) };
-        for other in view.services().filter(|it| is_waiting(it) && !is_same_deploy(it)) {
+        let held = view.services_in(state::ServiceClass::Held);
+        for other in held.filter(|it| is_waiting(it) && !is_same_deploy(it)) {
             let transition =
                 self.draft(other.id, |_| true)?.handle(Event::Fail(verdict.clone()))?;
             self.push(Change::SetRollout(Box::new(transition)))?;

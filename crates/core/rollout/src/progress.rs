@@ -6,7 +6,7 @@ mod held;
 mod tally;
 
 use base::{Millis, Timestamp};
-use state::Snapshot;
+use state::{Snapshot, TaskClass};
 use types::delivery::{ProgressState, Verdict, WaitIntent};
 use types::{
     RestartCondition, Service, ServiceReason, Slot, Task, TaskCause, TaskId, TaskState,
@@ -295,7 +295,9 @@ impl Judge<'_> {
             return self.failed(ProgressCause::RolledBack, message);
         }
 
-        let silent = self.tasks().find(|task| task.is_active() && self.view.is_silent(task));
+        let may_be_silent = self.view.count_tasks(self.service.id, TaskClass::Unsettled) > 0;
+        let mut tasks = self.tasks().take_while(|_| may_be_silent);
+        let silent = tasks.find(|task| task.is_active() && self.view.is_silent(task));
         let silent = silent.and_then(|task| task.status.message.as_deref());
         let cause = silent.map_or(ProgressCause::None, |_| ProgressCause::NotListening);
         let note = silent.map(|message| format!("service {} {message}", self.service.spec.name));

@@ -22,6 +22,9 @@ pub fn crash_loop<'a>(
     since: Timestamp,
     now: Timestamp,
 ) -> Option<&'a Task> {
+    // Without a restart, no task can be in a loop.
+    view.restart_histories_of(service.id).next()?;
+
     let is_looping = |task: &Task| {
         let history = task.slot_key().and_then(|key| view.restart_history(service.id, key));
         let Some(history) = history.filter(|it| it.revision == task.revision) else { return false };

@@ -32,7 +32,8 @@ pub(crate) fn set_unplaced(
 
 /// Clears the reason of services that have no pending tasks left.
 pub(crate) fn clear_settled(view: &Snapshot, waiting: &BTreeSet<ServiceId>, plan: &mut Plan) {
-    for service in view.services().filter(|s| current(s).is_some() && !waiting.contains(&s.id)) {
+    let explained = view.services_in(state::ServiceClass::HasReasons);
+    for service in explained.filter(|it| has_reason(it) && !waiting.contains(&it.id)) {
         let decider = ChangeAuthor::Scheduler.name().to_owned();
         let change = Change::SetReason { service: service.id, decider, reason: None };
         plan.change_sets.push(ChangeSet::one(ChangeAuthor::Scheduler, change));

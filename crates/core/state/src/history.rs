@@ -237,7 +237,7 @@ impl Snapshot {
         let stack = |service: &Service| service.spec.labels.get(types::labels::STACK).cloned();
         let pruned = self.service(id).filter(|_| !deploy.is_empty()).and_then(|it| stack(it));
         let Some(pruned) = pruned else { return };
-        let members = self.services().filter(|other| stack(other).as_ref() == Some(&pruned));
+        let members = self.services_of_stack(&pruned);
         for member in members.map(|member| member.id).collect::<Vec<_>>() {
             if let Some(history) = self.history.services.get_mut(&member) {
                 let mark = DeployMark { id: deploy.to_owned(), time };

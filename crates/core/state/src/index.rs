@@ -2,6 +2,7 @@
 //!
 //! After `reindex(old, new)`, the indexes equal what rebuilding them from the tables would give.
 
+use imbl::{OrdMap, OrdSet};
 use types::{NodeId, Resources, Task, TaskState};
 
 use crate::Snapshot;
@@ -29,6 +30,7 @@ impl Snapshot {
         self.reindex_node(old, new);
         self.reindex_queues(old, new);
         self.reindex_counts(old, new);
+        self.reindex_census(old, new);
         self.net.reindex_task(old, new);
     }
 
@@ -110,24 +112,13 @@ impl Snapshot {
     }
 
     fn count_placed(&mut self, task: &Task, node: NodeId, by: i64) {
-        let key = (task.service, node);
-        let count = i64::from(self.placed.get(&key).copied().unwrap_or(0)) + by;
-        match u32::try_from(count) {
-            Ok(count) if count > 0 => drop(self.placed.insert(key, count)),
-            _ => drop(self.placed.remove(&key)),
-        }
+        add_to(&mut self.placed, (task.service, node), by);
+        add_to(&mut self.active_on, node, by);
     }
 
     /// Drops a revision once no task refers to it, unless it is its service's current one.
     fn count_revision(&mut self, task: &Task, by: i64) {
-        let key = (task.service, task.revision);
-        let count = i64::from(self.revision_users.get(&key).copied().unwrap_or(0)) + by;
-        match u32::try_from(count) {
-            Ok(count) if count > 0 => drop(self.revision_users.insert(key, count)),
-            _ => {
-                self.revision_users.remove(&key);
-            }
-        }
+        add_to(&mut self.revision_users, (task.service, task.revision), by);
     }
 
     /// Drops a revision that nothing refers to any more.
@@ -138,6 +129,27 @@ impl Snapshot {
         if !current && !self.revision_users.contains_key(&key) {
             self.revisions.remove(&key);
         }
+    }
+}
+
+/// Changes a count. The map has no entries for zero.
+pub(crate) fn add_to<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K, by: i64) {
+    match u32::try_from(i64::from(counts.get(&key).copied().unwrap_or(0)) + by) {
+        Ok(count) if count > 0 => drop(counts.insert(key, count)),
+        _ => drop(counts.remove(&key)),
+    }
+}
+
+/// Replaces an object's key. An unchanged index keeps sharing its memory with older snapshots.
+pub(crate) fn rekey<K: Ord + Clone>(index: &mut OrdSet<K>, old: Option<K>, new: Option<K>) {
+    if old == new {
+        return;
+    }
+    if let Some(key) = old {
+        index.remove(&key);
+    }
+    if let Some(key) = new {
+        index.insert(key);
     }
 }
 

@@ -6,15 +6,43 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::Timestamp;
+use ipnet::IpNet;
 use types::{
-    Attachment, ConditionCode, ExternalEndpoint, NetworkId, Node, NodeId, Service, Task, TaskId,
-    TaskState, limits,
+    Attachment, ConditionCode, ExternalEndpoint, Network, NetworkDriver, NetworkId, Node, NodeId,
+    Service, Task, TaskId, TaskState, limits,
 };
 
+use crate::index::rekey;
 use crate::networks::NetworkTables;
 use crate::{AddressOwner, Quarantined};
 
 impl NetworkTables {
+    /// Adds or replaces a network. The caller indexes its name and its VNI.
+    pub(crate) fn store_network(&mut self, network: Network) {
+        let new = Arc::new(network);
+        let old = self.networks.insert(new.id, Arc::clone(&new));
+        self.reindex_network(new.id, old.as_deref(), Some(&new));
+    }
+
+    pub(crate) fn remove_network(&mut self, id: NetworkId) {
+        let old = self.networks.remove(&id);
+        self.reindex_network(id, old.as_deref(), None);
+    }
+
+    fn reindex_network(&mut self, id: NetworkId, old: Option<&Network>, new: Option<&Network>) {
+        let vni = |network: &Network| Some((network.spec.vni()?, id));
+        rekey(&mut self.requested_vnis, old.and_then(vni), new.and_then(vni));
+
+        let waits = |network: &Network| {
+            (network.spec.driver == NetworkDriver::Overlay && !network.is_allocated()).then_some(id)
+        };
+        rekey(&mut self.unallocated, old.and_then(waits), new.and_then(waits));
+
+        let nets =
+            |network: Option<&Network>| Vec::from_iter(network.into_iter().flat_map(nets_of));
+        self.subnets.replace(id.0, &nets(old), &nets(new));
+    }
+
     /// Replaces the index entries of `old` with those of `new`.
     pub(crate) fn reindex_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
         let same_spec = matches!((old, new), (Some(a), Some(b)) if Arc::ptr_eq(&a.spec, &b.spec));
@@ -233,6 +261,12 @@ impl NetworkTables {
             self.quarantine_by_expiry.remove(&(until, what));
         }
     }
+}
+
+/// The subnets that a network has or has requested.
+pub(crate) fn nets_of(network: &Network) -> impl Iterator<Item = IpNet> {
+    let given = network.subnets.iter().map(|subnet| subnet.net);
+    given.chain(network.spec.ipam.iter().filter_map(|pool| pool.subnet))
 }
 
 fn addresses_of(item: &Attachment) -> impl Iterator<Item = (NetworkId, IpAddr)> + use<> {

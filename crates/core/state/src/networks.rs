@@ -15,6 +15,8 @@ use types::{
 };
 
 use crate::Snapshot;
+use crate::subnet_index::SubnetIndex;
+use crate::visits::counted;
 
 /// How often to check whether the last lagging node has caught up.
 const BEHIND_RETRY_PERIOD: Millis = Millis::from_secs(5);
@@ -46,6 +48,11 @@ pub(crate) struct NetworkTables {
     pub(crate) behind: OrdSet<NodeId>,
     pub(crate) names: OrdMap<Arc<str>, NetworkId>,
     pub(crate) vnis: OrdMap<u32, NetworkId>,
+    pub(crate) requested_vnis: OrdSet<(u32, NetworkId)>,
+    /// The subnets that networks have or have requested.
+    pub(crate) subnets: SubnetIndex,
+    /// The overlays that lack their subnets or VNI.
+    pub(crate) unallocated: OrdSet<NetworkId>,
     pub(crate) ingress: Option<NetworkId>,
     pub(crate) owners: OrdMap<(NetworkId, IpAddr), AddressOwner>,
     /// Fixed addresses that the specs of services ask for, held or not.
@@ -70,7 +77,18 @@ impl Snapshot {
     }
 
     pub fn networks(&self) -> impl Iterator<Item = &Arc<Network>> {
-        self.net.networks.values()
+        counted(self.net.networks.values())
+    }
+
+    /// The overlays that lack their subnets or VNI.
+    pub fn unallocated_networks(&self) -> impl Iterator<Item = NetworkId> {
+        counted(self.net.unallocated.iter().copied())
+    }
+
+    /// The networks whose specs ask for this VNI.
+    pub fn networks_requesting_vni(&self, vni: u32) -> impl Iterator<Item = NetworkId> {
+        let range = (vni, NetworkId::MIN)..=(vni, NetworkId::MAX);
+        self.net.requested_vnis.range(range).map(|(_, id)| *id)
     }
 
     #[must_use]
@@ -149,13 +167,13 @@ impl Snapshot {
     /// Tasks that hold an address of a network, or are on it without one.
     pub fn tasks_on_network(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Task>> {
         let range = (network, TaskId::MIN)..=(network, TaskId::MAX);
-        self.net.attached.range(range).filter_map(|(_, id)| self.task(*id))
+        counted(self.net.attached.range(range)).filter_map(|(_, id)| self.task(*id))
     }
 
     /// Services whose spec names a network; of the ingress network those with a port of the mesh.
     pub fn services_on_network(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
         let range = (network, ServiceId::MIN)..=(network, ServiceId::MAX);
-        self.net.users.range(range).filter_map(|(_, id)| self.service(*id))
+        counted(self.net.users.range(range)).filter_map(|(_, id)| self.service(*id))
     }
 
     /// Nodes with a task on a network, and with how many.

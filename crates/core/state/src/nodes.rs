@@ -3,26 +3,108 @@
 use std::sync::Arc;
 
 use imbl::OrdSet;
+use ipnet::IpNet;
 use types::{Node, NodeId, NodeRole};
 
 use crate::Snapshot;
+use crate::index::rekey;
+use crate::subnet_index::SubnetIndex;
+use crate::visits::counted;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NodeIndexes {
-    managers: OrdSet<NodeId>,
+    classes: OrdSet<(NodeClass, NodeId)>,
     numbers: OrdSet<(u32, NodeId)>,
-    without_sites: OrdSet<NodeId>,
+    levels: OrdSet<(u32, NodeId)>,
+    /// The MTUs that nodes have reported for their data paths.
+    mtus: OrdSet<(u32, NodeId)>,
+    pub(crate) routes: SubnetIndex,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum NodeClass {
+    Manager,
+    LacksSites,
+    HasConditions,
+    UsesIpv6,
+}
+
+impl NodeClass {
+    const ALL: [Self; 4] = [Self::Manager, Self::LacksSites, Self::HasConditions, Self::UsesIpv6];
+
+    fn includes(self, node: &Node) -> bool {
+        let path = &node.description.data_path;
+        match self {
+            Self::Manager => {
+                [node.spec.role, node.role].contains(&NodeRole::Manager) || node.manager.is_some()
+            }
+            Self::LacksSites => path.lacks_sites(),
+            Self::HasConditions => !node.status.conditions.is_empty(),
+            Self::UsesIpv6 => path.address.is_some_and(|address| address.is_ipv6()),
+        }
+    }
+}
+
+impl NodeIndexes {
+    fn reindex(&mut self, id: NodeId, old: Option<&Node>, new: Option<&Node>) {
+        for class in NodeClass::ALL {
+            let key = |node: &Node| class.includes(node).then_some((class, id));
+            rekey(&mut self.classes, old.and_then(key), new.and_then(key));
+        }
+
+        let number = |node: &Node| (node.number, id);
+        rekey(&mut self.numbers, old.map(number), new.map(number));
+        let level = |node: &Node| (node.description.format_level, id);
+        rekey(&mut self.levels, old.map(level), new.map(level));
+        let mtu = |node: &Node| Some((node.description.data_path.mtu, id)).filter(|it| it.0 != 0);
+        rekey(&mut self.mtus, old.and_then(mtu), new.and_then(mtu));
+        self.routes.replace(id.0, &routes_of(old), &routes_of(new));
+    }
+}
+
+/// Default routes overlap everything, so they are ignored.
+fn routes_of(node: Option<&Node>) -> Vec<IpNet> {
+    let routes = node.into_iter().flat_map(|node| &node.description.data_path.routes);
+    routes.filter(|net| net.prefix_len() > 0).copied().collect()
 }
 
 impl Snapshot {
     /// The nodes that are managers, are about to be, or have not been fully demoted yet.
     pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.node_indexes.managers.iter().filter_map(|id| self.nodes.get(id))
+        self.nodes_in(NodeClass::Manager)
+    }
+
+    #[must_use]
+    pub fn has_workers(&self) -> bool {
+        self.managers().filter(|node| node.role == NodeRole::Manager).count() < self.nodes.len()
     }
 
     /// The nodes that can't encrypt their traffic with other sites, because of an older release.
     pub fn nodes_without_sites(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.node_indexes.without_sites.iter().filter_map(|id| self.nodes.get(id))
+        self.nodes_in(NodeClass::LacksSites)
+    }
+
+    pub fn nodes_with_conditions(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.nodes_in(NodeClass::HasConditions)
+    }
+
+    /// The nodes that don't support this format level, oldest release first. That includes nodes
+    /// that haven't described themselves yet.
+    pub fn nodes_below_level(&self, level: u32) -> impl Iterator<Item = &Arc<Node>> {
+        let older = self.node_indexes.levels.range(..(level, NodeId::MIN));
+        counted(older).filter_map(|(_, id)| self.nodes.get(id))
+    }
+
+    /// The smallest MTU that a node has reported for its data path.
+    #[must_use]
+    pub fn smallest_mtu(&self) -> Option<u32> {
+        self.node_indexes.mtus.get_min().map(|(mtu, _)| *mtu)
+    }
+
+    /// `true` if some node's data path has an IPv6 address.
+    #[must_use]
+    pub fn has_ipv6_data_path(&self) -> bool {
+        self.nodes_in(NodeClass::UsesIpv6).next().is_some()
     }
 
     /// The node that has this number.
@@ -32,35 +114,22 @@ impl Snapshot {
         self.node_indexes.numbers.range(range).next().map(|(_, id)| *id)
     }
 
+    fn nodes_in(&self, class: NodeClass) -> impl Iterator<Item = &Arc<Node>> {
+        let members = self.node_indexes.classes.range((class, NodeId::MIN)..=(class, NodeId::MAX));
+        counted(members).filter_map(|(_, id)| self.nodes.get(id))
+    }
+
     /// Adds or replaces a node. The caller indexes its network keys.
     pub(crate) fn store_node(&mut self, node: Node) {
         let id = node.id;
-        let old = self.nodes.get(&id).map(|old| old.number);
-        if old != Some(node.number) {
-            if let Some(number) = old {
-                self.node_indexes.numbers.remove(&(number, id));
-            }
-            self.node_indexes.numbers.insert((node.number, id));
-        }
-        if [node.spec.role, node.role].contains(&NodeRole::Manager) || node.manager.is_some() {
-            self.node_indexes.managers.insert(id);
-        } else {
-            self.node_indexes.managers.remove(&id);
-        }
-        if node.description.data_path.lacks_sites() {
-            self.node_indexes.without_sites.insert(id);
-        } else {
-            self.node_indexes.without_sites.remove(&id);
-        }
+        self.node_indexes.reindex(id, self.nodes.get(&id).map(|old| &**old), Some(&node));
         self.net.reindex_node(id, Some(&node));
         self.nodes.insert(id, Arc::new(node));
     }
 
     pub(crate) fn take_node(&mut self, id: NodeId) -> Option<Arc<Node>> {
         let node = self.nodes.remove(&id)?;
-        self.node_indexes.numbers.remove(&(node.number, id));
-        self.node_indexes.managers.remove(&id);
-        self.node_indexes.without_sites.remove(&id);
+        self.node_indexes.reindex(id, Some(&node), None);
         self.net.reindex_node(id, None);
         Some(node)
     }

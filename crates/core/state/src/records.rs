@@ -8,16 +8,17 @@ use types::{
     SecretOrConfig, SecretOrConfigKind, ServiceId, ServiceSpec, WebCa, WebCertificate, limits,
 };
 
+use crate::visits::counted;
 use crate::{ApplyError, Snapshot, StateEvent};
 
 impl Snapshot {
     pub fn records(&self) -> impl Iterator<Item = &Arc<Record>> {
-        self.records.values()
+        counted(self.records.values())
     }
 
     pub(crate) fn records_of(&self, kind: RecordKind) -> impl Iterator<Item = &Record> {
         let from = self.records.range((kind, String::new())..);
-        from.take_while(move |(key, _)| key.0 == kind).map(|(_, record)| &**record)
+        counted(from.take_while(move |(key, _)| key.0 == kind)).map(|(_, record)| &**record)
     }
 
     pub(crate) fn record(&self, kind: RecordKind, name: &str) -> Option<&Record> {

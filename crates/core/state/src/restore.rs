@@ -65,7 +65,7 @@ impl SnapshotBuilder {
     }
 
     pub fn service(&mut self, service: Service) {
-        self.state.services.insert(service.id, Arc::new(service));
+        self.state.services.insert(service);
     }
 
     pub fn revision(&mut self, revision: Revision) {
@@ -97,7 +97,7 @@ impl SnapshotBuilder {
     }
 
     pub fn network(&mut self, network: Network) {
-        self.state.net.networks.insert(network.id, Arc::new(network));
+        self.state.net.store_network(network);
     }
 
     pub fn secret_or_config(&mut self, object: SecretOrConfig) {

@@ -14,8 +14,9 @@ use types::{
 
 use crate::index::NodeUsage;
 use crate::networks::NetworkTables;
+use crate::visits::counted;
 
-/// The whole state at one Raft index. Cloning it bumps about sixty reference counts, whatever its
+/// The whole state at one Raft index. Cloning it bumps about seventy reference counts, whatever its
 /// size.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
@@ -23,7 +24,7 @@ pub struct Snapshot {
     pub(crate) time: Timestamp,
     pub(crate) cluster: Option<Arc<Cluster>>,
     pub(crate) nodes: OrdMap<NodeId, Arc<Node>>,
-    pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
+    pub(crate) services: crate::service_table::ServiceTable,
     pub(crate) revisions: OrdMap<(ServiceId, u64), Arc<Revision>>,
     pub(crate) tasks: crate::task_table::TaskTable,
     pub(crate) tallies: OrdMap<(ServiceId, SlotKey), Arc<RestartHistory>>,
@@ -36,6 +37,8 @@ pub struct Snapshot {
     pub(crate) pending: OrdSet<(ServiceId, u64, TaskId)>,
     pub(crate) usage: OrdMap<NodeId, NodeUsage>,
     pub(crate) placed: OrdMap<(ServiceId, NodeId), u32>,
+    pub(crate) active_on: OrdMap<NodeId, u32>,
+    pub(crate) census: OrdMap<(ServiceId, crate::TaskClass), u32>,
     pub(crate) revision_users: OrdMap<(ServiceId, u64), u32>,
     /// Owner of each key of encrypted networks.
     pub(crate) network_keys: OrdMap<NetworkKey, NodeId>,
@@ -81,7 +84,7 @@ impl Snapshot {
     }
 
     pub fn secrets_and_configs(&self) -> impl Iterator<Item = &Arc<SecretOrConfig>> {
-        self.data.values()
+        counted(self.data.values())
     }
 
     #[must_use]
@@ -111,7 +114,7 @@ impl Snapshot {
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.nodes.values()
+        counted(self.nodes.values())
     }
 
     #[must_use]
@@ -156,7 +159,7 @@ impl Snapshot {
     }
 
     pub fn revisions(&self) -> impl Iterator<Item = &Arc<Revision>> {
-        self.revisions.values()
+        counted(self.revisions.values())
     }
 
     #[must_use]
@@ -166,12 +169,12 @@ impl Snapshot {
 
     /// All tasks, ordered by ID.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks.in_id_order()
+        counted(self.tasks.in_id_order())
     }
 
     /// All tasks, ordered by service and slot, which is several times faster.
     pub fn tasks_by_service(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks.in_service_order()
+        counted(self.tasks.in_service_order())
     }
 
     #[must_use]
@@ -181,7 +184,7 @@ impl Snapshot {
 
     /// Tasks of a service, also of one that is gone, by slot.
     pub fn tasks_of_service(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks.of_service(service)
+        counted(self.tasks.of_service(service))
     }
 
     /// Services that have tasks, also those that are gone.
@@ -195,7 +198,7 @@ impl Snapshot {
     }
 
     pub fn task_ids_on_node(&self, node: NodeId) -> impl Iterator<Item = TaskId> {
-        self.by_node.range((node, TaskId::MIN)..=(node, TaskId::MAX)).map(|(_, id)| *id)
+        counted(self.by_node.range((node, TaskId::MIN)..=(node, TaskId::MAX))).map(|(_, id)| *id)
     }
 
     /// Nodes that tasks refer to, also those that are gone.

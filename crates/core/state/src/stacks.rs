@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use types::stack::{RECORDS_MAX, StackExpiry, StackRecord};
-use types::{ErrorCode, Fault, Record, RecordKind, Service, labels};
+use types::{ErrorCode, Fault, Record, RecordKind, labels};
 
 use crate::apply::{ChangeOrigin, check_version};
 use crate::{ApplyError, Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, StateEvent};
@@ -28,10 +28,6 @@ impl Snapshot {
     pub fn stack(&self, name: &str) -> Option<&StackRecord> {
         let Record::Stack(stack) = self.record(RecordKind::Stack, name)? else { return None };
         Some(stack.as_ref())
-    }
-
-    pub fn services_of_stack(&self, name: &str) -> impl Iterator<Item = &Arc<Service>> {
-        self.services().filter(move |service| service.spec.stack() == Some(name))
     }
 
     /// A restore pauses every expiry, since it may have been cancelled after the backup was made.
@@ -62,7 +58,7 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let found = self.stack(&stack.name).map_or(0, |old| old.version);
         check_version(&format!("stack {}", stack.name), Some(found), stack.version)?;
-        if found == 0 && self.stacks().count() >= RECORDS_MAX {
+        if found == 0 && self.records.len() >= RECORDS_MAX && self.stacks().count() >= RECORDS_MAX {
             return Err(ApplyError::Full { what: "stacks", max: RECORDS_MAX });
         }
 
@@ -71,7 +67,7 @@ impl Snapshot {
     }
 
     fn store_stack(&mut self, stack: StackRecord, events: &mut Vec<StateEvent>) {
-        // Only the expiry watches these records, and the event also rebuilds all HTTP routes.
+        // Only the expiry watches these records.
         events.extend(stack.expiry.is_some().then_some(StateEvent::Records));
         let record = Record::Stack(Box::new(stack));
         self.records.insert(record.key(), Arc::new(record));

@@ -24,6 +24,7 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
     let fresh = restore.finish().map_err(|error| error.to_string())?;
     let same = [
         ("names", fresh.names == view.names),
+        ("services", fresh.services == view.services),
         ("nodes", fresh.node_indexes == view.node_indexes),
         ("tasks", fresh.tasks == view.tasks),
         ("by_node", fresh.by_node == view.by_node),
@@ -31,6 +32,8 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
         ("pending", fresh.pending == view.pending),
         ("usage", fresh.usage == view.usage),
         ("placed", fresh.placed == view.placed),
+        ("active_on", fresh.active_on == view.active_on),
+        ("census", fresh.census == view.census),
         ("revision_users", fresh.revision_users == view.revision_users),
         ("network_keys", fresh.network_keys == view.network_keys),
         ("networks", fresh.net == view.net),

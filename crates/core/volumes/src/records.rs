@@ -54,7 +54,7 @@ fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<Mountin
     let mut users: BTreeMap<_, Vec<MountingService<'a>>> =
         view.volumes().map(|volume| (volume.name.clone(), Vec::new())).collect();
     let mut set_aside = BTreeSet::new();
-    for service in view.services().filter(|it| !it.spec.task.container.mounts.is_empty()) {
+    for service in view.services_in(state::ServiceClass::HasMounts) {
         let added = view.isolate("mounts", service.id, || {
             if !service.spec.follows_volumes() {
                 return;

@@ -59,7 +59,7 @@ impl ClusterRequest {
 
         check_routes(&self.view, &spec)?;
         // A repeated request must still learn that the name is taken.
-        if !self.view.networks().any(|other| other.spec.name.eq_ignore_ascii_case(&spec.name)) {
+        if self.view.network_by_name(&spec.name).is_none() {
             allocator::check_new_network(&self.view, &spec)?;
         }
         let id = self.api.new_id();

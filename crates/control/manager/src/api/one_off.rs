@@ -108,7 +108,7 @@ impl ClusterApi {
     }
 
     fn one_off_jobs(&self) -> Vec<ServiceId> {
-        self.snapshot().services().filter(|it| it.spec.is_one_off()).map(|it| it.id).collect()
+        self.snapshot().services_in(state::ServiceClass::OneOff).map(|it| it.id).collect()
     }
 }
 

@@ -170,7 +170,7 @@ fn check_own_ports(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
                     let port = manager.and_then(|manager| manager.address.rsplit(':').next());
                     port.is_some_and(|port| port == number.to_string())
                 };
-                view.nodes().any(listens).then_some("the cluster's managers")
+                view.managers().any(listens).then_some("the cluster's managers")
             }
             PortProtocol::Sctp => None,
         };

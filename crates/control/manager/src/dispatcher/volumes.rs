@@ -140,7 +140,9 @@ impl Dispatcher {
         let mut atoms = view.isolate("volumes", StoredObject::Cluster, decide).unwrap_or_default();
         let orders = orders(input);
         let has_any = view.volumes().next().is_some()
-            || view.services().any(|service| follows_volumes(view, service))
+            || view
+                .services_in(state::ServiceClass::HasMounts)
+                .any(|service| follows_volumes(view, service))
             || facts
                 .reports
                 .values()

@@ -25,8 +25,8 @@ impl Snapshot {
                 return has_existed(service, path);
             }
             // A new service must not create the directory that another one is waiting for.
-            self.services()
-                .any(|other| other.spec.stack() == service.spec.stack() && has_existed(other, path))
+            let stack = service.spec.stack().unwrap_or_default();
+            self.services_of_stack(stack).any(|other| has_existed(other, path))
         };
         let binds = revision.spec.container.bind_sources();
         let required = binds.filter(|(_, path, mount)| mount.creates_source() && is_required(path));

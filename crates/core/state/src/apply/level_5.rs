@@ -90,7 +90,7 @@ impl Snapshot {
                 && self.history(other).current().is_some_and(|it| it.deploy == deploy)
         };
         let waiting: Vec<(ServiceId, u64)> = self
-            .services()
+            .services_in(crate::ServiceClass::Held)
             .filter_map(|other| {
                 let hold = other.hold().filter(|hold| hold.phase == HoldPhase::Waiting)?;
                 let is_waiting =

@@ -3,7 +3,7 @@
 //! The allocator chooses addresses, ports and VNIs. This module ensures that each has a single
 //! owner, and rejects any change set that claims one in use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use types::{
 };
 
 use crate::apply::{EntryStamp, missing, new_meta, touch};
-use crate::{AddressOwner, ApplyError, Change, Quarantined, Snapshot, StateEvent};
+use crate::network_index::nets_of;
+use crate::{AddressOwner, ApplyError, Change, Quarantined, ServiceClass, Snapshot, StateEvent};
 
 /// Where the next address search starts: network, subnet index and offset.
 pub(crate) type Cursors = BTreeMap<(NetworkId, usize), u64>;
@@ -90,14 +91,19 @@ impl Snapshot {
             mtu: 0,
             subnets: Vec::new(),
         };
-        self.net.networks.insert(id, Arc::new(network));
+        self.net.store_network(network);
         events.push(StateEvent::Network(id));
         Ok(())
     }
 
     /// Rejects a subnet or VNI that another network has or has requested.
     fn check_requested_subnets(&self, spec: &NetworkSpec) -> Result<(), ApplyError> {
-        for network in self.net.networks.values() {
+        let mut rivals = self.networks_near(spec.ipam.iter().filter_map(|pool| pool.subnet));
+        if let Some(vni) = spec.vni() {
+            rivals.extend(self.networks_requesting_vni(vni).chain(self.network_of_vni(vni)));
+        }
+
+        for network in rivals.into_iter().filter_map(|id| self.network(id)) {
             let requested = spec.ipam.iter().filter_map(|pool| pool.subnet);
             for wanted in requested.filter(|_| !may_overlap(spec, &network.spec)) {
                 if let Some(other) = nets_of(network).find(|net| nets_overlap(*net, wanted)) {
@@ -117,6 +123,11 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Includes every network that overlaps one of these subnets.
+    fn networks_near(&self, nets: impl IntoIterator<Item = IpNet>) -> BTreeSet<NetworkId> {
+        nets.into_iter().flat_map(|net| self.net.subnets.owners_near(net)).map(NetworkId).collect()
+    }
+
     fn remove_network(
         &mut self,
         stamp: EntryStamp,
@@ -125,7 +136,7 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let network = Arc::clone(self.network(id).ok_or_else(|| missing("network", &id))?);
         let name = &network.spec.name;
-        let held = self.services().filter(|service| {
+        let held = self.services_in(ServiceClass::Held).filter(|service| {
             let stable = self.stable_version(service);
             stable.is_some_and(|it| it.spec.networks().any(|(network, _)| network == id))
         });
@@ -152,7 +163,7 @@ impl Snapshot {
                 task.network.iter_mut().for_each(|given| given.remove_network(id));
             })?;
         }
-        self.net.networks.remove(&id);
+        self.net.remove_network(id);
         self.net.names.remove(name.to_lowercase().as_str());
         if self.net.ingress == Some(id) {
             self.net.ingress = None;
@@ -215,7 +226,7 @@ impl Snapshot {
         network.vni = vni;
         network.mtu = mtu;
         touch(&mut network.meta, stamp);
-        self.net.networks.insert(id, Arc::new(network));
+        self.net.store_network(network);
         events.push(StateEvent::Network(id));
         Ok(())
     }
@@ -236,7 +247,8 @@ impl Snapshot {
         if before.iter().any(|other| nets_overlap(other.net, new.net)) {
             return Err(ApplyError::Taken { what: what(), by: format!("network {}", own.id) });
         }
-        let others = self.net.networks.values().filter(|network| network.id != own.id);
+        let others = self.networks_near([new.net]).into_iter().filter(|id| *id != own.id);
+        let others = others.filter_map(|id| self.network(id));
         // A subnet that was not requested explicitly must overlap nothing.
         let requested = own.spec.ipam.iter().any(|pool| pool.subnet == Some(new.net));
         for network in others.filter(|other| !(requested && may_overlap(&own.spec, &other.spec))) {
@@ -277,7 +289,7 @@ impl Snapshot {
         self.net.quarantine_freed_by_service(stamp.time, &old, Some(&new));
         self.move_cursors(&cursors);
         touch(&mut new.meta, stamp);
-        self.services.insert(id, Arc::new(new));
+        self.services.insert(new);
         events.push(StateEvent::Service(id));
         Ok(())
     }
@@ -544,11 +556,6 @@ impl Snapshot {
 }
 
 /// Subnets that a network has or asks for.
-fn nets_of(network: &Network) -> impl Iterator<Item = IpNet> {
-    let given = network.subnets.iter().map(|subnet| subnet.net);
-    given.chain(network.spec.ipam.iter().filter_map(|pool| pool.subnet))
-}
-
 /// `true` if both networks were created with permission to have the same subnets.
 fn may_overlap(item: &NetworkSpec, other: &NetworkSpec) -> bool {
     item.may_overlap() && other.may_overlap()

@@ -122,7 +122,7 @@ impl Snapshot {
             delivery: types::delivery::DeliveryState::default(),
         };
         self.net.reindex_service(None, Some(&service));
-        self.services.insert(id, Arc::new(service));
+        self.services.insert(service);
         events.push(StateEvent::Service(id));
         if origin.decided.covers(id) {
             return Ok(());
@@ -335,7 +335,7 @@ impl Snapshot {
         if found.withholds_traffic_after() != service.withholds_traffic_after() {
             self.announce_tasks(id, |task| task.status.is_not_listening(), events);
         }
-        self.services.insert(id, Arc::new(service));
+        self.services.insert(service);
         events.push(StateEvent::Service(id));
         Ok(())
     }

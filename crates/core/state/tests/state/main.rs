@@ -7,4 +7,6 @@ mod bind_sources;
 mod force_new_cluster;
 mod history;
 mod low_disk;
+mod subnets;
 mod task_counts;
+mod timers;
