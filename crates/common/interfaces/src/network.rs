@@ -73,6 +73,8 @@ pub struct PathLinks {
     pub bad: watch::Receiver<Vec<BadPath>>,
     /// The requests that fail in the HTTP proxy, which are reported too.
     pub failed_requests: watch::Receiver<Vec<types::web::FailedRequests>>,
+    /// The services that containers have lately looked up. Their changes are sent here first.
+    pub used_services: watch::Receiver<Vec<types::ServiceId>>,
     /// `true` while a manager is reachable.
     pub contact: watch::Sender<bool>,
     pub floating: FloatingLinks,

@@ -30,8 +30,9 @@ pub mod fuzzing;
 mod log;
 
 pub use convert::{
-    ERROR_KEY, bad_paths, failed_requests, fault_to_status, floating_orders, floating_reports, id,
-    ids, names_from_wire, names_to_wire, optional_id, status_to_fault, web_changes_from_wire,
+    ERROR_KEY, USED_SERVICES_BYTES_MAX, bad_paths, failed_requests, fault_to_status,
+    floating_orders, floating_reports, id, ids, names_from_wire, names_to_wire, optional_id,
+    status_to_fault, used_services, used_services_to_wire, web_changes_from_wire,
     web_changes_to_wire,
 };
 pub use generated::agent::v1 as agent_v1;

@@ -33,9 +33,6 @@ pub const CHANGE_SETS_PER_PROPOSAL_MAX: usize = 200;
 pub const EVENTS_PER_PASS_MAX: usize = 20_000;
 /// In a large cluster, full scans are a millisecond apart for every this many tasks.
 pub const TASKS_PER_SCAN_PAUSE_MS: u64 = 5;
-/// After updating the nodes, the dispatcher pauses for a millisecond for every this many of them.
-pub const NODES_PER_PAUSE_MS: u64 = 5;
-pub const FLUSH_PAUSE_MAX: Millis = Millis::from_secs(1);
 /// Reports gathered into one proposal.
 pub const REPORTS_PER_PROPOSAL_MAX: usize = 10_000;
 /// Their bytes. With the largest single report on top, they still fit one proposal.

@@ -9,6 +9,7 @@ mod hostnames;
 mod journal;
 mod members;
 mod parts;
+mod shared_plan;
 mod site_table;
 mod slice_table;
 mod updates;
@@ -24,6 +25,7 @@ use self::endpoints::PublishedTask;
 use self::hostnames::Hostnames;
 pub use self::hostnames::TemplateExpander;
 use self::members::Network;
+pub use self::shared_plan::SharedWebPlan;
 use self::site_table::SiteTable;
 use self::slice_table::{Feed, Place, SliceTable};
 pub use self::updates::SentNetworkMap;
@@ -69,6 +71,11 @@ impl NetworkMap {
         self.hostnames.expander = Some(expander);
     }
 
+    /// Uses the plan that the manager's other loops use, instead of one of its own.
+    pub fn share_web_plan(&mut self, plans: SharedWebPlan) {
+        self.web.plans = plans;
+    }
+
     /// Derives the whole map again. Sessions are only sent the slices that this changes.
     pub fn rebuild(&mut self, view: &Snapshot) {
         let suspected = std::mem::take(&mut self.suspected);
@@ -76,8 +83,10 @@ impl NetworkMap {
         let mut table = std::mem::take(&mut self.table);
         table.clear_all();
         let sites = self.sites.emptied();
+        let plans = self.web.plans.clone();
         *self = Self { index: view.index(), table, suspected, sites, ..Self::default() };
         self.hostnames.expander = expander;
+        self.web.plans = plans;
         self.dialect = view.label_dialect();
         self.web.refresh(view, &mut self.table);
         for network in view.networks() {
@@ -143,6 +152,11 @@ impl NetworkMap {
             self.mark_followers(view, feed);
         }
         std::mem::take(&mut self.dirty_nodes)
+    }
+
+    /// Returns the services whose slices have been encoded with changes since the last call.
+    pub fn take_changed_services(&mut self) -> BTreeSet<ServiceId> {
+        self.table.take_changed_services()
     }
 
     /// Returns how many slices have been encoded so far.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::Id;
 use slices::{EncodedPart, Item, Scope, SliceKey};
-use types::{NetworkId, NodeId, TaskId};
+use types::{NetworkId, NodeId, ServiceId, TaskId};
 use web::WebAudience;
 
 use crate::journal::Journal;
@@ -43,6 +43,7 @@ pub(crate) struct SliceTable {
     journals: BTreeMap<Feed, Journal>,
     /// The slices whose parts have changed since they were encoded.
     stale: BTreeMap<Feed, BTreeSet<Item>>,
+    changed_services: BTreeSet<ServiceId>,
     /// The last position that was given out. All journals share these numbers.
     position: u64,
     encodings: u64,
@@ -55,6 +56,10 @@ impl SliceTable {
 
     pub(crate) fn encodings(&self) -> u64 {
         self.encodings
+    }
+
+    pub(crate) fn take_changed_services(&mut self) -> BTreeSet<ServiceId> {
+        std::mem::take(&mut self.changed_services)
     }
 
     pub(crate) fn is_stale(&self) -> bool {
@@ -110,8 +115,13 @@ impl SliceTable {
             for item in items {
                 self.position += 1;
                 self.encodings += 1;
-                has_changed |=
-                    journal.encode(SliceKey { scope: feed.scope(), item }, self.position);
+                if !journal.encode(SliceKey { scope: feed.scope(), item }, self.position) {
+                    continue;
+                }
+                has_changed = true;
+                if let Item::Service(id) | Item::Endpoints(Some(id), _) = item {
+                    self.changed_services.insert(id);
+                }
             }
 
             journal.trim();

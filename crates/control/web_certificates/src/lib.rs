@@ -9,30 +9,29 @@ mod http_client;
 mod issuer;
 mod port_watch;
 mod renewal_info;
+mod schedule;
 mod self_check;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use base::Timestamp;
 use manager::ClusterApi;
-use state::{Change, ChangeAuthor, Snapshot, StoredObject};
+use state::{Change, ChangeAuthor, StoredObject};
 use tokio::task::{Id, JoinError, JoinSet};
-use types::{Fault, RecordKind};
+use types::{Fault, RecordKind, WebCertificate};
+use web::WebPlan;
 use web::certificates::WantedCertificate;
-use web::{KeyPolicy, WebPlan, WebWatch};
 
 use crate::issuer::Issuer;
 use crate::port_watch::PortWatch;
 use crate::renewal_info::RenewalChecks;
+use crate::schedule::Schedule;
 
 /// The most orders in progress. Names that need no CA don't wait for them.
 const ORDERS_AT_ONCE: usize = 4;
 /// The wall clock may jump, so no wait relies on it for longer.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
-/// Each round derives the whole plan, so a cluster with many routes handles its changes in batches.
-const PAUSE_PER_ROUTE: Duration = Duration::from_micros(250);
 const STORE_RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -70,72 +69,83 @@ pub async fn run(cluster: ClusterApi, dns_hook: Option<PathBuf>) {
 async fn lead(issuer: Issuer) {
     let cluster = &issuer.cluster;
     let mut changes = cluster.watch();
-    let mut tasks = JoinSet::new();
-    // The name that each task works on, and whether it is an order.
-    let mut busy: BTreeMap<String, (Id, bool)> = BTreeMap::new();
+    let mut known = WebPlan::default();
+    let mut schedule = Schedule::default();
+    let mut attempts = Attempts::default();
     let mut port = PortWatch::default();
     let mut checks = RenewalChecks::default();
     loop {
-        while let Some(ended) = tasks.try_join_next_with_id() {
-            forget_task(&mut busy, ended);
+        // This comes before the snapshot, which then has the results of these attempts.
+        while let Some(ended) = attempts.tasks.try_join_next_with_id() {
+            schedule.check_again(attempts.forget(ended));
         }
 
         let view = cluster.snapshot();
         let now = cluster.now();
-        let plan = WebPlan::new(&view);
-        let pause = PAUSE_PER_ROUTE * u32::try_from(plan.routes.len()).unwrap_or(u32::MAX);
-        let watch = WebWatch::new(&view);
-        let settings = view.web_settings();
-        let mut next = remove_unused(cluster, &view, &plan).await;
-        port.update(&issuer, &view, &plan).await;
-        next = next.into_iter().chain(checks.start(&issuer, &view, &plan)).min();
+        let plan = cluster.web_plan(&view);
+        let changed = plan.changed_hosts(&view, &std::mem::replace(&mut known, plan.clone()));
+        port.update(&issuer, &view, &plan, &changed).await;
+        let next_check = checks.start(&issuer, &view, &plan, &changed);
 
-        let policy = KeyPolicy::new(&view);
-        for (name, wanted) in plan.certificates {
-            let record = view.web_certificate(&name);
-            let due = policy.due(record, &wanted.request(&settings));
-            // The first task for any name only issues its temporary certificate.
-            let is_order = wanted == WantedCertificate::Acme && record.is_some();
-            if is_order && view.is_rehearsal() {
-                continue;
-            }
-            let must_wait = is_order && busy.values().filter(|it| it.1).count() >= ORDERS_AT_ONCE;
-            if due > now {
-                next = next.into_iter().chain([due]).min();
-            } else if !must_wait && !busy.contains_key(&name) {
-                let issuer = Issuer { freed_nodes: port.freed_nodes(now), ..issuer.clone() };
-                let task = tasks.spawn(issue(issuer, name.clone(), wanted));
-                busy.insert(name, (task.id(), is_order));
-            }
+        schedule.check_again(changed);
+        let work = schedule.take_due(&view, &plan, now, |name| attempts.names.contains(name));
+        remove_unused(cluster, &work.unused).await;
+        let with_port = Issuer { freed_nodes: port.freed_nodes(now), ..issuer.clone() };
+        for name in work.local {
+            attempts.start(&with_port, &plan, name);
+        }
+        while attempts.orders.len() < ORDERS_AT_ONCE
+            && let Some(name) = schedule.take_order()
+        {
+            attempts.orders.insert(name.clone());
+            attempts.start(&with_port, &plan, name);
         }
         drop(view);
-        tokio::time::sleep(pause).await;
 
-        let now = cluster.now();
-        let wait = next.map(|at| at.since(now).as_duration().clamp(STORE_RETRY, WAIT_MAX));
-        let affected = async {
-            loop {
-                let batch = changes.next().await;
-                let view = cluster.snapshot();
-                if batch.may_contain(|event| watch.is_affected_by(&view, event)) {
-                    break;
-                }
-            }
-        };
+        let next = next_check.into_iter().chain(schedule.next_time()).min();
+        let wait =
+            next.map(|at| at.since(cluster.now()).as_duration().clamp(STORE_RETRY, WAIT_MAX));
         tokio::select! {
             biased;
-            Some(ended) = tasks.join_next_with_id() => forget_task(&mut busy, ended),
-            () = affected => {}
-            () = port.changed(cluster) => {}
+            Some(ended) = attempts.tasks.join_next_with_id() => {
+                schedule.check_again(attempts.forget(ended));
+            }
+            () = changes.wait_for(WebPlan::may_change_with) => {}
             () = checks.finished() => {}
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+            () = port.changed(cluster) => {}
         }
     }
 }
 
-fn forget_task(busy: &mut BTreeMap<String, (Id, bool)>, ended: Result<(Id, ()), JoinError>) {
-    let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
-    busy.retain(|_, task| task.0 != id);
+/// The attempts that are in progress.
+#[derive(Default)]
+struct Attempts {
+    tasks: JoinSet<()>,
+    names: BTreeSet<String>,
+    by_task: HashMap<Id, String>,
+    /// The names whose attempt is an order.
+    orders: BTreeSet<String>,
+}
+
+impl Attempts {
+    fn start(&mut self, issuer: &Issuer, plan: &WebPlan, name: String) {
+        let Some(wanted) = plan.certificates.get(&name).cloned() else {
+            self.orders.remove(&name);
+            return;
+        };
+        let task = self.tasks.spawn(issue(issuer.clone(), name.clone(), wanted));
+        self.by_task.insert(task.id(), name.clone());
+        self.names.insert(name);
+    }
+
+    /// Returns the name that the attempt was for.
+    fn forget(&mut self, ended: Result<(Id, ()), JoinError>) -> Option<String> {
+        let name = self.by_task.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id))?;
+        self.names.remove(&name);
+        self.orders.remove(&name);
+        Some(name)
+    }
 }
 
 /// Makes one attempt, and repeats it after a panic for as long as the certificate is wanted.
@@ -143,26 +153,22 @@ async fn issue(issuer: Issuer, name: String, wanted: WantedCertificate) {
     let cluster = &issuer.cluster;
     let mut restarts = cluster.restarts("issuer", StoredObject::Certificate(name.clone()));
     while restarts.attempt(issuer.clone().attempt(name.clone(), wanted.clone())).await.is_err() {
-        if WebPlan::new(&cluster.snapshot()).certificates.get(&name) != Some(&wanted) {
+        if cluster.web_plan(&cluster.snapshot()).certificates.get(&name) != Some(&wanted) {
             return;
         }
     }
 }
 
-/// Removes the certificates of names that are no longer served. Returns when the next is due.
-async fn remove_unused(cluster: &ClusterApi, view: &Snapshot, plan: &WebPlan) -> Option<Timestamp> {
-    if plan.is_incomplete {
-        return None;
+/// Removes the certificates of names that are no longer served.
+async fn remove_unused(cluster: &ClusterApi, unused: &[&WebCertificate]) {
+    if unused.is_empty() {
+        return;
     }
 
-    let unused = || view.web_certificates().filter(|it| !plan.certificates.contains_key(&it.name));
-    let now = cluster.now();
-    let policy = KeyPolicy::new(view);
-
     let _writing = cluster.lock_certificates().await;
-    let removals: Vec<_> = unused()
-        .filter(|record| policy.removal_time(record) <= now)
-        .filter(|record| cluster.snapshot().web_certificate(&record.name) == Some(*record))
+    let removals: Vec<_> = unused
+        .iter()
+        .filter(|record| cluster.snapshot().web_certificate(&record.name) == Some(**record))
         .map(|it| Change::RemoveRecord((RecordKind::Certificate, it.name.clone())))
         .collect();
     if !removals.is_empty()
@@ -170,5 +176,4 @@ async fn remove_unused(cluster: &ClusterApi, view: &Snapshot, plan: &WebPlan) ->
     {
         tracing::warn!(%fault, "cannot remove unused certificates");
     }
-    unused().map(|record| policy.removal_time(record)).min()
 }

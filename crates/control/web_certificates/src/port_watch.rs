@@ -1,5 +1,6 @@
 //! Repeats failed orders as soon as the proxy gets port 80.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -20,13 +21,20 @@ const CHECKED_NODES_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct PortWatch {
     holders: PortHolders,
-    has_failures: bool,
+    /// The names whose last order has failed, and that a CA validates on the port.
+    failing: BTreeSet<String>,
     freed_nodes: Vec<IpAddr>,
     freed_at: Timestamp,
 }
 
 impl PortWatch {
-    pub(crate) async fn update(&mut self, issuer: &Issuer, view: &Snapshot, plan: &WebPlan) {
+    pub(crate) async fn update(
+        &mut self,
+        issuer: &Issuer,
+        view: &Snapshot,
+        plan: &WebPlan,
+        changed: &BTreeSet<String>,
+    ) {
         let before = std::mem::replace(&mut self.holders, PortHolders::new(view));
         let is_freed = !before.names.is_subset(&self.holders.names)
             || before.is_everywhere && !self.holders.is_everywhere;
@@ -37,14 +45,17 @@ impl PortWatch {
             self.freed_at = issuer.cluster.now();
         }
 
-        self.has_failures = false;
-        for (name, wanted) in &plan.certificates {
-            let Some(record) = view.web_certificate(name) else { continue };
-            if *wanted != WantedCertificate::Acme || record.failures == 0 || name.starts_with('*') {
-                continue;
-            }
+        for name in changed {
+            let is_failing = plan.certificates.get(name) == Some(&WantedCertificate::Acme)
+                && view.web_certificate(name).is_some_and(|record| record.failures > 0)
+                && !name.starts_with('*');
+            match is_failing {
+                true => self.failing.insert(name.clone()),
+                false => self.failing.remove(name),
+            };
+        }
 
-            self.has_failures = true;
+        for record in self.failing.iter().filter_map(|name| view.web_certificate(name)) {
             if is_freed || record.awaits_port && self.holders.names.is_empty() {
                 let mut next = WebCertificate {
                     due: Timestamp::ZERO,
@@ -64,7 +75,7 @@ impl PortWatch {
 
     /// Returns when the port changes hands. It is idle unless a name is waiting for that.
     pub(crate) async fn changed(&self, cluster: &ClusterApi) {
-        if !self.has_failures || self.holders.names.is_empty() {
+        if self.failing.is_empty() || self.holders.names.is_empty() {
             std::future::pending::<()>().await;
         }
         while PortHolders::new(&cluster.snapshot()) == self.holders {

@@ -2,10 +2,10 @@
 //!
 //! The times of the checks are only kept in memory, so a check that changes nothing writes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
-use state::Snapshot;
+use state::{Snapshot, Timers};
 use tokio::task::JoinSet;
 use types::{IssuedPair, WebCertificate};
 use web::{WebPlan, certificates};
@@ -21,7 +21,10 @@ type CheckTimes = BTreeMap<String, Timestamp>;
 
 #[derive(Default)]
 pub(crate) struct RenewalChecks {
-    next: CheckTimes,
+    /// A name is not checked before its time, even if its certificate changes.
+    next: Timers<String>,
+    /// The names that may need a check.
+    candidates: BTreeSet<String>,
     running: JoinSet<CheckTimes>,
 }
 
@@ -32,31 +35,36 @@ impl RenewalChecks {
         issuer: &Issuer,
         view: &Snapshot,
         plan: &WebPlan,
+        changed: &BTreeSet<String>,
     ) -> Option<Timestamp> {
+        self.candidates.extend(changed.iter().cloned());
         if view.is_rehearsal() || !self.running.is_empty() {
             return None;
         }
 
         let now = issuer.cluster.now();
-        self.next.retain(|_, at| *at > now);
-        let records = plan.certificates.keys().filter_map(|name| view.web_certificate(name));
-        let due: Vec<_> = records
+        self.candidates.extend(std::iter::from_fn(|| self.next.take_due(now)));
+        let due: Vec<_> = std::mem::take(&mut self.candidates)
+            .iter()
+            .filter(|name| plan.certificates.contains_key(*name) && !self.next.contains(name))
+            .filter_map(|name| view.web_certificate(name))
             .filter(|it| it.current.is_from_acme() && it.error.is_empty() && it.due > now)
-            .filter(|it| !self.next.contains_key(&it.name))
             .cloned()
             .collect();
 
         if !due.is_empty() {
-            self.next.extend(due.iter().map(|it| (it.name.clone(), now + PERIOD)));
+            due.iter().for_each(|it| self.next.set(it.name.clone(), Some(now + PERIOD)));
             self.running.spawn(check_all(issuer.clone(), due));
         }
-        self.next.values().min().copied()
+        self.next.earliest()
     }
 
     pub(crate) async fn finished(&mut self) {
-        match self.running.join_next().await {
-            Some(times) => self.next.extend(times.unwrap_or_default()),
-            None => std::future::pending().await,
+        let Some(times) = self.running.join_next().await else {
+            return std::future::pending().await;
+        };
+        for (name, at) in times.unwrap_or_default() {
+            self.next.set(name, Some(at));
         }
     }
 }

@@ -33,7 +33,7 @@ pub struct ReachabilityProblems<'a> {
     bad: BTreeMap<NodeId, Vec<BadPath>>,
     /// The failed requests of each service, and the nodes whose proxies report them.
     failed: BTreeMap<ServiceId, BTreeMap<NodeId, FailedRequests>>,
-    /// Derived when the first service with routes is asked about.
+    /// Unless it was given, it is derived when the first service with routes is asked about.
     web: std::sync::OnceLock<web::WebPlan>,
     set_aside: SetAsideReasons<'a>,
 }
@@ -42,7 +42,7 @@ impl<'a> ReachabilityProblems<'a> {
     #[must_use]
     pub fn new(view: &'a Snapshot, bad: BTreeMap<NodeId, Vec<BadPath>>) -> Self {
         let mut taken: BTreeMap<_, Vec<NodePort<'_>>> = BTreeMap::new();
-        for node in view.nodes().filter(|node| !node.is_lost()) {
+        for node in view.nodes_with_conditions().filter(|node| !node.is_lost()) {
             let conditions = node.status.conditions.iter();
             for condition in conditions.filter(|item| item.code == ConditionCode::PortTaken) {
                 for binding in &condition.ports {
@@ -53,6 +53,12 @@ impl<'a> ReachabilityProblems<'a> {
         }
         let set_aside = SetAsideReasons::blocking_updates(view);
         Self { view, taken, bad, failed: BTreeMap::new(), web: Default::default(), set_aside }
+    }
+
+    /// Uses a plan that has already been derived for the same state.
+    #[must_use]
+    pub fn with_web_plan(self, plan: Option<web::WebPlan>) -> Self {
+        Self { web: plan.map(Into::into).unwrap_or_default(), ..self }
     }
 
     /// Adds what the nodes' HTTP proxies report.
@@ -85,11 +91,14 @@ impl<'a> ReachabilityProblems<'a> {
         if !service.spec.uses_proxy(self.view.label_dialect()) {
             return Vec::new();
         }
-        let problems = self.web.get_or_init(|| web::WebPlan::new(self.view)).problems(service.id);
-        let mut reasons: Vec<_> =
-            problems.iter().map(|it| reason(it.code, it.message.clone(), 0)).collect();
-        let nodes = self.active(service).filter_map(|task| self.view.node(task.node?));
-        let outdated = nodes.filter(|it| it.description.format_level < types::limits::WEB_LEVEL);
+        let plan = self.web.get_or_init(|| web::WebPlan::new(self.view));
+        let problems = plan.problems(self.view, service.id);
+        let mut reasons =
+            Vec::from_iter(problems.into_iter().map(|it| reason(it.code, it.message, 0)));
+        let older = self.view.nodes_below_level(types::limits::WEB_LEVEL);
+        let outdated = older.filter(|node| {
+            self.view.active_tasks_on(node.id) > 0 && self.runs_on(service, node.id)
+        });
         let outdated: BTreeSet<_> = outdated.map(|node| node.hostname().to_owned()).collect();
         if !outdated.is_empty() {
             let names = shortened(outdated.into_iter(), ", ");
@@ -116,6 +125,9 @@ impl<'a> ReachabilityProblems<'a> {
     }
 
     fn silent_port(&self, service: &Service) -> Option<ServiceReason> {
+        if self.view.count_tasks(service.id, state::TaskClass::Unsettled) == 0 {
+            return None;
+        }
         let silent = || self.active(service).filter(|task| self.view.is_silent(task));
         let message = format!(
             "a task {}: check the route's port, and that the process listens on 0.0.0.0",
@@ -194,7 +206,7 @@ impl<'a> ReachabilityProblems<'a> {
     }
 
     fn runs_on(&self, service: &Service, node: NodeId) -> bool {
-        self.active(service).any(|task| task.node == Some(node))
+        self.view.placed(service.id).any(|(id, _)| id == node)
     }
 
     fn active(&self, service: &Service) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {

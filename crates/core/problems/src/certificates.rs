@@ -3,15 +3,15 @@
 use state::Snapshot;
 use web::{KeyPolicy, WebPlan};
 
-use crate::{Problem, ProblemKind, Subject};
+use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
-pub(crate) fn find(view: &Snapshot) -> Vec<Problem> {
+pub(crate) fn find(view: &Snapshot, facts: &LiveFacts) -> Vec<Problem> {
     let policy = KeyPolicy::new(view);
     if view.web_certificates().all(|it| it.error.is_empty() && policy.outdated_holder(it).is_none())
     {
         return Vec::new();
     }
-    let plan = WebPlan::new(view);
+    let plan = facts.web_plan.clone().unwrap_or_else(|| WebPlan::new(view));
     let problem = |name: &String| {
         let record = view.web_certificate(name)?;
         let hint = match record.ca_waits.iter().any(|(_, end)| *end == record.due) {

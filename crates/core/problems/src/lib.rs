@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use base::{Millis, Timestamp};
-use state::{Snapshot, StoredObject};
+use state::{Census, Snapshot, StoredObject};
 use types::floating_ip::FloatingOutage;
 use types::{NodeId, ServiceId, ServiceReason, Volume, VolumeCondition, VolumeId};
 
@@ -253,6 +253,8 @@ pub struct LiveFacts {
     /// Why the external CA has just failed to sign.
     pub signing_failure: Option<String>,
     pub floating_outages: BTreeMap<IpAddr, FloatingOutage>,
+    /// It is derived from the state if it is needed and missing.
+    pub web_plan: Option<web::WebPlan>,
 }
 
 /// Returns everything that is wrong at `now`, the most important first.
@@ -271,7 +273,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     });
     add("csi-problems", &|found| csi::add(view, found));
     add("floating-ip-problems", &|found| found.extend(floating_ips::find(facts)));
-    add("certificate-problems", &|found| found.extend(certificates::find(view)));
+    add("certificate-problems", &|found| found.extend(certificates::find(view, facts)));
     add("secret-problems", &|found| found.extend(secret_drivers::missing_plugins(view)));
     add("token-problems", &|found| {
         found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))
@@ -291,10 +293,11 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
 }
 
 fn add_services(view: &Snapshot, facts: &LiveFacts, now: Timestamp, found: &mut Vec<Problem>) {
+    let census = Census::new(view);
     // The user who runs a one-off command sees its result.
     for service in view.services().filter(|service| !service.spec.is_one_off()) {
         view.isolate("problems", service.id, || {
-            let of_service = services::find(view, facts, service, now);
+            let of_service = services::find(view, facts, &census, service, now);
             found.extend(requests::failing(facts, service, &of_service));
             found.extend(of_service);
             found.extend(secret_drivers::failed_fetch(view, service));

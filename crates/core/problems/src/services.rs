@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
-use state::{Snapshot, task_counts};
+use state::{Census, Snapshot, task_counts};
 use types::{NodeId, RestartCondition, Service, SlotKey, Task, TaskState};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
@@ -30,20 +30,16 @@ struct ServiceCheck<'a> {
 pub(crate) fn find(
     view: &Snapshot,
     facts: &LiveFacts,
+    census: &Census<'_>,
     service: &Service,
     now: Timestamp,
 ) -> Vec<Problem> {
     if service.spec.is_stopped() {
         return Vec::new();
     }
-    let mut slots = Slots::new();
-    for task in view.tasks_of_service(service.id).filter(|task| task.desired < TaskState::Remove) {
-        if !view.is_replica(service, task) {
-            continue;
-        }
-        slots.entry(task.slot_key().unwrap_or(SlotKey::Replica(0))).or_default().push(task);
-    }
-    slots.values_mut().for_each(|tasks| tasks.sort_by_key(|task| task.meta.spec_version));
+    // The tasks of a complete service have nothing to report, unless they have crashed lately.
+    let is_complete = census.is_complete(service);
+    let slots = if is_complete { Slots::new() } else { slots_of(view, service) };
     let check = ServiceCheck { view, service, name: &service.spec.name, slots, now };
     if service.is_asleep() {
         return Vec::from_iter(check.update());
@@ -52,9 +48,21 @@ pub(crate) fn find(
         let overdue = || crate::schedules::overdue_job(view, service, now);
         return Vec::from_iter(check.failed_job().or_else(overdue));
     }
-    let availability = check.crash_loop().or_else(|| check.below_replicas());
+    let missing = || if is_complete { None } else { check.below_replicas() };
+    let availability = check.crash_loop().or_else(missing);
     let found = [check.update(), availability, check.silent_port(), check.unreachable(facts)];
     found.into_iter().flatten().collect()
+}
+
+fn slots_of<'a>(view: &'a Snapshot, service: &Service) -> Slots<'a> {
+    let mut slots = Slots::new();
+    for task in view.tasks_of_service(service.id).filter(|task| task.desired < TaskState::Remove) {
+        if view.is_replica(service, task) {
+            slots.entry(task.slot_key().unwrap_or(SlotKey::Replica(0))).or_default().push(task);
+        }
+    }
+    slots.values_mut().for_each(|tasks| tasks.sort_by_key(|task| task.meta.spec_version));
+    slots
 }
 
 impl ServiceCheck<'_> {

@@ -1,38 +1,27 @@
 //! Checks a request against the names, ports and secrets that the cluster has.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use state::Snapshot;
 use types::web::{
     CertificateSource, HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTP_PREVIEW,
     HTTP_PRIORITY, HTTPS_PORT, LEVEL_5_LABELS, LabelDialect, WebSpec, host_matches,
 };
-use types::{ErrorCode, Fault, PortProtocol, Service, ServiceId, ServiceSpec, limits};
+use types::{ErrorCode, Fault, PortProtocol, ServiceId, ServiceSpec, limits};
 
-use crate::neighbors::services_around;
-use crate::plan::{Owner, has_labels};
+use crate::plan::{Owner, has_labels, is_listed};
 use crate::{WebPlan, WebProblem};
 
 /// Checks a new spec for the service `id`, or for a new service, and returns its routes. The
-/// warnings include the routes that it leaves blocked.
+/// warnings include the routes that it leaves blocked. `plan` returns the plan for `view`.
 ///
 /// # Errors
 /// Fails if a label is invalid, a name or port is taken, or a secret is missing.
 pub fn check_service(
     view: &Snapshot,
+    plan: impl FnOnce() -> WebPlan,
     id: Option<ServiceId>,
     spec: &ServiceSpec,
-) -> Result<WebSpec, Fault> {
-    check_among(view, id, spec, || services_around(view, id, spec))
-}
-
-/// `services` returns the services whose routes are taken into account.
-pub(crate) fn check_among<'a>(
-    view: &'a Snapshot,
-    id: Option<ServiceId>,
-    spec: &ServiceSpec,
-    services: impl FnOnce() -> Vec<&'a Arc<Service>>,
 ) -> Result<WebSpec, Fault> {
     let dialect = view.label_dialect();
     if dialect == LabelDialect::None && spec.labels.contains_key(HTTP) {
@@ -48,10 +37,9 @@ pub(crate) fn check_among<'a>(
         return Ok(web);
     }
 
-    let services = services();
-    let plan = WebPlan::among(view, services.clone(), None);
-    let is_other = |service: Option<ServiceId>| service.is_none() || service != id;
-    let others = plan.listed_routes().filter(|it| is_other(it.service)).count();
+    let plan = plan();
+    let own = id.into_iter().flat_map(|id| plan.routes_of(id));
+    let others = plan.listed_count - own.filter(|(key, it)| is_listed(key, it)).count();
     let known = id.and_then(|id| view.service(id));
     let is_new = |port: &u16| known.is_none_or(|it| proxy_ports(&it.spec).all(|old| old != *port));
     if let Some(port) = proxy_ports(spec).find(is_new).filter(|_| others > 0) {
@@ -68,12 +56,7 @@ pub(crate) fn check_among<'a>(
     check_names_and_secrets(view, spec, &mut web)?;
 
     let changed = Owner { id: id.unwrap_or(ServiceId::MAX), spec };
-    add_consequences(
-        &plan,
-        WebPlan::among(view, services, Some(changed)),
-        changed.id,
-        &mut web.warnings,
-    );
+    add_consequences(view, &plan, changed, &mut web.warnings);
     if !web.routes.is_empty() {
         web.warnings.extend(proxy_warnings(view, id, spec));
     }
@@ -130,9 +113,9 @@ fn check_conflicts(
     id: Option<ServiceId>,
     web: &WebSpec,
 ) -> Result<(), Fault> {
-    let is_wanted = |host: &str| web.routes.iter().any(|route| route.host == host);
-    let neighbors = plan.routes.values().filter(|it| it.service != id && is_wanted(&it.route.host));
-    let neighbors: BTreeSet<_> = neighbors.filter_map(|it| it.service).collect();
+    let neighbors = web.routes.iter().flat_map(|route| plan.routes_on(&route.host));
+    let neighbors: BTreeSet<_> =
+        neighbors.filter_map(|(_, it)| it.service).filter(|other| Some(*other) != id).collect();
 
     let settings = view.web_settings();
     for other in neighbors.into_iter().filter_map(|id| view.service(id)) {
@@ -152,14 +135,16 @@ fn check_conflicts(
 
 /// Adds the problems that the service will have, and those that it will cause for others.
 fn add_consequences(
+    view: &Snapshot,
     before: &WebPlan,
-    after: WebPlan,
-    changed: ServiceId,
+    changed: Owner<'_>,
     warnings: &mut Vec<String>,
 ) {
-    for (id, problems) in after.problems {
+    let (after, affected) = before.with_change(view, changed);
+    for id in affected {
+        let problems = after.problems(view, id);
         for problem in problems.into_iter().filter(|it| it.code != WebProblem::CERTIFICATE) {
-            let is_relevant = id == changed || !before.problems(id).contains(&problem);
+            let is_relevant = id == changed.id || !before.problems(view, id).contains(&problem);
             if is_relevant && !warnings.contains(&problem.message) {
                 warnings.push(problem.message);
             }
@@ -170,7 +155,7 @@ fn add_consequences(
 /// Describes the nodes and services that keep the proxy from working.
 fn proxy_warnings(view: &Snapshot, id: Option<ServiceId>, spec: &ServiceSpec) -> Vec<String> {
     let mut warnings = Vec::new();
-    if let Some(node) = view.nodes().find(|it| it.description.format_level < limits::WEB_LEVEL) {
+    if let Some(node) = view.nodes_below_level(limits::WEB_LEVEL).next() {
         let name = node.hostname();
         warnings.push(format!("the proxy cannot reach tasks on {name} until you upgrade it"));
     }
@@ -194,7 +179,7 @@ fn proxy_warnings(view: &Snapshot, id: Option<ServiceId>, spec: &ServiceSpec) ->
 /// Fails if a service has a route on this host.
 pub fn check_api_name(view: &Snapshot, name: &str) -> Result<(), Fault> {
     let plan = WebPlan::new(view);
-    let routes = plan.routes.values().filter(|it| it.route.host == name);
+    let routes = plan.routes_on(name).map(|(_, planned)| planned);
     match routes.filter_map(|it| view.service(it.service?)).next() {
         Some(owner) => {
             Err(taken("--api-name", format!("{name} is used by service {}", owner.spec.name)))

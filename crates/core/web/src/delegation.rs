@@ -163,7 +163,7 @@ pub(crate) fn definition<'a>(
 }
 
 /// The steps of a service's routes and of its chains.
-fn all_steps(web: &WebSpec) -> impl Iterator<Item = &RouteStep> {
+pub(crate) fn all_steps(web: &WebSpec) -> impl Iterator<Item = &RouteStep> {
     let members = web.middlewares.values().flat_map(|it| it.steps.iter().flatten());
     web.routes.iter().chain(&web.hostless).flat_map(|it| &it.steps).chain(members)
 }

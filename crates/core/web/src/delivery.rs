@@ -2,6 +2,7 @@
 //! and the tasks behind preview names.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use state::Snapshot;
 use types::delivery::{BLUE_GREEN, CANARY, LoadOrder, SCALE, SLEEP_AFTER, ScaleTarget};
@@ -80,13 +81,42 @@ pub fn uses_old_ports(view: &Snapshot, service: &Service) -> Option<bool> {
     (ports(&old) != ports(&service.spec)).then(|| !new.any(|task| view.is_listening(task)))
 }
 
+/// Which spec's ports a service's routes lead to.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) enum Serving {
+    #[default]
+    Newest,
+    /// The spec that serves during a held update.
+    Held(Arc<ServiceSpec>),
+    /// A rolling update changes the ports. This is the old spec, until a new task listens.
+    ChangingPorts(Option<Arc<ServiceSpec>>),
+}
+
+impl Serving {
+    pub(crate) fn of(view: &Snapshot, id: ServiceId) -> Self {
+        let Some(service) = view.service(id) else { return Self::Newest };
+        if service.hold().is_some() {
+            return Self::Held(view.serving_spec(service));
+        }
+        match uses_old_ports(view, service) {
+            Some(true) => Self::ChangingPorts(view.baseline_spec(service)),
+            Some(false) => Self::ChangingPorts(None),
+            None => Self::Newest,
+        }
+    }
+
+    pub(crate) fn depends_on_tasks(&self) -> bool {
+        matches!(self, Self::ChangingPorts(_))
+    }
+}
+
 /// Returns the target of a route that forwards to `port` according to the service's newest spec.
 pub(crate) fn target(view: &Snapshot, id: ServiceId, route: &WebRoute, port: u16) -> RouteTarget {
-    let serving = view.service(id).and_then(|service| match service.hold() {
-        Some(_) => Some(view.serving_spec(service)),
-        None if uses_old_ports(view, service)? && !route.is_preview => view.baseline_spec(service),
-        None => None,
-    });
+    let serving = match Serving::of(view, id) {
+        Serving::Newest => None,
+        Serving::Held(spec) => Some(spec),
+        Serving::ChangingPorts(old) => old.filter(|_| !route.is_preview),
+    };
     let Some(serving) = serving else { return RouteTarget::Service { id: id.to_string(), port } };
     if route.is_preview {
         return RouteTarget::Service { id: preview_id(id), port };

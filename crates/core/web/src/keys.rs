@@ -38,9 +38,15 @@ impl WebAudience {
     }
 }
 
-/// Returns `true` if the node would stop serving a wildcard whose key stays on the managers.
-pub(crate) fn needs_shared_keys(node: &Node) -> bool {
-    WebAudience::of(node) == WebAudience::OutdatedWorkers && !node.is_lost()
+/// The nodes that would stop serving a wildcard whose key stays on the managers.
+pub(crate) fn workers_needing_shared_keys(view: &Snapshot) -> impl Iterator<Item = &Node> {
+    let older = view.nodes_below_level(limits::WEB_LEVEL + 1).map(|node| &**node);
+    older.filter(|node| WebAudience::of(node) == WebAudience::OutdatedWorkers && !node.is_lost())
+}
+
+/// `true` if the certificate that is stored under `name` is valid for the API's name.
+pub(crate) fn covers_api(api_name: &str, name: &str, pair: &IssuedPair) -> bool {
+    host_matches(name, api_name) || pair.names.iter().any(|name| host_matches(name, api_name))
 }
 
 pub struct KeyPolicy<'a> {
@@ -55,26 +61,30 @@ pub struct KeyPolicy<'a> {
 impl<'a> KeyPolicy<'a> {
     #[must_use]
     pub fn new(view: &'a Snapshot) -> Self {
-        let mut policy = Self {
-            view,
-            api_name: view.web_settings().api_name,
-            api_keys: BTreeSet::new(),
-            is_upgraded: view.format_level() >= limits::WEB_SAFETY_LEVEL,
-        };
-        let covering =
-            view.web_certificates().filter(|it| policy.is_api_key(&it.name, &it.current));
-        policy.api_keys = covering.map(|record| record.current.key.0.as_str()).collect();
-        policy
+        Self::among(view, view.web_certificates())
+    }
+
+    /// `records` must include all certificates that are valid for the API's name.
+    pub(crate) fn among(
+        view: &'a Snapshot,
+        records: impl Iterator<Item = &'a WebCertificate>,
+    ) -> Self {
+        let api_name = view.web_settings().api_name;
+        let mut api_keys = BTreeSet::new();
+        if let Some(api_name) = &api_name {
+            let covering = records.filter(|it| covers_api(api_name, &it.name, &it.current));
+            api_keys.extend(covering.map(|record| record.current.key.0.as_str()));
+        }
+        let is_upgraded = view.format_level() >= limits::WEB_SAFETY_LEVEL;
+        Self { view, api_name, api_keys, is_upgraded }
     }
 
     fn is_api_key(&self, name: &str, pair: &IssuedPair) -> bool {
         let Some(api_name) = &self.api_name else { return false };
-        host_matches(name, api_name)
-            || pair.names.iter().any(|name| host_matches(name, api_name))
-            || self.api_keys.contains(pair.key.0.as_str())
+        covers_api(api_name, name, pair) || self.api_keys.contains(pair.key.0.as_str())
     }
 
-    fn is_api_record(&self, record: &WebCertificate) -> bool {
+    pub(crate) fn is_api_record(&self, record: &WebCertificate) -> bool {
         self.api_name.as_ref() == Some(&record.name)
     }
 
@@ -102,10 +112,9 @@ impl<'a> KeyPolicy<'a> {
         }
 
         // Only an administrator can replace a secret, who isn't asked to without any workers.
-        let has_workers = self.view.nodes().any(|node| node.role == NodeRole::Worker);
         self.is_api_record(record)
-            || !self.view.nodes().any(|node| needs_shared_keys(node))
-                && (has_workers || pair.issuer != IssuedPair::SECRET)
+            || workers_needing_shared_keys(self.view).next().is_none()
+                && (self.view.has_workers() || pair.issuer != IssuedPair::SECRET)
     }
 
     /// Returns a worker that is still sent this key, although it is valid for the API's name.
@@ -114,8 +123,7 @@ impl<'a> KeyPolicy<'a> {
         let is_shared = self.is_upgraded
             && self.is_api_key(&record.name, &record.current)
             && self.may_send(record, WebAudience::OutdatedWorkers);
-        let mut nodes = self.view.nodes().map(|node| &**node);
-        is_shared.then(|| nodes.find(|node| needs_shared_keys(node))).flatten()
+        is_shared.then(|| workers_needing_shared_keys(self.view).next()).flatten()
     }
 
     /// Returns `true` if the record must outlive its route. The same secret could come back with

@@ -13,16 +13,17 @@ mod delivery;
 pub mod follow_tag;
 mod identity_headers;
 mod keys;
-mod neighbors;
+mod links;
 mod parts;
 mod plan;
 mod port_holders;
 mod preview;
 mod priorities;
+mod problems;
+mod refresh;
 mod routing;
 mod shared_rules;
 mod traefik_file;
-mod watch;
 mod wildcards;
 mod withdrawal;
 
@@ -33,11 +34,11 @@ pub use checks::{check_api_name, check_service};
 pub use delegation::check_delegated_change;
 pub use delivery::{delivery_parts, has_preview_tasks, load_order, uses_old_ports};
 pub use keys::{KeyPolicy, WebAudience};
-pub use plan::{PlannedRoute, WebPlan, WebProblem};
+pub use plan::{PlannedRoute, WebPlan};
 pub use port_holders::PortHolders;
 pub use preview::preview;
+pub use problems::WebProblem;
 pub use traefik_file::{check_traefik_file_update, load_traefik_file, parse_traefik_file};
-pub use watch::WebWatch;
 pub use withdrawal::check_withdrawn_middlewares;
 
 #[cfg(test)]

@@ -1,19 +1,26 @@
 //! Derives the cluster's routes and wanted certificates from its services.
+//!
+//! The plan is made of persistent maps, so a copy is cheap, and [`WebPlan::refresh`] only derives
+//! the parts again that a change can affect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::Timestamp;
+use imbl::{OrdMap, OrdSet};
 use state::Snapshot;
 use types::web::{
     ANY_HOST, CertificateSource, EntryPoints, LabelDialect, ProxyRoute, RouteAction, RouteTarget,
-    WebRoute, WebSettings, WebSpec, is_private_name,
+    WebRoute, WebSpec, is_private_name,
 };
-use types::{ClusterSpec, Fault, IssuedPair, Service, ServiceId, ServiceSpec, limits};
+use types::{ClusterSpec, Fault, ServiceId, ServiceSpec};
 
+use crate::WebProblem;
 use crate::catalog::Catalog;
 use crate::certificates::WantedCertificate;
+use crate::links::Links;
 use crate::priorities::{self, Candidate};
+use crate::problems::add_once;
+use crate::refresh::{Basis, Rules};
 use crate::routing::Routing;
 
 /// A route, and the service that it belongs to. The API's route has none.
@@ -25,34 +32,39 @@ pub struct PlannedRoute {
     pub is_copy: bool,
 }
 
-/// Why a service's names don't work as its labels ask.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WebProblem {
-    /// `route-not-served`, `label-ignored` or `certificate-failed`.
-    pub code: &'static str,
-    pub message: String,
-}
+/// A host name and a path. Further routes with the same path have a suffix after it.
+pub(crate) type RouteKey = (String, String);
 
-impl WebProblem {
-    pub const NOT_SERVED: &str = "route-not-served";
-    pub const IGNORED: &str = "label-ignored";
-    pub const CERTIFICATE: &str = "certificate-failed";
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct WebPlan {
-    /// By host name and path. Further routes with the same path have a suffix after it.
-    pub routes: BTreeMap<(String, String), PlannedRoute>,
-    pub certificates: BTreeMap<String, WantedCertificate>,
+    pub routes: OrdMap<RouteKey, Arc<PlannedRoute>>,
+    pub certificates: OrdMap<String, WantedCertificate>,
     /// The hosts that are served with a wildcard's certificate, each with that wildcard.
-    pub covered: BTreeMap<String, String>,
-    /// The names in the `tls.domains` of all Traefik routers.
-    pub(crate) tls_domains: BTreeSet<String>,
-    /// The hosts whose labels ask for an ACME certificate of their own.
-    pub(crate) unshared: BTreeSet<String>,
-    pub(crate) problems: BTreeMap<ServiceId, Vec<WebProblem>>,
+    pub covered: OrdMap<String, String>,
     /// A service is set aside, so some of its names may be missing.
     pub is_incomplete: bool,
+
+    /// The certificates that the labels ask for, before wildcards replace any.
+    pub(crate) requests: OrdMap<String, CertificateRequest>,
+    /// The names in the `tls.domains` of all Traefik routers.
+    pub(crate) tls_domains: Arc<BTreeSet<String>>,
+    /// Each wildcard that is ordered for the sake of a host, with that host.
+    pub(crate) wildcard_users: OrdSet<(String, String)>,
+    /// The hosts whose connections workers pass through to a manager.
+    pub(crate) passed_through: OrdSet<String>,
+    pub(crate) label_problems: OrdMap<ServiceId, Vec<WebProblem>>,
+    by_service: OrdSet<(ServiceId, RouteKey)>,
+    /// The number of [`Self::listed_routes`].
+    pub(crate) listed_count: usize,
+    pub(crate) links: Links,
+    pub(crate) basis: Basis,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CertificateRequest {
+    pub wanted: WantedCertificate,
+    /// A label asks for an ACME certificate of the host's own.
+    pub is_unshared: bool,
 }
 
 /// The service that a route belongs to.
@@ -62,48 +74,50 @@ pub(crate) struct Owner<'a> {
     pub spec: &'a ServiceSpec,
 }
 
+/// Services whose routes don't interact with those of any others.
+#[derive(Default)]
+pub(crate) struct Group<'a> {
+    pub members: BTreeSet<ServiceId>,
+    /// Other services, which the members use for logins.
+    pub logins: BTreeSet<ServiceId>,
+    /// A member's spec that isn't stored yet.
+    pub change: Option<Owner<'a>>,
+    /// The group includes the services with Traefik's labels.
+    pub has_traefik: bool,
+}
+
 impl WebPlan {
     /// The API rejects conflicting names. If there is a conflict anyway, the older service wins.
     #[must_use]
     pub fn new(view: &Snapshot) -> Self {
-        Self::among(view, labeled_services(view), None)
+        Self::derive(view, Rules::of(view), None)
     }
 
     /// Returns the plan that the cluster would have with other settings.
     #[must_use]
     pub fn with_settings(view: &Snapshot, spec: &ClusterSpec) -> Self {
-        Self::derive(view, spec.label_dialect(view.format_level()), &spec.web_settings(), None)
+        Self::derive(view, Rules::with_settings(view, spec), None)
     }
 
-    /// Returns the plan for only these services, after creating or updating one.
-    pub(crate) fn among(
-        view: &Snapshot,
-        services: Vec<&Arc<Service>>,
-        change: Option<Owner<'_>>,
-    ) -> Self {
-        Self::derive_among(view, services, view.label_dialect(), &view.web_settings(), change)
+    /// Derives the whole plan, after creating or updating a service if there is a `change`.
+    pub(crate) fn derive(view: &Snapshot, rules: Rules, change: Option<Owner<'_>>) -> Self {
+        let links = Links::new(view, &rules);
+        let mut plan = Self { links, basis: Basis::new(view, rules), ..Self::default() };
+
+        let labeled = view.services().filter(|it| has_labels(&it.spec)).map(|it| it.id);
+        let members: BTreeSet<_> = labeled.chain(change.map(|it| it.id)).collect();
+        for id in &members {
+            plan.link_service(view, *id);
+        }
+        plan.add_group(view, &Group { members, change, has_traefik: true, ..Group::default() });
+        plan.assign_all_certificates(view);
+        plan
     }
 
-    pub(crate) fn derive(
-        view: &Snapshot,
-        dialect: LabelDialect,
-        settings: &WebSettings,
-        change: Option<Owner<'_>>,
-    ) -> Self {
-        Self::derive_among(view, labeled_services(view), dialect, settings, change)
-    }
-
-    fn derive_among(
-        view: &Snapshot,
-        mut services: Vec<&Arc<Service>>,
-        dialect: LabelDialect,
-        settings: &WebSettings,
-        change: Option<Owner<'_>>,
-    ) -> Self {
-        let api_name = settings.api_name.clone().filter(|_| dialect != LabelDialect::None);
-        services.retain(|service| change.is_none_or(|changed| changed.id != service.id));
-        services.sort_by_key(|service| (service.meta.created, service.id));
-
+    /// Adds the routes of a group, whose hosts must not have any yet.
+    pub(crate) fn add_group(&mut self, view: &Snapshot, group: &Group<'_>) {
+        let rules = Arc::clone(&self.basis.rules);
+        let change = group.change;
         let mut set_aside = Vec::new();
         let mut isolate = |step, owner: Owner<'_>, work: &mut dyn FnMut()| {
             // A spec that isn't stored yet must fail its request instead of being set aside.
@@ -113,17 +127,21 @@ impl WebPlan {
                 set_aside.push(owner.id);
             }
         };
+
+        let ids = group.members.union(&group.logins);
+        let stored = ids.filter(|id| change.is_none_or(|changed| changed.id != **id));
+        let mut services = Vec::from_iter(stored.filter_map(|id| view.service(*id)));
+        services.retain(|service| has_labels(&service.spec));
+        services.sort_by_key(|service| (service.meta.created, service.id));
         let mut specs = Vec::new();
         for owner in services.iter().map(|it| Owner { id: it.id, spec: &it.spec }).chain(change) {
-            isolate("routes", owner, &mut || {
-                let web = owner.spec.public_web(dialect, settings);
-                specs.push((owner, web.unwrap_or_else(|fault| invalid_labels(owner.spec, &fault))));
-            });
+            isolate("routes", owner, &mut || specs.push((owner, rules.read(owner.spec))));
         }
 
-        let catalog = Catalog::new(view, settings, &specs);
-        let mut routing = Routing::new(view, &catalog, api_name.as_deref());
-        for (owner, web) in &specs {
+        let catalog = Catalog::new(view, &rules.settings, &specs);
+        let mut routing = Routing::new(view, &catalog, rules.api_name());
+        let members = || specs.iter().filter(|(owner, _)| group.members.contains(&owner.id));
+        for (owner, web) in members() {
             isolate("route-guards", *owner, &mut || routing.add_service(*owner, web));
         }
         routing.spread_patterns();
@@ -131,36 +149,31 @@ impl WebPlan {
             routing.block_hosts_of(Owner { id: service.id, spec: &service.spec });
         }
 
-        let mut plan = Self { is_incomplete: !set_aside.is_empty(), ..Self::default() };
-        routing.problems.into_iter().for_each(|(id, it)| plan.report(id, it.code, it.message));
-        routing.hosts.into_values().for_each(|list| plan.add_host(view, list));
-        let routes = specs.iter().flat_map(|(_, web)| web.routes.iter().chain(&web.hostless));
-        plan.tls_domains = routes.flat_map(|it| it.tls_domains.iter().cloned()).collect();
-        plan.share_wildcards(view, api_name.as_deref());
-
-        if let Some(host) = api_name.clone() {
-            plan.certificates.insert(host.clone(), automatic(&host));
-            let route = ProxyRoute { host, target: RouteTarget::Api, ..ProxyRoute::default() };
-            let key = (route.host.clone(), String::new());
-            plan.routes.insert(key, PlannedRoute { service: None, route, is_copy: false });
+        self.is_incomplete |= !set_aside.is_empty();
+        for (id, problem) in routing.problems {
+            add_once(self.label_problems.entry(id).or_default(), problem);
         }
-        plan.report_certificates(view);
-        plan.report_outdated_nodes(view);
-        plan
+        routing.hosts.into_values().for_each(|list| self.add_host(view, list));
+        if group.has_traefik {
+            let routes = members().flat_map(|(_, web)| web.routes.iter().chain(&web.hostless));
+            self.tls_domains = Arc::new(routes.flat_map(|it| it.tls_domains.clone()).collect());
+        }
+        self.add_api_route();
     }
 
-    fn report(&mut self, service: ServiceId, code: &'static str, message: String) {
-        let problems = self.problems.entry(service).or_default();
-        let problem = WebProblem { code, message };
-        if !problems.contains(&problem) {
-            problems.push(problem);
+    fn add_api_route(&mut self) {
+        let Some(host) = self.basis.rules.api_name().map(str::to_owned) else { return };
+        let key = (host.clone(), String::new());
+        if !self.routes.contains_key(&key) {
+            let route = ProxyRoute { host, target: RouteTarget::Api, ..ProxyRoute::default() };
+            self.add_route(key, PlannedRoute { service: None, route, is_copy: false });
         }
     }
 
     fn add_host(&mut self, view: &Snapshot, list: Vec<Candidate<'_>>) {
         for named in list.iter().filter(|it| !it.is_copy && it.route.host != ANY_HOST) {
             if let Some(owner) = named.owner {
-                self.want_certificate(view, owner.spec, named.wanted);
+                self.request_certificate(view, owner.spec, named.wanted);
             }
         }
 
@@ -172,9 +185,7 @@ impl WebPlan {
         for mut candidate in list {
             let mut key = (candidate.route.host.clone(), candidate.route.path.clone());
             // Such a router usually only redirected, with a middleware of Traefik's own service.
-            if candidate.is_blocked()
-                && is_plain(&candidate)
-                && self.certificates.contains_key(&key.0)
+            if candidate.is_blocked() && is_plain(&candidate) && self.requests.contains_key(&key.0)
             {
                 candidate.route.options.allows_http = false;
             }
@@ -183,104 +194,88 @@ impl WebPlan {
             }
 
             let Candidate { owner, route, is_copy, .. } = candidate;
-            self.routes
-                .insert(key, PlannedRoute { service: owner.map(|it| it.id), route, is_copy });
+            self.add_route(key, PlannedRoute { service: owner.map(|it| it.id), route, is_copy });
         }
+    }
+
+    fn add_route(&mut self, key: RouteKey, planned: PlannedRoute) {
+        self.remove_route(&key);
+        self.listed_count += usize::from(is_listed(&key, &planned));
+        self.by_service.extend(planned.service.map(|id| (id, key.clone())));
+        self.routes.insert(key, Arc::new(planned));
+    }
+
+    fn remove_route(&mut self, key: &RouteKey) {
+        let Some(planned) = self.routes.remove(key) else { return };
+        self.listed_count -= usize::from(is_listed(key, &planned));
+        if let Some(id) = planned.service {
+            self.by_service.remove(&(id, key.clone()));
+        }
+    }
+
+    /// Removes everything that [`Self::add_group`] has added for a host.
+    pub(crate) fn remove_host(&mut self, host: &str) {
+        for key in Vec::from_iter(self.routes_on(host).map(|(key, _)| key.clone())) {
+            self.remove_route(&key);
+        }
+        self.requests.remove(host);
     }
 
     /// The routes to show to users, without copies and without a path's twin for plain HTTP.
     pub fn listed_routes(&self) -> impl Iterator<Item = &PlannedRoute> {
-        self.routes.iter().filter_map(|((_, path), planned)| {
-            let is_plain = planned.route.options.entry_points == EntryPoints::Plain;
-            let is_hidden = planned.is_copy || is_plain && *path != planned.route.path;
-            (!is_hidden).then_some(planned)
-        })
+        self.routes.iter().filter(|(key, it)| is_listed(key, it)).map(|(_, planned)| &**planned)
     }
 
-    fn want_certificate(&mut self, view: &Snapshot, spec: &ServiceSpec, route: &WebRoute) {
+    pub(crate) fn routes_on(&self, host: &str) -> impl Iterator<Item = (&RouteKey, &PlannedRoute)> {
+        let following = self.routes.range((host.to_owned(), String::new())..);
+        following.take_while(move |(key, _)| key.0 == host).map(|(key, planned)| (key, &**planned))
+    }
+
+    pub(crate) fn routes_of(
+        &self,
+        service: ServiceId,
+    ) -> impl Iterator<Item = (&RouteKey, &PlannedRoute)> {
+        let following = self.by_service.range((service, RouteKey::default())..);
+        let keys = following.take_while(move |(id, _)| *id == service);
+        keys.filter_map(|(_, key)| Some((key, &**self.routes.get(key)?)))
+    }
+
+    fn request_certificate(&mut self, view: &Snapshot, spec: &ServiceSpec, route: &WebRoute) {
         let wanted = match &route.certificate {
             CertificateSource::None => return,
             CertificateSource::Automatic => automatic(&route.host),
-            CertificateSource::Acme => {
-                self.unshared.insert(route.host.clone());
-                WantedCertificate::Acme
-            }
+            CertificateSource::Acme => WantedCertificate::Acme,
             CertificateSource::ClusterCa => WantedCertificate::ClusterCa,
             CertificateSource::Secret(name) => WantedCertificate::Secret {
                 name: name.clone(),
                 found: view.secret_for(spec, name).map(|it| (it.id, it.content_version)),
             },
         };
+
         // Of several services on one host, the first that makes a choice decides.
-        let known = self.certificates.entry(route.host.clone()).or_insert_with(|| wanted.clone());
-        if *known == automatic(&route.host) {
-            *known = wanted;
+        let undecided = CertificateRequest { wanted: automatic(&route.host), is_unshared: false };
+        let known = self.requests.entry(route.host.clone()).or_insert(undecided);
+        known.is_unshared |= route.certificate == CertificateSource::Acme;
+        if known.wanted == automatic(&route.host) {
+            known.wanted = wanted;
         }
-    }
-
-    fn report_outdated_nodes(&mut self, view: &Snapshot) {
-        let proxies = view.nodes().filter(|it| it.spec.serves_web() && !it.is_lost());
-        let outdated = proxies.filter(|it| it.description.format_level == limits::WEB_LEVEL);
-        let names: BTreeSet<_> = outdated.map(|it| it.hostname()).collect();
-        let Some(first) = names.first() else { return };
-        let nodes = match names.len() - 1 {
-            0 => format!("node {first}"),
-            more => format!("node {first} and {more} more"),
-        };
-
-        let routes = self.routes.values().filter(|it| !it.route.suits_older_nodes());
-        let hosts: BTreeMap<_, _> =
-            routes.filter_map(|it| Some((it.service?, it.route.host.clone()))).collect();
-        for (service, host) in hosts {
-            let message =
-                format!("a route of {host} is not served on {nodes}: upgrade Shoal there");
-            self.report(service, WebProblem::NOT_SERVED, message);
-        }
-    }
-
-    fn report_certificates(&mut self, view: &Snapshot) {
-        let mut found = Vec::new();
-        for planned in self.listed_routes() {
-            let message =
-                self.certificate_problem(view, self.certificate_name(&planned.route.host));
-            found.extend(planned.service.zip(message));
-        }
-        for (service, message) in found {
-            self.report(service, WebProblem::CERTIFICATE, message);
-        }
-    }
-
-    /// Describes why a name's certificate can't be issued or renewed, if that is so.
-    #[must_use]
-    pub fn certificate_problem(&self, view: &Snapshot, name: &str) -> Option<String> {
-        let record = view.web_certificate(name).filter(|record| !record.error.is_empty())?;
-        let is_temporary = record.current.issuer == IssuedPair::CLUSTER
-            && *self.certificates.get(name)? != WantedCertificate::ClusterCa;
-        let error = &record.error;
-        Some(match is_temporary {
-            true => format!("cannot get a certificate for {name}: {error}"),
-            false => {
-                let expiry: Timestamp = record.current.not_after;
-                format!("cannot renew the certificate for {name}, valid until {expiry}: {error}")
-            }
-        })
-    }
-
-    #[must_use]
-    pub fn problems(&self, service: ServiceId) -> &[WebProblem] {
-        self.problems.get(&service).map_or(&[], Vec::as_slice)
     }
 }
 
+pub(crate) fn is_listed((_, path): &RouteKey, planned: &PlannedRoute) -> bool {
+    let is_plain = planned.route.options.entry_points == EntryPoints::Plain;
+    !(planned.is_copy || is_plain && *path != planned.route.path)
+}
+
 /// Blocks the names in `shoal.http`, so that their requests don't reach a less specific route.
-fn invalid_labels(spec: &ServiceSpec, fault: &Fault) -> WebSpec {
+pub(crate) fn invalid_labels(spec: &ServiceSpec, fault: &Fault) -> WebSpec {
     let mut web = spec.web(LabelDialect::Shoal).unwrap_or_default();
     web.routes.iter_mut().for_each(|route| route.action = RouteAction::Block);
     web.rejections.push(fault.to_string());
     web
 }
 
-fn automatic(host: &str) -> WantedCertificate {
+pub(crate) fn automatic(host: &str) -> WantedCertificate {
     if is_private_name(host) { WantedCertificate::ClusterCa } else { WantedCertificate::Acme }
 }
 
@@ -289,10 +284,6 @@ pub(crate) fn has_labels(spec: &ServiceSpec) -> bool {
     spec.labels.keys().any(|key| key.starts_with("shoal.http") || is_traefik_label(key))
 }
 
-pub(crate) fn is_traefik_label(key: &str) -> bool {
+fn is_traefik_label(key: &str) -> bool {
     key.get(..8).is_some_and(|it| it.eq_ignore_ascii_case("traefik."))
-}
-
-pub(crate) fn labeled_services(view: &Snapshot) -> Vec<&Arc<Service>> {
-    view.services().filter(|it| has_labels(&it.spec)).collect()
 }

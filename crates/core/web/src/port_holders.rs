@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use state::Snapshot;
 use types::web::HTTP_PORT;
-use types::{ConditionCode, NodeId, PortProtocol, PublishMode};
+use types::{ConditionCode, Node, NodeId, PortProtocol, PublishMode};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortHolders {
@@ -33,21 +33,20 @@ impl PortHolders {
             }
         }
 
-        let mut serving = BTreeSet::new();
-        for node in view.nodes().filter(|node| node.spec.serves_web()) {
+        for node in view.nodes_with_conditions().filter(|node| node.spec.serves_web()) {
             let taken =
                 node.status.conditions.iter().filter(|it| it.code == ConditionCode::PortTaken);
             if taken.flat_map(|it| &it.ports).any(|it| is_http(it.protocol, it.port)) {
                 names.insert(format!("a process on {}", node.hostname()));
                 nodes.insert(node.id);
             }
-            if !node.is_lost() {
-                serving.insert(node.id);
-            }
         }
 
-        nodes.retain(|id| serving.contains(id));
-        Self { names, is_everywhere: !nodes.is_empty() && nodes == serving, nodes }
+        let is_serving = |node: &Node| node.spec.serves_web() && !node.is_lost();
+        nodes.retain(|id| view.node(*id).is_some_and(|node| is_serving(node)));
+        let is_everywhere = !nodes.is_empty()
+            && view.nodes().all(|node| !is_serving(node) || nodes.contains(&node.id));
+        Self { names, nodes, is_everywhere }
     }
 
     #[must_use]

@@ -12,6 +12,7 @@ use types::{ClusterSpec, Service, ServiceSpec};
 use crate::certificates::WantedCertificate;
 use crate::checks::proxy_ports;
 use crate::plan::Owner;
+use crate::refresh::Rules;
 use crate::{KeyPolicy, WebPlan, WebProblem};
 
 #[must_use]
@@ -21,11 +22,11 @@ pub fn preview(view: &Snapshot, spec: &ClusterSpec, now: Timestamp) -> WebPrevie
     for service in view.services() {
         let routers: Vec<_> = router_names(&service.spec)
             .iter()
-            .map(|(protocol, name)| outlook(&plan, service, protocol, name))
+            .map(|(protocol, name)| outlook(view, &plan, service, protocol, name))
             .collect();
         let others = plan
-            .problems(service.id)
-            .iter()
+            .problems(view, service.id)
+            .into_iter()
             .filter(|problem| !routers.iter().any(|it| it.reason.contains(&problem.message)));
         report.warnings.extend(others.map(|it| format!("{}: {}", service.spec.name, it.message)));
         report.routers.extend(routers);
@@ -72,13 +73,12 @@ fn removal_warnings(
     let mut bare = ServiceSpec::clone(&proxy.spec);
     bare.labels.clear();
     let change = Some(Owner { id: proxy.id, spec: &bare });
-    let dialect = cluster.label_dialect(view.format_level());
-    let after = WebPlan::derive(view, dialect, &cluster.web_settings(), change);
+    let after = WebPlan::derive(view, Rules::with_settings(view, cluster), change);
 
     let mut warnings = Vec::new();
     for service in view.services() {
-        let known = plan.problems(service.id);
-        let new = after.problems(service.id).iter().filter(|it| !known.contains(it));
+        let known = plan.problems(view, service.id);
+        let new = after.problems(view, service.id).into_iter().filter(|it| !known.contains(it));
         warnings.extend(new.map(|it| {
             format!("{}: once you remove {}, {}", service.spec.name, bare.name, it.message)
         }));
@@ -100,7 +100,13 @@ fn router_names(spec: &ServiceSpec) -> BTreeSet<(String, String)> {
     spec.labels.keys().filter_map(read).collect()
 }
 
-fn outlook(plan: &WebPlan, service: &Service, protocol: &str, router: &str) -> RouterOutlook {
+fn outlook(
+    view: &Snapshot,
+    plan: &WebPlan,
+    service: &Service,
+    protocol: &str,
+    router: &str,
+) -> RouterOutlook {
     let mut outlook = RouterOutlook {
         service: service.spec.name.clone(),
         router: router.to_owned(),
@@ -120,7 +126,7 @@ fn outlook(plan: &WebPlan, service: &Service, protocol: &str, router: &str) -> R
     if routes.is_empty() && service.spec.labels.contains_key(HTTP) {
         outlook.reason = format!("{HTTP} takes precedence: remove the router's labels");
     } else if !outlook.is_served {
-        outlook.reason = reason(plan.problems(service.id), &outlook);
+        outlook.reason = reason(&plan.problems(view, service.id), &outlook);
     }
     outlook
 }

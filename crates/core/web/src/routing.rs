@@ -9,8 +9,9 @@ use types::web::{
 };
 use types::{ServiceId, labels, limits};
 
+use crate::WebProblem;
 use crate::catalog::{Catalog, Unresolved};
-use crate::plan::{Owner, WebProblem};
+use crate::plan::Owner;
 use crate::priorities::{self, Candidate, Hosts};
 
 pub(crate) struct Routing<'a> {

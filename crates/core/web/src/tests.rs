@@ -1,7 +1,7 @@
 //! Tests how the labels of several services and Traefik's file become routes.
 
 mod migration;
-mod neighbors;
+mod refresh;
 mod sharing;
 
 use std::cmp::Reverse;
@@ -63,6 +63,10 @@ fn store_file(view: &mut Snapshot, content: &[u8]) {
     testkit::apply(view, ChangeAuthor::Api, create);
 }
 
+fn check_new(view: &Snapshot, spec: &ServiceSpec) -> Result<types::web::WebSpec, types::Fault> {
+    check_service(view, || WebPlan::new(view), None, spec)
+}
+
 fn plan_of(services: &[&str]) -> WebPlan {
     WebPlan::new(&cluster_at(5, services))
 }
@@ -104,7 +108,7 @@ fn a_restriction_that_cannot_be_enforced_blocks_only_its_route() {
         let blocked: Vec<_> =
             routes(&plan).iter().map(|it| it.target == RouteTarget::Blocked).collect();
         assert_eq!(blocked, [true, false], "{extra}");
-        assert!(plan.problems(service_id("web"))[0].message.contains(reason), "{extra}");
+        assert!(plan.label_problems[&service_id("web")][0].message.contains(reason), "{extra}");
     }
 }
 
@@ -175,7 +179,7 @@ fn a_wildcard_does_not_serve_a_routers_unsupported_name() {
         let verdicts = all[0].rule.as_ref().unwrap().verdicts(&["my_admin.x.test", "b.x.test"]);
         assert_eq!(verdicts, [Some(true), Some(false)]);
         assert!(plan.certificates.keys().eq(["*.x.test"]));
-        assert_eq!(plan.problems(service_id(service)).len(), 1);
+        assert_eq!(plan.label_problems[&service_id(service)].len(), 1);
     }
 }
 
@@ -221,7 +225,7 @@ fn a_token_cannot_change_or_read_the_middlewares_of_other_stacks() {
 fn a_higher_priority_moves_a_name_once_all_managers_know_the_label() {
     let blue = "blue shoal.http=a.test";
     let green = "green shoal.http=a.test shoal.http-priority=1";
-    let check = |level, text: &str| check_service(&cluster_at(level, &[blue]), None, &spec(text));
+    let check = |level, text: &str| check_new(&cluster_at(level, &[blue]), &spec(text));
     assert!(check(5, "green shoal.http=a.test").is_err());
     assert!(check(4, green).is_err());
     assert!(check(5, green).is_ok());

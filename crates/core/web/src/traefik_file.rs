@@ -61,11 +61,11 @@ pub fn check_traefik_file_update(before: &Snapshot, after: &Snapshot) -> Result<
     let old = crate::WebPlan::new(before);
     let new = crate::WebPlan::new(after);
     for service in after.services() {
-        let known = old.problems(service.id);
-        let mut added = new.problems(service.id).iter().filter(|it| !known.contains(it));
+        let known = old.problems(before, service.id);
+        let problems = new.problems(after, service.id);
+        let mut added = problems.iter().filter(|it| !known.contains(it));
         let was_down = known.iter().filter(|it| it.code == WebProblem::NOT_SERVED).count();
-        let is_down =
-            new.problems(service.id).iter().filter(|it| it.code == WebProblem::NOT_SERVED);
+        let is_down = problems.iter().filter(|it| it.code == WebProblem::NOT_SERVED);
 
         // A route that is down already may be so for another reason afterwards.
         if is_down.count() > was_down

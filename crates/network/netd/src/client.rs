@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use types::floating_ip::{FloatingOrder, FloatingReport};
-use types::{NetworkMapUpdate, PortBinding, PortProtocol};
+use types::{NetworkMapUpdate, PortBinding, PortProtocol, ServiceId};
 
 use crate::counters::Counters;
 use crate::part::MapChange;
@@ -80,6 +80,7 @@ pub struct NetdStatus {
 pub struct NetdClient {
     commands: mpsc::Sender<Command>,
     ports: watch::Receiver<ResolverPorts>,
+    used_services: watch::Receiver<Vec<ServiceId>>,
 }
 
 impl NetdClient {
@@ -87,8 +88,9 @@ impl NetdClient {
     pub async fn connect_or_start(options: NetdOptions) -> Result<Self, NetdError> {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (ports, watched) = watch::channel(ResolverPorts::default());
-        NetdSupervisor::start(options, receiver, ports).await?;
-        Ok(Self { commands, ports: watched })
+        let (reports, used_services) = watch::channel(Vec::new());
+        NetdSupervisor::start(options, receiver, ports, reports).await?;
+        Ok(Self { commands, ports: watched, used_services })
     }
 
     /// Applies an update of the managers' network map, and returns once DNS reflects it.
@@ -142,6 +144,12 @@ impl NetdClient {
     #[must_use]
     pub fn ports(&self) -> watch::Receiver<ResolverPorts> {
         self.ports.clone()
+    }
+
+    /// The services that containers have lately looked up.
+    #[must_use]
+    pub fn used_services(&self) -> watch::Receiver<Vec<ServiceId>> {
+        self.used_services.clone()
     }
 
     /// Reports that all containers use the ports of this epoch, so a replaced netd may exit.

@@ -13,6 +13,7 @@ pub mod fuzzing;
 pub mod proto;
 
 mod cache;
+mod chunked;
 mod client;
 mod codec;
 mod connection;
@@ -36,6 +37,7 @@ mod search;
 mod server;
 mod supervisor;
 mod tunnels;
+mod used_services;
 mod zones;
 
 use std::ffi::OsString;

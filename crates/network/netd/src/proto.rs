@@ -13,7 +13,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
 use types::floating_ip::{FloatingOrder, FloatingReport};
-use types::{NetworkId, PortBinding, PortProtocol};
+use types::{NetworkId, PortBinding, PortProtocol, ServiceId};
 
 use crate::codec::{CodecError, Reader, Writer};
 use crate::floating::codec as floating;
@@ -103,6 +103,8 @@ pub(crate) enum Reply {
         tunnels: Vec<TunnelStatus>,
     },
     FloatingIps(Vec<FloatingReport>),
+    /// The services that containers have lately looked up. This is sent without a request.
+    UsedServices(Vec<ServiceId>),
 }
 
 /// The bytes are not a valid frame.
@@ -270,6 +272,10 @@ impl Reply {
                 HELLO
             }
             Self::Done => DONE,
+            Self::UsedServices(services) => {
+                w.list(services, |w, id| w.raw(&id.0.to_bytes()));
+                USED_SERVICES
+            }
             Self::FloatingIps(reports) => {
                 floating::put_reports(&mut w, reports);
                 FLOATING_IPS_REPLY
@@ -315,6 +321,7 @@ impl Reply {
         Ok(Some(match kind {
             HELLO => Self::Hello { build: r.text()?, pid: r.u32()? },
             DONE => Self::Done,
+            USED_SERVICES => Self::UsedServices(r.list(|r| Ok(ServiceId(network_id(r)?.0)))?),
             FLOATING_IPS_REPLY => Self::FloatingIps(floating::read_reports(r)?),
             SERVED => Self::Served { port: r.u16()?, error: r.text()? },
             RESERVED => Self::Reserved { more: r.flag()?, missing: read_bindings(r)? },
@@ -437,6 +444,7 @@ const RESERVED: u8 = 131;
 const STATUS_REPLY: u8 = 132;
 const TUNNELS_REPLY: u8 = 133;
 const FLOATING_IPS_REPLY: u8 = 134;
+const USED_SERVICES: u8 = 135;
 
 /// The address that is forwarded.
 pub(crate) const LOOPBACK6_ADDRESS: Ipv6Addr = Ipv6Addr::LOCALHOST;

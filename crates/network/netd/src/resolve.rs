@@ -11,6 +11,7 @@ use types::{NetworkId, TaskId};
 
 use crate::DnsClient;
 use crate::query::{Query, ResponseCode, TYPE_PTR, TYPE_SRV};
+use crate::used_services::UsedServices;
 use crate::zones::{
     NameMatch, NetworkMap, NetworkZone, ReverseLookup, SrvTarget, is_named, key_of,
 };
@@ -43,6 +44,7 @@ pub(crate) enum Resolution {
 pub(crate) struct Scratch {
     addresses: Vec<IpAddr>,
     turn: u64,
+    pub(crate) used: UsedServices,
 }
 
 impl Records {
@@ -220,7 +222,7 @@ impl Scratch {
         out: &mut Vec<u8>,
     ) -> Resolution {
         self.addresses.clear();
-        let ttl = found.addresses(&mut self.addresses);
+        let ttl = found.addresses(&mut self.addresses, |service| self.used.record(service));
         let first = self.next_first();
         query.answer(&self.addresses, first, ttl, bytes_max, out);
         Resolution::Answered

@@ -100,6 +100,10 @@ impl Shared {
         }
     }
 
+    pub(crate) fn used_services(&self) -> tokio::sync::watch::Receiver<Vec<types::ServiceId>> {
+        self.scratch.borrow().used.subscribe()
+    }
+
     /// Answers a query that needs no waiting. Returns `None` if it has to be forwarded.
     fn answer(
         &self,

@@ -20,12 +20,13 @@ use tokio::task::{JoinSet, LocalSet};
 use types::PortBinding;
 use types::floating_ip::FloatingOrder;
 
+use crate::chunked::{map_requests, reserve_requests, reserved_replies};
 use crate::floating::FloatingSet;
 use crate::journal::Journal;
 use crate::launch::{READY, SOCKET};
 use crate::netns::{NamespaceId, NamespaceRunner, namespace_id};
 use crate::part::MapChange;
-use crate::proto::{BINDINGS_MAX, CHUNK_BYTES_MAX, Decoder, READ_BYTES, Reply, Request};
+use crate::proto::{CHUNK_BYTES_MAX, Decoder, READ_BYTES, Reply, Request};
 use crate::reserve::Reservations;
 use crate::resolver::{ServedContainer, Shared};
 use crate::tunnels::{self, TunnelSet, tunnel_replies, tunnel_requests};
@@ -196,8 +197,20 @@ impl Netd {
         let mut decoder = Decoder::default();
         let mut staged = PartialMessage::default();
         let mut buffer = vec![0; READ_BYTES];
+        let mut used = self.shared.used_services();
         loop {
-            let Ok(length @ 1..) = stream.read(&mut buffer).await else { return };
+            let read = tokio::select! {
+                biased;
+                read = stream.read(&mut buffer) => read,
+                Ok(()) = used.changed() => {
+                    let report = Reply::UsedServices(used.borrow_and_update().clone());
+                    if stream.write_all(&report.encode(0)).await.is_err() {
+                        return;
+                    }
+                    continue;
+                }
+            };
+            let Ok(length @ 1..) = read else { return };
             decoder.push(&buffer[..length]);
             loop {
                 let frame = match decoder.next_frame() {
@@ -548,40 +561,6 @@ impl PartialMessage {
         }
         Some(Some(CompleteUpdate::Change(std::mem::take(&mut self.change))))
     }
-}
-
-fn reserved_replies(missing: &[PortBinding]) -> Vec<Reply> {
-    reserve_chunks(missing)
-        .map(|(more, chunk)| Reply::Reserved { more, missing: chunk.to_vec() })
-        .collect()
-}
-
-/// Returns at least one chunk, each with whether more follow.
-fn reserve_chunks(bindings: &[PortBinding]) -> impl Iterator<Item = (bool, &[PortBinding])> {
-    let count = bindings.len().div_ceil(BINDINGS_MAX).max(1);
-    (0..count).map(move |index| {
-        let end = bindings.len().min((index + 1) * BINDINGS_MAX);
-        (index + 1 < count, &bindings[index * BINDINGS_MAX..end])
-    })
-}
-
-pub(crate) fn reserve_requests(bindings: &[PortBinding]) -> impl Iterator<Item = Request> {
-    reserve_chunks(bindings)
-        .map(|(more, chunk)| Request::Reserve { more, bindings: chunk.to_vec() })
-}
-
-/// Encodes the whole network map as requests.
-pub(crate) fn map_requests(
-    scope: MapSource,
-    pieces: impl Iterator<Item = Vec<u8>>,
-    index: u64,
-) -> impl Iterator<Item = Request> {
-    let mut pieces = pieces.peekable();
-    std::iter::from_fn(move || {
-        let chunk = pieces.next()?;
-        let more = pieces.peek().is_some();
-        Some(Request::NetworkMap { scope, full: true, more, index, piece: chunk })
-    })
 }
 
 /// netd exits if it has neither a socket nor a connection for this long.

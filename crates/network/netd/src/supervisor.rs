@@ -13,15 +13,15 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use types::floating_ip::{FloatingOrder, FloatingReport};
-use types::{PortBinding, PortProtocol};
+use types::{PortBinding, PortProtocol, ServiceId};
 
+use crate::chunked::{map_requests, reserve_requests};
 use crate::client::{NetdError, NetdOptions, NetdStatus, ResolverPorts};
 use crate::connection::{NetdConnection, REPLY_TIMEOUT};
 use crate::counters::Counters;
 use crate::launch;
 use crate::part::{MapChange, MapMirror};
 use crate::proto::{CHUNK_BYTES_MAX, Reply, Request};
-use crate::server::{map_requests, reserve_requests};
 use crate::tunnels::{self, tunnel_requests};
 use crate::{DnsClient, MapSource, TunnelConfig, TunnelStatus};
 
@@ -105,6 +105,7 @@ pub(crate) struct NetdSupervisor {
     epoch: u64,
     pid: u32,
     ports: watch::Sender<ResolverPorts>,
+    used_services: watch::Sender<Vec<ServiceId>>,
     waiting: HashMap<u32, PendingRequest>,
     next_tag: u32,
     /// The frames that are waiting to be written. The first may be partly written.
@@ -132,6 +133,7 @@ impl NetdSupervisor {
         options: NetdOptions,
         commands: mpsc::Receiver<Command>,
         ports: watch::Sender<ResolverPorts>,
+        used_services: watch::Sender<Vec<ServiceId>>,
     ) -> Result<(), NetdError> {
         let mut supervisor = Self {
             options,
@@ -142,6 +144,7 @@ impl NetdSupervisor {
             epoch: 0,
             pid: 0,
             ports,
+            used_services,
             waiting: HashMap::new(),
             next_tag: 0,
             outbox: VecDeque::new(),
@@ -158,6 +161,9 @@ impl NetdSupervisor {
         let mut written = 0;
         loop {
             match self.next_event(&mut connection, written).await {
+                Event::Reply(_, Reply::UsedServices(services)) => {
+                    self.used_services.send_replace(services);
+                }
                 Event::Reply(tag, reply) => {
                     self.progress = Instant::now();
                     if self.handle_reply(tag, reply) {

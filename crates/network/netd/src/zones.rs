@@ -374,6 +374,11 @@ impl NetworkZone {
         Part::read(self.parts.get(number as usize)?).ok().flatten()
     }
 
+    /// A part starts with its key, which for a service is a kind and the ID.
+    fn service_id(&self, number: u32) -> Option<ServiceId> {
+        ServiceId::from_bytes(self.parts.get(number as usize)?.get(1..size_of::<ObjectKey>())?)
+    }
+
     fn number_of(&self, object: &ObjectKey) -> Option<u32> {
         let mut numbers = self.by_key.find(self.hash(object));
         numbers.find(|number| self.parts[*number as usize].starts_with(object))
@@ -428,8 +433,13 @@ impl<'a> NameMatch<'a> {
         })
     }
 
-    /// Adds all addresses of both families, and returns their TTL in seconds.
-    pub(crate) fn addresses(&self, into: &mut Vec<IpAddr>) -> u32 {
+    /// Adds all addresses of both families, and returns their TTL in seconds. `found` is told each
+    /// service that has the name.
+    pub(crate) fn addresses(
+        &self,
+        into: &mut Vec<IpAddr>,
+        mut found: impl FnMut(ServiceId),
+    ) -> u32 {
         let mut ttl = VIRTUAL_TTL_SECS;
         let mut is_service = false;
         for target in self.targets() {
@@ -439,6 +449,7 @@ impl<'a> NameMatch<'a> {
                 Target::Endpoint(_) => continue,
             };
             is_service = true;
+            self.network.service_id(number).into_iter().for_each(&mut found);
             ttl = ttl.min(self.network.service_addresses(number, of_tasks, into));
         }
         // A service's name takes precedence over the same name of a container.

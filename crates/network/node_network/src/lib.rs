@@ -215,6 +215,7 @@ impl NodeNetwork {
         PathLinks {
             bad: self.path.bad_paths(),
             failed_requests,
+            used_services: self.netd.used_services(),
             contact: self.contact.clone(),
             floating: self.floating.links(),
             load: LoadLinks {

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 use types::floating_ip::FloatingReport;
 use types::limits::BEAT_PERIOD_MAX;
 use types::web::FailedRequests;
-use types::{BadPath, NodeCondition};
+use types::{BadPath, NodeCondition, ServiceId};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
@@ -61,6 +61,7 @@ pub(crate) struct HeartbeatSources {
     pub conditions: watch::Receiver<Vec<NodeCondition>>,
     pub bad_paths: watch::Receiver<Vec<BadPath>>,
     pub failed_requests: watch::Receiver<Vec<FailedRequests>>,
+    pub used_services: watch::Receiver<Vec<ServiceId>>,
     pub floating_ips: watch::Receiver<Vec<FloatingReport>>,
 }
 
@@ -90,6 +91,7 @@ impl<C: Clock> HeartbeatTask<C> {
         self.sources.conditions.mark_unchanged();
         self.sources.bad_paths.mark_unchanged();
         self.sources.floating_ips.mark_unchanged();
+        self.sources.used_services.mark_unchanged();
 
         loop {
             let reply = tokio::select! {
@@ -108,6 +110,7 @@ impl<C: Clock> HeartbeatTask<C> {
                 Ok(()) = self.sources.conditions.changed() => None,
                 Ok(()) = self.sources.bad_paths.changed() => None,
                 Ok(()) = self.sources.floating_ips.changed() => None,
+                Ok(()) = self.sources.used_services.changed() => None,
                 () = self.clock.sleep_until(progress.next_due()) => None,
             };
 
@@ -143,6 +146,7 @@ impl<C: Clock> HeartbeatTask<C> {
             conditions: sources.conditions.borrow_and_update().iter().map(Into::into).collect(),
             failed_requests: sources.failed_requests.borrow().iter().map(Into::into).collect(),
             floating_ips: sources.floating_ips.borrow_and_update().iter().map(Into::into).collect(),
+            used_services: wire::used_services_to_wire(&sources.used_services.borrow_and_update()),
             paths: sources.bad_paths.borrow_and_update().iter().map(Into::into).collect(),
         };
         // If the queue is full, the next heartbeat says the same.
@@ -225,6 +229,7 @@ mod tests {
             conditions: watch::channel(Vec::new()).1,
             bad_paths: watch::channel(Vec::new()).1,
             failed_requests: watch::channel(Vec::new()).1,
+            used_services: watch::channel(Vec::new()).1,
             floating_ips: watch::channel(Vec::new()).1,
         };
         let task = HeartbeatTask {

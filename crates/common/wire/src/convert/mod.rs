@@ -40,6 +40,7 @@ mod service;
 mod site;
 mod spec;
 mod task;
+mod used_services;
 mod volume;
 mod volume_job;
 mod web;
@@ -52,6 +53,7 @@ pub use failed_requests::failed_requests;
 pub use fault::{ERROR_KEY, fault_to_status, status_to_fault};
 pub use floating_ip::{floating_orders, floating_reports};
 pub use network_check::bad_paths;
+pub use used_services::{USED_SERVICES_BYTES_MAX, used_services, used_services_to_wire};
 pub use web::{web_changes_from_wire, web_changes_to_wire};
 
 use std::collections::BTreeMap;

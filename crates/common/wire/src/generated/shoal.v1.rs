@@ -5780,6 +5780,10 @@ pub struct Heartbeat {
     /// The node's progress with its floating IPs. Always the complete list.
     #[prost(message, repeated, tag = "7")]
     pub floating_ips: ::prost::alloc::vec::Vec<FloatingReport>,
+    /// The services that this node's containers have lately looked up, as IDs of 16 bytes each. The
+    /// node learns of their changes before other nodes do. Always the complete list.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub used_services: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FloatingReport {

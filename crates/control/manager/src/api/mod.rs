@@ -64,7 +64,7 @@ use crate::leader::{LeaderClient, not_leader};
 
 pub use ::alerts::{DeliveryStatus, url_origin};
 pub use ::problems::{Problem, ProblemKind, runs_pre_deploy};
-pub use ::web::{KeyPolicy, WebPlan};
+pub use ::web::KeyPolicy;
 pub use cluster::{sole_images, sole_volumes};
 pub use dispatch::LiveLoad;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};

@@ -64,6 +64,7 @@ impl ClusterApi {
         let external = signing.filter(SigningCa::is_external);
         let mut facts = LiveFacts {
             is_leaderless,
+            web_plan: self.dispatcher.checked_web_plan(view),
             unreachable_services: reasons.filter(|(_, reasons)| !reasons.is_empty()).collect(),
             ca_expires: ca.map(|ca| ca.not_after()),
             certificate_lifetime: external.as_ref().and_then(|_| self.signer.own_lifetime()),

@@ -41,7 +41,7 @@ impl ClusterRequest {
                 ));
             }
         }
-        let web = ::web::check_service(view, id, spec)?;
+        let web = ::web::check_service(view, || self.api.web_plan(view), id, spec)?;
         let known = id.and_then(|id| view.service(id));
         // A certificate that has expired meanwhile must not prevent scaling or a new image.
         if known.is_some_and(|known| known.spec.labels == spec.labels) {
@@ -158,7 +158,7 @@ impl ClusterRequest {
 
     /// Makes a new certificate for this name due now.
     pub async fn renew_certificate(&self, name: &str) -> Result<(), Fault> {
-        let plan = ::web::WebPlan::new(&self.view);
+        let plan = self.api.web_plan(&self.view);
         let name = plan.certificate_name(name);
         let is_served = plan.certificates.contains_key(name);
 
@@ -183,7 +183,7 @@ impl ClusterRequest {
 
         let _writing = self.api.lock_certificates().await;
         let view = self.api.snapshot();
-        let plan = ::web::WebPlan::new(&view);
+        let plan = self.api.web_plan(&view);
         let change = |record: &WebCertificate| match plan.certificates.contains_key(&record.name) {
             true => {
                 let record = WebCertificate { due: Timestamp::ZERO, ..record.clone() };
@@ -203,7 +203,7 @@ impl ClusterRequest {
             self.write(batch.to_vec()).await?;
         }
 
-        let mut old_keys = key_ids(&view);
+        let mut old_keys = key_ids(&view, &plan);
         old_keys.retain(|name, _| kept.iter().all(|record| record.name != *name));
         Ok(old_keys)
     }
@@ -211,20 +211,28 @@ impl ClusterRequest {
     /// The ID of each name's current key.
     #[must_use]
     pub fn web_key_ids(&self) -> BTreeMap<String, String> {
-        key_ids(&self.view)
+        key_ids(&self.view, &self.api.web_plan(&self.view))
     }
 }
 
-fn key_ids(view: &Snapshot) -> BTreeMap<String, String> {
+fn key_ids(view: &Snapshot, plan: &::web::WebPlan) -> BTreeMap<String, String> {
     let own = view.web_certificates().map(|it| (it.name.clone(), key_id(&it.current.key)));
     let mut ids: BTreeMap<_, _> = own.collect();
-    for (host, wildcard) in ::web::WebPlan::new(view).covered {
-        ids.extend(view.web_certificate(&wildcard).map(|it| (host, key_id(&it.current.key))));
+    for (host, wildcard) in &plan.covered {
+        ids.extend(
+            view.web_certificate(wildcard).map(|it| (host.clone(), key_id(&it.current.key))),
+        );
     }
     ids
 }
 
 impl super::ClusterApi {
+    /// Returns the routes and the wanted certificates in `view`.
+    #[must_use]
+    pub fn web_plan(&self, view: &Snapshot) -> ::web::WebPlan {
+        self.dispatcher.web_plan.of(view)
+    }
+
     /// Certificate records have no version, and only the leader writes them. Hold this lock from
     /// reading a record until its replacement is stored, but never while waiting for a CA.
     pub async fn lock_certificates(&self) -> tokio::sync::MutexGuard<'_, ()> {

@@ -225,6 +225,7 @@ impl Dispatcher {
         self.dirty.clear();
         self.subscriptions.clear();
         self.contenders.clear();
+        self.networks.users = Default::default();
         self.silence = SuspicionTracker::default();
         self.pending_checks.clear();
         self.published.clear();
@@ -248,6 +249,7 @@ impl Dispatcher {
         self.sessions.remove(&node);
         self.handle.responder.close(node);
         self.cancel_checks(node);
+        self.networks.users.set(node, &[]);
         self.published.forget(node);
         self.handle.load.monitor.lock().forget_node(node);
         self.handle.remove_floating_node(node);

@@ -1,8 +1,7 @@
 //! Sends pending updates to the nodes, and stores their buffered reports.
 //!
-//! A change in a quiet cluster is sent at once. Each flush is followed by a pause that grows with
-//! the number of nodes that it reached and with the time that it took, so that a busy cluster sends
-//! fewer and larger messages. One proposal is under way at a time, in the background.
+//! A change in a quiet cluster is sent at once. Each flush is followed by a short pause, in which
+//! further changes are merged. One proposal is under way at a time, in the background.
 
 use base::Millis;
 use futures::future::BoxFuture;
@@ -14,7 +13,8 @@ use types::{NodeId, TaskState};
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::networks::UpdateParts;
 use super::session::Inventory;
-use crate::options::{CHANGE_SETS_PER_PROPOSAL_MAX, FLUSH_PAUSE_MAX, NODES_PER_PAUSE_MS};
+use super::update_queue::Priority;
+use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 use crate::proposals::{dry_run, propose_in_parts};
 
 /// Without this delay, an update that keeps panicking would make the loop spin.
@@ -24,18 +24,12 @@ const CONGESTION_DELAY: Millis = Millis(100);
 /// another update, so that a stuck data path can't keep tasks from stopping.
 const CONFIRMATION_WAIT_MAX: Millis = Millis::from_secs(1);
 const STORE_RETRY_DELAY: Millis = Millis(250);
-/// A quiet cluster skips this much of its pauses. One new task takes two flushes to all of its
-/// network's nodes: one for its address, and one when it runs.
-const PAUSE_CREDIT: Millis = Millis(400);
-const PAUSE_PER_FLUSH_TIME: u64 = 3;
 
 /// When the next flush is due.
 #[derive(Debug, Default)]
 pub(super) struct FlushTimer {
     is_requested: bool,
     not_before: Millis,
-    /// When all pauses so far would have ended, had none been skipped.
-    rested_at: Millis,
     /// Set while a node has to be sent everything again, or while all updates have to wait.
     resend_at: Option<Millis>,
 }
@@ -45,51 +39,25 @@ impl FlushTimer {
         self.is_requested.then_some(self.not_before).or(self.resend_at)
     }
 
-    /// Delays the next flush by `pause`, less any credit from quiet times, and at least by `least`.
-    fn pause(&mut self, now: Millis, pause: Millis, least: Millis) {
-        let start = self.rested_at.0.clamp(now.0, now.0 + PAUSE_CREDIT.0);
-        self.rested_at = Millis(start + pause.0);
-        self.not_before =
-            Millis(self.rested_at.0.saturating_sub(PAUSE_CREDIT.0).max(now.0 + least.0));
-    }
-
-    fn prolong(&mut self, now: Millis, extra: Millis) {
-        let left = Millis(self.not_before.0.saturating_sub(now.0));
-        self.pause(now, extra, left);
-    }
-
     fn retry_at(&mut self, at: Millis) {
         self.resend_at = Some(self.resend_at.map_or(at, |earlier| earlier.min(at)));
-    }
-
-    /// Shortens the pause, so that it ends at `latest` or earlier.
-    pub(super) fn hurry(&mut self, latest: Millis) {
-        self.not_before = self.not_before.min(latest);
     }
 }
 
 /// The dispatcher's current proposal.
 #[derive(Default)]
 pub(super) struct ReportWriter {
-    write: Option<Write>,
+    write: Option<BoxFuture<'static, Result<(), ProposeError>>>,
     /// A flush has left its reports for the next proposal.
     has_backlog: bool,
     is_failing: bool,
-}
-
-struct Write {
-    result: BoxFuture<'static, Result<(), ProposeError>>,
-    /// When its flush began, how many nodes that reached, and the pause that followed.
-    started: Millis,
-    reached: u64,
-    pause: Millis,
 }
 
 impl ReportWriter {
     /// Never returns if no proposal is under way. Cancelling this doesn't cancel the proposal.
     pub(super) async fn finished(&mut self) -> Result<(), ProposeError> {
         match &mut self.write {
-            Some(write) => (&mut write.result).await,
+            Some(write) => write.await,
             None => std::future::pending().await,
         }
     }
@@ -107,7 +75,6 @@ impl Dispatcher {
     pub(super) fn flush(&mut self) {
         self.flush.is_requested = false;
         self.flush.resend_at = None;
-        let started = self.clock.monotonic();
         let reached = self.flush_sessions();
         self.writer.has_backlog = !self.can_write();
         let change_sets =
@@ -116,14 +83,9 @@ impl Dispatcher {
             return;
         }
 
-        // Don't pause if the reports didn't fit into one proposal.
-        let reached = if self.can_write() && self.batch.has_reports() { 0 } else { reached as u64 };
-        let now = self.clock.monotonic();
-        let pause = pause_after(reached, Millis(now.0 - started.0));
-        self.flush.pause(now, pause, self.timing.coalesce_period);
+        self.flush.not_before = Millis(self.clock.monotonic().0 + self.timing.coalesce_period.0);
         if !change_sets.is_empty() {
-            let result = self.store_reports(change_sets);
-            self.writer.write = Some(Write { result, started, reached, pause });
+            self.writer.write = Some(self.store_reports(change_sets));
         }
     }
 
@@ -138,12 +100,16 @@ impl Dispatcher {
         let now = self.clock.monotonic();
         let held_stops = self.networks.draining.held_count();
         let mut reached = 0;
-        while let Some(node) = self.networks.queue.pop(now) {
-            reached += usize::from(self.update_node(node, now));
+        while let Some(turn) = self.networks.queue.pop(now) {
+            self.wake_if_needed(turn.node);
+            if self.update_node(turn.node, now) {
+                self.networks.queue.record_turn(turn, now);
+                reached += 1;
+            }
         }
 
         if !self.networks.queue.is_empty() {
-            self.flush.retry_at(Millis(now.0 + CONGESTION_DELAY.0));
+            self.flush.retry_at(Millis(now.0 + self.timing.coalesce_period.0));
         }
         // If the stop was put off, all nodes may already have confirmed that the task is draining.
         if self.networks.draining.held_count() > held_stops {
@@ -153,14 +119,21 @@ impl Dispatcher {
     }
 
     fn queue_outdated_nodes(&mut self) {
-        let others = std::mem::take(&mut self.dirty);
-        let networks = self.networks.take_dirty();
-        for &node in networks.union(&others) {
-            self.wake_if_needed(node);
+        let outdated = self.networks.take_dirty();
+        let users = self.networks.take_affected_users();
+        for node in outdated {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
-            session.network_map.has_changes |= networks.contains(&node);
-            session.has_changes |= others.contains(&node);
-            self.networks.queue.push(node);
+            session.network_map.has_changes = true;
+            session.network_map.is_urgent |= users.contains(&node);
+            self.networks.queue.push(node, session.network_map.priority());
+        }
+
+        for node in std::mem::take(&mut self.dirty) {
+            let Some(session) = self.sessions.get_mut(&node) else { continue };
+            session.has_changes = true;
+            let priority =
+                if session.is_starting() { Priority::Requested } else { Priority::Urgent };
+            self.networks.queue.push(node, priority);
         }
     }
 
@@ -217,7 +190,7 @@ impl Dispatcher {
     }
 
     pub(super) fn finish_write(&mut self, result: Result<(), ProposeError>) {
-        let Some(write) = self.writer.write.take() else { return };
+        self.writer.write = None;
         let was_failing = std::mem::replace(&mut self.writer.is_failing, result.is_err());
         if let Err(error) = result {
             if !was_failing {
@@ -234,11 +207,6 @@ impl Dispatcher {
         self.batch.confirm();
         self.handle.responder.settle_volumes();
         self.settle_inventories();
-
-        // A slow commit shows that the leader is still busy with the messages of that flush.
-        let now = self.clock.monotonic();
-        let pause = pause_after(write.reached, Millis(now.0 - write.started.0));
-        self.flush.prolong(now, Millis(pause.0 - write.pause.0));
         if self.writer.has_backlog {
             self.flush_soon();
         }
@@ -310,14 +278,6 @@ impl Dispatcher {
         }
         change_sets
     }
-}
-
-/// A flush only queues its messages. Sending them and reading the replies takes the leader longer
-/// still, and API requests wait behind that work. A slow disk doesn't slow a small cluster down,
-/// because the pause is at most a millisecond for each node.
-fn pause_after(nodes: u64, took: Millis) -> Millis {
-    let pause = (took.0 * PAUSE_PER_FLUSH_TIME).clamp(nodes / NODES_PER_PAUSE_MS, nodes);
-    Millis(pause).min(FLUSH_PAUSE_MAX)
 }
 
 /// Task reports are exempt, because there are too many to apply them twice.

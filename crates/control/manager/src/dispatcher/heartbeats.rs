@@ -43,6 +43,8 @@ impl Dispatcher {
             self.handle.set_floating_reports(node, &beat.floating_ips);
             self.published.set_failed_requests(node, wire::failed_requests(beat.failed_requests));
         }
+        self.networks.users.set(node, &beat.used_services);
+        self.pull_update(node);
         self.set_status(node, NodeState::Ready, "");
         if self.managers.contains(&node) {
             // Its clock affects the median, so the verdicts on the others may change.

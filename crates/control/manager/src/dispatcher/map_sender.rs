@@ -13,6 +13,7 @@ use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
 use super::messages;
+use super::update_queue::Priority;
 
 #[derive(Default)]
 pub(super) struct MapSender {
@@ -21,6 +22,8 @@ pub(super) struct MapSender {
     expander: Option<SliceReader>,
     /// The map has changed for this node since its last update.
     pub(super) has_changes: bool,
+    /// Some of the changes are about a service that the node uses.
+    pub(super) is_urgent: bool,
     /// The index up to which the node has applied the map. Zero until its first confirmation.
     programmed: u64,
     outstanding: Option<Outstanding>,
@@ -66,6 +69,7 @@ impl MapSender {
             return Ok(Vec::new());
         }
         self.has_changes = false;
+        self.is_urgent = false;
         let Some(update) = network_map.update(view, node, &mut self.sent) else {
             return Ok(Vec::new());
         };
@@ -78,6 +82,10 @@ impl MapSender {
                 messages::network_map(view, &update, room).map(Out::NetworkMap).collect()
             }
         })
+    }
+
+    pub(super) fn priority(&self) -> Priority {
+        if self.is_urgent { Priority::Urgent } else { Priority::Routine }
     }
 
     /// Returns `true` if the node's messages share their bytes with those of other nodes.

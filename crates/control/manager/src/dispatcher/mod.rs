@@ -23,6 +23,7 @@ mod secret_calls;
 mod secret_request;
 mod secret_trials;
 mod secret_values;
+mod service_users;
 mod session;
 mod session_info;
 mod session_reader;
@@ -132,6 +133,7 @@ pub struct DispatcherHandle {
     pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
     pub(crate) load: Arc<load::SharedLoad>,
     pub(crate) plugins: PluginRegistry,
+    pub(crate) web_plan: network_map::SharedWebPlan,
     /// When this leader's term began, on the monotonic clock. A pause doesn't change it.
     pub(crate) elected_at: watch::Sender<base::Millis>,
     /// Nodes whose grace period has passed, but which aren't marked as down yet.
@@ -180,6 +182,7 @@ impl DispatcherHandle {
                 unknown_tasks: watch::Sender::default(),
                 load: Arc::default(),
                 plugins: PluginRegistry::default(),
+                web_plan: network_map::SharedWebPlan::default(),
                 elected_at: watch::Sender::default(),
                 overdue_nodes: watch::Sender::default(),
                 responder: Arc::new(responder::HeartbeatResponder::new(store, clock)),

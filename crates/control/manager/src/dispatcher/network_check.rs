@@ -51,7 +51,13 @@ impl DispatcherHandle {
     /// Everything that nodes report which keeps services from being reached.
     pub(crate) fn reachability<'a>(&self, view: &'a state::Snapshot) -> ReachabilityProblems<'a> {
         let failed = self.failed_requests.borrow().clone();
-        ReachabilityProblems::new(view, self.bad_paths()).with_failed_requests(failed)
+        let problems = ReachabilityProblems::new(view, self.bad_paths());
+        problems.with_failed_requests(failed).with_web_plan(self.checked_web_plan(view))
+    }
+
+    /// Returns `None` if deriving the plan panics, which must not keep problems from being listed.
+    pub(crate) fn checked_web_plan(&self, view: &state::Snapshot) -> Option<web::WebPlan> {
+        view.isolate("web-plan", state::StoredObject::Cluster, || self.web_plan.of(view))
     }
 }
 

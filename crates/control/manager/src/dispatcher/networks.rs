@@ -14,14 +14,12 @@ use types::{ConditionCode, NodeId, NodeState, ServiceId, ServiceReason, Task};
 use wire::v1;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
+use super::service_users::ServiceUsers;
 use super::session::Session;
 use super::suspicion::SuspicionTracker;
-use super::update_queue::UpdateQueue;
+use super::update_queue::{Priority, UpdateQueue};
 
 type Sessions = BTreeMap<NodeId, Session>;
-
-/// How long a busy leader may hold back the news that a node is silent.
-const SUSPICION_DELAY_MAX: Millis = Millis(100);
 
 /// The parts of a node's update that are sent now.
 #[derive(Clone, Copy)]
@@ -39,6 +37,7 @@ pub(super) struct NetworkSync {
     /// The index of `view` at the last flush.
     pub(super) sent_index: u64,
     pub(super) queue: UpdateQueue,
+    pub(super) users: ServiceUsers,
     pub(super) draining: DrainingTasks,
     /// A node has fallen silent or responded since the suspects were last determined.
     suspects_are_stale: bool,
@@ -64,6 +63,12 @@ impl NetworkSync {
     pub(super) fn take_dirty(&mut self) -> BTreeSet<NodeId> {
         self.sent_index = self.view.index();
         self.network_map.take_dirty(&self.view)
+    }
+
+    /// Returns the nodes that use a service which [`Self::take_dirty`] has found to be changed.
+    pub(super) fn take_affected_users(&mut self) -> BTreeSet<NodeId> {
+        let services = self.network_map.take_changed_services();
+        services.into_iter().flat_map(|service| self.users.of(service)).collect()
     }
 
     pub(super) fn has_endpoints_for(&self, node: NodeId) -> bool {
@@ -195,7 +200,7 @@ impl Dispatcher {
             let queue = &mut self.networks.queue;
             queue.record_arrival(node);
             if session.network_map.has_changes {
-                queue.push(node);
+                queue.push(node, session.network_map.priority());
             }
             if !queue.is_empty() || self.networks.draining.next_deadline().is_some() {
                 self.flush_soon();
@@ -204,6 +209,14 @@ impl Dispatcher {
             if self.view.node(node).is_some_and(|known| known.status.has(behind)) {
                 self.set_status(node, NodeState::Ready, "");
             }
+        }
+    }
+
+    /// A heartbeat asks for the update that its node is waiting for.
+    pub(super) fn pull_update(&mut self, node: NodeId) {
+        if self.networks.queue.contains(node) {
+            self.networks.queue.push(node, Priority::Requested);
+            self.flush_soon();
         }
     }
 
@@ -241,7 +254,6 @@ impl Dispatcher {
             self.flush_soon();
         }
         if self.silence.expire(self.listened()) {
-            self.flush.hurry(Millis(self.clock.monotonic().0 + SUSPICION_DELAY_MAX.0));
             self.update_suspects();
         }
     }
@@ -296,6 +308,7 @@ impl Dispatcher {
         let networks = &mut self.networks;
         networks.view = self.view.clone();
         networks.network_map.set_template_expander(super::templates::expand);
+        networks.network_map.share_web_plan(self.handle.web_plan.clone());
         networks.network_map.rebuild(&networks.view);
         networks.draining = DrainingTasks::default();
         self.resend_changed_ports();

@@ -111,6 +111,11 @@ impl Session {
         self.idle_until = (extra > 0).then_some(Millis(now.0 + extra));
     }
 
+    /// `true` until the node has been sent its first assignments.
+    pub(crate) fn is_starting(&self) -> bool {
+        !self.has_sent_assignments
+    }
+
     /// `true` if updates should wait, so that they can be merged with later ones.
     pub(crate) fn is_congested(&self) -> bool {
         self.tx.capacity() < self.tx.max_capacity() / 4 * 3

@@ -38,7 +38,8 @@ fn a_name_only_orders_a_certificate_if_its_wildcard_fails() {
     ] {
         store_wildcard(&mut view, issuer, failures, due);
         let plan = WebPlan::new(&view);
-        let parts = plan.parts(&view, WebAudience::Workers);
+        let parts =
+            plan.host_parts(&view, &plan.key_policy(&view), "a.x.com", WebAudience::Workers);
         let is_sent = parts
             .iter()
             .any(|it| matches!(it, WebPart::Certificate { name, .. } if name == "a.x.com"));

@@ -13,7 +13,11 @@ fn follow(view: &mut Snapshot, stack: &str) {
 }
 
 fn has_problem(plan: &WebPlan, service: &str, text: &str) -> bool {
-    plan.problems(service_id(service)).iter().any(|it| it.message.contains(text))
+    plan.label_problems
+        .get(&service_id(service))
+        .into_iter()
+        .flatten()
+        .any(|it| it.message.contains(text))
 }
 
 #[test]
@@ -56,7 +60,7 @@ fn patterns_and_followed_stacks_cannot_read_the_headers_of_others() {
 fn a_middleware_gets_no_new_user_while_a_rollback_may_change_it() {
     let mut view = cluster_at(5, &["shop_web M.lan.compress=true"]);
     follow(&mut view, "shop");
-    assert!(check_service(&view, None, &spec(USER)).is_ok());
+    assert!(check_new(&view, &spec(USER)).is_ok());
 
     let id = service_id("shop_web");
     let expect = view.service(id).unwrap().meta.spec_version;
@@ -79,7 +83,7 @@ fn a_middleware_gets_no_new_user_while_a_rollback_may_change_it() {
         Change::SetUpdateStatus { id, expect: 0, status },
     );
 
-    let fault = check_service(&view, None, &spec(USER)).unwrap_err();
+    let fault = check_new(&view, &spec(USER)).unwrap_err();
     assert_eq!(fault.code, ErrorCode::FailedPrecondition);
 }
 
@@ -109,7 +113,7 @@ fn a_node_that_cannot_enforce_a_route_is_named() {
 
     let view = builder.finish().unwrap();
     for (extra, expected) in [("", false), ("shoal.http-allow=10.0.0.0/8", true)] {
-        let web = check_service(&view, None, &spec(&format!("web shoal.http=a.test {extra}")));
+        let web = check_new(&view, &spec(&format!("web shoal.http=a.test {extra}")));
         assert_eq!(web.unwrap().warnings.iter().any(|it| it.contains("on node old")), expected);
     }
 }
@@ -159,7 +163,7 @@ fn a_route_that_a_priority_hides_is_reported() {
     let low = "bank_web shoal.http=a.test";
     let text = "service shop_web has a higher shoal.http-priority";
     for [first, second] in [[high, low], [low, high]] {
-        let web = check_service(&cluster_at(5, &[first]), None, &spec(second)).unwrap();
+        let web = check_new(&cluster_at(5, &[first]), &spec(second)).unwrap();
         assert!(web.warnings.iter().any(|it| it.contains(text)));
         assert!(has_problem(&plan_of(&[first, second]), "bank_web", text));
     }

@@ -37,6 +37,8 @@ fn own_networks() {
     assert_eq!(rejected.metadata.response_code, ResponseCode::NXDomain);
     assert_eq!(both.addresses(both_port, "db."), ["10.0.2.1"]);
     assert_eq!(both.addresses(both_port, "web."), ["10.0.1.100"]);
+    let services = Vec::from_iter(network_map().services.iter().map(|part| part.service));
+    lab.wait(client.used_services().wait_for(|used| *used == services)).unwrap();
     // The name exists, but has no record of this type.
     let none = front.query(front_port, "web.", RecordType::AAAA);
     assert_eq!(addresses(&none), Vec::<String>::new());

@@ -62,6 +62,7 @@ mod tests {
         let links = PathLinks {
             bad,
             failed_requests: watch::channel(Vec::new()).1,
+            used_services: watch::channel(Vec::new()).1,
             load: Default::default(),
             contact,
             floating: Default::default(),

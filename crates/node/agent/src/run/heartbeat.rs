@@ -56,6 +56,7 @@ where
                 conditions: self.conditions.clone(),
                 bad_paths: links.bad.clone(),
                 failed_requests: links.failed_requests.clone(),
+                used_services: links.used_services.clone(),
                 floating_ips: links.floating.reports.clone(),
             },
             settings: settings.subscribe(),

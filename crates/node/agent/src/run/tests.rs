@@ -59,6 +59,7 @@ impl Manager {
             paths: PathLinks {
                 bad: watch::channel(Vec::new()).1,
                 failed_requests: watch::channel(Vec::new()).1,
+                used_services: watch::channel(Vec::new()).1,
                 load: Default::default(),
                 contact: watch::Sender::new(true),
                 floating: Default::default(),

@@ -16,7 +16,7 @@ use slices::SliceUpdate;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::limits::{BEAT_PERIOD_MAX, FORMAT_LEVEL, HEARTBEAT_DEFAULT};
-use types::{NetworkMapUpdate, NodeDescription, TaskState};
+use types::{NetworkMapUpdate, NodeDescription, ServiceId, TaskState};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
@@ -56,6 +56,7 @@ pub(super) enum Startup {
 
 /// Four of these are about as long as a real agent takes to start a container.
 const STEP_TIME: Duration = Duration::from_millis(10);
+const USED_SERVICES: usize = 20;
 
 pub(super) struct SimulatedAgent {
     pub dialer: GrpcDialer,
@@ -68,6 +69,8 @@ pub(super) struct SimulatedAgent {
     /// The desired states of the tasks that haven't reached them yet.
     pub goals: BTreeMap<Bytes, TaskState>,
     pub slices: SliceStore,
+    /// The first services that it gets tasks of, which stand in for those that it would look up.
+    pub used_services: Vec<ServiceId>,
     /// Makes one of the running tasks fail.
     pub failure: Arc<Notify>,
 }
@@ -131,7 +134,7 @@ impl SimulatedAgent {
             let reply = async { session.heartbeats.as_mut()?.rx.recv().await };
             tokio::select! {
                 biased;
-                () = sleep_until(due) => session.send_heartbeat()?,
+                () = sleep_until(due) => session.send_heartbeat(&self.used_services)?,
                 Some(reply) = reply => {
                     last_received = Instant::now();
                     self.handle(session, reply.message?)?;
@@ -184,7 +187,7 @@ impl SimulatedAgent {
                 }
             }
             In::Heartbeat(ack) => session.schedule.follow(Millis(ack.next_ms)),
-            In::HeartbeatRequest(_) => session.send_heartbeat()?,
+            In::HeartbeatRequest(_) => session.send_heartbeat(&self.used_services)?,
             In::Probe(probe) => session.send(Out::Probe(probe))?,
             _ => {}
         }
@@ -192,6 +195,14 @@ impl SimulatedAgent {
     }
 
     fn assign(&mut self, session: &mut Session, assignments: v1::Assignments) -> Option<()> {
+        for service in
+            assignments.revisions.iter().filter_map(|it| ServiceId::from_bytes(&it.service))
+        {
+            if self.used_services.len() < USED_SERVICES && !self.used_services.contains(&service) {
+                self.used_services.push(service);
+            }
+        }
+
         for task in assignments.tasks {
             let goal = TaskState::from_number(task.desired)?.min(TaskState::Shutdown);
             let state = self.tasks.get(&task.task).copied().unwrap_or(TaskState::Assigned);
@@ -272,13 +283,14 @@ impl Session {
         self.opened + self.schedule.due(BEAT_PERIOD_MAX, false).as_duration()
     }
 
-    fn send_heartbeat(&mut self) -> Option<()> {
+    fn send_heartbeat(&mut self, used_services: &[ServiceId]) -> Option<()> {
         let asked_ms = self.opened.elapsed().as_millis() as u64;
         self.schedule.sent(Millis(asked_ms));
         self.send(Out::Heartbeat(v1::Heartbeat {
             asked_ms,
             // The managers run on this machine, with the same clock.
             clock_ahead_ms: Some(0),
+            used_services: wire::used_services_to_wire(used_services),
             ..v1::Heartbeat::default()
         }))
     }

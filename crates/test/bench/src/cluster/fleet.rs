@@ -192,6 +192,7 @@ impl Enrolment {
             tasks: BTreeMap::new(),
             goals: BTreeMap::new(),
             slices: Default::default(),
+            used_services: Vec::new(),
             failure: Arc::clone(&failure),
         };
         let task = tokio::spawn(futures::future::join(agent.run(), echo.run()));

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod costs;
 mod deploys;
 mod generate;
 mod updates;
@@ -45,6 +46,14 @@ fn run_seed(text: &str) -> Result<usize, String> {
         }
     }
     Ok(MOMENTS_MAX)
+}
+
+fn check_census(view: &Snapshot) -> Result<(), String> {
+    let census = state::Census::new(view);
+    match view.services().find(|it| census.task_counts(it) != state::task_counts(view, it)) {
+        Some(service) => Err(format!("the census miscounts {}", service.spec.name)),
+        None => Ok(()),
+    }
 }
 
 /// Dirty keys and wake-up times of one decider.
@@ -109,6 +118,8 @@ struct Board {
     orchestrator: Queue<orchestrator::Orchestrator>,
     allocator: Queue<allocator::Allocator>,
     scheduler: Queue<scheduler::Scheduler>,
+    /// If this is set, the events are recorded, and the checks that scan the state are left out.
+    recorded: Option<Vec<StateEvent>>,
 }
 
 impl Board {
@@ -121,6 +132,7 @@ impl Board {
             orchestrator: Queue::new(),
             allocator: Queue::new(),
             scheduler: Queue::new(),
+            recorded: None,
         }
     }
 
@@ -176,11 +188,16 @@ impl Board {
         let applied =
             self.view.apply_proposal(before.index() + 1, &proposal, &mut events).remove(0);
         applied.map_err(|rejection| format!("{atom:?} is refused: {rejection}"))?;
-        verify(&self.view)?;
-        check_forward(&before, &self.view)?;
-        atom.changes.iter().try_for_each(|change| check_placed(&self.view, change))?;
         events.iter().for_each(|event| self.mark(event));
-        Ok(())
+        if let Some(recorded) = &mut self.recorded {
+            recorded.extend(events);
+            return Ok(());
+        }
+
+        verify(&self.view)?;
+        check_census(&self.view)?;
+        check_forward(&before, &self.view)?;
+        atom.changes.iter().try_for_each(|change| check_placed(&self.view, change))
     }
 
     fn check_settled(&mut self) -> Result<(), String> {

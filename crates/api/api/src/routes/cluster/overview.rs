@@ -3,17 +3,17 @@
 //! It contains no specs or secret content, and its size doesn't grow with the number of tasks.
 //! Times are in milliseconds.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Millis;
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use manager::api::{completed, find, sole_volumes, task_counts};
+use manager::api::{completed, find, sole_volumes};
 use serde_json::{Value as Json, json};
+use state::{Census, TaskClass};
 use types::{
-    Fault, MountKind, Network, Node, NodeId, SecretOrConfig, Service, ServiceMode, ServiceReason,
-    Task, TaskState,
+    Fault, MountKind, Network, Node, SecretOrConfig, Service, ServiceMode, ServiceReason, Task,
+    TaskState,
 };
 
 use crate::token_access::{check_stack, check_task, is_visible, is_visible_or_shared};
@@ -31,10 +31,10 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
     let networks = view.networks().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
     let files =
         view.secrets_and_configs().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
+    let census = Census::new(view);
     let services = view.services().filter(|it| is_visible(caller, &it.spec.labels));
-    let services = services.map(|item| service(&cluster, item, &problems.reasons(item)));
-    let tasks = active_tasks_by_node(view);
-    let nodes = view.nodes().map(|it| node(&cluster, it, tasks.get(&it.id).copied().unwrap_or(0)));
+    let services = services.map(|item| service(&cluster, &census, item, &problems.reasons(item)));
+    let nodes = view.nodes().map(|item| node(&cluster, item));
 
     let parts: [(&str, Json); 7] = [
         ("Caller", identity),
@@ -68,11 +68,16 @@ pub(crate) async fn tasks(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
     Ok(docker_api::list(tasks.into_iter().map(move |item| task(&cluster, &item))))
 }
 
-fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> Json {
+fn service(
+    cluster: &ClusterRequest,
+    census: &Census<'_>,
+    service: &Service,
+    more: &[ServiceReason],
+) -> Json {
     let view = &cluster.view;
     let spec = &service.spec;
     let container = &service.spec.task.container;
-    let (running, desired) = task_counts(view, service);
+    let (running, desired) = census.task_counts(service);
     let reason = |item: &ServiceReason| {
         json!({
             "Code": item.code,
@@ -122,9 +127,7 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
         "HasDelivery": service.delivery.was_ever_held() || service.delivery.scale.is_some(),
         "HasPrevious": service.previous.is_some(),
         "TemplateChanged": service.previous.as_ref().is_some_and(|old| old.task != spec.task),
-        "HasFailedRun": view
-            .tasks_of_service(service.id)
-            .any(|task| task.status.state == TaskState::Failed),
+        "HasFailedRun": view.count_tasks(service.id, TaskClass::Failed) > 0,
         "Reasons": reasons,
         "Ports": ports.map(|port| port.published).filter(|port| *port > 0).collect::<Json>(),
         "Volumes": volumes,
@@ -141,16 +144,7 @@ fn slow_start(cluster: &ClusterRequest, service: &Service) -> Option<Json> {
     Some(json!({ "Code": "slow-start", "Message": cluster.explain_task(task).first(), "Count": 1 }))
 }
 
-/// One pass over all tasks is several times faster than looking up those of each node.
-fn active_tasks_by_node(view: &state::Snapshot) -> BTreeMap<NodeId, usize> {
-    let mut counts = BTreeMap::new();
-    for node in view.tasks_by_service().filter(|task| task.is_active()).filter_map(|it| it.node) {
-        *counts.entry(node).or_default() += 1;
-    }
-    counts
-}
-
-fn node(cluster: &ClusterRequest, node: &Node, active_tasks: usize) -> Json {
+fn node(cluster: &ClusterRequest, node: &Node) -> Json {
     let facts = cluster.api.node_facts(&cluster.view, node);
     let lists_volumes = node.is_lost() && cluster.caller.role.stacks.is_none();
     let described = &node.description;
@@ -171,7 +165,7 @@ fn node(cluster: &ClusterRequest, node: &Node, active_tasks: usize) -> Json {
         "Cores": described.resources.cpu_nanos as f64 / 1e9,
         "Memory": described.resources.memory_bytes,
         "Labels": node.spec.labels,
-        "Tasks": active_tasks,
+        "Tasks": cluster.view.active_tasks_on(node.id),
         "OnlyCopies": if lists_volumes { sole_volumes(&cluster.view, node) } else { Vec::new() },
         "Site": node.site().unwrap_or(types::site::NO_SITE),
         "Certificate": facts.tls_status,

@@ -7,7 +7,7 @@ use docker_api::object::{WebImport, WebKeys, WebPorts, WebRouteSummary};
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt as _;
 use manager::ClusterRequest;
-use manager::api::{KeyPolicy, WebPlan};
+use manager::api::KeyPolicy;
 use node_network::{LATENCY_BOUNDS_MS, NameStats};
 use serde_json::{Value as Json, json};
 use types::web::RouteTarget;
@@ -18,7 +18,7 @@ use crate::token_access::is_visible;
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let view = &cluster.view;
-    let plan = WebPlan::new(view);
+    let plan = cluster.api.web_plan(view);
     let settings = view.web_settings();
     let policy = KeyPolicy::new(view);
     let certificate = |host: &str| {
@@ -139,7 +139,7 @@ pub(crate) async fn node_stats(node: Arc<node::Node>, _: ApiRequest) -> ApiResul
 
 /// Adds up the counters of all nodes.
 pub(crate) async fn stats(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let plan = WebPlan::new(&cluster.view);
+    let plan = cluster.api.web_plan(&cluster.view);
     let mut sums: BTreeMap<&str, NameStats> =
         plan.routes.keys().map(|(host, _)| (host.as_str(), NameStats::default())).collect();
     let mut missing = Vec::new();

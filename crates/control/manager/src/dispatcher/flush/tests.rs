@@ -15,6 +15,7 @@ use crate::dispatcher::event_loop::Dispatcher;
 use crate::dispatcher::map_sender::MapSender;
 use crate::dispatcher::session::{Inventory, Session};
 use crate::dispatcher::tests::ReadOnlyStore;
+use crate::dispatcher::update_queue::Priority;
 use crate::options::ManagerTiming;
 
 /// Skips the first run of a step, which its caller can't tell from a panic.
@@ -96,7 +97,7 @@ impl Scene {
     /// Flushes after a change to the node's network map.
     fn change_network_map(&mut self) {
         self.session().network_map.reset();
-        self.dispatcher.networks.queue.push(node_id("a"));
+        self.dispatcher.networks.queue.push(node_id("a"), Priority::Routine);
         self.dispatcher.flush();
     }
 }
@@ -150,13 +151,6 @@ async fn a_node_confirms_only_the_network_changes_that_it_was_sent() {
     assert_eq!(map.applied_index(index + 1), index + 1, "that change didn't affect it");
     map.has_changes = true;
     assert_eq!(map.applied_index(index + 1), index);
-}
-
-#[test]
-fn only_a_slow_flush_to_many_nodes_is_followed_by_a_long_pause() {
-    let pause = |nodes, took| super::pause_after(nodes, base::Millis(took)).0;
-    assert_eq!([pause(3, 0), pause(3, 5_000)], [0, 3]);
-    assert_eq!([pause(1_000, 10), pause(1_000, 200), pause(5_000, 900)], [200, 600, 1_000]);
 }
 
 #[tokio::test]

@@ -1,0 +1,81 @@
+//! Says why a service's names don't work as its labels ask.
+
+use std::collections::BTreeSet;
+
+use base::Timestamp;
+use state::Snapshot;
+use types::{IssuedPair, ServiceId, limits};
+
+use crate::WebPlan;
+use crate::certificates::WantedCertificate;
+use crate::plan::is_listed;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WebProblem {
+    /// `route-not-served`, `label-ignored` or `certificate-failed`.
+    pub code: &'static str,
+    pub message: String,
+}
+
+impl WebProblem {
+    pub const NOT_SERVED: &str = "route-not-served";
+    pub const IGNORED: &str = "label-ignored";
+    pub const CERTIFICATE: &str = "certificate-failed";
+}
+
+impl WebPlan {
+    /// `view` is the state that the plan was derived from.
+    #[must_use]
+    pub fn problems(&self, view: &Snapshot, service: ServiceId) -> Vec<WebProblem> {
+        let mut problems = self.label_problems.get(&service).cloned().unwrap_or_default();
+        for (_, planned) in self.routes_of(service).filter(|(key, it)| is_listed(key, it)) {
+            let name = self.certificate_name(&planned.route.host);
+            let Some(message) = self.certificate_problem(view, name) else { continue };
+            add_once(&mut problems, WebProblem { code: WebProblem::CERTIFICATE, message });
+        }
+        problems.extend(self.outdated_nodes_problem(view, service));
+        problems
+    }
+
+    /// Describes why a name's certificate can't be issued or renewed, if that is so.
+    #[must_use]
+    pub fn certificate_problem(&self, view: &Snapshot, name: &str) -> Option<String> {
+        let record = view.web_certificate(name).filter(|record| !record.error.is_empty())?;
+        let is_temporary = record.current.issuer == IssuedPair::CLUSTER
+            && *self.certificates.get(name)? != WantedCertificate::ClusterCa;
+        let error = &record.error;
+        Some(match is_temporary {
+            true => format!("cannot get a certificate for {name}: {error}"),
+            false => {
+                let expiry: Timestamp = record.current.not_after;
+                format!("cannot renew the certificate for {name}, valid until {expiry}: {error}")
+            }
+        })
+    }
+
+    fn outdated_nodes_problem(&self, view: &Snapshot, service: ServiceId) -> Option<WebProblem> {
+        let (_, unsuited) =
+            self.routes_of(service).filter(|(_, it)| !it.route.suits_older_nodes()).last()?;
+        let outdated = view.nodes_below_level(limits::WEB_LEVEL + 1).filter(|node| {
+            node.description.format_level == limits::WEB_LEVEL
+                && node.spec.serves_web()
+                && !node.is_lost()
+        });
+        let names: BTreeSet<_> = outdated.map(|node| node.hostname()).collect();
+
+        let first = names.first()?;
+        let nodes = match names.len() - 1 {
+            0 => format!("node {first}"),
+            more => format!("node {first} and {more} more"),
+        };
+        let host = &unsuited.route.host;
+        let message = format!("a route of {host} is not served on {nodes}: upgrade Shoal there");
+        Some(WebProblem { code: WebProblem::NOT_SERVED, message })
+    }
+}
+
+pub(crate) fn add_once(problems: &mut Vec<WebProblem>, problem: WebProblem) {
+    if !problems.contains(&problem) {
+        problems.push(problem);
+    }
+}
