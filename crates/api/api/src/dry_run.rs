@@ -88,7 +88,9 @@ async fn store_service(step: &ClusterRequest, mut spec: ServiceSpec) -> Result<(
         }
     }
 
-    match step.view.service_by_name(&spec.name).filter(|old| old.spec.stack() == spec.stack()) {
+    let old = step.view.service_by_name(&spec.name).filter(|old| old.spec.stack() == spec.stack());
+    spec.respell_labels(old.map(|old| &*old.spec), step.view.format_level())?;
+    match old {
         Some(old) => {
             let phase = imports::phase_of(&step.view, &old.spec);
             swarm_import::keep_import_settings(&old.spec, &mut spec, phase)?;

@@ -5,6 +5,7 @@
 mod defaults;
 pub(crate) mod docker;
 mod sandbox;
+mod switch;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -48,12 +49,15 @@ struct ConfigFile {
     /// Directories with the sockets and spec files of plugins.
     plugin_dirs: Option<Vec<PathBuf>>,
     /// `true` if managers may enter containers of this node, which is the default.
+    #[serde(default, deserialize_with = "switch::read")]
     remote_exec: Option<bool>,
     /// `true` if managers may upgrade and reboot this node. The default is `remote_exec`.
+    #[serde(default, deserialize_with = "switch::read")]
     remote_maintenance: Option<bool>,
     /// Most that the build cache keeps, such as `20GB`.
     build_cache_size: Option<String>,
     /// `true` if builds may be allowed `RUN --security=insecure`.
+    #[serde(default, deserialize_with = "switch::read")]
     build_insecure: Option<bool>,
     /// How full the disk may get, in percent, before unused images are removed.
     image_gc_threshold: Option<i64>,
@@ -75,10 +79,12 @@ struct ConfigFile {
     tlscert: Option<PathBuf>,
     tlskey: Option<PathBuf>,
     /// `true` if Docker's socket path should lead to this daemon while it is unused.
+    #[serde(default, deserialize_with = "switch::read")]
     docker_socket: Option<bool>,
     /// The subnet that connects the host to the routing mesh.
     mesh_subnet: Option<Ipv4Net>,
     /// `false` if this node should never serve host names on ports 80 and 443.
+    #[serde(default, deserialize_with = "switch::read")]
     web: Option<bool>,
     /// Load balancers in front of this node, whose `X-Forwarded-*` headers are kept.
     trusted_proxies: Option<Vec<ipnet::IpNet>>,
@@ -89,6 +95,7 @@ struct ConfigFile {
     /// The program that routes a floating IP to a node in a cloud.
     floating_ip_hook: Option<PathBuf>,
     /// `true` if containers get user namespaces unless they opt out.
+    #[serde(default, deserialize_with = "switch::read")]
     userns_remap: Option<bool>,
     /// The host IDs for those namespaces.
     userns_ids: Option<types::sandbox::IdPool>,
@@ -96,10 +103,14 @@ struct ConfigFile {
     bridge: Option<String>,
     bip: Option<Ipv4Net>,
     fixed_cidr: Option<Ipv4Net>,
+    #[serde(default, deserialize_with = "switch::read")]
     ipv6: Option<bool>,
     fixed_cidr_v6: Option<Ipv6Net>,
+    #[serde(default, deserialize_with = "switch::read")]
     icc: Option<bool>,
+    #[serde(default, deserialize_with = "switch::read")]
     ip_forward: Option<bool>,
+    #[serde(default, deserialize_with = "switch::read")]
     ip_forward_no_drop: Option<bool>,
     mtu: Option<u32>,
     ip: Option<std::net::Ipv4Addr>,
@@ -116,6 +127,7 @@ struct ConfigFile {
     default_shm_size: Option<String>,
     default_cgroupns_mode: Option<String>,
     default_ipc_mode: Option<String>,
+    #[serde(default, deserialize_with = "switch::read")]
     init: Option<bool>,
     runtimes: Option<BTreeMap<String, sandbox::RuntimeEntry>>,
     default_runtime: Option<String>,
@@ -355,6 +367,7 @@ fn parse_address(
     };
     match text.parse() {
         Ok(address) => Ok(Some(address)),
+        Err(_) if text == types::OFF => Ok(None),
         Err(_) => {
             bail!("{field}: `{text}` is not an IP address and a port, such as 127.0.0.1:9323")
         }

@@ -34,7 +34,7 @@ pub(crate) fn with_names(command: clap::Command) -> clap::Command {
             None => arg,
         }
     };
-    command.mut_args(named).mut_subcommands(with_names)
+    crate::flags::label_names::with_label_names(command).mut_args(named).mut_subcommands(with_names)
 }
 
 fn names(path: &str, name: &str) -> Vec<CompletionCandidate> {

@@ -135,7 +135,7 @@ fn with_flag_values(command: clap::Command) -> clap::Command {
         clap::ArgAction::SetTrue => arg.num_args(0..=1).require_equals(true),
         _ => arg,
     };
-    command.mut_args(allow).mut_subcommands(with_flag_values)
+    flags::values::with_switch_words(command.mut_args(allow)).mut_subcommands(with_flag_values)
 }
 
 /// Returns a hint that names Shoal's counterpart of a Docker command.

@@ -1,76 +1,56 @@
-//! Warns about `shoal.*` labels that are unknown, or are set where they have no effect.
+//! Warns about `shoal.*` labels that have no effect: they are unknown, are set in the wrong place,
+//! or have a value that is ignored. They can't be rejected, because stored specs must stay valid.
 
-use std::collections::BTreeSet;
+use types::labels::{self, ISOLATION_STOP, Label, LabelNeed, LabelObject, PREFIX, SCALE};
+use types::limits::FORMAT_LEVEL;
+use types::{Labels, MountKind, ServiceSpec};
 
-use types::ServiceSpec;
-use types::delivery::{SCALE, SECRET_ENV_PREFIX};
-
-const PREFIX: &str = "shoal.";
-// Together, these lists have every label that Shoal reads or sets, without the prefix.
-const ON_SERVICES: &str = "
-    blue-green canary depends-on follow-tag follow-volume http http-auth http-cert http-clients
-    http-headers http-preview http-protocol http-redirect http-sticky http-strip keep-finished
-    keep-finished-for pre-deploy rebalance request-alerts scale schedule sleep-after stack-rules
-    stopped timezone update-deadline
-    http-allow http-compress http-forward-auth http-forward-auth-headers http-maintenance
-    http-priority http-rate-limit
-";
-const ON_TASKS: &str = "isolation-stop runtime secret-env.NAME userns";
-const ON_VOLUMES: &str = "
-    backup backup-before backup-keep backup-schedule backup-secret backup-verify-command
-    backup-verify-schedule copies csi-name follow-volume max-loss timezone
-";
-const ON_NODES: &str = "builder drain-deadline floating-ip relay site web";
-const ON_CLUSTERS: &str = "
-    acme-eab acme-email acme-profile acme-url
-    api-name dashboard floating-ips remove-down-nodes traefik-constraint traefik-labels
-    traefik-file traefik-middlewares worker-images cluster-name
-";
-const SET_BY_SHOAL: &str = "
-    import import-completed import-phase import-ports import-run keep-follow-volume maintenance
-    maintenance-expires one-off pre-deploy-task rebooting
-";
-/// The labels that users set, and where they belong.
-const HOMES: [(&str, &str); 6] = [
-    (ON_SERVICES, "a service, with --label or `deploy.labels`"),
-    (ON_TASKS, "a service's containers, with --container-label or `labels` outside `deploy`"),
-    (ON_VOLUMES, "a volume, with volume-label= in --mount or `labels` under `volumes`"),
-    (ON_NODES, "a node"),
-    (ON_CLUSTERS, "the cluster"),
-    ("shared", "a network, secret, config, volume or service"),
-];
-/// These limit the work that one request can cause.
+/// These limit the work that one request can cause, and the size of the response's header.
 const WARNINGS_MAX: usize = 20;
 const KEY_CHARS_MAX: usize = 64;
+const PROBLEM_CHARS_MAX: usize = 200;
 
-/// The kind of object that a label was set on.
-#[derive(Clone, Copy, Debug)]
-pub enum LabelPlace {
-    Service,
-    TaskContainer,
-    StandaloneContainer,
-    Volume,
+/// Returns a warning for each label that is unknown, misplaced or invalid.
+#[must_use]
+pub fn label_warnings(object: LabelObject, labels: &Labels) -> Vec<String> {
+    let check = |(key, value): (&String, &String)| match labels::find(key) {
+        None => unknown(key),
+        Some(label) if label.is_reserved() => None,
+        Some(label) if !label.objects.contains(&object) => Some(misplaced(object, label)),
+        Some(label) => label.check(value).err().map(|problem| ignored(key, &problem)),
+    };
+    labels.iter().filter_map(check).take(WARNINGS_MAX).collect()
 }
 
-/// Returns a warning for each unknown or misplaced label.
+/// Like [`label_warnings`], as one line for [`crate::with_warning`].
 #[must_use]
-pub fn label_warnings<'a>(
-    place: LabelPlace,
-    keys: impl Iterator<Item = &'a String>,
-) -> Vec<String> {
-    let keys: BTreeSet<&str> = keys.map(String::as_str).collect();
-    let check = |key: &str| unknown(key).or_else(|| misplaced(place, key));
-    keys.into_iter().filter_map(check).take(WARNINGS_MAX).collect()
+pub fn label_warning(object: LabelObject, labels: &Labels) -> Option<String> {
+    let warnings = label_warnings(object, labels);
+    (!warnings.is_empty()).then(|| format!("WARNING: {}", warnings.join("; ")))
 }
 
 /// Checks the labels of a service, its containers and its volumes.
 #[must_use]
 pub fn service_label_warnings(spec: &ServiceSpec) -> Vec<String> {
     let container = &spec.task.container;
-    let volumes = container.mounts.iter().flat_map(|mount| mount.volume_labels().keys());
-    let mut warnings = label_warnings(LabelPlace::Service, spec.labels.keys());
-    warnings.extend(label_warnings(LabelPlace::TaskContainer, container.labels.keys()));
-    warnings.extend(label_warnings(LabelPlace::Volume, volumes));
+    let mut warnings = label_warnings(LabelObject::Service, &spec.labels);
+    warnings.extend(label_warnings(LabelObject::TaskContainer, &container.labels));
+    warnings.extend(labels::all().filter_map(|label| unmet_need(spec, label)));
+
+    let faults = spec.delivery_faults(FORMAT_LEVEL).into_iter().take(WARNINGS_MAX);
+    let volumes = container.mounts.iter().flat_map(|mount| {
+        let is_csi = mount.kind == MountKind::Cluster;
+        let object = if is_csi { LabelObject::CsiVolume } else { LabelObject::Volume };
+        label_warnings(object, mount.volume_labels())
+    });
+    let more = faults.map(|it| ignored(&it.field, &it.message)).chain(volumes.take(WARNINGS_MAX));
+
+    // An invalid value is found twice, and several mounts may have the same label.
+    for warning in more {
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
     warnings
 }
 
@@ -85,57 +65,66 @@ pub fn autoscaling_warning(spec: &ServiceSpec) -> String {
     )
 }
 
-fn known_names() -> impl Iterator<Item = &'static str> {
-    HOMES.into_iter().map(|(names, _)| names).chain([SET_BY_SHOAL]).flat_map(str::split_whitespace)
+fn ignored(key: &str, problem: &str) -> String {
+    format!("ignoring the label {key:.KEY_CHARS_MAX$}: {problem:.PROBLEM_CHARS_MAX$}")
 }
 
-fn misplaced(place: LabelPlace, key: &str) -> Option<String> {
-    if matches!(place, LabelPlace::StandaloneContainer) && key == types::labels::ISOLATION_STOP {
-        return Some(format!(
-            "the label {key} is only for services, and keeps a standalone container from \
+fn unmet_need(spec: &ServiceSpec, label: &Label) -> Option<String> {
+    let condition = match label.needs.filter(|_| spec.labels.contains_key(label.name))? {
+        LabelNeed::Job if !spec.mode.is_job() => "unless the service is a job".to_owned(),
+        LabelNeed::Label(other) if !spec.labels.contains_key(other) => format!("without {other}"),
+        _ => return None,
+    };
+    Some(format!("the label {} has no effect {condition}", label.name))
+}
+
+fn misplaced(object: LabelObject, label: &Label) -> String {
+    let name = label.shown_name();
+    if object == LabelObject::StandaloneContainer && name == ISOLATION_STOP {
+        return format!(
+            "the label {name} is only for services, and keeps a standalone container from \
              starting: create the container without it"
-        ));
+        );
     }
 
-    if matches!(place, LabelPlace::Service | LabelPlace::Volume) && key == types::labels::SHARED {
-        return None;
-    }
-
-    let (effective, object) = match place {
-        LabelPlace::Service => (ON_SERVICES, "service"),
-        LabelPlace::TaskContainer => (ON_TASKS, "container"),
-        LabelPlace::StandaloneContainer => ("runtime userns", "standalone container"),
-        LabelPlace::Volume => (ON_VOLUMES, "volume"),
+    let home = match label.objects[0] {
+        LabelObject::Service => "a service, with --label or `deploy.labels`",
+        LabelObject::TaskContainer | LabelObject::StandaloneContainer => {
+            "a service's containers, with --container-label or `labels` outside `deploy`"
+        }
+        LabelObject::Volume => {
+            "a volume, with volume-label= in --mount or `labels` under `volumes`"
+        }
+        LabelObject::CsiVolume => "a CSI volume",
+        LabelObject::Network | LabelObject::Secret | LabelObject::Config => {
+            "a network, secret, config, volume or service"
+        }
+        LabelObject::Node => "a node",
+        LabelObject::Cluster => "the cluster",
     };
-    let name = if key.starts_with(SECRET_ENV_PREFIX) {
-        "secret-env.NAME"
-    } else {
-        key.strip_prefix(PREFIX)?
-    };
-    let is_in = |names: &str| names.split_whitespace().any(|known| known == name);
-
-    let (_, home) = HOMES.into_iter().find(|&(names, _)| is_in(names))?;
-    (!is_in(effective))
-        .then(|| format!("the label {PREFIX}{name} has no effect on a {object}: set it on {home}"))
+    format!("the label {name} has no effect on a {}: set it on {home}", object.noun())
 }
 
 fn unknown(key: &str) -> Option<String> {
-    if key.starts_with(SECRET_ENV_PREFIX) {
-        return None;
-    }
-
     let key: String = key.chars().take(KEY_CHARS_MAX).collect();
     let lower = key.to_ascii_lowercase();
-    let name = lower.strip_prefix(PREFIX)?;
-    let nearest = known_names().min_by_key(|known| strsim::osa_distance(name, known))?;
+    lower.strip_prefix(PREFIX)?;
 
-    let nearest = format!("{PREFIX}{nearest}");
-    (key != nearest).then(|| format!("ignoring the unknown label {key:?}: did you mean {nearest}?"))
+    let names = labels::all().map(Label::shown_name);
+    let nearest = names.min_by_key(|name| strsim::osa_distance(&lower, name))?;
+    Some(format!("ignoring the unknown label {key:?}: did you mean {nearest}?"))
 }
 
 #[cfg(test)]
 mod tests {
+    use LabelObject::{Network, Node, Secret, Service, StandaloneContainer, TaskContainer, Volume};
+
     use super::*;
+
+    fn warnings(object: LabelObject, label: &str) -> String {
+        let (key, value) = label.split_once('=').unwrap_or((label, ""));
+        label_warnings(object, &Labels::from([(key.to_owned(), value.to_owned())])).join("\n")
+    }
 
     #[test]
     fn a_misspelt_label_gets_the_nearest_name() {
@@ -144,40 +133,62 @@ mod tests {
             ("shoal.depends_on", "shoal.depends-on?"),
             ("Shoal.HTTP", "shoal.http?"),
         ] {
-            assert!(unknown(key).unwrap().ends_with(nearest), "{key}");
+            assert!(warnings(Service, key).ends_with(nearest), "{key}");
         }
-        for key in ["shoal.http", "shoal.secret-env.PW", "shoal", "com.example.shoal.tier", ""] {
-            assert_eq!(unknown(key), None);
+        assert!(warnings(Node, "shoal.wbe=false").ends_with("did you mean shoal.web?"));
+        for key in ["shoal.http", "shoal", "com.example.shoal.tier", ""] {
+            assert_eq!(warnings(Service, key), "");
         }
     }
 
     #[test]
     fn a_misplaced_label_gets_its_proper_place() {
-        for (place, key, advice) in [
-            (LabelPlace::TaskContainer, "shoal.canary", "deploy.labels"),
-            (LabelPlace::Service, "shoal.backup", "volume-label"),
-            (LabelPlace::StandaloneContainer, "shoal.isolation-stop", "from starting"),
-            (LabelPlace::StandaloneContainer, "shoal.secret-env.PW", "--container-label"),
+        for (object, key, advice) in [
+            (TaskContainer, "shoal.canary", "deploy.labels"),
+            (Service, "shoal.backup", "volume-label"),
+            (StandaloneContainer, "shoal.isolation-stop", "from starting"),
+            (StandaloneContainer, "shoal.secret-env.PW", "--container-label"),
+            (Volume, "shoal.csi-name", "a CSI volume"),
+            (Node, "shoal.floating-ips", "the cluster"),
         ] {
-            assert!(label_warnings(place, [key.to_owned()].iter())[0].contains(advice), "{key}");
+            assert!(warnings(object, key).contains(advice), "{key}");
         }
-        for (place, key) in [
-            (LabelPlace::Service, "shoal.follow-volume"),
-            (LabelPlace::Volume, "shoal.timezone"),
-            (LabelPlace::Volume, "shoal.shared"),
-            (LabelPlace::TaskContainer, "shoal.one-off"),
-            (LabelPlace::TaskContainer, "shoal.secret-env.PW"),
+        for (object, label) in [
+            (Service, "shoal.follow-volume=on"),
+            (Volume, "shoal.timezone=UTC"),
+            (Volume, "shoal.shared=true"),
+            (Secret, "shoal.shared=off"),
+            (TaskContainer, "shoal.one-off"),
+            (TaskContainer, "shoal.secret-env.PW"),
         ] {
-            assert_eq!(misplaced(place, key), None);
+            assert_eq!(warnings(object, label), "");
         }
     }
 
     #[test]
-    fn the_known_labels_are_those_in_the_manual() {
-        let page = include_str!("../../../../docs/reference/labels.md");
-        let first_cells = page.lines().filter_map(|line| line.split('|').nth(1));
-        let words = first_cells.flat_map(|cell| cell.split('`'));
-        let documented: BTreeSet<&str> = words.filter_map(|it| it.strip_prefix(PREFIX)).collect();
-        assert_eq!(documented, known_names().collect::<BTreeSet<_>>());
+    fn an_ignored_value_gets_the_valid_ones() {
+        for (object, label, advice) in [
+            (Network, "shoal.shared=yes", "`yes` shares nothing: use true"),
+            (Secret, "shoal.shared=on", "`on` shares nothing: use true"),
+            (Service, "shoal.request-alerts=no", "use true or false"),
+            (Service, "shoal.stack-rules=docker", "use swarm or compose"),
+            (Node, "shoal.relay=on", "use true or false"),
+        ] {
+            assert!(warnings(object, label).contains(advice), "{label}");
+        }
+    }
+
+    #[test]
+    fn a_label_that_does_not_suit_its_service_gets_one_warning() {
+        for (key, value, advice) in [
+            ("shoal.http-auth", "users", "no effect without shoal.http"),
+            ("shoal.keep-finished", "3", "no effect unless the service is a job"),
+            ("shoal.sleep-after", "1m", "requires the HTTP proxy"),
+            ("shoal.canary", "yes", "use a form such as"),
+        ] {
+            let labels = Labels::from([(key.to_owned(), value.to_owned())]);
+            let found = service_label_warnings(&ServiceSpec { labels, ..ServiceSpec::default() });
+            assert!(found.len() == 1 && found[0].contains(advice), "{found:?}");
+        }
     }
 }

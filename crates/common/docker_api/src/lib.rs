@@ -31,7 +31,9 @@ pub use error::{ErrorOrigin, error_response, parse_error_response};
 pub use frame::{BadFrame, StdStream, StreamDemuxer, frame, output, output_content_type};
 pub use hijack::{Hijack, HijackedStream};
 pub use human::human_duration;
-pub use label_warnings::{LabelPlace, autoscaling_warning, label_warnings, service_label_warnings};
+pub use label_warnings::{
+    autoscaling_warning, label_warning, label_warnings, service_label_warnings,
+};
 pub use limits::{API_VERSION, API_VERSION_MIN};
 pub use log_position::LogPosition;
 pub use path::{downgrade_for_managers, match_path, strip_version};

@@ -253,6 +253,7 @@ fn parse_time(text: &str, now: Timestamp) -> Option<u64> {
             "s" => 1_000.0,
             "m" => 60_000.0,
             "h" => 3_600_000.0,
+            "d" => 86_400_000.0,
             _ => return None,
         };
         total += rest[..digits].parse::<f64>().ok()? * scale;

@@ -31,6 +31,11 @@ pub const WARNING_HEADER: &str = "shoal-warning";
 /// Adds a warning for Shoal's CLI to a response whose body has no place for one.
 #[must_use]
 pub fn with_warning(mut response: Response<Body>, warning: Option<String>) -> Response<Body> {
+    // Clients print only the first of several headers.
+    let earlier = response.headers().get(WARNING_HEADER);
+    let earlier = earlier.map(|it| format!("{} ", String::from_utf8_lossy(it.as_bytes())));
+    let warning = warning.map(|text| earlier.unwrap_or_default() + &text);
+
     let printable = warning.map(|text| text.replace(char::is_control, " "));
     if let Some(value) = printable.and_then(|text| http::HeaderValue::try_from(text).ok()) {
         response.headers_mut().insert(WARNING_HEADER, value);

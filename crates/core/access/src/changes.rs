@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use state::{Change, RollbackTarget, Snapshot};
+pub use types::labels::is_shared;
 use types::stack::covers;
 use types::web::{LabelDialect, WebRoute, host_matches, hosts_overlap};
 use types::{
@@ -16,12 +17,6 @@ use types::{
 
 use crate::exclusions::{excluded_setting, of_network};
 use crate::references::{names_secret, other_reader};
-
-/// Returns `true` if an administrator has opened this network, secret or config to all stacks.
-#[must_use]
-pub fn is_shared(labels: &Labels) -> bool {
-    labels.get(labels::SHARED).is_some_and(|value| value == "true")
-}
 
 /// # Errors
 /// Names the first object or setting that the caller may not change.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
-use types::labels::{STACK_RULES, STACK_RULES_SWARM};
+use types::labels::{DEPENDS_ON, STACK_RULES, STACK_RULES_SWARM};
 use types::{PortRange, Privileges, SecretOrConfigId};
 
 use crate::fields::SERVICE;
@@ -357,4 +357,3 @@ pub fn resource_request(
 
 const CPU_PERIOD_DEFAULT_US: i64 = 100_000;
 const PORTS_MAX: usize = 65_535;
-const DEPENDS_ON: &str = "shoal.depends-on";

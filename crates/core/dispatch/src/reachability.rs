@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use state::{ChangeAuthor, SetAsideReasons, Snapshot};
+use types::labels::REQUEST_ALERTS;
 use types::web::FailedRequests;
 use types::{
     BadPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol, PortSpec,
@@ -17,9 +18,6 @@ use types::{
 };
 
 use crate::network_check::{affects, describe_problem, is_down, members};
-
-/// On a service, `false`: its failing HTTP requests are not reported.
-const REQUEST_ALERTS: &str = "shoal.request-alerts";
 
 /// A port of a node.
 type NodePort<'a> = (&'a Arc<Node>, &'a PortBinding);

@@ -48,7 +48,7 @@ pub fn expiry_obstacle(view: &Snapshot, stack: &str) -> Option<String> {
             return Some(format!("job {name} is running"));
         }
 
-        let is_kept = service.spec.labels.get(labels::SHARED).is_some_and(|it| it == "true");
+        let is_kept = labels::is_shared(&service.spec.labels);
         if !is_kept
             && let Err(reason) =
                 ::web::check_delegated_change(view, &stacks, Some(service.id), None)

@@ -248,9 +248,9 @@ const CONSTRAINTS: &str = "/TaskTemplate/Placement/Constraints";
 /// The constraint that parks a service in Swarm.
 pub const NO_NODE: &str = "node.id==moved-to-shoal";
 /// The label that holds the ports of a service that is parked in Shoal.
-pub(crate) const SAVED_PORTS: &str = "shoal.import-ports";
+pub(crate) const SAVED_PORTS: &str = types::labels::IMPORT_PORTS;
 /// The label that marks a completed service until its next run.
-pub(crate) const COMPLETED: &str = "shoal.import-completed";
+pub(crate) const COMPLETED: &str = types::labels::IMPORT_COMPLETED;
 /// The label that says that [`FOLLOW`] comes from an import, and not from a stack file.
-pub(crate) const ADDED_FOLLOW: &str = "shoal.keep-follow-volume";
+pub(crate) const ADDED_FOLLOW: &str = types::labels::KEEP_FOLLOW_VOLUME;
 pub(crate) const PIN_SUFFIX: &str = "node.id==pinned-by-import";

@@ -21,8 +21,7 @@ pub use volume::{
     CsiAttachment, CsiAttachmentState, CsiClaim, CsiDisk, CsiPhase, CsiVolume, CsiVolumeRequest,
 };
 
-/// Replaces the name under which the driver creates a volume, for example to reuse a disk.
-pub const NAME_LABEL: &str = "shoal.csi-name";
+pub use crate::labels::CSI_NAME as NAME_LABEL;
 
 /// The directory, below a node's data directory, in which its volumes are mounted.
 pub const MOUNTS_DIR: &str = "csi";

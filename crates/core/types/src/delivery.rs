@@ -17,13 +17,15 @@ mod tests;
 pub use self::baseline::Baseline;
 pub use self::decision::{HoldDecision, RequestCounts, TrafficComparison, Verdict};
 pub use self::hold::{Hold, HoldPhase, HoldStep, StableVersion};
-pub use self::labels::{BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SLEEP_AFTER};
 pub use self::load::{LoadOrder, LoadOrders, LoadReport, ServiceUse};
 pub use self::progress::{ProgressState, WaitIntent};
 pub use self::scale::ScaleState;
-pub use self::secret_env::SECRET_ENV_PREFIX;
+pub(crate) use self::values::parse_period;
 pub use self::values::{BlueGreen, Canary, CanarySize, ScalePolicy, ScaleTarget, parse_command};
 pub use crate::cause::{HoldCause, ScaleCause};
+pub use crate::labels::{
+    BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SECRET_ENV_PREFIX, SLEEP_AFTER,
+};
 
 /// What the managers have decided about a service's releases and size. It is empty for a service
 /// that uses none of these features, and has never been updated.

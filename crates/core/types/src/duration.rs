@@ -1,10 +1,21 @@
-//! Parses and formats durations in Go's syntax, such as `1h30m`, which Docker uses.
+//! Parses and formats durations in Go's syntax, such as `1h30m`, which Docker uses. Users may
+//! also write days.
 
 use base::Millis;
 
-/// Parses `1h30m`, `1.5s` or `300ms` into whole milliseconds. Non-zero durations below a
-/// millisecond are rejected.
+/// Parses `7d`, `1h30m`, `1.5s` or `300ms` into whole milliseconds. A day has 24 hours. Non-zero
+/// durations below a millisecond are rejected.
 pub fn parse_duration(text: &str) -> Result<Millis, String> {
+    parse_with(text, UNITS)
+}
+
+/// Like [`parse_duration`], but without days. Use it for stored labels, which every release must
+/// read in the same way.
+pub fn parse_go_duration(text: &str) -> Result<Millis, String> {
+    parse_with(text, &UNITS[1..])
+}
+
+fn parse_with(text: &str, units: &[(&str, u128)]) -> Result<Millis, String> {
     let wrong = || format!("`{text}` is not a duration: use a value such as 30s, 5m or 1h30m");
     if text == "0" {
         return Ok(Millis::ZERO);
@@ -16,9 +27,10 @@ pub fn parse_duration(text: &str) -> Result<Millis, String> {
         let (whole, billionths) = parse_decimal(&rest[..end]).ok_or_else(wrong)?;
         rest = &rest[end..];
         let (unit, length) =
-            UNITS.iter().find(|(unit, _)| rest.starts_with(unit)).ok_or_else(wrong)?;
+            units.iter().find(|(unit, _)| rest.starts_with(unit)).ok_or_else(wrong)?;
         rest = &rest[unit.len()..];
-        nanos += u128::from(whole) * length + u128::from(billionths) * length / BILLION;
+        let part = u128::from(whole) * length + u128::from(billionths) * length / BILLION;
+        nanos = nanos.saturating_add(part);
     }
     if text.is_empty() {
         return Err(wrong());
@@ -67,8 +79,9 @@ pub fn parse_decimal(text: &str) -> Option<(u64, u64)> {
 
 const BILLION: u128 = 1_000_000_000;
 const MILLION: u128 = 1_000_000;
-/// Go's units in nanoseconds. `ms` must come before its prefix `m`.
+/// Days and then Go's units, in nanoseconds. `ms` must come before its prefix `m`.
 const UNITS: &[(&str, u128)] = &[
+    ("d", 86_400 * BILLION),
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -91,11 +104,14 @@ mod tests {
             ("1.5s", 1_500),
             ("1h30m", 5_400_000),
             ("2160h0m0s", 7_776_000_000),
+            ("90d", 7_776_000_000),
+            ("1d12h", 129_600_000),
         ] {
             assert_eq!(parse_duration(text), Ok(Millis(millis)), "{text}");
         }
-        for text in ["", "5", "s", "-5s", "5 s", "1y", "10us", "9999999999999999999h"] {
+        for text in ["", "5", "s", "-5s", "5 s", "1y", "d", "10us", "9999999999999999999h"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
+        assert!(parse_go_duration("1d").is_err());
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::labels::{FLOATING_IP, FLOATING_IPS};
-use crate::{Cluster, ClusterSpec, Fault, NodeId, NodeSpec, limits};
+use crate::{Cluster, ClusterSpec, NodeId, NodeSpec, limits};
 
 /// The option that errors name.
 pub const FLAG: &str = "--floating-ip";
@@ -149,15 +149,6 @@ impl ClusterSpec {
             self.labels.insert(FLOATING_IPS.to_owned(), texts.join(","));
         }
     }
-
-    pub(crate) fn validate_floating_ips(&self, level: u32) -> Result<(), Fault> {
-        let Some(list) = self.labels.get(FLOATING_IPS) else { return Ok(()) };
-        parse_list(list).map_err(|message| Fault::invalid(FLAG, message))?;
-        if level < limits::FLOATING_IP_LEVEL {
-            return Err(crate::validate::needs_upgrade(FLAG));
-        }
-        Ok(())
-    }
 }
 
 impl NodeSpec {
@@ -185,7 +176,7 @@ pub fn parse_address(text: &str) -> Result<IpAddr, String> {
     Ok(address)
 }
 
-fn parse_list(list: &str) -> Result<BTreeSet<IpAddr>, String> {
+pub(crate) fn parse_list(list: &str) -> Result<BTreeSet<IpAddr>, String> {
     let parts = list.split(',').filter(|part| !part.trim().is_empty());
     let addresses = parts.map(parse_address).collect::<Result<BTreeSet<_>, _>>()?;
     if addresses.len() > limits::FLOATING_IPS_MAX {
@@ -206,12 +197,16 @@ mod tests {
         };
         let valid = spec("10.0.0.5, fd00::5,::ffff:10.0.0.5");
         assert_eq!(valid.floating_ips().len(), 2);
-        assert_eq!(valid.validate_floating_ips(5), Ok(()));
-        assert!(valid.validate_floating_ips(4).is_err());
+        assert_eq!(crate::validate_cluster_spec(&valid, 5), Ok(()));
+        assert!(crate::validate_cluster_spec(&valid, 4).is_err());
 
         let many = (1..=17).map(|host| format!("10.0.0.{host}")).collect::<Vec<_>>().join(",");
         for list in ["10.0.0.5/24", "name", "127.0.0.1", "::", "fe80::1", "224.0.0.1", &many] {
-            assert_eq!(spec(list).validate_floating_ips(5).unwrap_err().field, FLAG, "{list}");
+            assert_eq!(
+                crate::validate_cluster_spec(&spec(list), 5).unwrap_err().field,
+                FLAG,
+                "{list}"
+            );
         }
     }
 }

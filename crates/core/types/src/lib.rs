@@ -23,6 +23,7 @@ mod duration;
 mod encryption;
 mod external_endpoint;
 mod fault;
+mod feature;
 pub mod floating_ip;
 pub mod foreign_text;
 mod generic_resources;
@@ -65,6 +66,7 @@ mod size;
 mod spec;
 mod spec_changes;
 pub mod stack;
+mod switch;
 mod task;
 pub mod task_errors;
 mod validate;
@@ -93,13 +95,14 @@ pub use container::{
 };
 pub use container_id::{container_id, container_id_for_name, endpoint_id, task_of_container};
 pub use device::DeviceRequest;
-pub use duration::{format_go_duration, parse_decimal, parse_duration};
+pub use duration::{format_go_duration, parse_decimal, parse_duration, parse_go_duration};
 pub use encryption::{
     EncryptionBackend, LocalEncryption, NetworkKey, NetworkKeys, NodeEncryption, PeerEncryption,
     encryption_port,
 };
 pub use external_endpoint::{ExternalEndpoint, is_valid_endpoint_name};
 pub use fault::{ErrorCode, Fault};
+pub use feature::Feature;
 pub use generic_resources::GenericResources;
 pub use history::{DeployMark, FileRevisions, ServiceHistory, ServiceVersion, VersionCause};
 pub use ids::{ClusterId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId, VolumeId};
@@ -147,6 +150,7 @@ pub use spec::{
     TaskRuntime, TaskSpec, UpdateConfig, UpdateOrder,
 };
 pub use spec_changes::{SpecWithFiles, describe_runtime_changes, describe_version_changes};
+pub use switch::{OFF, parse_switch};
 pub use task::{ResourceClaims, RestartHistory, Slot, SlotKey, Task, TaskState, TaskStatus};
 pub use validate::{
     POOL_DEFAULT, POOL_MASK, merge_config_network, validate_address_pools, validate_aliases,

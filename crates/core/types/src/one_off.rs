@@ -8,9 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ServiceSpec;
+pub use crate::labels::ONE_OFF as LABEL;
 
-/// On the job and its container: the name of the service that they were copied from.
-pub const LABEL: &str = "shoal.one-off";
 /// Nodes below this format level would start the container without a client.
 pub const LEVEL: u32 = 5;
 /// The leader removes a job whose client hasn't requested its status for this long.

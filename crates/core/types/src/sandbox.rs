@@ -8,17 +8,14 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::labels::{RUNTIME, USERNS};
 use crate::validate::needs_upgrade;
 use crate::{CAPABILITIES, Capability, ContainerSpec, Fault, Labels, NodeDescription, limits};
 
-/// On a container: [`USERNS_AUTO`] or [`USERNS_HOST`].
-pub const USERNS: &str = "shoal.userns";
 /// The container gets its own range of host IDs.
 pub const USERNS_AUTO: &str = "auto";
 /// The container shares the host's IDs, whatever the node's default is.
 pub const USERNS_HOST: &str = "host";
-/// On a container: the name of its OCI runtime in the node's settings.
-pub const RUNTIME: &str = "shoal.runtime";
 
 /// The name of the built-in runtime.
 pub const BUILT_IN_RUNTIME: &str = "shoal";

@@ -7,12 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 pub use traversal::is_private;
 
-use crate::{DataPath, Fault, IpFamily, Labels, NetworkKey, Node, NodeId};
+pub use crate::labels::{RELAY, SITE};
+use crate::{DataPath, IpFamily, NetworkKey, Node, NodeId};
 
-/// The node label that names a node's site.
-pub const SITE: &str = "shoal.site";
-/// The node label that makes a node a relay with `true`, or excludes a manager with `false`.
-pub const RELAY: &str = "shoal.relay";
 /// The site of nodes with a private address that reach the managers without NAT.
 pub const DEFAULT_SITE: &str = "default";
 /// The label's value for a node that is far from all others.
@@ -106,22 +103,6 @@ impl Node {
             Some(site) => Some(site),
         }
     }
-}
-
-/// # Errors
-/// Fails if a node's new labels have an invalid value for [`RELAY`] or [`SITE`].
-pub fn check_labels(old: &Labels, new: &Labels) -> Result<(), Fault> {
-    let changed = |key| new.get(key).filter(|value| old.get(key) != Some(value));
-    if changed(RELAY).is_some_and(|value| value != "true" && value != "false") {
-        return Err(Fault::invalid(RELAY, "must be true or false"));
-    }
-    // `None` would otherwise be a site's name, and turn encryption off between its nodes.
-    let is_allowed = |it: char| matches!(it, 'a'..='z' | '0'..='9' | '-' | '_' | '.');
-    if changed(SITE).is_some_and(|value| value.is_empty() || !value.chars().all(is_allowed)) {
-        let message = "must be `none`, or a name with lowercase letters, digits, `-`, `_` and `.`";
-        return Err(Fault::invalid(SITE, message));
-    }
-    Ok(())
 }
 
 /// The tunnel between sites, as one node needs it. Without peers, the node has no such tunnel.
@@ -237,17 +218,6 @@ mod tests {
         for (address, expected) in [("203.0.113.9", Remote), ("10.0.0.1", Local)] {
             let own = path(address, Unknown);
             assert_eq!(SiteOrigin::decide(&own, &own, own.address, false), expected);
-        }
-    }
-
-    #[test]
-    fn a_misspelled_site_is_rejected_unless_the_node_has_it_already() {
-        for (value, is_valid) in
-            [("none", true), ("eu-west.1", true), ("None", false), ("", false), ("a b", false)]
-        {
-            let labels = Labels::from([(SITE.to_owned(), value.to_owned())]);
-            assert_eq!(check_labels(&Labels::new(), &labels).is_ok(), is_valid, "{value}");
-            assert_eq!(check_labels(&labels, &labels), Ok(()));
         }
     }
 }

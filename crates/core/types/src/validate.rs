@@ -60,7 +60,7 @@ impl ServiceSpec {
                 }
             }
         }
-        match self.labels.keys().find(|label| label.starts_with("shoal.")) {
+        match self.labels.keys().find(|label| label.starts_with(crate::labels::PREFIX)) {
             Some(label) if level < 2 => return Err(needs_upgrade(label)),
             _ => self.validate_shoal_labels()?,
         }
@@ -224,26 +224,10 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
         return Err(needs_upgrade("spec.raft"));
     }
     validate_labels("labels", &spec.labels)?;
-    spec.validate_web_settings(level)?;
-    spec.validate_floating_ips(level)?;
+    crate::labels::check_cluster(&spec.labels, level)?;
+    spec.validate_web_settings()?;
     log_driver::validate_default(spec.log_driver.as_ref(), level)?;
     external_ca::validate(&spec.external_cas, level)?;
-    match spec.labels.get(crate::labels::WORKER_IMAGES).map(String::as_str) {
-        Some("off") if level < crate::limits::IMAGE_TRUST_LEVEL => {
-            return Err(needs_upgrade("--worker-images"));
-        }
-        None | Some("on" | "off") => {}
-        Some(other) => {
-            let message = format!("`{other}`: use on or off");
-            return Err(Fault::invalid(crate::labels::WORKER_IMAGES, message));
-        }
-    }
-    if spec.labels.contains_key(crate::labels::REMOVE_DOWN_NODES)
-        && spec.remove_down_nodes_after().is_none()
-    {
-        let message = "must be a duration of at least 10s, such as 72h";
-        return Err(Fault::invalid("--remove-down-nodes", message));
-    }
     if spec.task_history_limit > TASK_HISTORY_MAX {
         return Err(Fault::invalid(
             "--task-history-limit",

@@ -4,20 +4,14 @@
 use base::Millis;
 
 use crate::labels::TIME_ZONE;
-use crate::{Fault, Labels, Schedule, parse_duration};
+pub use crate::labels::{
+    BACKUP, BACKUP_BEFORE, BACKUP_KEEP, BACKUP_SCHEDULE, BACKUP_SECRET, COPIES,
+    FOLLOW_VOLUME as FOLLOW, MAX_LOSS, VERIFY_COMMAND, VERIFY_SCHEDULE,
+};
+use crate::{Fault, Labels, Schedule, parse_go_duration};
 
-/// `off`: tasks do not follow the volume. Also a label of services.
-pub const FOLLOW: &str = "shoal.follow-volume";
-pub const COPIES: &str = "shoal.copies";
-pub const MAX_LOSS: &str = "shoal.max-loss";
-pub const BACKUP: &str = "shoal.backup";
-pub const BACKUP_SCHEDULE: &str = "shoal.backup-schedule";
-pub const BACKUP_KEEP: &str = "shoal.backup-keep";
-pub const BACKUP_BEFORE: &str = "shoal.backup-before";
-pub const BACKUP_SECRET: &str = "shoal.backup-secret";
-pub const VERIFY_SCHEDULE: &str = "shoal.backup-verify-schedule";
-pub const VERIFY_COMMAND: &str = "shoal.backup-verify-command";
-const BACKUP_LABELS: [&str; 7] = [
+/// The labels that need [`BACKUP`].
+pub(crate) const BACKUP_LABELS: [&str; 7] = [
     BACKUP_SCHEDULE,
     BACKUP_KEEP,
     BACKUP_BEFORE,
@@ -114,7 +108,7 @@ impl VolumePolicy {
             Some("1") => true,
             Some(other) => return Err(Fault::invalid(COPIES, format!("`{other}`: use 0 or 1"))),
         };
-        let max_loss = labels.get(MAX_LOSS).map(|text| parse_duration(text)).transpose();
+        let max_loss = labels.get(MAX_LOSS).map(|text| parse_go_duration(text)).transpose();
         let max_loss = match max_loss.map_err(|message| Fault::invalid(MAX_LOSS, message))? {
             Some(_) if !is_replicated => return Err(needs(MAX_LOSS, "shoal.copies=1")),
             Some(loss) if loss < MAX_LOSS_MIN => {

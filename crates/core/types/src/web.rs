@@ -1,7 +1,7 @@
 //! HTTP routing by host name: the routes that a service asks for in its labels, the cluster's
 //! settings for them, and what the nodes are sent.
 
-mod access_labels;
+pub(crate) mod access_labels;
 mod failures;
 mod labels;
 mod matcher;
@@ -9,7 +9,7 @@ mod middleware;
 mod migration;
 mod names;
 mod parts;
-mod settings;
+pub(crate) mod settings;
 mod traefik;
 mod users;
 
@@ -17,13 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::access_labels::{
-    HTTP_ALLOW, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS, HTTP_MAINTENANCE, HTTP_RATE_LIMIT,
-};
-pub use self::labels::{
-    HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_COMPRESS, HTTP_HEADERS, HTTP_PREVIEW,
-    HTTP_PRIORITY, HTTP_PROTOCOL, HTTP_REDIRECT, HTTP_STICKY, HTTP_STRIP, LEVEL_5_LABELS, items,
-};
+pub use self::labels::items;
 pub use self::matcher::{Matcher, compile_pattern};
 pub use self::middleware::{
     BasicAuth, Compression, CookieAttributes, Cors, ForwardAuth, IpStrategy, Middleware,
@@ -36,13 +30,17 @@ pub use self::names::{host_matches, hosts_overlap, is_private_name, parse_host, 
 pub use self::parts::{
     ANY_HOST, EntryPoints, Passthrough, ProxyRoute, RouteTarget, WebChanges, WebPart, key_id,
 };
-pub use self::settings::{
-    ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, DASHBOARD, PerCa, TRAEFIK_CONSTRAINT,
-    TRAEFIK_FILE, TRAEFIK_LABELS, TRAEFIK_MIDDLEWARES, WebSettings,
-};
+pub use self::settings::{PerCa, WebSettings};
 pub use self::traefik::file::{TlsOptions, TraefikFile};
 pub use self::traefik::middlewares::{MiddlewareDefinition, reachable_names};
 pub use self::users::{PasswordHash, parse_users};
+pub use crate::labels::{
+    ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, DASHBOARD, HTTP, HTTP_ALLOW, HTTP_AUTH,
+    HTTP_CERT, HTTP_CLIENTS, HTTP_COMPRESS, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS,
+    HTTP_HEADERS, HTTP_MAINTENANCE, HTTP_PREVIEW, HTTP_PRIORITY, HTTP_PROTOCOL, HTTP_RATE_LIMIT,
+    HTTP_REDIRECT, HTTP_STICKY, HTTP_STRIP, TRAEFIK_CONSTRAINT, TRAEFIK_FILE, TRAEFIK_LABELS,
+    TRAEFIK_MIDDLEWARES,
+};
 use crate::{Fault, NetworkId, ServiceSpec};
 pub use failures::FailedRequests;
 

@@ -307,7 +307,7 @@ impl<'a> Catalog<'a> {
 }
 
 pub(crate) fn is_shared(spec: &ServiceSpec) -> bool {
-    spec.labels.get(labels::SHARED).is_some_and(|value| value == "true")
+    labels::is_shared(&spec.labels)
 }
 
 /// A task can read the headers that are added to its requests, such as another stack's API key.

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use state::Snapshot;
 use types::web::{
     CertificateSource, HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTP_PREVIEW,
-    HTTP_PRIORITY, HTTPS_PORT, LEVEL_5_LABELS, LabelDialect, WebSpec, host_matches,
+    HTTP_PRIORITY, HTTPS_PORT, LabelDialect, WebSpec, host_matches,
 };
-use types::{ErrorCode, Fault, PortProtocol, Service, ServiceId, ServiceSpec, limits};
+use types::{
+    ErrorCode, Fault, Feature, PortProtocol, Service, ServiceId, ServiceSpec, labels, limits,
+};
 
 use crate::neighbors::services_around;
 use crate::plan::{Owner, has_labels};
@@ -108,7 +110,12 @@ fn check_names_and_secrets(
             };
             let names_it = |it: &&str| spec.labels.get(*it).is_some_and(|it| it.trim() == name);
             let label = [HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS].into_iter().find(names_it);
-            return Err(Fault::invalid(label.unwrap_or(HTTP), problem));
+            let fault = Fault::invalid(label.unwrap_or(HTTP), problem);
+            return Err(match label {
+                _ if name != types::OFF => fault,
+                Some(HTTP_CERT) => fault.hint(format!("for plain HTTP, use {HTTP_CERT}=none")),
+                _ => fault.hint("this label names a secret: to turn it off, remove it"),
+            });
         }
         crate::catalog::check_secrets(view, spec, route).map_err(|it| Fault::invalid(HTTP, it))?;
     }
@@ -116,12 +123,17 @@ fn check_names_and_secrets(
 }
 
 fn check_level(view: &Snapshot, spec: &ServiceSpec, web: &WebSpec) -> Result<(), Fault> {
-    let label = LEVEL_5_LABELS.into_iter().find(|label| spec.labels.contains_key(*label));
-    let feature = label.or(web.login_ports.first().map(|_| "a port without a name in shoal.http"));
-    feature.filter(|_| view.format_level() < limits::WEB_SAFETY_LEVEL).map_or(Ok(()), |feature| {
-        let message = format!("upgrade all managers before you use {feature}");
-        Err(Fault::new(ErrorCode::FailedPrecondition, message))
-    })
+    let level = view.format_level();
+    for label in labels::all().filter(|it| spec.labels.contains_key(it.name)) {
+        if label.feature == Some(Feature::WebSafety) && label.name.starts_with(HTTP) {
+            Feature::WebSafety.require(level, label.name)?;
+        }
+    }
+
+    match web.login_ports.is_empty() {
+        true => Ok(()),
+        false => Feature::WebSafety.require(level, "a port without a name in shoal.http"),
+    }
 }
 
 fn check_conflicts(

@@ -229,6 +229,25 @@ fn a_higher_priority_moves_a_name_once_all_managers_know_the_label() {
 }
 
 #[test]
+fn every_route_label_is_refused_below_the_level_of_its_feature() {
+    let check = |level, text: &str| check_service(&cluster_at(level, &[]), None, &spec(text));
+    for (label, value) in [
+        (labels::HTTP, "a.test"),
+        (labels::HTTP_ALLOW, "10.0.0.0/8"),
+        (labels::HTTP_COMPRESS, "true"),
+        (labels::HTTP_MAINTENANCE, "true"),
+        (labels::HTTP_PRIORITY, "1"),
+        (labels::HTTP_RATE_LIMIT, "5/s"),
+        (labels::HTTP_STICKY, "true"),
+    ] {
+        let level = labels::find(label).unwrap().feature.unwrap().level();
+        let text = format!("web shoal.http=a.test {label}={value}");
+        assert_eq!(check(level, &text).map(drop), Ok(()), "{label}");
+        assert!(check(level - 1, &text).unwrap_err().message.contains("upgrade all"), "{label}");
+    }
+}
+
+#[test]
 fn the_file_is_read_in_both_formats_and_in_the_encodings_of_windows() {
     let windows = format!("\u{feff}{}", YAML.replace('\n', "\r\n"));
     let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();

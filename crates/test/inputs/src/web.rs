@@ -19,7 +19,7 @@ pub(crate) const SEEDS: [&str; 8] = [
      traefik.http.middlewares.b.basicauth.users=a:{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE=",
     "/a/%2e./b;c//d?e\nhost:A.test:80\nconnection:te, x\nx_forwarded_for:1\ncookie:a\ncookie:b",
     "shoal.http=a.test\nshoal.canary=25% for 5m\nshoal.scale=2-9 requests=5\n\
-     shoal.sleep-after=1m\nshoal.pre-deploy=[\"a\"]\nshoal.blue-green=manual keep 1m",
+     shoal.sleep-after=1d\nshoal.pre-deploy=[\"a\"]\nshoal.blue-green=manual keep 1m",
 ];
 
 /// Each line is a label. The whole input is also read as Traefik's files, and as an ACME key.
@@ -38,6 +38,13 @@ pub(crate) fn labels(bytes: &[u8]) {
     }
     assert_eq!(spec.validate_delivery(types::limits::FORMAT_LEVEL, Some(&spec)), Ok(()));
     assert!(spec.scale_policy().is_none_or(|it| (1..=it.max).contains(&it.min)));
+
+    let mut respelled = spec.clone();
+    respelled.respell_labels(None, types::limits::FORMAT_LEVEL).expect("the level has it");
+    let once = respelled.clone();
+    respelled.respell_labels(None, 1).expect("a stored spelling needs no format level");
+    assert_eq!(respelled.labels, once.labels);
+    drop(docker_api::service_label_warnings(&spec));
 
     let Ok(web) = spec.web(LabelDialect::ShoalAndTraefik) else { return };
     assert!(web.routes.len() <= 2 * ROUTES_PER_SERVICE_MAX);

@@ -41,6 +41,7 @@ mod image_eviction;
 mod init_and_join;
 mod jobs;
 mod lab_command;
+mod labels;
 mod leader;
 mod leader_connections;
 mod leader_hangs;

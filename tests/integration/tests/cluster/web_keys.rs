@@ -109,7 +109,7 @@ fn a_node_that_does_not_serve_the_web_gets_no_keys() {
     manager.run(&format!("service create -d --name a --http a.test {placed} {IMAGE}")).unwrap();
     wait_for_keys(worker, &["a.test"]);
 
-    assert!(label("--label-add shoal.web=off").is_err());
+    assert!(label("--label-add shoal.web=no").is_err());
     label("--label-add shoal.web=false").unwrap();
     wait_for_keys(worker, &[]);
     wait_for_status(&lab, manager, "https://a.test/", "200");

@@ -19,6 +19,7 @@ pub(super) struct RuntimeEntry {
     #[serde(default)]
     runtime_args: Vec<String>,
     /// By default, a program whose name starts with `runsc` is gVisor.
+    #[serde(default, deserialize_with = "super::switch::read")]
     gvisor: Option<bool>,
 }
 

@@ -313,22 +313,22 @@ pub(crate) struct Change {
     /// Check the image's tag at this interval, and update the service when the tag has moved
     #[arg(long, value_name = "INTERVAL")]
     pub(crate) follow_tag: Option<String>,
-    /// Command that must succeed in the new image before a version starts; "" removes it
+    /// Command that must succeed in the new image before a version starts; off removes it
     #[arg(long, value_name = "COMMAND")]
     pub(crate) pre_deploy: Option<String>,
-    /// Try each update on a few tasks first, such as "1 for 5m" or "25% manual"; "" removes it
+    /// Try each update on a few tasks first, such as "1 for 5m" or "25% manual"; off removes it
     #[arg(long, value_name = "POLICY")]
     pub(crate) canary: Option<String>,
-    /// Start all new tasks, then switch the traffic: "[manual] keep DURATION"; "" removes it
+    /// Start all new tasks, then switch the traffic: "[manual] keep DURATION"; off removes it
     #[arg(long, value_name = "POLICY")]
     pub(crate) blue_green: Option<String>,
-    /// Name that reaches only the new tasks of a canary or blue-green update; "" removes it
+    /// Name that reaches only the new tasks of a canary or blue-green update; off removes it
     #[arg(long, value_name = "HOST")]
     pub(crate) http_preview: Option<String>,
-    /// Scale with the load, such as "2-10 cpu=70%" or "2-10 requests=20"; "" removes it
+    /// Scale with the load, such as "2-10 cpu=70%" or "2-10 requests=20"; off removes it
     #[arg(long, value_name = "POLICY")]
     pub(crate) scale: Option<String>,
-    /// Scale to zero after this long without HTTP requests, until the next one; "" removes it
+    /// Scale to zero after this long without HTTP requests, until the next one; off removes it
     #[arg(long, value_name = "DURATION")]
     pub(crate) sleep_after: Option<String>,
     /// Run a job on a cron schedule, such as "0 3 * * *" or @daily

@@ -252,6 +252,7 @@ impl ServiceRow {
 async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
     let mut spec = spec::create(args)?;
     resolve_secret_ids(daemon, &mut spec).await?;
+    spec.respell_labels(None, types::limits::FORMAT_LEVEL).map_err(CliError::from_daemon)?;
     // Before a registry is asked, which may take a while.
     spec.validate(types::limits::FORMAT_LEVEL).map_err(CliError::from_daemon)?;
     let login = pin(daemon, &mut spec.task.container.image, &args.common).await?;

@@ -10,10 +10,8 @@ use super::{now, print_line};
 use crate::args::ListFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
-use crate::flags::values::{parse_bytes, parse_cpus};
+use crate::flags::values::{parse_bytes, parse_cpus, parse_lifetime};
 use crate::output::{ListLayout, Row, row_of};
-
-const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
@@ -46,7 +44,7 @@ pub(crate) struct Create {
     /// repeated
     #[arg(long, value_name = "NAME")]
     http: Vec<String>,
-    /// How long the token is valid, such as 12h or 365d
+    /// How long the token is valid, such as 12h or 365d; `off` gives the maximum of ten years
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_lifetime)]
     expires: Millis,
     /// Maximum number of tasks in all of a deploy token's stacks together
@@ -128,13 +126,6 @@ async fn quota(daemon: &mut Daemon, args: &Create) -> Result<StackQuota, CliErro
         return Err(if error.is_not_found() { error.hint(hint) } else { error });
     }
     Ok(quota)
-}
-
-pub(super) fn parse_lifetime(text: &str) -> Result<Millis, String> {
-    match text.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()) {
-        Some(days) => Ok(Millis(days.saturating_mul(DAY_MS))),
-        None => types::parse_duration(text),
-    }
 }
 
 fn row(token: &TokenSummary) -> Row {

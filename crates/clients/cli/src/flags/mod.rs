@@ -5,6 +5,7 @@
 
 pub(crate) mod create;
 pub(crate) mod external_ca;
+pub(crate) mod label_names;
 pub(crate) mod mounts;
 pub(crate) mod networking;
 pub(crate) mod secrets;

@@ -29,8 +29,8 @@ pub(crate) fn fields(text: &str) -> Result<Vec<String>, String> {
 
 fn flag(key: &str, value: Option<&str>) -> Result<bool, String> {
     match value {
-        None | Some("1" | "true") => Ok(true),
-        Some("0" | "false") => Ok(false),
+        None | Some("1" | "true" | "on") => Ok(true),
+        Some("0" | "false" | "off") => Ok(false),
         Some(other) => Err(format!("invalid value for {key}: {other}")),
     }
 }

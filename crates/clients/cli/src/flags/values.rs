@@ -1,9 +1,39 @@
-//! Parses simple flag values: sizes, durations, CPUs and `key=value` pairs. Errors quote the input
-//! and give a valid example.
+//! Parses simple flag values: switches, sizes, durations, CPUs and `key=value` pairs. Errors quote
+//! the input and give a valid example.
 
-use types::{Labels, parse_decimal};
+use base::Millis;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use types::{Labels, parse_decimal, parse_switch};
 
 pub(crate) use types::parse_duration;
+
+/// A switch whose help shows `on` and `off`.
+pub(crate) fn on_or_off() -> PossibleValuesParser {
+    [PossibleValue::new("on").alias("true"), PossibleValue::new("off").alias("false")].into()
+}
+
+/// Lets every switch of a command take `on` and `off` too. If the command has no other arguments,
+/// the value needs no `=`, as in `swarm update --autolock on`.
+pub(crate) fn with_switch_words(command: clap::Command) -> clap::Command {
+    let has_arguments = command.get_positionals().next().is_some() || command.has_subcommands();
+    command.mut_args(|arg| {
+        // A parser without a list of values, such as that of `--sbom`, has rules of its own.
+        let parser = arg.get_value_parser();
+        if parser.type_id() != std::any::TypeId::of::<bool>() || parser.possible_values().is_none()
+        {
+            return arg;
+        }
+
+        let needs_equals = arg.is_require_equals_set() && has_arguments;
+        let parser = on_or_off().map(|word| parse_switch(&word) == Some(true));
+        arg.value_parser(parser).require_equals(needs_equals)
+    })
+}
+
+/// The lifetime of a token. Every token expires, so `off` gives it ten years, which is the maximum.
+pub(crate) fn parse_lifetime(text: &str) -> Result<Millis, String> {
+    parse_duration(if matches!(text, "never" | types::OFF) { "3653d" } else { text })
+}
 
 /// `512m`, `1.5GiB`, `4096`: binary units, as Docker reads memory.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
@@ -113,6 +143,35 @@ pub(crate) fn parse_command(text: &str) -> Result<Vec<String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(line: &str) -> Option<String> {
+        let words: Vec<_> = line.split(' ').map(Into::into).collect();
+        let args = crate::parse_args(crate::BuildInfo { version: "0", commit: "0" }, &words);
+        args.ok().map(|args| format!("{:?}", args.command))
+    }
+
+    #[test]
+    fn flags_share_one_vocabulary() {
+        for (released, new) in [
+            ("swarm update --autolock=true", "swarm update --autolock=on"),
+            ("swarm update --autolock=false", "swarm update --autolock off"),
+            ("service update --init=false web", "service update --init=off web"),
+            ("run --rm -t=false web", "run --rm=on -t=off web"),
+            ("swarm update --cert-expiry 2160h", "swarm update --cert-expiry 90d"),
+            ("stack deploy --expires never a", "stack deploy --expires off a"),
+            (
+                "token create --role view --expires 3653d a",
+                "token create --role view --expires off a",
+            ),
+        ] {
+            let expected = parse(&format!("shoal {released}")).unwrap();
+            assert_eq!(parse(&format!("shoal {new}")), Some(expected), "{new}");
+        }
+        assert!(parse("shoal swarm update --dashboard true").is_some());
+        for wrong in ["swarm update --autolock=yes", "build --sbom=true .", "build --sbom=on ."] {
+            assert_eq!(parse(&format!("shoal {wrong}")), None, "{wrong}");
+        }
+    }
 
     #[test]
     fn cpus() {

@@ -9,6 +9,7 @@ use base::Timestamp;
 use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
 use state::{Change, Snapshot};
+use types::labels::{self, LabelObject};
 use types::{ConditionCode, ErrorCode, Fault, Node, NodeCondition, NodeId, NodeRole, NodeSpec};
 
 use super::{ClusterApi, ClusterRequest};
@@ -26,8 +27,9 @@ impl ClusterRequest {
     pub async fn update_node(&self, id: NodeId, expect: u64, spec: NodeSpec) -> Result<(), Fault> {
         types::validate_node_spec(&spec)?;
         let view = &self.view;
-        view.node(id)
-            .map_or(Ok(()), |it| types::site::check_labels(&it.spec.labels, &spec.labels))?;
+        if let Some(node) = view.node(id) {
+            labels::check_changed(LabelObject::Node, &spec.labels, &node.spec.labels)?;
+        }
         let store = &self.api.store;
         let demoted = view
             .node(id)

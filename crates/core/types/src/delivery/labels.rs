@@ -7,22 +7,10 @@ use base::Millis;
 
 use super::values::parse_period;
 use super::{BlueGreen, Canary, ScalePolicy, ScaleTarget, parse_command};
+use crate::labels::{self, BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SLEEP_AFTER};
 use crate::validate::needs_upgrade;
 use crate::web::{HTTP, HTTP_PREVIEW, parse_host};
-use crate::{Fault, NetworkId, ServiceMode, ServiceSpec, TaskSpec, limits};
-
-/// A command that must succeed in the new image before a version starts.
-pub const PRE_DEPLOY: &str = "shoal.pre-deploy";
-/// How many new tasks are tried first, and for how long: `1 for 5m`.
-pub const CANARY: &str = "shoal.canary";
-/// Starts all new tasks before the traffic switches to them: `keep 10m`.
-pub const BLUE_GREEN: &str = "shoal.blue-green";
-/// The range of replicas, and the load per task to aim for: `2-10 cpu=70%`.
-pub const SCALE: &str = "shoal.scale";
-/// How long a service may go without requests before it is scaled to zero.
-pub const SLEEP_AFTER: &str = "shoal.sleep-after";
-/// Shoal sets this on the container of a pre-deploy command.
-pub const PRE_DEPLOY_TASK: &str = "shoal.pre-deploy-task";
+use crate::{Fault, NetworkId, ServiceMode, ServiceSpec, TaskSpec};
 
 const FOLLOWED_VOLUME: &str = "cannot be used with a local named volume, which should have only \
                                one writer: remove the label, or set shoal.follow-volume=off";
@@ -85,7 +73,9 @@ impl ServiceSpec {
         faults.find(|fault| !known.contains(fault)).map_or(Ok(()), Err)
     }
 
-    fn delivery_faults(&self, level: u32) -> Vec<Fault> {
+    /// The problems of the delivery labels. In a stored spec, each means that a label is ignored.
+    #[must_use]
+    pub fn delivery_faults(&self, level: u32) -> Vec<Fault> {
         let mut faults = self.secret_env_faults(level);
         if self.task.is_pre_deploy() {
             faults.push(Fault::invalid(PRE_DEPLOY_TASK, "is set by Shoal: remove the label"));
@@ -103,7 +93,7 @@ impl ServiceSpec {
             };
             faults.extend(match problem {
                 Some(message) => Some(Fault::invalid(label.as_str(), message)),
-                None => (level < limits::DELIVERY_LEVEL).then(|| needs_upgrade(label)),
+                None => (!labels::is_supported(label, level)).then(|| needs_upgrade(label)),
             });
         }
         faults

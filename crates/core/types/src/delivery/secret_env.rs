@@ -3,12 +3,9 @@
 //! They are container labels, so Docker's clients preserve them, nodes receive them with the task,
 //! and a change replaces the tasks.
 
+use crate::labels::{self, SECRET_ENV_PREFIX};
 use crate::validate::needs_upgrade;
-use crate::{ContainerSpec, Fault, FileReference, ServiceSpec, limits};
-
-/// `shoal.secret-env.NAME=SECRET` sets the variable `NAME` to the content of one of the
-/// container's secrets.
-pub const SECRET_ENV_PREFIX: &str = "shoal.secret-env.";
+use crate::{ContainerSpec, Fault, FileReference, ServiceSpec};
 
 impl ContainerSpec {
     /// Returns each variable's name and its secret. Invalid labels are skipped.
@@ -50,7 +47,7 @@ impl ServiceSpec {
         let container = &self.task.container;
         let invalid = container.labels.iter().filter_map(|(label, secret)| {
             match container.secret_for_variable(label.strip_prefix(SECRET_ENV_PREFIX)?, secret) {
-                Ok(_) => (level < limits::DELIVERY_LEVEL).then(|| needs_upgrade(label)),
+                Ok(_) => (!labels::is_supported(label, level)).then(|| needs_upgrade(label)),
                 Err(message) => Some(Fault::invalid(label.as_str(), message)),
             }
         });

@@ -3,7 +3,7 @@
 use base::Millis;
 
 use crate::limits::{DURATION_MAX, LIST_ENTRIES_MAX, REPLICAS_MAX, TEXT_BYTES_MAX};
-use crate::parse_duration;
+use crate::parse_go_duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Canary {
@@ -136,9 +136,9 @@ pub fn parse_command(text: &str) -> Result<Vec<String>, String> {
     Ok(command)
 }
 
-pub(super) fn parse_period(text: &str) -> Result<Millis, String> {
+pub(crate) fn parse_period(text: &str) -> Result<Millis, String> {
     let allowed = Millis::from_secs(1)..=DURATION_MAX;
-    let period = parse_duration(text).ok().filter(|period| allowed.contains(period));
+    let period = parse_go_duration(text).ok().filter(|period| allowed.contains(period));
     period.ok_or_else(|| format!("`{text}`: use a duration between 1s and a year, such as 10m"))
 }
 

@@ -3,18 +3,10 @@
 use super::labels::items;
 use super::names::{parse_header, parse_subnet};
 use super::{ForwardAuth, HTTP_PORT, IpStrategy, Middleware, RequestSource};
-use crate::{Fault, Labels, parse_duration};
-
-/// The addresses and subnets that may send requests.
-pub const HTTP_ALLOW: &str = "shoal.http-allow";
-/// The URL at which a login service checks each request.
-pub const HTTP_FORWARD_AUTH: &str = "shoal.http-forward-auth";
-/// The headers that are copied from the login service's response to the request.
-pub const HTTP_FORWARD_AUTH_HEADERS: &str = "shoal.http-forward-auth-headers";
-/// `COUNT/PERIOD [burst COUNT]`, for each client.
-pub const HTTP_RATE_LIMIT: &str = "shoal.http-rate-limit";
-/// `true`, or the HTML of a page to show instead of the service.
-pub const HTTP_MAINTENANCE: &str = "shoal.http-maintenance";
+use crate::labels::{
+    HTTP_ALLOW, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS, HTTP_MAINTENANCE, HTTP_RATE_LIMIT,
+};
+use crate::{Fault, Labels, parse_go_duration};
 
 /// Authelia and oauth2-proxy identify the user with these.
 const LOGIN_HEADERS: &str = "remote-user, remote-groups, remote-name, remote-email, \
@@ -34,7 +26,7 @@ pub(super) fn parse(labels: &Labels) -> Result<Vec<Middleware>, Fault> {
     Ok(all.into_iter().flatten().collect())
 }
 
-fn allow_list(text: &str) -> Result<Middleware, String> {
+pub(crate) fn allow_list(text: &str) -> Result<Middleware, String> {
     let ranges = items(text).map(parse_subnet).collect::<Result<Vec<_>, _>>()?;
     if ranges.is_empty() {
         return Err("is empty: list subnets such as 10.0.0.0/8, or remove the label".to_owned());
@@ -42,7 +34,7 @@ fn allow_list(text: &str) -> Result<Middleware, String> {
     Ok(Middleware::AllowList { ranges, strategy: IpStrategy::Client, status: 403 })
 }
 
-fn rate_limit(text: &str) -> Result<Middleware, String> {
+pub(crate) fn rate_limit(text: &str) -> Result<Middleware, String> {
     let invalid = || format!("`{text}`: use a rate such as 100/s, 5/10m or `600/m burst 50`");
     let count = |text: &str| {
         text.trim().parse::<u32>().ok().filter(|it| *it > 0).map(u64::from).ok_or_else(invalid)
@@ -50,8 +42,8 @@ fn rate_limit(text: &str) -> Result<Middleware, String> {
     let (average, rest) = text.split_once('/').ok_or_else(invalid)?;
     let (period, burst) = rest.split_once(" burst ").unwrap_or((rest, average));
     let period = match period.trim() {
-        unit @ ("s" | "m" | "h") => parse_duration(&format!("1{unit}")),
-        period => parse_duration(period),
+        unit @ ("s" | "m" | "h") => parse_go_duration(&format!("1{unit}")),
+        period => parse_go_duration(period),
     };
 
     Ok(Middleware::RateLimit {
@@ -85,7 +77,7 @@ fn login(labels: &Labels) -> Result<Option<Middleware>, Fault> {
 }
 
 /// The error doesn't quote the address, which may contain a password.
-pub(super) fn parse_login_address(address: &str) -> Result<ForwardAuth, String> {
+pub(crate) fn parse_login_address(address: &str) -> Result<ForwardAuth, String> {
     let invalid = "the address must name a service in this cluster, as in \
                    http://authelia:9091/api/authz/forward-auth";
     let rest = address.strip_prefix("http://").ok_or(invalid)?;
@@ -111,14 +103,16 @@ pub(super) fn parse_login_address(address: &str) -> Result<ForwardAuth, String> 
 }
 
 pub(super) fn maintenance(labels: &Labels) -> Result<Option<Middleware>, Fault> {
-    let page = match labels.get(HTTP_MAINTENANCE).map(|value| value.trim()) {
-        None | Some("false") => return Ok(None),
-        Some("true") => PAGE,
-        Some(page) if page.starts_with('<') && page.len() <= PAGE_BYTES_MAX => page,
-        Some(_) => {
-            let fix = format!("use true, false, or at most {PAGE_BYTES_MAX} bytes of HTML");
-            return Err(Fault::invalid(HTTP_MAINTENANCE, fix));
-        }
-    };
-    Ok(Some(Middleware::Maintenance(page.to_owned())))
+    let page = labels.get(HTTP_MAINTENANCE).map_or(Ok(None), |text| maintenance_page(text));
+    let page = page.map_err(|reason| Fault::invalid(HTTP_MAINTENANCE, reason))?;
+    Ok(page.map(|page| Middleware::Maintenance(page.to_owned())))
+}
+
+pub(crate) fn maintenance_page(text: &str) -> Result<Option<&str>, String> {
+    match text.trim() {
+        "false" => Ok(None),
+        "true" => Ok(Some(PAGE)),
+        page if page.starts_with('<') && page.len() <= PAGE_BYTES_MAX => Ok(Some(page)),
+        _ => Err(format!("use true, false, or at most {PAGE_BYTES_MAX} bytes of HTML")),
+    }
 }

@@ -1,62 +1,18 @@
 //! Parses `shoal.http` and the labels that go with it.
 
-use super::access_labels::{
-    self, HTTP_ALLOW, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS, HTTP_MAINTENANCE,
-    HTTP_RATE_LIMIT,
-};
+use super::access_labels;
 use super::names::{check_path, parse_header, parse_host};
 use super::{
     CertificateSource, Compression, EntryPoints, HTTP_PORT, Middleware, ROUTES_PER_SERVICE_MAX,
     RouteAction, RouteOptions, RouteStep, WebRoute, WebSpec, reachable_names,
 };
+use crate::labels::{
+    HTTP, HTTP_ALLOW, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_COMPRESS, HTTP_FORWARD_AUTH,
+    HTTP_HEADERS, HTTP_PREVIEW, HTTP_PRIORITY, HTTP_PROTOCOL, HTTP_REDIRECT, HTTP_STICKY,
+    HTTP_STRIP,
+};
 use crate::{Fault, Labels};
 
-/// The service's names, as `HOST[/PATH][:CONTAINER_PORT]`, separated by commas.
-pub const HTTP: &str = "shoal.http";
-/// Other names, which redirect to the first one.
-pub const HTTP_REDIRECT: &str = "shoal.http-redirect";
-/// A secret with `user:hash` lines.
-pub const HTTP_AUTH: &str = "shoal.http-auth";
-/// A secret with the CA that client certificates must come from.
-pub const HTTP_CLIENTS: &str = "shoal.http-clients";
-/// Response headers, one on each line.
-pub const HTTP_HEADERS: &str = "shoal.http-headers";
-/// `true` removes the route's path from requests.
-pub const HTTP_STRIP: &str = "shoal.http-strip";
-/// `true` keeps a browser on one task.
-pub const HTTP_STICKY: &str = "shoal.http-sticky";
-/// `http` or `h2c`.
-pub const HTTP_PROTOCOL: &str = "shoal.http-protocol";
-/// `acme`, `cluster`, `none`, or a secret with a certificate chain and its key.
-pub const HTTP_CERT: &str = "shoal.http-cert";
-/// A name that reaches only the new tasks of a canary or blue-green update.
-pub const HTTP_PREVIEW: &str = "shoal.http-preview";
-/// `true` compresses responses.
-pub const HTTP_COMPRESS: &str = "shoal.http-compress";
-/// A number. Of several services with the same name, the one with the highest number has it.
-pub const HTTP_PRIORITY: &str = "shoal.http-priority";
-
-/// The options that managers before format level 5 don't know.
-pub const LEVEL_5_LABELS: [&str; 7] = [
-    HTTP_ALLOW,
-    HTTP_FORWARD_AUTH,
-    HTTP_FORWARD_AUTH_HEADERS,
-    HTTP_RATE_LIMIT,
-    HTTP_COMPRESS,
-    HTTP_MAINTENANCE,
-    HTTP_PRIORITY,
-];
-const OPTIONS: [&str; 9] = [
-    HTTP_REDIRECT,
-    HTTP_AUTH,
-    HTTP_CLIENTS,
-    HTTP_HEADERS,
-    HTTP_STRIP,
-    HTTP_STICKY,
-    HTTP_PROTOCOL,
-    HTTP_CERT,
-    HTTP_PREVIEW,
-];
 const COMPRESSED_TYPES: [&str; 6] = [
     "text/*",
     "application/json",
@@ -69,15 +25,13 @@ pub(super) const STICKY_COOKIE: &str = "shoal-task";
 
 pub(super) fn parse(labels: &Labels) -> Result<WebSpec, Fault> {
     let Some(list) = labels.get(HTTP) else { return Ok(WebSpec::default()) };
-    let options = [&OPTIONS[..], &LEVEL_5_LABELS[..]].concat();
     // A misspelled option could leave a route without its password.
-    let is_unknown =
-        |key: &&String| key.starts_with(HTTP) && *key != HTTP && !options.contains(&key.as_str());
+    let is_unknown = |key: &&String| key.starts_with(HTTP) && crate::labels::find(key).is_none();
     if let Some(key) = labels.keys().find(is_unknown) {
-        return Err(
-            Fault::invalid(key, "unknown label").hint(format!("use {}", options.join(", ")))
-        );
+        let known: Vec<&str> = options().collect();
+        return Err(Fault::invalid(key, "unknown label").hint(format!("use {}", known.join(", "))));
     }
+
     let shared = shared_settings(labels)?;
     let strips = flag(labels, HTTP_STRIP)?;
     let mut routes = Vec::new();
@@ -125,6 +79,11 @@ pub(super) fn parse(labels: &Labels) -> Result<WebSpec, Fault> {
     Ok(WebSpec { routes, login_ports, ..WebSpec::default() })
 }
 
+/// The labels that go with `shoal.http`.
+fn options() -> impl Iterator<Item = &'static str> {
+    crate::labels::all().map(|it| it.name).filter(|name| name.starts_with(HTTP) && *name != HTTP)
+}
+
 /// Gives the preview name the paths, ports and restrictions of the service's first name.
 fn add_preview(routes: &mut Vec<WebRoute>, name: &str, first: &str) -> Result<(), Fault> {
     let host = parse_host(name.trim()).map_err(|reason| Fault::invalid(HTTP_PREVIEW, reason))?;
@@ -147,8 +106,7 @@ pub(super) fn check_mix(labels: &Labels, own: &WebSpec, traefik: &WebSpec) -> Re
     let has = |label: &&str| labels.contains_key(*label);
     if own.routes.is_empty() {
         // A preview name restricts nothing, and earlier releases ignored it here.
-        let mut options =
-            OPTIONS.into_iter().chain(LEVEL_5_LABELS).filter(|option| *option != HTTP_PREVIEW);
+        let mut options = options().filter(|option| *option != HTTP_PREVIEW);
         let option = options
             .find(has)
             .filter(|_| !traefik.routes.is_empty() || !traefik.hostless.is_empty());

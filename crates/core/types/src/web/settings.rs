@@ -1,28 +1,11 @@
 //! The cluster's settings for the proxy and for certificates. They are labels on the cluster.
 
 use super::{LabelDialect, RouteStep, parse_host};
+use crate::labels::{
+    ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, DASHBOARD, TRAEFIK_CONSTRAINT,
+    TRAEFIK_FILE, TRAEFIK_LABELS, TRAEFIK_MIDDLEWARES,
+};
 use crate::{ClusterSpec, Fault, limits};
-
-/// The host name under which the managers serve the API to callers with a token.
-pub const API_NAME: &str = "shoal.api-name";
-/// `on`: the managers serve the dashboard at the API's host name.
-pub const DASHBOARD: &str = "shoal.dashboard";
-/// `on`: services' Traefik labels are read.
-pub const TRAEFIK_LABELS: &str = "shoal.traefik-labels";
-/// The `LABEL=VALUE` pairs, separated by commas, that mark the services of the public Traefik.
-pub const TRAEFIK_CONSTRAINT: &str = "shoal.traefik-constraint";
-/// The config with Traefik's dynamic configuration, to which `@file` refers.
-pub const TRAEFIK_FILE: &str = "shoal.traefik-file";
-/// The middlewares that come first on every Traefik router, like those of an entry point.
-pub const TRAEFIK_MIDDLEWARES: &str = "shoal.traefik-middlewares";
-/// ACME directory URLs, separated by commas.
-pub const ACME_URL: &str = "shoal.acme-url";
-/// The contact address of the ACME account.
-pub const ACME_EMAIL: &str = "shoal.acme-email";
-/// The secrets with the keys for external account binding, as a [`PerCa`] list.
-pub const ACME_EAB: &str = "shoal.acme-eab";
-/// The certificate profiles to ask for, as a [`PerCa`] list.
-pub const ACME_PROFILE: &str = "shoal.acme-profile";
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -99,47 +82,49 @@ impl ClusterSpec {
         }
     }
 
-    pub(crate) fn validate_web_settings(&self, level: u32) -> Result<(), Fault> {
-        for (label, value) in &self.labels {
-            let problem = match label.as_str() {
-                API_NAME if value.starts_with('*') => Some("cannot be a wildcard".to_owned()),
-                API_NAME => parse_host(value).err(),
-                DASHBOARD if level < limits::WEB_SAFETY_LEVEL => {
-                    return Err(crate::validate::needs_upgrade("--dashboard"));
-                }
-                DASHBOARD if value == "on" && !self.labels.contains_key(API_NAME) => {
-                    Some("needs a host name: set --api-name, or use --dashboard off".to_owned())
-                }
-                TRAEFIK_LABELS | DASHBOARD => {
-                    (value != "on" && value != "off").then(|| format!("`{value}`: use on or off"))
-                }
-                TRAEFIK_CONSTRAINT => parse_constraints(value).is_none().then(|| {
-                    format!("`{value}`: use LABEL=VALUE, such as traefik.constraint-label=public")
-                }),
-                TRAEFIK_FILE | TRAEFIK_MIDDLEWARES | ACME_EAB | ACME_PROFILE
-                    if level < limits::WEB_SAFETY_LEVEL =>
-                {
-                    return Err(crate::validate::needs_upgrade(&label.replace("shoal.", "--")));
-                }
-                ACME_EAB | ACME_PROFILE => {
-                    PerCa(value.clone()).problem(&self.web_settings().acme_urls)
-                }
-                ACME_URL => (!value.split(',').all(|url| url.trim().starts_with("https://")))
-                    .then(|| format!("`{value}`: use a directory URL that starts with https://")),
-                ACME_EMAIL => (!value.contains('@') || value.contains([',', ' ', '?']))
-                    .then(|| format!("`{value}` is not an email address")),
-                _ => continue,
-            };
-            let flag = label.replace("shoal.", "--");
-            if let Some(problem) = problem {
-                return Err(Fault::invalid(&flag, problem));
-            }
-            if level < limits::WEB_LEVEL {
-                return Err(crate::validate::needs_upgrade(&flag));
+    /// Checks the settings that depend on each other.
+    pub(crate) fn validate_web_settings(&self) -> Result<(), Fault> {
+        let settings = self.web_settings();
+        if settings.has_dashboard && settings.api_name.is_none() {
+            let message = "needs a host name: set --api-name, or use --dashboard off";
+            return Err(Fault::invalid("--dashboard", message));
+        }
+
+        for (flag, list) in
+            [("--acme-eab", &settings.acme_eab), ("--acme-profile", &settings.acme_profile)]
+        {
+            if let Some(problem) = list.problem(&settings.acme_urls) {
+                return Err(Fault::invalid(flag, problem));
             }
         }
         Ok(())
     }
+}
+
+pub(crate) fn check_api_name(text: &str) -> Result<(), String> {
+    match text.starts_with('*') {
+        true => Err("cannot be a wildcard".to_owned()),
+        false => parse_host(text).map(drop),
+    }
+}
+
+pub(crate) fn check_acme_urls(text: &str) -> Result<(), String> {
+    match text.split(',').all(|url| url.trim().starts_with("https://")) {
+        true => Ok(()),
+        false => Err(format!("`{text}`: use a directory URL that starts with https://")),
+    }
+}
+
+pub(crate) fn check_email(text: &str) -> Result<(), String> {
+    match text.contains('@') && !text.contains([',', ' ', '?']) {
+        true => Ok(()),
+        false => Err(format!("`{text}` is not an email address")),
+    }
+}
+
+pub(crate) fn check_constraints(text: &str) -> Result<(), String> {
+    let usage = || format!("`{text}`: use LABEL=VALUE, such as traefik.constraint-label=public");
+    parse_constraints(text).map(drop).ok_or_else(usage)
 }
 
 fn parse_constraints(list: &str) -> Option<Vec<(String, String)>> {
@@ -154,16 +139,17 @@ fn parse_constraints(list: &str) -> Option<Vec<(String, String)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::validate_cluster_spec;
 
     #[test]
     fn the_dashboard_needs_an_api_name_and_upgraded_managers() {
         let mut spec = ClusterSpec::default();
         assert!(!spec.web_settings().has_dashboard);
         spec.labels.insert(DASHBOARD.into(), "on".into());
-        assert!(spec.validate_web_settings(5).is_err());
+        assert!(validate_cluster_spec(&spec, 5).is_err());
 
         spec.labels.insert(API_NAME.into(), "api.example.com".into());
-        assert!(spec.validate_web_settings(4).is_err());
-        assert!(spec.validate_web_settings(5).is_ok() && spec.web_settings().has_dashboard);
+        assert!(validate_cluster_spec(&spec, 4).is_err());
+        assert!(validate_cluster_spec(&spec, 5).is_ok() && spec.web_settings().has_dashboard);
     }
 }

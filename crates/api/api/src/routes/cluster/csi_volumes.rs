@@ -6,6 +6,7 @@ use manager::ClusterRequest;
 use state::Snapshot;
 use types::Fault;
 use types::csi::{CsiPhase, CsiVolume, CsiVolumeRequest};
+use types::labels::LabelObject;
 
 fn to_api(view: &Snapshot, volume: &CsiVolume) -> CsiVolumeObject {
     CsiVolumeObject::new(volume, view.csi_status(volume))
@@ -22,8 +23,7 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
 
 pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let wanted: CsiVolumeRequest = request.json().await?;
-    let place = docker_api::LabelPlace::Volume;
-    let mut warnings = docker_api::label_warnings(place, wanted.labels.keys());
+    let mut warnings = docker_api::label_warnings(LabelObject::CsiVolume, &wanted.labels);
 
     let volume = cluster.create_csi_volume(wanted).await?;
     let shown = to_api(&cluster.view, &volume);

@@ -12,6 +12,7 @@ use manager::ClusterRequest;
 use manager::api::{self, data_path_address, find, with_prefix};
 use serde_json::json;
 use state::Snapshot;
+use types::labels::LabelObject;
 use types::{Attachment, ErrorCode, Fault, Network, PortSpec, PruneFilter};
 
 use super::objects;
@@ -105,7 +106,8 @@ fn services(view: &Snapshot, network: &Network) -> BTreeMap<String, NetworkServi
 
 pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let mut wanted: NetworkRequest = request.json().await?;
-    let warning = wanted.normalize().join("; ");
+    let ignored = docker_api::label_warnings(LabelObject::Network, &wanted.labels);
+    let warning = [wanted.normalize(), ignored].concat().join("; ");
     let spec = wanted.spec()?;
     set_object_name(&request, &spec.name);
     let id = cluster.create_network(spec).await?.to_string();

@@ -7,6 +7,7 @@ use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::{cluster_record, find, sole_images, sole_volumes};
 use serde::Deserialize;
+use types::labels::{LabelObject, respell};
 use types::site::SITE;
 use types::{Availability, ErrorCode, Fault, Labels, Node, NodeRole, NodeSpec};
 
@@ -52,12 +53,15 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let wanted: NodeUpdate = request.json().await?;
     let node = find::node(&cluster.view, &request.parameter)?;
     let missing = |field: &str| Fault::new(ErrorCode::Invalid, format!("invalid {field}: \"\""));
-    let spec = NodeSpec {
+    let mut spec = NodeSpec {
         name: wanted.name,
         labels: wanted.labels,
         role: wanted.role.ok_or_else(|| missing("Role"))?,
         availability: wanted.availability.ok_or_else(|| missing("Availability"))?,
     };
+    let level = cluster.view.format_level();
+    respell(LabelObject::Node, &mut spec.labels, Some(&node.spec.labels), level)?;
+    let ignored = docker_api::label_warning(LabelObject::Node, &spec.labels);
 
     // A node that is down becomes a manager when it returns, so it is neither checked nor awaited.
     let is_promoted_now = spec.role == NodeRole::Manager
@@ -84,7 +88,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         true => super::sites::pending_site_warning(&cluster, node).await,
         false => None,
     };
-    Ok(docker_api::with_warning(docker_api::empty(), warning))
+    Ok(docker_api::with_warning(docker_api::with_warning(docker_api::empty(), ignored), warning))
 }
 
 pub(crate) async fn replace_tasks(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {

@@ -7,6 +7,7 @@ use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::find;
 use state::Snapshot;
+use types::labels::LabelObject;
 use types::{Fault, SecretOrConfig, SecretOrConfigKind};
 
 use crate::server::set_object_name;
@@ -104,8 +105,17 @@ async fn create(
 ) -> ApiResult {
     let spec = request.json::<SecretOrConfigRequest>().await?.into_spec(None)?;
     set_object_name(&request, &spec.name);
+    let warning = label_warning(kind, &spec.labels);
     let id = cluster.create_secret_or_config(kind, spec).await?.to_string();
-    Ok(docker_api::created(&Created { id, warnings: None }))
+    Ok(docker_api::with_warning(docker_api::created(&Created { id, warnings: None }), warning))
+}
+
+fn label_warning(kind: SecretOrConfigKind, labels: &types::Labels) -> Option<String> {
+    let object = match kind {
+        SecretOrConfigKind::Secret => LabelObject::Secret,
+        SecretOrConfigKind::Config => LabelObject::Config,
+    };
+    docker_api::label_warning(object, labels)
 }
 
 async fn update(
@@ -124,8 +134,9 @@ async fn update(
     if kind == SecretOrConfigKind::Secret && cluster.caller.is_admin() {
         crate::git_sync::secrets::check_update(&cluster.view, &spec)?;
     }
+    let warning = label_warning(kind, &spec.labels);
     cluster.update_secret_or_config(object.id, expect, spec).await?;
-    Ok(docker_api::empty())
+    Ok(docker_api::with_warning(docker_api::empty(), warning))
 }
 
 /// Says whether an update with this body would change anything. A digest in a label would do the

@@ -89,6 +89,7 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     set_object_name(&request, &spec.name);
     imports::check_create(&cluster.view, &spec)?;
+    spec.respell_labels(None, cluster.view.format_level())?;
     let adapted = spec.adapt_swarm_settings();
     let kept = store_credentials(&cluster, &mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
@@ -126,6 +127,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
             previous
         }
     };
+    spec.respell_labels(Some(&service.spec), cluster.view.format_level())?;
     let phase = imports::phase_of(&cluster.view, &service.spec);
     // Unlike `docker service update`, `docker service scale` says nothing about credentials.
     if request.query.get("registryAuthFrom").is_empty()

@@ -8,6 +8,7 @@ use docker_api::{ApiRequest, ApiResult};
 use manager::api::cluster_record;
 use manager::{ClusterRequest, SuppliedCa};
 use state::Snapshot;
+use types::labels::{LabelObject, respell};
 use types::{ErrorCode, Fault, NodeRole};
 
 use super::objects;
@@ -68,7 +69,10 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         certificate: spec.ca_config.signing_ca_cert.clone(),
         key: spec.ca_config.signing_ca_key.clone(),
     };
-    let spec = spec.to_spec(&known.spec);
+    let mut spec = spec.to_spec(&known.spec);
+    let level = cluster.view.format_level();
+    respell(LabelObject::Cluster, &mut spec.labels, Some(&known.spec.labels), level)?;
+    let ignored = docker_api::label_warning(LabelObject::Cluster, &spec.labels);
     let warning = cluster.update_cluster(spec_version, spec, add_address_pools, &ca).await?;
     for (wanted, role) in [(rotate_worker, NodeRole::Worker), (rotate_manager, NodeRole::Manager)] {
         if wanted {
@@ -78,7 +82,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     if rotate_unlock_key {
         cluster.rotate_unlock_key().await?;
     }
-    Ok(docker_api::with_warning(docker_api::empty(), warning))
+    Ok(docker_api::with_warning(docker_api::with_warning(docker_api::empty(), ignored), warning))
 }
 
 /// Empty when managers are not locked.

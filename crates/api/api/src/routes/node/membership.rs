@@ -10,6 +10,7 @@ use docker_api::{ApiRequest, ApiResult, Body};
 use http::Response;
 use manager::api::cluster_record;
 use serde_json::json;
+use types::labels::{LabelObject, respell};
 use types::{Caller, ClusterSpec, ErrorCode, Fault};
 
 use membership::{InitOptions, JoinOptions};
@@ -37,6 +38,7 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
     check_addresses(&init.advertise_addr, &init.data_path_addr)?;
     let mut wanted = init.spec;
     wanted.encryption_config.auto_lock_managers |= init.auto_lock_managers;
+    respell(LabelObject::Cluster, &mut wanted.labels, None, types::limits::FORMAT_LEVEL)?;
     let fresh = init.force_new_cluster;
     let spec = wanted.clone().to_spec(&ClusterSpec::default());
     let caller = caller_of(request.extensions());

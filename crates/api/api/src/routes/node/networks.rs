@@ -17,6 +17,7 @@ use docker_api::{ApiRequest, ApiResult, Query, percent_encode};
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use types::labels::LabelObject;
 use types::{ErrorCode, Fault, FaultCause, NetworkId};
 
 use node::Node;
@@ -241,7 +242,8 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     }
 
     wanted.apply_default_families(node.network.defaults());
-    let warning = wanted.normalize().join("; ");
+    let ignored = docker_api::label_warnings(LabelObject::Network, &wanted.labels);
+    let warning = [wanted.normalize(), ignored].concat().join("; ");
     let spec = wanted.spec()?;
     let name = spec.name.clone();
     let driver = spec.driver_name().to_owned();

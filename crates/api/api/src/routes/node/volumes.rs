@@ -12,6 +12,7 @@ use node::Node;
 use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use types::labels::{LabelObject, respell};
 use types::last_copy::{self, Deletion, DeletionPermit};
 use types::{ErrorCode, Fault, Labels, PluginKind, VolumePolicy};
 
@@ -125,7 +126,7 @@ struct VolumeRequest {
 pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiResult {
     let node = Arc::clone(server.node());
     let body = request.document().await?;
-    let wanted: VolumeRequest = docker_api::decode_value(body.clone())?;
+    let mut wanted: VolumeRequest = docker_api::decode_value(body.clone())?;
     set_object_name(&request, &wanted.name);
     if wanted.cluster_volume_spec.as_ref().is_some_and(|spec| !spec.is_null()) {
         return csi_volumes::create(&server, request, &body).await;
@@ -135,9 +136,10 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     if let Some(plugin) = types::volume_plugin(&wanted.driver) {
         types::validate_plugin_name("--driver", plugin)?;
     }
+    // Only this node reads the request, so the cluster's format level doesn't matter.
+    respell(LabelObject::Volume, &mut wanted.labels, None, types::limits::FORMAT_LEVEL)?;
     check_policy(&node, &wanted)?;
-    let unknown = docker_api::label_warnings(docker_api::LabelPlace::Volume, wanted.labels.keys());
-    let warning = (!unknown.is_empty()).then(|| format!("WARNING: {}", unknown.join(" ")));
+    let warning = docker_api::label_warning(LabelObject::Volume, &wanted.labels);
 
     let VolumeRequest { name, driver, driver_opts: options, labels, .. } = wanted;
     let volume = Volume { driver, options, labels, ..Volume::default() };

@@ -87,7 +87,10 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
         let spec = docker_api::decode_value::<ServiceSpec>(stack::service_request(
             project, name, &read_file,
         )?);
-        let spec = spec.map_err(|reason| wrong(reason.to_string()))?;
+        let mut spec = spec.map_err(|reason| wrong(reason.to_string()))?;
+        // Otherwise the spec would never equal the stored one.
+        spec.respell_labels(None, types::limits::FORMAT_LEVEL)
+            .map_err(|it| wrong(it.to_string()))?;
         spec.validate(types::limits::FORMAT_LEVEL)
             .map(|()| spec)
             .map_err(|reason| wrong(reason.to_string()))

@@ -8,14 +8,14 @@ use types::stack::{SOURCE_BYTES_MAX, SourceFile, StackSource};
 use types::{ErrorCode, RedactedString};
 
 use crate::client::Daemon;
-use crate::commands::{print, token};
+use crate::commands::print;
 use crate::error::CliError;
 use crate::output::board::ProgressBoard;
 use crate::output::printable;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RecordOptions {
-    /// Remove the stack this long after its last deploy, such as 3d; `never` cancels that
+    /// Remove the stack this long after its last deploy, such as 3d; `off` cancels that
     #[arg(long, value_name = "DURATION", value_parser = parse_expiry)]
     expires: Option<u64>,
     /// Also delete the stack's volumes when it expires, except external and shared ones
@@ -27,10 +27,10 @@ pub(super) struct RecordOptions {
 }
 
 fn parse_expiry(text: &str) -> Result<u64, String> {
-    match token::parse_lifetime(text) {
-        _ if text == "never" => Ok(0),
+    match types::parse_duration(text) {
+        _ if matches!(text, "never" | types::OFF) => Ok(0),
         Ok(lifetime) if lifetime.0 >= 1_000 => Ok(lifetime.0),
-        _ => Err("use a duration of at least 1s, such as 12h or 3d, or never".to_owned()),
+        _ => Err("use a duration of at least 1s, such as 12h or 3d, or off".to_owned()),
     }
 }
 

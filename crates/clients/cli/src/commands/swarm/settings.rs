@@ -4,7 +4,8 @@ use base::Millis;
 use types::ClusterSpec;
 
 use crate::flags::external_ca::parse_external_ca;
-use crate::flags::values::parse_duration;
+use crate::flags::spec::set_label;
+use crate::flags::values::{on_or_off, parse_duration};
 
 /// Swarm settings. An omitted option keeps its current or default value.
 #[derive(clap::Args, Debug, Default)]
@@ -40,10 +41,10 @@ pub(crate) struct Settings {
     pub(crate) log_opt: Vec<(String, String)>,
     /// Whether images built or loaded on a worker can run on other nodes. Turn this off in
     /// production [default: on]
-    #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
+    #[arg(long, value_name = "MODE", value_parser = on_or_off())]
     pub(crate) worker_images: Option<String>,
-    /// Remove a worker that has been down for this long, unless it has the only copy of a volume;
-    /// use `never` to turn this off [default: never]
+    /// Remove workers that have been down for this long, unless they have a volume's only copy;
+    /// `off` keeps them [default: off]
     #[arg(long, value_name = "DURATION")]
     pub(crate) remove_down_nodes: Option<String>,
     /// Name of the cluster in chat alerts; use "" to remove it
@@ -54,10 +55,10 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "NAME")]
     pub(crate) api_name: Option<String>,
     /// Whether the managers serve the dashboard at /ui/ under --api-name [default: off]
-    #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
+    #[arg(long, value_name = "MODE", value_parser = on_or_off())]
     pub(crate) dashboard: Option<String>,
     /// Whether services' Traefik labels are read as routes [default: off]
-    #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
+    #[arg(long, value_name = "MODE", value_parser = on_or_off())]
     pub(crate) traefik_labels: Option<String>,
     /// Serve Traefik's labels only for services with one of these comma-separated labels; use "" to
     /// turn this off
@@ -110,6 +111,7 @@ impl Settings {
             spec.external_cas.clone_from(&self.external_ca);
         }
         if let Some(name) = self.log_driver.clone() {
+            let name = if name == types::OFF { String::new() } else { name };
             spec.log_driver = Some(types::LogDriver { name, ..types::LogDriver::default() });
         }
         if !self.log_opt.is_empty() {
@@ -119,18 +121,15 @@ impl Settings {
         let label = types::labels::REMOVE_DOWN_NODES;
         match self.remove_down_nodes.as_deref() {
             Some("never") => drop(spec.labels.remove(label)),
-            Some(after) => drop(spec.labels.insert(label.to_owned(), after.to_owned())),
-            None => {}
+            _ => set_label(&mut spec.labels, label, self.remove_down_nodes.as_ref()),
         }
         for (label, value) in self.label_options() {
-            crate::flags::spec::set_label(&mut spec.labels, label, value);
+            set_label(&mut spec.labels, label, value);
         }
-        if let Some(mode) = &self.worker_images {
-            spec.labels.insert(types::labels::WORKER_IMAGES.to_owned(), mode.clone());
-        }
+        set_label(&mut spec.labels, types::labels::WORKER_IMAGES, self.worker_images.as_ref());
     }
 
-    /// The options whose value is stored unchanged in a label of the cluster.
+    /// The options whose value is stored in a label of the cluster.
     fn label_options(&self) -> [(&'static str, Option<&String>); 11] {
         [
             (types::labels::CLUSTER_NAME, self.cluster_name.as_ref()),

@@ -1,5 +1,5 @@
 //! Applies the update and rollback options, and those that map to Shoal's labels. An empty value
-//! unsets an option.
+//! unsets an option, and so does `off` for most of them.
 
 use types::{Labels, ServiceSpec, UpdateConfig, delivery, labels};
 
@@ -46,12 +46,14 @@ pub(super) fn apply(spec: &mut ServiceSpec, change: &Change) {
     set_label(container, labels::ISOLATION_STOP, change.isolation_stop.as_ref());
 }
 
+/// Sends the spelling that is stored, which daemons of every release understand.
 pub(crate) fn set_label(labels: &mut Labels, label: &str, value: Option<&String>) {
-    match value {
-        None => {}
-        Some(value) if value.is_empty() => drop(labels.remove(label)),
-        Some(value) => drop(labels.insert(label.to_owned(), value.clone())),
-    }
+    let Some(value) = value else { return };
+    let stored = labels::find(label).map_or(Some(value.clone()), |it| it.stored_spelling(value));
+    match stored.filter(|value| !value.is_empty()) {
+        Some(value) => labels.insert(label.to_owned(), value),
+        None => labels.remove(label),
+    };
 }
 
 #[derive(PartialEq)]

@@ -92,7 +92,9 @@ fn apply_health(check: &mut Option<Healthcheck>, options: &Container) -> Result<
 fn apply_security_option(privileges: &mut Privileges, option: &str) -> Result<(), CliError> {
     let wrong = |message: String| CliError::usage("--security-opt", message);
     match option.split_once(['=', ':']).unwrap_or((option, "true")) {
-        ("no-new-privileges", value) => privileges.no_new_privileges = value != "false",
+        ("no-new-privileges", value) => {
+            privileges.no_new_privileges = types::parse_switch(value) != Some(false)
+        }
         ("seccomp", "unconfined") => privileges.seccomp_mode = "unconfined".into(),
         ("seccomp", path) => {
             let profile = std::fs::read(path);

@@ -3,7 +3,7 @@
 use super::reader::{Reader, checked_pattern};
 use crate::web::access_labels::parse_login_address;
 use crate::web::{BasicAuth, ForwardAuth, IpStrategy, Middleware, RequestSource};
-use crate::{RedactedString, parse_duration};
+use crate::{RedactedString, parse_go_duration};
 
 pub(super) fn basic_auth(options: &mut Reader<'_>) -> Result<Middleware, String> {
     if options.text("usersfile").is_some() {
@@ -70,7 +70,7 @@ pub(super) fn rate_limit(options: &mut Reader<'_>) -> Result<Option<Middleware>,
     let period = options.text("period").unwrap_or("1");
     let period_ms = match period.parse::<u32>() {
         Ok(seconds) => u64::from(seconds) * 1_000,
-        Err(_) => parse_duration(period).map_err(|reason| format!("period: {reason}"))?.0,
+        Err(_) => parse_go_duration(period).map_err(|reason| format!("period: {reason}"))?.0,
     };
     let period_ms = if period_ms == 0 { 1_000 } else { period_ms };
 

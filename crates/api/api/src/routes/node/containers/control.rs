@@ -19,6 +19,7 @@ use standalone::request::{parse_signal, stop_grace_period};
 use standalone::{
     ContainerGoal, StandaloneContainer, StopOptions, Supervisor, WaitCondition, with_step,
 };
+use types::labels::{LabelObject, respell};
 use types::{ErrorCode, Fault, limits};
 
 use super::find;
@@ -46,7 +47,7 @@ fn standalone(node: &Node, name: &str) -> Result<Arc<StandaloneContainer>, Fault
 pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
     let name = request.query.get("name").to_owned();
     set_object_name(&request, &name);
-    let wanted = CreateRequest::parse(request.document().await?)?;
+    let mut wanted = CreateRequest::parse(request.document().await?)?;
     node.image_sharing.provide_image(&wanted.config.image).await?;
     let platforms = images::platforms(&request)?;
     let image = node.image_sharing.local_reference(&wanted.config.image);
@@ -55,8 +56,9 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
         variant = node.runtime.images().find(&image).or_fault(FaultStyle::Node)?;
     }
     let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
-    let place = docker_api::LabelPlace::StandaloneContainer;
-    let ignored_labels = docker_api::label_warnings(place, wanted.config.labels.keys());
+    let object = LabelObject::StandaloneContainer;
+    respell(object, &mut wanted.config.labels, None, types::limits::FORMAT_LEVEL)?;
+    let ignored_labels = docker_api::label_warnings(object, &wanted.config.labels);
     let (id, mut warnings) =
         run_to_completion(async move { node.containers.create_from(&name, wanted, variant).await })
             .await?;

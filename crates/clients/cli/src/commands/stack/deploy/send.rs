@@ -117,6 +117,10 @@ impl<'a> PlanSender<'a> {
             None => ("/services/create".to_owned(), CREATE),
             // A job would run again.
             Some(_) if is_same && (!needs_refresh || spec.mode.is_job()) => {
+                // The daemon isn't asked, and the stored spec may have labels that it ignores.
+                for warning in docker_api::service_label_warnings(&spec) {
+                    self.board.warn(&format!("{line}: {warning}"));
+                }
                 let result = if has_new_content { UPDATE.1 } else { UNCHANGED };
                 self.board.done(&line, result);
                 return Ok(result);

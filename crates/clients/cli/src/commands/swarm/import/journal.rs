@@ -107,4 +107,4 @@ fn progress(config: &Json) -> Option<(u64, Phase)> {
 }
 
 /// The label that counts the commands.
-const RUN: &str = "shoal.import-run";
+const RUN: &str = types::labels::IMPORT_RUN;
