@@ -33,7 +33,8 @@ pub(crate) fn decrypt(path: &str, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
     let is_new = ENCRYPTED_PATHS.lock().insert(path.to_owned());
     if let Some(keys) = keys {
         let plain = encrypted_files::decrypt(keys, &bytes).map_err(|error| error.to_string())?;
-        remember_values(&String::from_utf8_lossy(&plain));
+        let text = base::decode_text(&plain);
+        remember_values(&text.unwrap_or_else(|_| String::from_utf8_lossy(&plain).into()));
         return Ok(plain);
     }
 
@@ -55,7 +56,8 @@ pub(crate) fn reject_encrypted_documents(project: &compose::Project) -> Result<(
 }
 
 fn remember_values(text: &str) {
-    let values = text.lines().map(|line| line.split_once('=').map_or(line, |(_, value)| value));
+    let lines = text.split(['\r', '\n']);
+    let values = lines.map(|line| line.split_once('=').map_or(line, |(_, value)| value));
     let values = values.map(|value| value.trim_matches([' ', '"', '\'']).to_owned());
     DECRYPTED_VALUES.lock().extend(values.filter(|value| value.len() >= HIDDEN_BYTES_MIN));
 }
@@ -74,7 +76,7 @@ mod tests {
 
     #[test]
     fn an_error_does_not_quote_decrypted_values() {
-        remember_values("A=hunter\nB='hunter2'\nC=1\n");
+        remember_values("A=hunter\rB='hunter2'\nC=1\n");
         assert_eq!(redact("line 1: invalid port hunter2"), "line 1: invalid port ***");
     }
 }

@@ -69,7 +69,12 @@ fn decrypt_dotenv<'a>(
 ) -> Result<Vec<u8>, DecryptError> {
     let mut metadata = Vec::new();
     let mut variables = Vec::new();
-    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    let mut comments = Vec::new();
+    for line in lines.filter(|line| !line.is_empty()) {
+        if let Some(comment) = line.strip_prefix('#') {
+            comments.push(comment);
+            continue;
+        }
         let (name, value) = line.split_once('=').ok_or(DecryptError::Damaged)?;
         let value = value.replace("\\n", "\n");
         match name.strip_prefix("sops_") {
@@ -87,6 +92,13 @@ fn decrypt_dotenv<'a>(
     }
     let wrapped = metadata.iter().filter(|it| it.0.starts_with("age_") && it.0.ends_with("_enc"));
     let key = DataKey::find(keys, wrapped.map(|it| it.1.as_str()))?;
+
+    // SOPS only splits lines at LF, so a comment swallows the rest of a file with CR line ends. The
+    // MAC doesn't cover comments, so the variables in there can't be trusted.
+    let mut comments = comments.iter().map(|it| key.value("", it).unwrap_or_default());
+    if comments.any(|comment| comment.trim_ascii().contains(&b'\r')) {
+        return Err(DecryptError::LinesInComment);
+    }
 
     let mut values = String::new();
     let mut lines = Vec::new();

@@ -1,4 +1,4 @@
-//! Tests with files that age 1.1.1 and SOPS 3.13.1 have written.
+//! Tests with files that age 1.1.1 and SOPS 3.13 have written.
 
 use crate::{AgeKeys, DecryptError, decrypt, is_damaged_sops, is_encrypted};
 
@@ -62,6 +62,23 @@ fn dotenv_values_are_the_ones_that_sops_prints() {
         b"A=one\r\nB_unencrypted=two\r\n"
     );
     assert_eq!(open(DOTENV.replace('\n', "\r\n").as_bytes()), open(DOTENV.as_bytes()));
+}
+
+#[test]
+fn variables_that_sops_took_for_a_comment_are_not_lost_silently() {
+    assert_eq!(open(include_bytes!("samples/cr.sops")), Err(DecryptError::LinesInComment));
+}
+
+#[test]
+fn a_file_that_windows_has_saved_again_is_still_decrypted() {
+    for text in [DOTENV, include_str!("samples/armored.age")] {
+        let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for file in [marked.as_bytes(), &wide] {
+            assert!(is_encrypted(file));
+            assert_eq!(open(file).unwrap(), open(text.as_bytes()).unwrap());
+        }
+    }
 }
 
 #[test]

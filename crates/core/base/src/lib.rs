@@ -13,5 +13,5 @@ pub mod time;
 
 pub use chain::chain;
 pub use id::{Id, IdGenerator, ParseIdError};
-pub use text::{EncodingError, decode_text};
+pub use text::{EncodingError, LineEndError, decode_document, decode_text, with_unix_line_ends};
 pub use time::{Millis, Nanos, Timestamp};

@@ -1,9 +1,17 @@
-//! Decodes text files by their byte order mark, so that files saved by Windows editors can be read.
+//! Decodes text files by their byte order mark and unifies their line ends, so that a file reads
+//! the same whichever editor saved it.
 
 /// The file is neither UTF-8 nor UTF-16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("is not text: save it as UTF-8")]
 pub struct EncodingError;
+
+/// A carriage return is either a line end or part of a value, and a guess could lose a variable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("has a carriage return inside line {line}: save it with only LF or CRLF line ends")]
+pub struct LineEndError {
+    pub line: usize,
+}
 
 /// Decodes a text file and strips its byte order mark.
 ///
@@ -21,6 +29,32 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, EncodingError> {
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
             std::str::from_utf8(rest).map(str::to_owned).map_err(|_| EncodingError)
         }
+    }
+}
+
+/// Like [`decode_text`], for a file that can't contain NUL. That character means UTF-32, or UTF-16
+/// without a byte order mark, and parsers would take it for the end of the file.
+///
+/// # Errors
+/// The file isn't such a text.
+pub fn decode_document(bytes: &[u8]) -> Result<String, EncodingError> {
+    decode_text(bytes).ok().filter(|text| !text.contains('\0')).ok_or(EncodingError)
+}
+
+/// Converts CRLF and CR line ends to LF.
+///
+/// # Errors
+/// The text has LF line ends, and a CR inside a line.
+pub fn with_unix_line_ends(text: &str) -> Result<String, LineEndError> {
+    // Tools that only know LF, such as SOPS, append one to a file with CR line ends.
+    if !text.trim_end().contains('\n') {
+        return Ok(text.replace("\r\n", "\n").replace('\r', "\n"));
+    }
+
+    let lines: Vec<&str> = text.split('\n').map(|line| line.trim_matches('\r')).collect();
+    match lines.iter().position(|line| line.contains('\r')) {
+        Some(index) => Err(LineEndError { line: index + 1 }),
+        None => Ok(lines.join("\n")),
     }
 }
 
@@ -45,5 +79,27 @@ mod tests {
         for wrong in [&b"a\xffb"[..], b"\xff\xfea", b"\xfe\xff\xd8\x00"] {
             assert_eq!(decode_text(wrong), Err(EncodingError));
         }
+    }
+
+    #[test]
+    fn a_wide_encoding_that_cannot_be_recognized_is_rejected() {
+        for wrong in [&b"A\0=\0"[..], b"\0A\0=", b"\xff\xfe\0\0A\0\0\0"] {
+            assert_eq!(decode_document(wrong), Err(EncodingError));
+        }
+    }
+
+    #[test]
+    fn generated_lines_survive_every_line_end() {
+        let mut random = crate::IdGenerator::new(1);
+        for _ in 0..500 {
+            let count = 1 + random.random_below(5);
+            let mut line = |_| ["# note", "A=1", "B= "][random.random_below(3) as usize];
+            let lines: Vec<&str> = (0..count).map(&mut line).collect();
+            for end in ["\n", "\r\n", "\r"] {
+                let text = with_unix_line_ends(&(lines.join(end) + end));
+                assert_eq!(text, Ok(lines.join("\n") + "\n"), "{end:?}");
+            }
+        }
+        assert_eq!(with_unix_line_ends("A=1\n# note\rB=2\n"), Err(LineEndError { line: 2 }));
     }
 }

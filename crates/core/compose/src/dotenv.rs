@@ -18,7 +18,7 @@ pub fn parse(
     outer: Lookup<'_>,
     variables: &mut Environment,
 ) -> Result<(), ComposeError> {
-    let text = text.replace("\r\n", "\n");
+    let text = unify_line_ends(path, text)?;
     let mut budget = MemoryBudget::new();
     let mut rest = text.as_str();
     let mut place = Location { line: 1, column: 1, ..Location::of_file(path) };
@@ -31,6 +31,11 @@ pub fn parse(
         rest = after;
     }
     Ok(())
+}
+
+pub(crate) fn unify_line_ends(path: &str, text: &str) -> Result<String, ComposeError> {
+    base::with_unix_line_ends(text)
+        .map_err(|reason| Location::of_file(path).error(format!("the file {reason}")))
 }
 
 /// Like [`parse`], for `format: raw`, which takes values literally.

@@ -227,7 +227,7 @@ impl<'a> Loader<'a> {
             .map_err(|reason| at.error(format!("cannot read {path}: {reason}")))?;
         let (Some(bytes), file) = (bytes, Location::of_file(path)) else { return Ok(None) };
         self.budget.spend(bytes.len(), &file)?;
-        base::decode_text(&bytes)
+        base::decode_document(&bytes)
             .map(Some)
             .map_err(|reason| file.error(format!("the file {reason}")))
     }
@@ -248,7 +248,7 @@ impl<'a> Loader<'a> {
         };
         self.inputs.env_files.insert(path.to_owned(), text.is_some());
 
-        let text = text.unwrap_or_default();
+        let text = dotenv::unify_line_ends(path, &text.unwrap_or_default())?;
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
             // A name without a value takes it from the environment.
             let mark = if line.contains('=') { "" } else { "$" };

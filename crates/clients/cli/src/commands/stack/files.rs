@@ -14,6 +14,7 @@ use crate::client::{Daemon, Host, connect};
 use crate::commands::{print, print_line};
 use crate::compose_files::{self, ProjectOptions};
 use crate::error::CliError;
+use crate::flags::spec::environment::read_text;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Files {
@@ -88,8 +89,7 @@ impl Files {
     }
 
     fn open_offline(&self) -> Result<StackReader, CliError> {
-        let keys = self.age_key.as_ref().map(std::fs::read_to_string).transpose();
-        let keys = keys.map_err(|error| CliError::usage("--age-key", error.to_string()))?;
+        let keys = self.age_key.as_ref().map(|path| read_text("--age-key", path)).transpose()?;
         crate::decryption::set_keys(keys.as_deref())?;
 
         let name = self.stack.as_deref().or(self.project_name.as_deref());

@@ -111,3 +111,27 @@ fn the_dependency_label_orders_a_deploy() {
         assert_eq!(order, expected);
     }
 }
+
+#[test]
+fn env_files_are_read_with_any_line_end_or_rejected() {
+    let file = "services: {a: {image: 'a:${TAG}', env_file: a.env}}";
+    let load = |variables: &str, uses_swarm_rules| {
+        let env_files = vec!["/tag.env".to_owned()];
+        let options = LoadOptions { env_files, ..options(&["inline.yml"], uses_swarm_rules) };
+        let text = |path: &str| if path.ends_with(".env") { variables } else { file };
+        compose::load(&options, &|path| Ok(Some(text(path).into())))
+    };
+
+    for uses_swarm_rules in [false, true] {
+        for end in ["\n", "\r\n", "\r"] {
+            let text = ["# note", "TAG=1", "B=2", ""].join(end);
+            let project = load(&text, uses_swarm_rules).unwrap();
+            let service = &project.root["services"]["a"];
+            assert_eq!([service["image"].text(), service["environment"]["B"].text()], ["a:1", "2"]);
+        }
+        for (text, problem) in [("TAG=1\n# note\rB=2\n", "inside line 2"), ("#\0\n\0", "UTF-8")] {
+            let error = load(text, uses_swarm_rules).unwrap_err().to_string();
+            assert!(error.contains(problem), "{error}");
+        }
+    }
+}

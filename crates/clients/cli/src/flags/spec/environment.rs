@@ -37,7 +37,9 @@ pub(crate) fn read(path: &Path) -> Result<Vec<String>, CliError> {
 
 /// The lines `NAME=VALUE` and `NAME` of the file that `option` names.
 pub(crate) fn read_entries(option: &str, path: &Path) -> Result<Vec<String>, CliError> {
-    parse(&read_text(option, path)?).map_err(|(line, message)| {
+    let text = base::with_unix_line_ends(&read_text(option, path)?)
+        .map_err(|source| CliError::usage(option, format!("{} {source}", path.display())))?;
+    parse(&text).map_err(|(line, message)| {
         CliError::usage(option, format!("{} line {line}: {message}", path.display()))
     })
 }
@@ -52,7 +54,7 @@ pub(crate) fn read_text(option: &str, path: &Path) -> Result<String, CliError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(wrong(format!("{} is larger than 1 MiB", path.display())));
     }
-    base::decode_text(&bytes).map_err(|source| wrong(format!("{} {source}", path.display())))
+    base::decode_document(&bytes).map_err(|source| wrong(format!("{} {source}", path.display())))
 }
 
 fn parse(text: &str) -> Result<Vec<String>, (usize, String)> {
@@ -92,8 +94,10 @@ mod tests {
     fn files() {
         let text = "# c\n\nA=1\n  B=x y \nNO_SUCH_VARIABLE_HERE\n";
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, text).unwrap();
-        assert_eq!(read(file.path()).unwrap(), ["A=1", "B=x y "]);
+        for end in ["\n", "\r\n", "\r"] {
+            std::fs::write(&file, text.replace('\n', end)).unwrap();
+            assert_eq!(read(file.path()).unwrap(), ["A=1", "B=x y "], "{end:?}");
+        }
         assert_eq!(parse("A=1\n=x").unwrap_err().0, 2);
         assert_eq!(parse("A B=1").unwrap_err().0, 1);
     }
