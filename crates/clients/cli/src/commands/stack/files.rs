@@ -68,6 +68,8 @@ pub(crate) struct Check {
 /// Loads a stack's files, more than once if necessary.
 pub(super) struct StackReader {
     options: LoadOptions,
+    /// The command line has chosen the rules, so the user knows that they differ.
+    has_chosen_rules: bool,
     /// Each file is read only once, because it may be a pipe.
     contents: RefCell<BTreeMap<String, Option<Vec<u8>>>>,
 }
@@ -98,7 +100,8 @@ impl Files {
         compose_files::require_files(&options)?;
 
         // The name decides which rules apply, so it can't depend on them.
-        let mut reader = StackReader { options, contents: RefCell::default() };
+        let has_chosen_rules = self.swarm_rules.is_some();
+        let mut reader = StackReader { options, has_chosen_rules, contents: RefCell::default() };
         if reader.options.name.is_empty() {
             let name = compose::project_name(&reader.options, &|path| reader.read(path))?;
             reader.options.name = name;
@@ -123,10 +126,17 @@ impl StackReader {
     /// Like [`Self::load`], but also warns of the values that Swarm would read differently.
     pub(super) fn load_for_deploy(self) -> Result<Project, CliError> {
         let project = self.load()?;
+        if self.has_chosen_rules {
+            return Ok(project);
+        }
+
         let differences = self.differences()?;
         differences.iter().for_each(|difference| eprintln!("WARNING: {difference}"));
         if !differences.is_empty() {
-            eprintln!("WARNING: if these files were written for Swarm, use --swarm-rules");
+            eprintln!(
+                "WARNING: if these files were written for Swarm, use --swarm-rules; otherwise, \
+                 --swarm-rules=false turns these warnings off"
+            );
         }
         Ok(project)
     }
