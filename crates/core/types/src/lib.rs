@@ -143,7 +143,7 @@ pub use service::{
     JobRun, Rebalance, Revision, Service, ServiceReason, UpdateDetail, UpdateState, UpdateStatus,
 };
 pub use shared_image::{ImageKey, ImageOrigin, SharedImage};
-pub use size::parse_size;
+pub use size::{format_memory, format_size, parse_size};
 pub use spec::{
     EndpointSpec, FailureAction, LogDriver, NetworkAttachment, Placement, PortSpec, ReplicatedJob,
     Resources, RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, TaskResources,

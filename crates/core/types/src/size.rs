@@ -1,4 +1,5 @@
-//! Parses sizes such as `512m` and `1.5GiB`. Units are binary, as in Docker's memory flags.
+//! Parses sizes such as `512m` and `1.5GiB`. Units are binary, as in Docker's memory flags. It also
+//! formats sizes, with Docker's units and rounding.
 
 /// Returns the size in bytes, or `None` if the text is invalid or too large.
 #[must_use]
@@ -28,6 +29,38 @@ pub fn parse_size(text: &str) -> Option<u64> {
     let factor = 1024_u128.pow(power);
     let bytes = u128::from(whole) * factor + billionths * factor / 1_000_000_000;
     u64::try_from(bytes).ok()
+}
+
+/// `4.26MB`: decimal units with three digits, as Docker shows images.
+#[must_use]
+pub fn format_size(bytes: u64) -> String {
+    scaled(bytes, 1_000.0, &["B", "kB", "MB", "GB", "TB", "PB"], 3)
+}
+
+/// `23.28GiB`: binary units with four digits, as Docker shows memory.
+#[must_use]
+pub fn format_memory(bytes: u64) -> String {
+    scaled(bytes, 1_024.0, &["B", "KiB", "MiB", "GiB", "TiB", "PiB"], 4)
+}
+
+fn scaled(bytes: u64, base: f64, units: &[&str], digits: usize) -> String {
+    let mut value = bytes as f64;
+    let mut unit = 0;
+    while value >= base && unit + 1 < units.len() {
+        value /= base;
+        unit += 1;
+    }
+    format!("{}{}", significant(value, digits), units[unit])
+}
+
+/// Go's `%.Ng` for values from 0 to 9999: so many significant digits, no trailing zeros.
+fn significant(value: f64, digits: usize) -> String {
+    let before = if value < 1.0 { 1 } else { value.log10().floor() as usize + 1 };
+    let text = format!("{value:.*}", digits.saturating_sub(before));
+    if !text.contains('.') {
+        return text;
+    }
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 #[cfg(test)]

@@ -2,41 +2,21 @@
 
 use base::Timestamp;
 pub(crate) use docker_api::human_duration as duration;
-pub(crate) use types::format_go_duration;
+pub(crate) use types::{format_go_duration, format_memory as memory, format_size as size};
 
 /// `About a minute`, `3 weeks`: how long ago `then` was.
 pub(crate) fn ago(now: Timestamp, then: Timestamp) -> String {
     format!("{} ago", duration(now.since(then)))
 }
 
-/// `4.26MB`: decimal units with three digits, as Docker shows images.
-pub(crate) fn size(bytes: u64) -> String {
-    scaled(bytes, 1_000.0, &["B", "kB", "MB", "GB", "TB", "PB"], 3)
-}
-
-/// `23.28GiB`: binary units with four digits, as Docker shows memory.
-pub(crate) fn memory(bytes: u64) -> String {
-    scaled(bytes, 1_024.0, &["B", "KiB", "MiB", "GiB", "TiB", "PiB"], 4)
-}
-
-fn scaled(bytes: u64, base: f64, units: &[&str], digits: usize) -> String {
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= base && unit + 1 < units.len() {
-        value /= base;
-        unit += 1;
+/// `4 s`, `3 h`: the age of a copy or a backup, in the released form that scripts parse.
+pub(crate) fn age(ms: u64) -> String {
+    match ms.div_ceil(1_000) {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} d", seconds / 86_400),
     }
-    format!("{}{}", significant(value, digits), units[unit])
-}
-
-/// Go's `%.Ng` for values from 0 to 9999: so many significant digits, no trailing zeros.
-fn significant(value: f64, digits: usize) -> String {
-    let before = if value < 1.0 { 1 } else { value.log10().floor() as usize + 1 };
-    let text = format!("{value:.*}", digits.saturating_sub(before));
-    if !text.contains('.') {
-        return text;
-    }
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 /// Billionths of a core as Go prints the float: `0.5`, `2`.

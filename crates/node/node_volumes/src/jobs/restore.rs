@@ -207,30 +207,8 @@ impl RunningJob {
         )?;
         member.findings.lock().backup_time = Some(Timestamp(snapshot.time_ms));
         Ok(FetchedBackup {
-            source: format!("backup {snapshot} ({})", format_size(snapshot.size_bytes)),
+            source: format!("backup {snapshot} ({})", types::format_size(snapshot.size_bytes)),
             notes: notes.iter().flat_map(|note| ["; ", note]).collect(),
         })
-    }
-}
-
-/// In decimal units with three significant digits, as `volume backups` shows sizes.
-fn format_size(bytes: u64) -> String {
-    let mut size = bytes as f64;
-    let mut units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"].into_iter();
-    let mut unit = units.next().unwrap_or_default();
-    while size >= 999.5 {
-        size /= 1_000.0;
-        unit = units.next().unwrap_or_default();
-    }
-    let scale = [100.0, 10.0, 1.0][usize::from(size >= 10.0) + usize::from(size >= 100.0)];
-    format!("{}{unit}", (size * scale).round() / scale)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn sizes_have_three_digits() {
-        let shown = [0, 999, 1_234, 999_999, 61_250_000, u64::MAX].map(super::format_size);
-        assert_eq!(shown, ["0B", "999B", "1.23kB", "1MB", "61.3MB", "18.4EB"]);
     }
 }

@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::backup::{Backup, read_or_create_key, send};
 use crate::client::{Daemon, query, read_json};
 use crate::commands::print_line;
-use crate::commands::volume::cluster::age;
 use crate::error::CliError;
+use crate::output::human::age;
 
 const SCHEDULE: &str = "/shoal/swarm/backup/schedule";
 /// Short, because people run `info` when the cluster has no leader.

@@ -15,6 +15,7 @@ use crate::args::ListFormat;
 use crate::client::{Daemon, query, read_json, request};
 use crate::commands::{now, print_line, service_logs, unknown_filter};
 use crate::error::CliError;
+use crate::output::human::age;
 use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
@@ -324,15 +325,6 @@ fn summary(mut all: Vec<ClusterVolume>) -> Option<String> {
         ));
     }
     (all.len() + kept > 0).then(|| parts.join(", "))
-}
-
-pub(crate) fn age(ms: u64) -> String {
-    match ms.div_ceil(1_000) {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7_200 => format!("{} min", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} d", seconds / 86_400),
-    }
 }
 
 const ALL: &str = "/shoal/volumes";
