@@ -9,8 +9,8 @@ use manager::ClusterApi;
 use pki::web::CheckedPair;
 use state::{Change, ChangeAuthor};
 use types::{
-    ErrorCode, Fault, IssuedPair, Record, RedactedString, SecretOrConfigId, WebCa, WebCertificate,
-    limits,
+    ErrorCode, Fault, Feature, IssuedPair, Record, RedactedString, SecretOrConfigId, WebCa,
+    WebCertificate,
 };
 use web::certificates::{self, WantedCertificate};
 use web::{KeyPolicy, PortHolders};
@@ -154,7 +154,7 @@ impl Issuer {
 
         certificates::describe_waits(&mut next, now);
         certificates::honour_waits(&mut next, &view.web_settings());
-        if view.format_level() >= limits::WEB_SAFETY_LEVEL {
+        if view.supports(Feature::WebSafety) {
             next.awaits_port = next.failures > 0 && !self.holders.names.is_empty();
         } else {
             next.ca_waits.clear();

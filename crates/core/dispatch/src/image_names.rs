@@ -6,7 +6,8 @@
 
 use state::Snapshot;
 use types::{
-    ErrorCode, Fault, ImageKey, ImageName, ImageOrigin, Node, NodeId, NodeRole, SharedImage, limits,
+    ErrorCode, Fault, Feature, ImageKey, ImageName, ImageOrigin, Node, NodeId, NodeRole,
+    SharedImage, limits,
 };
 
 /// A user has given a name to an image on `node`. Only name, ID, origin and platforms are read
@@ -35,7 +36,7 @@ pub fn decide_name(
             && (known.origin == reported.origin || known.origin == ImageOrigin::Built)
             && !known.pruned_by.contains(&node.id)
     });
-    let is_recorded = view.format_level() >= limits::IMAGE_TRUST_LEVEL;
+    let is_recorded = view.supports(Feature::ImageTrust);
     Ok((!is_known).then(|| SharedImage {
         node: node.id,
         is_current: true,
@@ -50,9 +51,9 @@ pub fn decide_name(
 /// A node reports a multi-platform image under the ID of its own variant. That is all that managers
 /// below format level 4 can store, and all that workers below it can fetch.
 fn with_stored_id(view: &Snapshot, reported: SharedImage) -> SharedImage {
-    let too_old = limits::PEERS_LEVEL..limits::IMAGE_INDEX_LEVEL;
+    let too_old = Feature::Peers.level()..Feature::ImageIndex.level();
     let has_old_node = view.nodes().any(|node| too_old.contains(&node.description.format_level));
-    match view.format_level() >= limits::IMAGE_INDEX_LEVEL && !has_old_node {
+    match view.supports(Feature::ImageIndex) && !has_old_node {
         true => SharedImage { id: reported.pinned_id().to_owned(), ..reported },
         false => SharedImage { index: None, ..reported },
     }
@@ -122,7 +123,7 @@ pub fn decide_prune(
             return Err(rejection("no other node has a copy"));
         }
         if was_replica {
-            if view.format_level() < limits::IMAGE_TRUST_LEVEL {
+            if !view.supports(Feature::ImageTrust) {
                 return Err(rejection("not all managers are upgraded"));
             }
             image.pruned_by.retain(|other| *other != node.id && view.node(*other).is_some());
@@ -165,7 +166,7 @@ pub fn is_image_needed(view: &Snapshot, id: &str, names: &[String]) -> bool {
 /// From level 4 on, a manager names the result of a build that it gave to a builder. Managers of
 /// format 3 wait for the builder to do that.
 fn naming_role(view: &Snapshot, node: &Node) -> NodeRole {
-    match node.spec.is_builder() && view.format_level() < limits::IMAGE_TRUST_LEVEL {
+    match node.spec.is_builder() && !view.supports(Feature::ImageTrust) {
         true => NodeRole::Manager,
         false => node.role,
     }

@@ -13,8 +13,8 @@ use state::{ChangeAuthor, SetAsideReasons, Snapshot};
 use types::labels::REQUEST_ALERTS;
 use types::web::FailedRequests;
 use types::{
-    BadPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol, PortSpec,
-    PublishMode, Service, ServiceId, ServiceReason, Task,
+    BadPath, ConditionCode, Feature, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol,
+    PortSpec, PublishMode, Service, ServiceId, ServiceReason, Task,
 };
 
 use crate::network_check::{affects, describe_problem, is_down, members};
@@ -87,7 +87,7 @@ impl<'a> ReachabilityProblems<'a> {
         let mut reasons: Vec<_> =
             problems.iter().map(|it| reason(it.code, it.message.clone(), 0)).collect();
         let nodes = self.active(service).filter_map(|task| self.view.node(task.node?));
-        let outdated = nodes.filter(|it| it.description.format_level < types::limits::WEB_LEVEL);
+        let outdated = nodes.filter(|it| !it.supports(Feature::Web));
         let outdated: BTreeSet<_> = outdated.map(|node| node.hostname().to_owned()).collect();
         if !outdated.is_empty() {
             let names = shortened(outdated.into_iter(), ", ");

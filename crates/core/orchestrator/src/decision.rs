@@ -8,8 +8,8 @@ use base::{IdGenerator, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, DecisionContext, Plan, Snapshot};
 use types::delivery::ScaleCause;
 use types::{
-    JobRun, NodeId, Rebalance, RestartHistory, Revision, Service, ServiceReason, SlotKey, Task,
-    TaskId, TaskState, UpdateStatus,
+    Feature, JobRun, NodeId, Rebalance, RestartHistory, Revision, Service, ServiceReason, SlotKey,
+    Task, TaskId, TaskState, UpdateStatus,
 };
 
 use crate::slots::{SlotView, slots_of};
@@ -266,7 +266,7 @@ impl<'a> ServiceDecision<'a> {
         }
         if let Some(status) = self.update {
             // Older managers do not know that field.
-            let has_versions = self.view.format_level() >= 2;
+            let has_versions = self.view.supports(Feature::Rollbacks);
             let expect = if has_versions { self.service.meta.spec_version } else { 0 };
             changes.push(Change::SetUpdateStatus { id: service, expect, status });
         }

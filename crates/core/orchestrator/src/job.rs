@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use base::Timestamp;
 use types::{
-    ContainerSpec, ImageName, JobRun, Revision, ServiceMode, ServiceReason, SlotKey, Task,
-    TaskState, labels, limits,
+    ContainerSpec, Feature, ImageName, JobRun, Revision, ServiceMode, ServiceReason, SlotKey, Task,
+    TaskState, labels,
 };
 
 use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
@@ -99,7 +99,7 @@ fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bo
         view.tasks_of_service(id).find(|it| it.revision != run.revision && it.holds_resources());
     let Some(task) = earlier else { return false };
     if run.has_ended()
-        || view.format_level() < limits::DELIVERY_LEVEL
+        || !view.supports(Feature::Delivery)
         || !view.services().any(|other| view.is_prerequisite(id, other))
     {
         return false;
@@ -116,10 +116,7 @@ fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bo
 fn waits_for_removed_tasks(decision: &mut ServiceDecision<'_>) -> bool {
     let view = decision.view;
     let job = decision.service;
-    if view.format_level() < limits::DELIVERY_LEVEL
-        || job.spec.is_scheduled()
-        || job.spec.is_one_off()
-    {
+    if !view.supports(Feature::Delivery) || job.spec.is_scheduled() || job.spec.is_one_off() {
         return false;
     }
 

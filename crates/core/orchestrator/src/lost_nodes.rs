@@ -4,7 +4,7 @@
 //! replacement is only prepared, so that the two never share a volume. A task that must never
 //! run twice can only return until its isolation timeout has expired, which `fence` works out.
 
-use types::{Task, TaskState, UpdateOrder, limits};
+use types::{Feature, Task, TaskState, UpdateOrder};
 
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::drain_config;
@@ -31,7 +31,7 @@ pub(crate) fn may_return(decision: &ServiceDecision<'_>, task: &Task) -> bool {
 fn can_prepare_beside_fenced(decision: &ServiceDecision<'_>, task: &Task) -> bool {
     fence::stopped_by(decision, task).is_some_and(|until| until > decision.now)
         && !decision.service.spec.mode.is_job()
-        && decision.view.format_level() >= limits::RETURNING_NODES_LEVEL
+        && decision.view.supports(Feature::ReturningNodes)
 }
 
 /// `true` if the task's node is lost, but it gets no replacement yet. Either the leader awaits

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use state::{ApplyError, Change, ChangeSet, EntryStamp, Snapshot, StateEvent, Transition};
 use types::delivery::{HoldCause, HoldPhase, HoldStep, Verdict};
-use types::{Service, ServiceId, ServiceMode, ServiceSpec, VersionCause, limits};
+use types::{Feature, Service, ServiceId, ServiceMode, ServiceSpec, VersionCause};
 
 use crate::draft::Draft;
 use crate::event::{Event, SpecChange};
@@ -29,7 +29,7 @@ pub fn decide(
     deploy: &str,
     change_set: ChangeSet,
 ) -> Result<Decided, ApplyError> {
-    if view.format_level() < limits::ROLLOUT_LEVEL || !change_set.changes.iter().any(is_relevant) {
+    if !view.supports(Feature::Rollout) || !change_set.changes.iter().any(is_relevant) {
         return Ok(Decided { change_set, has_transitions: false });
     }
 

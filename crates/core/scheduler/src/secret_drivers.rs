@@ -4,8 +4,7 @@
 use std::rc::Rc;
 
 use state::Snapshot;
-use types::Revision;
-use types::limits::SECRET_DRIVERS_LEVEL;
+use types::{Feature, Revision};
 
 use crate::filter::AllowedNodes;
 use crate::nodes::NodeTable;
@@ -20,8 +19,7 @@ pub(crate) fn without_older_nodes(
         return allowed;
     }
 
-    let is_older =
-        |at: &usize| nodes.list[*at].node.description.format_level < SECRET_DRIVERS_LEVEL;
+    let is_older = |at: &usize| !nodes.list[*at].node.supports(Feature::SecretDrivers);
     let older: Vec<usize> = (0..nodes.list.len()).filter(is_older).collect();
     let Some(mut rest) = allowed.without(&older) else { return allowed };
 
@@ -43,7 +41,7 @@ mod tests {
         add_driver_secret(&mut view, "web");
         let id = node_id("a");
         let mut description = Box::new(view.node(id).unwrap().description.clone());
-        description.format_level = SECRET_DRIVERS_LEVEL - 1;
+        description.format_level = Feature::SecretDrivers.level() - 1;
         apply(&mut view, ChangeAuthor::Dispatch, Change::DescribeNode { id, description });
 
         let web = view.service(service_id("web")).unwrap();

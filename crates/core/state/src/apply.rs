@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use base::{IdGenerator, Timestamp};
 use types::{
-    Cluster, ClusterSpec, Node, NodeId, NodeSpec, ObjectMeta, Service, ServiceId, Slot, Task,
-    TaskId, TaskState, TaskStatus, limits,
+    Cluster, ClusterSpec, Feature, Node, NodeId, NodeSpec, ObjectMeta, Service, ServiceId, Slot,
+    Task, TaskId, TaskState, TaskStatus, limits,
 };
 
 pub use self::rollback::RollbackTarget;
@@ -325,7 +325,7 @@ impl Snapshot {
         types::validate_node_spec(spec).map_err(ApplyError::Invalid)?;
         let found = self.nodes.get(&id).map(|n| n.meta.spec_version);
         check_version(&format!("node {id}"), found, expect)?;
-        let keeps_time = self.format_level() >= 2;
+        let keeps_time = self.supports(Feature::ChangeTimes);
         self.with_node(stamp, id, events, |n| {
             if keeps_time && n.spec.availability != spec.availability {
                 n.available_since = stamp.time;
@@ -504,7 +504,8 @@ impl Snapshot {
     ) {
         let Some(known) = self.tasks.get(&id).map(|task| &task.status) else { return };
         let runs = TaskState::Running;
-        let begins = self.format_level() >= 2 && status.state == runs && known.state < runs;
+        let begins =
+            self.supports(Feature::ChangeTimes) && status.state == runs && known.state < runs;
         // Use the clock that will also report the exit, so that the difference is right.
         let ran_since = if begins { status.at } else { known.ran_since };
         let status = TaskStatus { ran_since, ..status.clone() };

@@ -5,16 +5,13 @@
 use std::sync::Arc;
 
 use types::{
-    ErrorCode, ExternalEndpoint, Fault, Network, NetworkId, NodeId, TaskId, is_valid_endpoint_name,
-    limits,
+    ErrorCode, ExternalEndpoint, Fault, Feature, Network, NetworkId, NodeId, TaskId,
+    is_valid_endpoint_name, limits,
 };
 
 use crate::apply::network::{Cursors, check_no_overlap, conflict};
 use crate::apply::{EntryStamp, missing};
 use crate::{ApplyError, Quarantined, Snapshot, StateEvent};
-
-/// The first format level that supports external endpoints.
-const EXTERNAL_ENDPOINTS_LEVEL: u32 = 3;
 
 impl Snapshot {
     #[must_use]
@@ -46,7 +43,7 @@ impl Snapshot {
     /// stops at such an entry even if it is rejected.
     pub fn check_external_endpoint(&self, endpoint: &ExternalEndpoint) -> Result<(), ApplyError> {
         let refuse = |code, message: String| Err(ApplyError::Invalid(Fault::new(code, message)));
-        if self.format_level() < EXTERNAL_ENDPOINTS_LEVEL {
+        if !self.supports(Feature::ExternalEndpoints) {
             let message =
                 "standalone containers can join cluster networks once all managers are upgraded";
             return refuse(ErrorCode::FailedPrecondition, message.to_owned());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use base::{IdGenerator, Timestamp};
 use imbl::OrdMap;
 use types::{
-    DeployMark, FileRevisions, SecretOrConfig, SecretOrConfigId, Service, ServiceHistory,
+    DeployMark, Feature, FileRevisions, SecretOrConfig, SecretOrConfigId, Service, ServiceHistory,
     ServiceId, ServiceSpec, ServiceVersion, VersionCause, limits,
 };
 
@@ -185,7 +185,7 @@ impl Snapshot {
         before: &ServiceHistory,
         new: &NewVersion<'_>,
     ) -> bool {
-        if self.format_level() < limits::HISTORY_LEVEL {
+        if !self.supports(Feature::History) {
             return false;
         }
         let mut history = before.clone();

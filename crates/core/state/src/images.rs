@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use types::{ErrorCode, Fault, ImageKey, ImageName, NodeId, NodeRole, SharedImage, limits};
+use types::{
+    ErrorCode, Fault, Feature, ImageKey, ImageName, NodeId, NodeRole, SharedImage, limits,
+};
 
 use crate::apply::missing;
 use crate::{ApplyError, Snapshot, StateEvent};
@@ -77,7 +79,7 @@ impl Snapshot {
     /// Records who named each image, and ends the names that workers may not hold. Services that
     /// pin such an image keep it. Called whenever the format level or the settings change.
     pub(crate) fn enforce_image_trust(&mut self, events: &mut Vec<StateEvent>) {
-        if self.format_level() < limits::IMAGE_TRUST_LEVEL {
+        if !self.supports(Feature::ImageTrust) {
             return;
         }
         let table = self.images.clone();

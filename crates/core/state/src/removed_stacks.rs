@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::stack::RemovedStack;
-use types::{MountKind, Record, RecordKind, ServiceSpec, limits};
+use types::{Feature, MountKind, Record, RecordKind, ServiceSpec};
 
 use crate::Snapshot;
 
@@ -26,7 +26,7 @@ impl Snapshot {
         // Only a name with an underscore can start with another stack's prefix.
         let Some(name) = spec.stack().filter(|name| name.contains('_')) else { return };
         let mut mounts = spec.task.container.mounts.iter();
-        if self.format_level() < limits::REMOVED_STACKS_LEVEL
+        if !self.supports(Feature::RemovedStacks)
             || !mounts.any(|mount| mount.kind == MountKind::Volume && !mount.source.is_empty())
         {
             return;

@@ -74,6 +74,12 @@ impl Snapshot {
         self.cluster.as_ref().map_or(types::limits::FORMAT_LEVEL, |cluster| cluster.format_level)
     }
 
+    /// `true` if every manager has the feature.
+    #[must_use]
+    pub fn supports(&self, feature: types::Feature) -> bool {
+        feature.is_in(self.format_level())
+    }
+
     /// A secret or a config.
     #[must_use]
     pub fn data(&self, id: SecretOrConfigId) -> Option<&Arc<SecretOrConfig>> {

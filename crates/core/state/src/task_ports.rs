@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use types::{PortSpec, Revision, Service, Task, limits};
+use types::{Feature, PortSpec, Revision, Service, Task};
 
 use crate::Snapshot;
 
@@ -25,7 +25,7 @@ impl Snapshot {
 
     /// Call this before the service gets a new revision.
     pub(crate) fn record_last_ports(&mut self, service: &Service) {
-        if self.format_level() < limits::REVISION_PORTS_LEVEL || !service.spec.needs_ingress() {
+        if !self.supports(Feature::RevisionPorts) || !service.spec.needs_ingress() {
             return;
         }
         let Some(current) = self.revision(service.id, service.revision) else { return };

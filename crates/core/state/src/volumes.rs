@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use types::{Fault, NodeId, Service, ServiceId, ServiceSpec, Task, Volume, VolumePhase, limits};
+use types::{Fault, Feature, NodeId, Service, ServiceId, ServiceSpec, Task, Volume, VolumePhase};
 
 use crate::ApplyError;
 use crate::{Snapshot, StateEvent};
@@ -71,7 +71,7 @@ impl Snapshot {
     /// `true` if the service's tasks go where their volumes are.
     #[must_use]
     pub fn follows_volumes(&self, service: &Service) -> bool {
-        service.spec.follows_volumes() && self.format_level() >= limits::PEERS_LEVEL
+        service.spec.follows_volumes() && self.supports(Feature::Peers)
     }
 
     /// The node that has the data from when the service had a single replica. Replica 1 stays there

@@ -135,7 +135,7 @@ pub struct RestoreInfo {
     /// Workers that have not yet reported which tasks they run.
     pub awaited: Vec<NodeId>,
     /// The incarnations that the cluster has been through, ending with this one. Empty if the
-    /// restore was made below [`limits::RECOVERY_LEVEL`].
+    /// restore was made below [`crate::Feature::Recovery`].
     pub lineage: Vec<u64>,
     /// The cluster is a test copy, which must not act in place of the real one.
     pub is_rehearsal: bool,

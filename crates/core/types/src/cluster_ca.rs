@@ -8,7 +8,7 @@ use std::fmt::{self, Debug, Formatter};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Labels, Node, RedactedString, limits};
+use crate::{Cluster, Feature, Labels, Node, RedactedString};
 
 /// A server that signs node certificates, with the field names of Docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +121,7 @@ impl Node {
     #[must_use]
     pub fn lacks_staged_ca_rotation(&self) -> bool {
         let description = &self.description;
-        !description.engine_version.is_empty() && description.format_level < limits::CUSTOM_CA_LEVEL
+        !description.engine_version.is_empty() && !Feature::CustomCa.is_in(description.format_level)
     }
 }
 

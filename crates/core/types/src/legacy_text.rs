@@ -1,7 +1,7 @@
 //! Derives causes from the messages of nodes, daemons and stored records that state none.
 //!
 //! These are the texts of format 4 and earlier, so they never change, and no code that writes a
-//! message shares them. A stated cause always wins. Below [`crate::limits::CAUSES_LEVEL`], the
+//! message shares them. A stated cause always wins. Below [`crate::Feature::Causes`], the
 //! store holds no causes, so the statuses of current nodes are read here too.
 
 use crate::{

@@ -81,87 +81,20 @@ pub const SHARED_IMAGES_MAX: usize = 10_000;
 pub const WORKER_IMAGES_MAX: usize = SHARED_IMAGES_MAX / 2;
 /// Image records that one worker may hold, so that the other workers have room.
 pub const IMAGES_PER_WORKER_MAX: usize = 1_000;
-/// The first format level that records whether a manager or a worker named an image.
-pub const IMAGE_TRUST_LEVEL: u32 = 4;
-/// From this level on, the record of a shared image lists its variants for all platforms.
-pub const IMAGE_INDEX_LEVEL: u32 = 4;
-/// The first format level that records a cluster's lineage, and what its backup covers.
-pub const RECOVERY_LEVEL: u32 = 5;
 /// The restores that a cluster remembers. Backups from before those count as another cluster's.
 pub const LINEAGE_MAX: usize = 100;
-/// The first format level that records a volume's loss guard and the state of its backups.
-pub const VOLUME_SAFETY_LEVEL: u32 = 4;
-/// The first format level that records the writes that a volume has lost.
-pub const WRITE_LOSS_LEVEL: u32 = 5;
-/// The first format level that stores the causes of task and update statuses.
-pub const CAUSES_LEVEL: u32 = 5;
-/// The first format level that records which sources of a stack's bind mounts existed.
-pub const BIND_SOURCES_LEVEL: u32 = 5;
-/// The format level from which every change to a service replaces its finished update status.
-pub const UPDATE_STATUS_LEVEL: u32 = 5;
-/// The format level from which the cluster has a default log driver.
-pub const TASK_DEFAULTS_LEVEL: u32 = 5;
-/// The first format level with user-supplied and external CAs.
-pub const CUSTOM_CA_LEVEL: u32 = 5;
-/// The format level that added user namespaces and other OCI runtimes.
-pub const SANDBOX_LEVEL: u32 = 5;
-/// The format level that added secret drivers.
-pub const SECRET_DRIVERS_LEVEL: u32 = 5;
-/// The format level that added CSI volumes.
-pub const CSI_LEVEL: u32 = 5;
 /// A node that is joining may have to wait for each external CA in turn.
 pub const EXTERNAL_CAS_MAX: usize = 8;
 /// The CAs that nodes trust at once. Each rotation that replaces an unfinished one adds a CA.
 pub const TRUSTED_CAS_MAX: usize = 6;
 /// With more recorded bind sources than this, a service forgets those that it no longer mounts.
 pub const BIND_SOURCES_KEPT: usize = 100;
-/// The first format level with the node condition `HostFindings`.
-pub const HOST_FINDINGS_LEVEL: u32 = 5;
-/// The first format level with the node condition `LoopFailing`.
-pub const FAILING_LOOPS_LEVEL: u32 = 5;
-/// The first format level with the node conditions from `StoreDamaged` to `UnlockKeyStale`.
-pub const STORE_HEALTH_LEVEL: u32 = 6;
-/// The first format level with the node condition `Awaited`, and at which a task with an isolation
-/// timeout may have a prepared replacement.
-pub const RETURNING_NODES_LEVEL: u32 = 6;
-/// The first format level with the node condition `NetworkFailed`.
-pub const FAILED_NETWORKS_LEVEL: u32 = 6;
-/// The first format level that stores whether a task has closed its connections.
-pub const CLOSED_CONNECTIONS_LEVEL: u32 = 6;
-/// The first format level at which a replaced revision keeps its mesh ports.
-pub const REVISION_PORTS_LEVEL: u32 = 6;
-/// The leader decides the steps of rollouts, and services have a baseline.
-pub const ROLLOUT_LEVEL: u32 = 6;
-/// The cluster remembers the removed stacks that have left volumes behind.
-pub const REMOVED_STACKS_LEVEL: u32 = 6;
-/// The first format level at which several volume records can have the same name.
-pub const NAMESAKES_LEVEL: u32 = 6;
-/// The first format level at which a volume can fail over to a standby that is being replaced.
-pub const FORMER_STANDBY_LEVEL: u32 = 6;
-/// The first format level that stores version histories and lets users start a job's run.
-pub const HISTORY_LEVEL: u32 = 4;
 /// Versions that are kept of each service, including the current one.
 pub const SERVICE_VERSIONS_MAX: usize = 10;
 /// Longest ID that a client may give a deploy.
 pub const DEPLOY_ID_BYTES_MAX: usize = 64;
-/// The first format level with alerts, the volume names of nodes, and the node conditions from
-/// `DiskLow` to `ShuttingDown`.
-pub const MONITORING_LEVEL: u32 = 4;
-/// The format level from which specs may name plugins, and nodes report theirs.
-pub const PLUGINS_LEVEL: u32 = 4;
-/// The first format level with the proxy, API tokens and followed tags.
-pub const WEB_LEVEL: u32 = 4;
-/// The first format level that records which of the proxy's keys stay on the managers, whose nodes
-/// pass TLS connections through to them.
-pub const WEB_SAFETY_LEVEL: u32 = 5;
-/// The first format level with held updates, autoscaling, sleep and secrets in variables.
-pub const DELIVERY_LEVEL: u32 = 5;
-/// The first format level with floating IPs.
-pub const FLOATING_IP_LEVEL: u32 = 5;
 /// The owner of each floating IP broadcasts one frame a second.
 pub const FLOATING_IPS_MAX: usize = 16;
-/// The first format level with sites.
-pub const SITES_LEVEL: u32 = 4;
 pub const TOKENS_MAX: usize = 1_000;
 /// The most routes in a cluster. Every node that serves the web is sent all of them.
 pub const WEB_ROUTES_MAX: usize = 2_000;
@@ -191,8 +124,6 @@ pub const DESCRIBED_VOLUMES_MAX: usize = 100;
 pub const REMOVE_DOWN_NODES_MIN: Millis = Millis::from_secs(10);
 /// Nodes that keep a copy of an image that is in no registry, so that it survives the loss of one.
 pub const IMAGE_REPLICAS: usize = 2;
-/// The first format level whose nodes send data to each other.
-pub const PEERS_LEVEL: u32 = 3;
 /// Volumes in the report of one node; it is sent up to once a second.
 pub const REPORTED_VOLUMES_MAX: usize = 10_000;
 /// Volumes of one node that get replication or backups while no service mounts them. Each is a

@@ -9,7 +9,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::json::is_default;
-use crate::{Labels, NodeEncryption, NodeId, ObjectMeta, PortBinding, ResourceClaims, Resources};
+use crate::{
+    Feature, Labels, NodeEncryption, NodeId, ObjectMeta, PortBinding, ResourceClaims, Resources,
+};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeRole {
@@ -185,29 +187,29 @@ impl NodeDescription {
     /// Returns the part of the description that managers at format `level` can store.
     #[must_use]
     pub fn downgraded_to(mut self, level: u32) -> Self {
-        if level < 2 {
+        if !Feature::NodeResources.is_in(level) {
             self.devices.clear();
             self.named.clear();
             self.resources.generic.clear();
             self.platform.variant.clear();
             self.trust.clear();
         }
-        if level < 3 {
+        if !Feature::NodeLevels.is_in(level) {
             self.format_level = 0;
         }
-        if level < crate::limits::MONITORING_LEVEL {
+        if !Feature::Monitoring.is_in(level) {
             self.volumes = None;
         }
         self.plugins.retain(|plugin| plugin.kind.format_level() <= level);
-        if level < crate::limits::SANDBOX_LEVEL {
+        if !Feature::Sandbox.is_in(level) {
             self.has_user_namespaces = false;
             self.runtimes.clear();
             self.default_sandbox = crate::sandbox::DefaultSandbox::Plain;
         }
-        if level < crate::limits::CSI_LEVEL {
+        if !Feature::Csi.is_in(level) {
             self.csi = crate::csi::CsiReport::default();
         }
-        if level < crate::limits::SITES_LEVEL {
+        if !Feature::Sites.is_in(level) {
             self.data_path.far_port = 0;
             self.data_path.site = crate::site::SiteOrigin::Unknown;
         }
@@ -329,15 +331,15 @@ impl ConditionCode {
     #[must_use]
     pub fn is_known_at(self, level: u32) -> bool {
         match self {
-            Self::LoopFailing => level >= crate::limits::FAILING_LOOPS_LEVEL,
-            Self::HostFindings => level >= crate::limits::HOST_FINDINGS_LEVEL,
+            Self::LoopFailing => Feature::FailingLoops.is_in(level),
+            Self::HostFindings => Feature::HostFindings.is_in(level),
             Self::StoreDamaged
             | Self::LogSetAside
             | Self::ManagersBehind
-            | Self::UnlockKeyStale => level >= crate::limits::STORE_HEALTH_LEVEL,
-            Self::Awaited => level >= crate::limits::RETURNING_NODES_LEVEL,
-            Self::NetworkFailed => level >= crate::limits::FAILED_NETWORKS_LEVEL,
-            _ => self < Self::DiskLow || level >= crate::limits::MONITORING_LEVEL,
+            | Self::UnlockKeyStale => Feature::StoreHealth.is_in(level),
+            Self::Awaited => Feature::ReturningNodes.is_in(level),
+            Self::NetworkFailed => Feature::FailedNetworks.is_in(level),
+            _ => self < Self::DiskLow || Feature::Monitoring.is_in(level),
         }
     }
 
@@ -456,11 +458,17 @@ impl Node {
         self.is_lost() && self.status.has(ConditionCode::Awaited) && !self.is_drained()
     }
 
+    /// `true` if the node's release has the feature. Managers store a node's level only from
+    /// [`Feature::NodeLevels`] on.
+    #[must_use]
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.description.format_level)
+    }
+
     /// `true` if the node is reachable and its version can exchange data with other nodes.
     #[must_use]
     pub fn is_peer(&self) -> bool {
-        self.status.state == NodeState::Ready
-            && self.description.format_level >= crate::limits::PEERS_LEVEL
+        self.status.state == NodeState::Ready && self.supports(Feature::Peers)
     }
 
     /// `true` if it is drained only for a reboot, which is no reason to copy its volumes.

@@ -10,8 +10,6 @@ use serde::{Deserialize, Serialize};
 use crate::ServiceSpec;
 pub use crate::labels::ONE_OFF as LABEL;
 
-/// Nodes below this format level would start the container without a client.
-pub const LEVEL: u32 = 5;
 /// The leader removes a job whose client hasn't requested its status for this long.
 pub const LEASE: Duration = Duration::from_secs(30);
 

@@ -9,8 +9,8 @@ use base::Timestamp;
 
 use crate::constraint::Constraint;
 use crate::{
-    Node, ObjectMeta, PortSpec, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec, UpdateCause,
-    VirtualAddress, legacy_text, limits,
+    Feature, Node, ObjectMeta, PortSpec, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec,
+    UpdateCause, VirtualAddress, legacy_text,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -293,7 +293,7 @@ impl UpdateStatus {
     /// Returns the status as a cluster at this format level may store it.
     #[must_use]
     pub fn at_level(self, level: u32) -> Self {
-        Self { stated_detail: self.stated_detail.filter(|_| level >= limits::CAUSES_LEVEL), ..self }
+        Self { stated_detail: self.stated_detail.filter(|_| Feature::Causes.is_in(level)), ..self }
     }
 
     /// `true` if the update failed and is being rolled back, or has been.

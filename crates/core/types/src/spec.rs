@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::json::{self, is_default};
 use crate::omitted::TaskTemplateJson;
 use crate::{
-    ContainerSpec, EndpointMode, Healthcheck, IpFamily, Labels, NetworkId, OmittedFields, Platform,
-    PortProtocol, PublishMode, Slot, limits,
+    ContainerSpec, EndpointMode, Feature, Healthcheck, IpFamily, Labels, NetworkId, OmittedFields,
+    Platform, PortProtocol, PublishMode, Slot, limits,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -411,13 +411,13 @@ impl ServiceSpec {
     #[must_use]
     pub fn downgraded_to(mut self, level: u32) -> Self {
         let container = &mut self.task.container;
-        if level < 3 {
+        if !Feature::ExactSpecs.is_in(level) {
             self.task.absent = OmittedFields::default();
             for length in container.healthcheck.iter_mut().flat_map(Healthcheck::durations) {
                 *length = length.as_millis().into();
             }
         }
-        if level < 2 {
+        if !Feature::FullSpecs.is_in(level) {
             container.init = container.init.filter(|init| *init);
             let restart = &mut self.task.restart;
             for length in [&mut restart.delay, &mut restart.window] {

@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, RedactedString};
 
-/// The first format level with stack records, stack patterns and quotas.
-pub const LEVEL: u32 = 5;
 pub const RECORDS_MAX: usize = 10_000;
 /// The limit for the source of one deploy.
 pub const SOURCE_BYTES_MAX: usize = 256 * 1024;

@@ -2,7 +2,7 @@
 //!
 //! Managers of format 4 and earlier know no causes, and recognize these messages instead.
 
-use crate::{Task, TaskCause, TaskState, TaskStatus, legacy_text, limits};
+use crate::{Feature, Task, TaskCause, TaskState, TaskStatus, legacy_text};
 
 pub const NODE_RESTARTED: &str = "the node restarted";
 pub const CONTAINER_LOST: &str = "the container was lost: its exit status is unknown";
@@ -22,11 +22,11 @@ impl TaskStatus {
     #[must_use]
     pub fn at_level(self, level: u32) -> Self {
         Self {
-            stated_cause: self.stated_cause.filter(|_| level >= limits::CAUSES_LEVEL),
-            missing_binds: self.missing_binds.filter(|_| level >= limits::BIND_SOURCES_LEVEL),
+            stated_cause: self.stated_cause.filter(|_| Feature::Causes.is_in(level)),
+            missing_binds: self.missing_binds.filter(|_| Feature::BindSources.is_in(level)),
             has_closed_connections: self.has_closed_connections
-                && level >= limits::CLOSED_CONNECTIONS_LEVEL,
-            silent_ports: self.silent_ports.filter(|_| level >= limits::ROLLOUT_LEVEL),
+                && Feature::ClosedConnections.is_in(level),
+            silent_ports: self.silent_ports.filter(|_| Feature::Rollout.is_in(level)),
             ..self
         }
     }

@@ -28,8 +28,8 @@ use crate::limits::{
 };
 use crate::{
     ClusterSpec, Constraint, ConstraintComparison, ConstraintKey, ConstraintOperator,
-    FailureAction, Fault, Labels, NodeSpec, Resources, ServiceMode, ServiceSpec, TaskResources,
-    TaskSpec, UpdateConfig,
+    FailureAction, Fault, Feature, Labels, NodeSpec, Resources, ServiceMode, ServiceSpec,
+    TaskResources, TaskSpec, UpdateConfig,
 };
 
 impl ServiceSpec {
@@ -46,7 +46,9 @@ impl ServiceSpec {
                 ));
             }
             ServiceMode::Replicated(_) | ServiceMode::Global => {}
-            ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob if level < 2 => {
+            ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob
+                if !Feature::FullSpecs.is_in(level) =>
+            {
                 return Err(needs_upgrade("--mode"));
             }
             ServiceMode::ReplicatedJob(job) if job.total_completions > REPLICAS_MAX => {
@@ -61,10 +63,12 @@ impl ServiceSpec {
             }
         }
         match self.labels.keys().find(|label| label.starts_with(crate::labels::PREFIX)) {
-            Some(label) if level < 2 => return Err(needs_upgrade(label)),
+            Some(label) if !Feature::ServiceLabels.is_in(level) => {
+                return Err(needs_upgrade(label));
+            }
             _ => self.validate_shoal_labels()?,
         }
-        if level < 2 && (self.update.is_some() || self.rollback.is_some()) {
+        if !Feature::FullSpecs.is_in(level) && (self.update.is_some() || self.rollback.is_some()) {
             return Err(needs_upgrade("spec.update"));
         }
         for (field, config) in [("--update", &self.update), ("--rollback", &self.rollback)] {
@@ -112,7 +116,7 @@ impl TaskSpec {
             [("--restart-delay", self.restart.delay), ("--restart-window", self.restart.window)]
         {
             validate_duration(field, length.as_millis())?;
-            if level < 2 && length.split().1 > 0 {
+            if !Feature::FullSpecs.is_in(level) && length.split().1 > 0 {
                 return Err(needs_upgrade(field));
             }
         }
@@ -123,7 +127,7 @@ impl TaskSpec {
                 matches!(item.operator, ConstraintOperator::Equal | ConstraintOperator::NotEqual)
                     && item.key != ConstraintKey::Service
             };
-            if level < 2
+            if !Feature::FullSpecs.is_in(level)
                 && (constraint.soft
                     || constraint.alternatives.len() > 1
                     || !constraint.alternatives.iter().all(is_dockers))
@@ -131,13 +135,16 @@ impl TaskSpec {
                 return Err(needs_upgrade("--constraint"));
             }
         }
-        if level < 2 && self.placement.platforms.iter().any(|item| !item.variant.is_empty()) {
+        if !Feature::FullSpecs.is_in(level)
+            && self.placement.platforms.iter().any(|item| !item.variant.is_empty())
+        {
             return Err(needs_upgrade("Placement.Platforms"));
         }
         validate_generic_resources(&self.resources, level)?;
         validate_list("--placement-pref", &self.placement.spread)?;
         // Newer managers accept what Docker does. If no node has the label, nothing is spread.
-        for descriptor in self.placement.spread.iter().filter(|_| level < 2) {
+        for descriptor in self.placement.spread.iter().filter(|_| !Feature::FullSpecs.is_in(level))
+        {
             validate_spread(descriptor)?;
         }
         container::validate_swap(&self.resources, level)?;
@@ -220,7 +227,9 @@ const UDP_PORTS: std::ops::RangeInclusive<u16> = 1_024..=49_151;
 
 /// Rejects cluster settings that are out of range.
 pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
-    if level < 2 && (spec.entries_kept.is_some() || spec.force_rotate > 0) {
+    if !Feature::ClusterSettings.is_in(level)
+        && (spec.entries_kept.is_some() || spec.force_rotate > 0)
+    {
         return Err(needs_upgrade("spec.raft"));
     }
     validate_labels("labels", &spec.labels)?;
@@ -235,7 +244,7 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
         ));
     }
     // Later managers take any, as Docker's do: see `ClusterSpec::heartbeat`.
-    if level < 3 {
+    if !Feature::ExactSpecs.is_in(level) {
         let min = HEARTBEAT_MIN;
         let max = HEARTBEAT_MAX;
         validate_range("--dispatcher-heartbeat", spec.dispatcher_heartbeat, min, max)?;
@@ -259,7 +268,7 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
         let message = format!("must be at most {SNAPSHOTS_KEPT_MAX}");
         return Err(Fault::invalid("--max-snapshots", message));
     }
-    match spec.autolock && level < 2 {
+    match spec.autolock && !Feature::ClusterSettings.is_in(level) {
         true => Err(needs_upgrade("--autolock")),
         false => Ok(()),
     }
@@ -317,7 +326,7 @@ fn validate_generic_resources(resources: &TaskResources, level: u32) -> Result<(
     if !resources.limits.generic.is_empty() {
         return wrong("generic resources can be reserved but not limited");
     }
-    if level < 2 && !reserved.is_empty() {
+    if !Feature::FullSpecs.is_in(level) && !reserved.is_empty() {
         return Err(needs_upgrade("--generic-resource"));
     }
     if reserved.len() > LIST_ENTRIES_MAX {

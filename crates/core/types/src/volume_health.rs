@@ -6,7 +6,7 @@ use base::{Millis, Timestamp};
 use crate::NodeId;
 
 /// An event that may have cost acknowledged writes. It is stored in the volume's record from
-/// [`crate::limits::WRITE_LOSS_LEVEL`] on.
+/// [`crate::Feature::WriteLoss`] on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteLoss {
     pub at: Timestamp,

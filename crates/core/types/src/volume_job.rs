@@ -1,7 +1,7 @@
 //! Jobs that a node runs for a volume, such as backups and restores, and their results.
 //!
 //! Everything beyond a job's number, node and action, and an outcome's number and result, is stored
-//! only from [`crate::limits::VOLUME_SAFETY_LEVEL`] on.
+//! only from [`crate::Feature::VolumeSafety`] on.
 
 use base::{Millis, Timestamp};
 

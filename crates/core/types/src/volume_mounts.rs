@@ -4,8 +4,8 @@
 
 use crate::volume_policy::{COPIES, FOLLOW, parse_follow};
 use crate::{
-    Fault, Labels, Mount, MountKind, ServiceMode, ServiceSpec, Slot, UpdateOrder, VolumePolicy,
-    limits,
+    Fault, Feature, Labels, Mount, MountKind, ServiceMode, ServiceSpec, Slot, UpdateOrder,
+    VolumePolicy,
 };
 
 impl Mount {
@@ -79,7 +79,7 @@ impl ServiceSpec {
         for mount in &self.task.container.mounts {
             let policy = VolumePolicy::parse(mount.volume_labels())?;
             let Some(label) = policy.protection() else { continue };
-            if level < limits::PEERS_LEVEL {
+            if !Feature::Peers.is_in(level) {
                 return Err(Fault::invalid(label, "requires all managers to be upgraded first"));
             }
             self.validate_followed_mount(mount).map_err(|reason| Fault::invalid(label, reason))?;

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use base::IdGenerator;
 use state::Snapshot;
 use types::{
-    Labels, LossGuard, NodeId, Service, ServiceId, Volume, VolumeId, VolumePolicy, limits,
+    Feature, Labels, LossGuard, NodeId, Service, ServiceId, Volume, VolumeId, VolumePolicy,
 };
 
 use crate::records::{MountingService, allows, is_spread, running_on};
@@ -304,7 +304,7 @@ fn can_create(input: VolumeInput<'_>) -> bool {
 }
 
 fn has_namesakes_level(input: VolumeInput<'_>) -> bool {
-    input.view.format_level() >= limits::NAMESAKES_LEVEL
+    input.view.supports(Feature::Namesakes)
 }
 
 fn update_labels(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingService<'_>]) {

@@ -3,7 +3,7 @@
 //! Meanwhile the primary takes leases only from the managers. So nobody but the previous standby
 //! can have promised anything, and it can simply get its role back if the primary falls silent.
 
-use types::{NodeId, ReplicaState, Volume, VolumePhase, limits};
+use types::{Feature, NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::VolumeInput;
 use crate::group::VolumeGroup;
@@ -29,7 +29,7 @@ pub(crate) fn replace_standby(input: VolumeInput<'_>, volume: &mut Volume, new: 
 fn is_supported(input: VolumeInput<'_>, volume: &Volume) -> bool {
     let primary = volume.primary.and_then(|id| input.view.node(id));
     let level = primary.map_or(0, |node| node.description.format_level);
-    level.min(input.view.format_level()) >= limits::FORMER_STANDBY_LEVEL
+    Feature::FormerStandby.is_in(level) && input.view.supports(Feature::FormerStandby)
 }
 
 /// Goes back to the previous standby if the primary is in trouble, and forgets it once it is of no

@@ -12,7 +12,7 @@ mod status;
 use base::Millis;
 use state::Snapshot;
 use types::{
-    HandoverKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, limits,
+    Feature, HandoverKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase,
 };
 
 use self::outcome::{end, fail};
@@ -54,7 +54,7 @@ pub(crate) fn on_failover(input: VolumeInput<'_>, volume: &mut Volume, reason: &
 
 /// `true` once every manager can store a [`types::BackupState`].
 fn can_store_backup_state(input: VolumeInput<'_>) -> bool {
-    input.view.format_level() >= limits::VOLUME_SAFETY_LEVEL
+    input.view.supports(Feature::VolumeSafety)
 }
 
 /// `true` if jobs for the node may have a [`VolumeJob::group`].
@@ -67,8 +67,7 @@ fn runs_group_jobs(input: VolumeInput<'_>, node: NodeId) -> bool {
 /// volume's.
 #[must_use]
 pub fn can_keep_backups_apart(view: &Snapshot, volume: &Volume, node: NodeId) -> bool {
-    volume.qualifier.is_empty()
-        || view.node(node).is_some_and(|it| it.description.format_level >= limits::NAMESAKES_LEVEL)
+    volume.qualifier.is_empty() || view.node(node).is_some_and(|it| it.supports(Feature::Namesakes))
 }
 
 fn is_in_job(volume: &Volume, job: &VolumeJob) -> bool {

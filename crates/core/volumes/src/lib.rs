@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 use base::{Millis, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot, StoredObject};
-use types::{NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase, limits};
+use types::{Feature, NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase};
 
 pub use condition::condition;
 pub use group::group_of;
@@ -56,7 +56,7 @@ pub struct VolumeTimers {
 /// Decides the next step of every volume.
 #[must_use]
 pub fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers) -> Vec<ChangeSet> {
-    if input.view.format_level() < limits::PEERS_LEVEL {
+    if !input.view.supports(Feature::Peers) {
         return Vec::new();
     }
     memory.avoided_nodes.retain(|_, until| *until > input.monotonic);

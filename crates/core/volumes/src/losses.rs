@@ -4,7 +4,7 @@
 
 use base::Millis;
 use types::{
-    HandoverKind, LocalVolume, LossCause, NodeId, RetainCause, Volume, WriteLoss, limits, retained,
+    Feature, HandoverKind, LocalVolume, LossCause, NodeId, RetainCause, Volume, WriteLoss, retained,
 };
 
 use crate::VolumeInput;
@@ -19,7 +19,7 @@ const ROLLBACK_INTERVAL: Millis = Millis::from_secs(30);
 /// Runs after all other decisions about the volume.
 pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
     let Some(stored) = input.view.volume(&volume.key()) else { return };
-    if input.view.format_level() < limits::WRITE_LOSS_LEVEL {
+    if !input.view.supports(Feature::WriteLoss) {
         return;
     }
 

@@ -7,8 +7,8 @@
 
 use base::Millis;
 use types::{
-    HandoverKind, JobOutcome, NodeId, ReplicaState, ServiceId, Task, Volume, VolumeHandover,
-    VolumePhase, limits,
+    Feature, HandoverKind, JobOutcome, NodeId, ReplicaState, ServiceId, Task, Volume,
+    VolumeHandover, VolumePhase,
 };
 
 use crate::group::{VolumeGroup, is_in_use, tasks};
@@ -86,7 +86,7 @@ fn decide_opening(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &mut
         memory.avoided_nodes.extend(volume.primary.map(|failed| ((volume.id, failed), until)));
         change_primary(input, volume, origin, HandoverKind::Move);
         if let Some(arrival) = &mut volume.handover {
-            arrival.is_reverted = input.view.format_level() >= limits::VOLUME_SAFETY_LEVEL;
+            arrival.is_reverted = input.view.supports(Feature::VolumeSafety);
         }
         // The node has nothing to open: it marks the directory that it still has.
         volume.phase = VolumePhase::Open;

@@ -5,7 +5,8 @@
 
 use base::Millis;
 use types::{
-    ConditionCode, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase, limits,
+    ConditionCode, Feature, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume,
+    VolumePhase, limits,
 };
 
 use crate::former_standby::replace_standby;
@@ -220,7 +221,7 @@ pub fn is_standby_ready(input: VolumeInput<'_>, volume: &Volume) -> bool {
         input.age_now(standby, reported).is_some_and(|time| time <= limit)
     };
     let has_guard = match volume.loss_guard {
-        LossGuard::Off => input.view.format_level() < limits::VOLUME_SAFETY_LEVEL,
+        LossGuard::Off => !input.view.supports(Feature::VolumeSafety),
         // A primary of an earlier release never confirms it.
         LossGuard::Requested => input.is_known_to_primary(volume),
         LossGuard::Enforced => true,

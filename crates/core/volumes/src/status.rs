@@ -6,7 +6,7 @@
 use base::Millis;
 use types::volume_policy::LEASE_PROMISE;
 use types::{
-    HandoverKind, LocalVolume, LossGuard, Node, NodeId, Volume, VolumePhase, VolumePolicy, limits,
+    Feature, HandoverKind, LocalVolume, LossGuard, Node, NodeId, Volume, VolumePhase, VolumePolicy,
     retained,
 };
 
@@ -244,7 +244,7 @@ fn weakness(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> Opt
         return Some(format!("repairing {blocks} damaged blocks of the copy on {standby}"));
     }
     let is_unguarded = match volume.loss_guard {
-        LossGuard::Off => input.view.format_level() < limits::VOLUME_SAFETY_LEVEL,
+        LossGuard::Off => !input.view.supports(Feature::VolumeSafety),
         LossGuard::Requested => input.is_known_to_primary(volume),
         LossGuard::Enforced => false,
     };

@@ -182,7 +182,7 @@ fn add_consequences(
 /// Describes the nodes and services that keep the proxy from working.
 fn proxy_warnings(view: &Snapshot, id: Option<ServiceId>, spec: &ServiceSpec) -> Vec<String> {
     let mut warnings = Vec::new();
-    if let Some(node) = view.nodes().find(|it| it.description.format_level < limits::WEB_LEVEL) {
+    if let Some(node) = view.nodes().find(|it| !it.supports(Feature::Web)) {
         let name = node.hostname();
         warnings.push(format!("the proxy cannot reach tasks on {name} until you upgrade it"));
     }

@@ -6,14 +6,14 @@ use std::net::IpAddr;
 use state::Snapshot;
 use types::delivery::{BLUE_GREEN, CANARY, LoadOrder, SCALE, SLEEP_AFTER, ScaleTarget};
 use types::web::{HTTP_PREVIEW, RouteAction, RouteTarget, WebPart, WebRoute};
-use types::{ErrorCode, Fault, Service, ServiceId, ServiceSpec, TaskState, limits};
+use types::{ErrorCode, Fault, Feature, Service, ServiceId, ServiceSpec, TaskState};
 
 /// Returns what the nodes should measure for this service, if anything.
 #[must_use]
 pub fn load_order(view: &Snapshot, service: &Service) -> Option<LoadOrder> {
     let spec = &service.spec;
     let is_on = service.is_asleep() || service.wanted_replicas().is_some_and(|count| count > 0);
-    if !is_on || view.format_level() < limits::DELIVERY_LEVEL {
+    if !is_on || !view.supports(Feature::Delivery) {
         return None;
     }
 
@@ -121,7 +121,7 @@ pub(crate) fn check_nodes(
 
     // A node that has just joined hasn't described itself yet.
     let mut nodes = view.nodes().filter(|it| !it.is_lost() && !it.description.hostname.is_empty());
-    nodes.find(|it| it.description.format_level < limits::DELIVERY_LEVEL).map_or(Ok(()), |node| {
+    nodes.find(|it| !it.supports(Feature::Delivery)).map_or(Ok(()), |node| {
         let message = format!("upgrade node {} before you use {label}", node.hostname());
         Err(Fault::new(ErrorCode::FailedPrecondition, message))
     })

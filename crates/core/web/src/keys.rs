@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use state::Snapshot;
 use types::web::host_matches;
-use types::{IssuedPair, Node, NodeRole, WebCertificate, limits};
+use types::{Feature, IssuedPair, Node, NodeRole, WebCertificate};
 
 use crate::certificates;
 
@@ -32,7 +32,7 @@ impl WebAudience {
         match (node.spec.role, node.role) {
             _ if !node.spec.serves_web() => Self::Others,
             (NodeRole::Manager, NodeRole::Manager) => Self::Managers,
-            _ if node.description.format_level == limits::WEB_LEVEL => Self::OutdatedWorkers,
+            _ if node.description.format_level == Feature::Web.level() => Self::OutdatedWorkers,
             _ => Self::Workers,
         }
     }
@@ -59,7 +59,7 @@ impl<'a> KeyPolicy<'a> {
             view,
             api_name: view.web_settings().api_name,
             api_keys: BTreeSet::new(),
-            is_upgraded: view.format_level() >= limits::WEB_SAFETY_LEVEL,
+            is_upgraded: view.supports(Feature::WebSafety),
         };
         let covering =
             view.web_certificates().filter(|it| policy.is_api_key(&it.name, &it.current));

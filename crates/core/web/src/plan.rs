@@ -9,7 +9,7 @@ use types::web::{
     ANY_HOST, CertificateSource, EntryPoints, LabelDialect, ProxyRoute, RouteAction, RouteTarget,
     WebRoute, WebSettings, WebSpec, is_private_name,
 };
-use types::{ClusterSpec, Fault, IssuedPair, Service, ServiceId, ServiceSpec, limits};
+use types::{ClusterSpec, Fault, Feature, IssuedPair, Service, ServiceId, ServiceSpec};
 
 use crate::catalog::Catalog;
 use crate::certificates::WantedCertificate;
@@ -220,7 +220,7 @@ impl WebPlan {
 
     fn report_outdated_nodes(&mut self, view: &Snapshot) {
         let proxies = view.nodes().filter(|it| it.spec.serves_web() && !it.is_lost());
-        let outdated = proxies.filter(|it| it.description.format_level == limits::WEB_LEVEL);
+        let outdated = proxies.filter(|it| it.description.format_level == Feature::Web.level());
         let names: BTreeSet<_> = outdated.map(|it| it.hostname()).collect();
         let Some(first) = names.first() else { return };
         let nodes = match names.len() - 1 {

@@ -3,7 +3,7 @@
 use base::Millis;
 use state::Snapshot;
 use types::web::host_matches;
-use types::{IssuedPair, WebCertificate, limits};
+use types::{Feature, IssuedPair, WebCertificate};
 
 use crate::certificates::WantedCertificate;
 use crate::{KeyPolicy, WebAudience, WebPlan};
@@ -37,7 +37,7 @@ impl WebPlan {
     }
 
     pub(crate) fn share_wildcards(&mut self, view: &Snapshot, api_name: Option<&str>) {
-        if view.format_level() < limits::WEB_SAFETY_LEVEL {
+        if !view.supports(Feature::WebSafety) {
             return;
         }
 

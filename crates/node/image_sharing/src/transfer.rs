@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
-use types::{NodeId, limits};
+use types::{Feature, NodeId};
 use wire::v1::PeerRequest;
 use wire::v1::image_report::Report;
 
@@ -104,7 +104,7 @@ impl ImageSharing {
     /// Below format level 4, the builders do that themselves.
     pub fn names_delegated_builds(&self) -> bool {
         let state = self.cluster.cluster_state();
-        state.is_some_and(|state| state.format_level() >= limits::IMAGE_TRUST_LEVEL)
+        state.is_some_and(|state| state.supports(Feature::ImageTrust))
     }
 
     /// Fetches the image with this ID from the node that has built it for this manager.

@@ -18,7 +18,7 @@ use manager::{ClusterApi, ClusterRequest};
 use pki::DataKey;
 use state::Snapshot;
 use tokio::time::Instant;
-use types::{ClusterBackup, ErrorCode, Fault, SecretOrConfigKind, limits};
+use types::{ClusterBackup, ErrorCode, Fault, Feature, SecretOrConfigKind, limits};
 
 use self::files::Files;
 pub use self::save_images::BackupStream;
@@ -176,7 +176,7 @@ impl Membership {
         let (name, retention) = written.await?;
 
         backup.file = name;
-        if view.format_level() >= limits::RECOVERY_LEVEL {
+        if view.supports(Feature::Recovery) {
             backup.trust.clone_from(&cluster_record(&view)?.trust);
         }
         let images = match saved {

@@ -9,6 +9,7 @@ mod leases;
 use std::collections::BTreeSet;
 
 use integration::{Host, IMAGE, LONG, Lab, eventually, joined, load_image, program};
+use types::Feature;
 
 fn tasks(host: &Host) -> BTreeSet<String> {
     let tasks = host.wait_for_running("web", 3, LONG).unwrap();
@@ -122,7 +123,7 @@ fn keys_that_are_valid_for_the_apis_name_are_replaced_and_every_name_stays_serve
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);
     let worker = lab.host(2);
-    if manager.run("web ls").is_err() || level(manager) != types::limits::WEB_LEVEL {
+    if manager.run("web ls").is_err() || level(manager) != Feature::Web.level() {
         return testkit::skip("the earlier release doesn't send the API's key to workers");
     }
     let now = base::Timestamp(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);

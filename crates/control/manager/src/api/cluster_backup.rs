@@ -2,7 +2,7 @@
 
 use interfaces::Store;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
-use types::{ClusterBackup, ErrorCode, Fault, limits};
+use types::{ClusterBackup, ErrorCode, Fault, Feature};
 
 use super::{ClusterApi, ClusterRequest};
 use crate::leader::proposal_fault;
@@ -21,12 +21,12 @@ impl ClusterRequest {
 
     /// Rejects a schedule that some manager could not store.
     pub fn check_cluster_backup(&self, backup: &ClusterBackup) -> Result<(), Fault> {
-        if self.view.format_level() < limits::VOLUME_SAFETY_LEVEL {
+        if !self.view.supports(Feature::VolumeSafety) {
             let message = "upgrade all managers before scheduling cluster backups";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
         if backup.skips_images {
-            self.require_level(limits::RECOVERY_LEVEL, "--no-images")?;
+            self.require(Feature::Recovery, "--no-images")?;
         }
         self.check_not_rehearsal("backups")?;
         backup.validate()
@@ -36,7 +36,7 @@ impl ClusterRequest {
     pub async fn set_cluster_backup(&self, backup: Option<ClusterBackup>) -> Result<(), Fault> {
         match &backup {
             Some(backup) => self.check_cluster_backup(backup)?,
-            None if self.view.format_level() < limits::VOLUME_SAFETY_LEVEL => return Ok(()),
+            None if !self.view.supports(Feature::VolumeSafety) => return Ok(()),
             None => {}
         }
         let change = Change::SetClusterBackup { expect: None, backup: backup.map(Box::new) };

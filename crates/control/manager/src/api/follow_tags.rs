@@ -9,7 +9,7 @@ use interfaces::runtime::RegistryAuth;
 use registry::RegistryClient;
 use state::{Change, ChangeAuthor, Snapshot, StateEvent, StoredObject};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use types::{ImageName, RecordKind, Service, ServiceId, labels, limits};
+use types::{Feature, ImageName, RecordKind, Service, ServiceId, labels};
 use web::follow_tag::{decide, followed_name};
 
 use super::ClusterApi;
@@ -121,7 +121,7 @@ fn is_relevant(event: &StateEvent) -> bool {
 
 fn followers(view: &Snapshot) -> Vec<(&Service, Duration, Lookup)> {
     // A new image would start a rehearsal's jobs.
-    let is_on = view.format_level() >= limits::WEB_LEVEL && !view.is_rehearsal();
+    let is_on = view.supports(Feature::Web) && !view.is_rehearsal();
     let services = view.services().filter(|_| is_on);
     services
         .filter_map(|service| view.isolate("tag-check", service.id, || follower(service))?)

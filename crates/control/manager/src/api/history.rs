@@ -4,8 +4,9 @@ use orchestrator::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
 use state::{Change, RollbackTarget};
 use types::delivery::HoldPhase;
 use types::{
-    ErrorCode, Fault, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateCause, UpdateState,
-    UpdateStatus, VersionCause, describe_runtime_changes, describe_version_changes, labels, limits,
+    ErrorCode, Fault, Feature, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateCause,
+    UpdateState, UpdateStatus, VersionCause, describe_runtime_changes, describe_version_changes,
+    labels,
 };
 
 use super::ClusterRequest;
@@ -86,7 +87,7 @@ impl ClusterRequest {
         expect: u64,
         number: u64,
     ) -> Result<(), Fault> {
-        self.require_level(limits::HISTORY_LEVEL, "--to")?;
+        self.require(Feature::History, "--to")?;
         let name = &service.spec.name;
         if self.view.history(service).current().is_some_and(|current| current.number == number) {
             let message = format!("service {name} is already at version {number}");
@@ -105,7 +106,7 @@ impl ClusterRequest {
         &mut self,
         stack: &str,
     ) -> Result<Vec<(ServiceId, String, StackRollbackStep)>, Fault> {
-        self.require_level(limits::HISTORY_LEVEL, "`stack rollback`")?;
+        self.require(Feature::History, "`stack rollback`")?;
         // A further rollback undoes exactly this one.
         self.deploy = self.api.new_id().to_string();
         let is_member = |service: &Service| {

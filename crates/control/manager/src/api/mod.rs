@@ -56,7 +56,7 @@ use parking_lot::Mutex;
 use pki::NodeTls;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tokio::sync::watch;
-use types::{Caller, ConditionCode, ErrorCode, Fault, NodeCondition, limits};
+use types::{Caller, ConditionCode, ErrorCode, Fault, Feature, NodeCondition};
 
 use crate::ca::CertificateSigner;
 use crate::dispatcher::DispatcherHandle;
@@ -299,12 +299,8 @@ impl ClusterRequest {
     }
 
     /// Rejects a feature that some manager could not store.
-    fn require_level(&self, level: u32, feature: &str) -> Result<(), Fault> {
-        if self.view.format_level() >= level {
-            return Ok(());
-        }
-        let message = format!("upgrade all managers before you use {feature}");
-        Err(Fault::new(ErrorCode::FailedPrecondition, message))
+    fn require(&self, feature: Feature, usage: &str) -> Result<(), Fault> {
+        feature.require(self.view.format_level(), usage)
     }
 
     /// Proposes a user's change and waits until it is applied. Returns the new object's ID if a
@@ -317,10 +313,10 @@ impl ClusterRequest {
         }
 
         let mut proposal = Proposal::new(self.api.clock.now(), Vec::new());
-        if self.view.format_level() >= CALLER_LEVEL {
+        if self.view.supports(Feature::Callers) {
             proposal.caller.clone_from(&self.caller.name);
         }
-        if self.view.format_level() >= limits::HISTORY_LEVEL {
+        if self.view.supports(Feature::History) {
             proposal.deploy.clone_from(&self.deploy);
         }
         let change_set = ChangeSet { author: ChangeAuthor::Api, changes };
@@ -331,6 +327,3 @@ impl ClusterRequest {
         Ok(None)
     }
 }
-
-/// The first format level whose log records callers.
-const CALLER_LEVEL: u32 = 3;

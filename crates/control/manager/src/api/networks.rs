@@ -10,8 +10,8 @@ use interfaces::Clock;
 use ipnet::IpNet;
 use state::{Change, Snapshot};
 use types::{
-    Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, Node, NodeEncryption, NodeId,
-    PruneFilter, Task, TaskState, nets_overlap,
+    Attachment, ErrorCode, Fault, Feature, Network, NetworkId, NetworkSpec, Node, NodeEncryption,
+    NodeId, PruneFilter, Task, TaskState, nets_overlap,
 };
 
 use super::{ClusterApi, ClusterRequest};
@@ -49,10 +49,10 @@ impl ClusterRequest {
         allocator::resolve_size_requests(&self.api.snapshot(), &mut spec)?;
         types::validate_network_spec(&spec)?;
         if spec.plugins.is_used() {
-            self.require_level(types::limits::PLUGINS_LEVEL, "network plugins")?;
+            self.require(Feature::Plugins, "network plugins")?;
         }
         types::validate_labels("--ipam-opt", &spec.plugins.ipam_options)?;
-        if self.view.format_level() < types::limits::PLUGINS_LEVEL {
+        if !self.view.supports(Feature::Plugins) {
             // They have no effect, and an older manager couldn't read them.
             spec.plugins.ipam_options.clear();
         }

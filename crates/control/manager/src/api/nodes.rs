@@ -10,14 +10,14 @@ use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
 use state::{Change, Snapshot};
 use types::labels::{self, LabelObject};
-use types::{ConditionCode, ErrorCode, Fault, Node, NodeCondition, NodeId, NodeRole, NodeSpec};
+use types::{
+    ConditionCode, ErrorCode, Fault, Feature, Node, NodeCondition, NodeId, NodeRole, NodeSpec,
+};
 
 use super::{ClusterApi, ClusterRequest};
 use crate::ca::SigningCa;
 use crate::membership::wait_until_demoted;
 
-/// The first format level whose managers repeat a write that was redirected.
-const REDIRECTED_WRITES_LEVEL: u32 = 4;
 /// How long the dispatcher may take to store that it has given up on some nodes.
 const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(20);
 const GIVE_UP_POLL: Duration = Duration::from_millis(50);
@@ -69,7 +69,7 @@ impl ClusterRequest {
     pub async fn hand_over_before_demotion(&self, node: &Node) -> Result<(), Fault> {
         let store = &self.api.store;
         let is_own = node.manager.as_ref().is_some_and(|it| it.raft_id == store.raft_id());
-        if !is_own || !self.api.is_leader() || self.view.format_level() < REDIRECTED_WRITES_LEVEL {
+        if !is_own || !self.api.is_leader() || !self.view.supports(Feature::RedirectedWrites) {
             return Ok(());
         }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dispatch::ReachabilityProblems;
 use state::{Change, Snapshot};
 use types::{
-    ErrorCode, Fault, FaultCause, NetworkId, PortProtocol, Rebalance, Service, ServiceId,
+    ErrorCode, Fault, FaultCause, Feature, NetworkId, PortProtocol, Rebalance, Service, ServiceId,
     ServiceMode, ServiceSpec, Task, TaskState, limits,
 };
 
@@ -63,7 +63,7 @@ impl ClusterRequest {
 
     /// Starts a run of a job now, whatever its schedule.
     pub async fn run_job(&self, service: &Service) -> Result<(), Fault> {
-        self.require_level(limits::HISTORY_LEVEL, "`service run`")?;
+        self.require(Feature::History, "`service run`")?;
         let name = &service.spec.name;
         let rejection = |message: String, hint: String| {
             Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))

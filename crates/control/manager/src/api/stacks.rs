@@ -6,7 +6,7 @@ use base::{Millis, Timestamp};
 use docker_api::object::{StackDeployRequest, StackFiles};
 use state::Change;
 use types::stack::{self, ExpiryTerms, StackDeploy, StackExpiry, StackRecord, StackSource};
-use types::{ErrorCode, Fault, RecordKind, limits};
+use types::{ErrorCode, Fault, Feature, RecordKind, limits};
 
 use super::tokens::LIFETIME_MAX;
 use super::{ClusterRequest, cluster_record};
@@ -21,7 +21,7 @@ impl ClusterRequest {
         name: &str,
         request: &StackDeployRequest,
     ) -> Result<(), Fault> {
-        self.require_level(stack::LEVEL, "--expires or --if-version")?;
+        self.require(Feature::Stacks, "--expires or --if-version")?;
         self.validate_deploy(name, request)?;
         let requested = self.requested_expiry(name, request)?;
         let terms = request.lifetime_ms.map(|lifetime| ExpiryTerms {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use base::{Millis, Timestamp};
 use sha2::{Digest as _, Sha256};
 use state::{Change, Snapshot};
-use types::stack::{self, StackQuota};
+use types::stack::StackQuota;
 use types::{
-    AccessRole, ApiToken, Caller, ErrorCode, Fault, Permission, Record, RecordKind, limits,
+    AccessRole, ApiToken, Caller, ErrorCode, Fault, Feature, Permission, Record, RecordKind,
 };
 
 use super::{ClusterApi, ClusterRequest};
@@ -73,10 +73,10 @@ impl TokenSpec {
 impl ClusterRequest {
     /// Returns the new token. Only its digest is stored.
     pub async fn create_token(&self, spec: TokenSpec) -> Result<String, Fault> {
-        self.require_level(limits::WEB_LEVEL, "tokens")?;
+        self.require(Feature::Web, "tokens")?;
         spec.validate()?;
         if spec.quota.is_set() || spec.stacks.iter().any(|name| name.ends_with('*')) {
-            self.require_level(stack::LEVEL, "stack patterns or quotas")?;
+            self.require(Feature::Stacks, "stack patterns or quotas")?;
         }
 
         let host =

@@ -7,8 +7,8 @@ use base::Timestamp;
 use state::{Change, EntryStamp, Snapshot};
 use types::web::{CertificateSource, HTTP_CERT, TRAEFIK_LABELS, WebPreview, key_id};
 use types::{
-    ClusterSpec, ErrorCode, Fault, Record, RecordKind, SecretOrConfigId, ServiceId, ServiceSpec,
-    WebCertificate, labels, limits,
+    ClusterSpec, ErrorCode, Fault, Feature, Record, RecordKind, SecretOrConfigId, ServiceId,
+    ServiceSpec, WebCertificate, labels,
 };
 
 use super::ClusterRequest;
@@ -33,7 +33,7 @@ impl ClusterRequest {
         spec: &ServiceSpec,
     ) -> Result<Vec<String>, Fault> {
         if spec.follow_tag_period()?.is_some() {
-            self.require_level(limits::WEB_LEVEL, labels::FOLLOW_TAG)?;
+            self.require(Feature::Web, labels::FOLLOW_TAG)?;
             if ::web::follow_tag::followed_name(spec).is_none() {
                 return Err(Fault::invalid(
                     labels::FOLLOW_TAG,
@@ -178,7 +178,7 @@ impl ClusterRequest {
 
     /// Makes a new certificate due for every name, and returns the IDs of their current keys.
     pub async fn rotate_web_keys(&self) -> Result<BTreeMap<String, String>, Fault> {
-        self.require_level(limits::WEB_SAFETY_LEVEL, "web rotate-keys")?;
+        self.require(Feature::WebSafety, "web rotate-keys")?;
         self.check_not_rehearsal("certificate renewals")?;
 
         let _writing = self.api.lock_certificates().await;
@@ -235,7 +235,7 @@ impl super::ClusterApi {
     pub async fn web_ca(&self) -> Result<types::WebCa, Fault> {
         let view = self.snapshot();
         if view.web_ca().is_none() {
-            if view.format_level() < limits::WEB_LEVEL {
+            if !view.supports(Feature::Web) {
                 let message = "upgrade all managers before you use the HTTP proxy";
                 return Err(Fault::new(ErrorCode::FailedPrecondition, message));
             }

@@ -11,7 +11,7 @@ use base::Timestamp;
 use pki::web::WebCertificateError;
 use state::{Change, Snapshot};
 use types::web::{ImportOutcome, ImportedName, parse_host};
-use types::{Fault, IssuedPair, Record, RedactedString, WebCertificate, limits};
+use types::{Fault, Feature, IssuedPair, Record, RedactedString, WebCertificate, limits};
 
 use super::ClusterRequest;
 use super::web::RECORDS_PER_WRITE;
@@ -23,7 +23,7 @@ impl ClusterRequest {
         file: &str,
         is_dry_run: bool,
     ) -> Result<Vec<ImportedName>, Fault> {
-        self.require_level(limits::WEB_SAFETY_LEVEL, "web import")?;
+        self.require(Feature::WebSafety, "web import")?;
         let entries = ::web::parse_acme_file(file).map_err(|it| Fault::invalid("acme.json", it))?;
 
         let _writing = self.api.lock_certificates().await;

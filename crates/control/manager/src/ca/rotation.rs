@@ -4,10 +4,10 @@
 use base::Timestamp;
 use pki::{CaCertificate, JoinToken, RootCa, trust_digest};
 use state::{Change, Snapshot};
-use types::limits::{CUSTOM_CA_LEVEL, TRUSTED_CAS_MAX};
+use types::limits::TRUSTED_CAS_MAX;
 use types::{
-    CaPhase, CaRotation, Cluster, ClusterSpec, ErrorCode, ExternalCa, Fault, Node, NodeState,
-    OutgoingCa, RedactedString,
+    CaPhase, CaRotation, Cluster, ClusterSpec, ErrorCode, ExternalCa, Fault, Feature, Node,
+    NodeState, OutgoingCa, RedactedString,
 };
 
 use super::{SigningCa, internal};
@@ -38,7 +38,7 @@ pub(crate) fn plan_rotation(
     };
 
     let staged = !can_cross_sign(cluster, &target)?;
-    if staged && view.format_level() < CUSTOM_CA_LEVEL {
+    if staged && !view.supports(Feature::CustomCa) {
         return Err(refusal("upgrade all managers before you use your own CA".to_owned()));
     }
     let is_older = |node: &Node| match staged {

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use types::DataPath;
 use types::site::SiteOrigin;
-use types::{NodeDescription, NodeId, NodeState, RaftGroupId, TaskId};
+use types::{Feature, NodeDescription, NodeId, NodeState, RaftGroupId, TaskId};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
 use wire::v1::{self, NodeMessage};
@@ -413,7 +413,7 @@ impl Dispatcher {
     fn place(&self, node: NodeId, path: &DataPath) -> SiteOrigin {
         let Some(known) = self.view.node(node) else { return SiteOrigin::Unknown };
         // This is stored once the managers have been upgraded, when the node is already in use.
-        if self.view.format_level() < types::limits::SITES_LEVEL && path.far_port != 0 {
+        if !self.view.supports(Feature::Sites) && path.far_port != 0 {
             return SiteOrigin::Kept;
         }
         let seen = self.sessions.get(&node).map(|session| session.address.as_str());

@@ -10,7 +10,7 @@ use prost::Message;
 use slices::SliceUpdate;
 use state::{Snapshot, StoredObject};
 use types::{
-    EndpointMode, HostPort, NetworkMapUpdate, NodeId, NodeRole, PortProtocol, PortSpec,
+    EndpointMode, Feature, HostPort, NetworkMapUpdate, NodeId, NodeRole, PortProtocol, PortSpec,
     SecretOrConfigId, Service, ServiceId, Task, TaskId, limits,
 };
 use wire::id_bytes;
@@ -204,7 +204,7 @@ fn served_tcp_ports(view: &Snapshot, service: &Service, task: &Task, node_level:
 
     let dialect = view.label_dialect();
     // An older agent would keep waiting for a route's port after it has been corrected.
-    if node_level >= limits::WEB_SAFETY_LEVEL && spec.uses_proxy(dialect) {
+    if Feature::WebSafety.is_in(node_level) && spec.uses_proxy(dialect) {
         ports.extend(spec.web(dialect).unwrap_or_default().target_ports());
     }
     ports.into_iter().map(u32::from).collect()
@@ -274,7 +274,7 @@ pub(crate) fn images(
     view: &Snapshot,
     sent: &mut Option<state::ImageTable>,
 ) -> Option<v1::SharedImages> {
-    let epoch = view.cluster().filter(|cluster| cluster.format_level >= limits::PEERS_LEVEL)?.epoch;
+    let epoch = view.cluster().filter(|cluster| Feature::Peers.is_in(cluster.format_level))?.epoch;
     let known = sent.replace(view.image_table().clone());
     let mut message = v1::SharedImages { full: known.is_none(), epoch, ..Default::default() };
     for ((name, id), image) in view.image_table().changes_since(&known.unwrap_or_default()) {

@@ -12,8 +12,9 @@ use interfaces::{AnyClock, AnyStore, Clock};
 use supervision::{Backoff, Restarts};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use types::limits::SECRET_DRIVERS_LEVEL;
-use types::{NodeId, SecretOrConfigId, SensitiveBytes, ServiceId, TaskId, short_plugin_name};
+use types::{
+    Feature, NodeId, SecretOrConfigId, SensitiveBytes, ServiceId, TaskId, short_plugin_name,
+};
 
 use super::event_loop::Dispatcher;
 use super::{DispatcherCommand, DispatcherHandle, secret_request};
@@ -166,7 +167,7 @@ impl SecretFetch {
 
         // A successful trial would stop the old task there, and no replacement could follow it.
         let node = &view.node(self.target.node)?.description;
-        if self.target.session.is_none() && node.format_level < SECRET_DRIVERS_LEVEL {
+        if self.target.session.is_none() && !Feature::SecretDrivers.is_in(node.format_level) {
             let host = &node.hostname;
             return Some(Err(format!("cannot get secret {name}: upgrade Shoal on {host} first")));
         }

@@ -8,7 +8,7 @@ use base::Millis;
 use interfaces::Clock;
 use state::{Change, ChangeSet, Snapshot, StateEvent, StoredObject};
 use types::volume_policy::LEASE_PROMISE;
-use types::{NodeId, NodeVolumes, RedactedString, Service, VolumeId, limits};
+use types::{Feature, NodeId, NodeVolumes, RedactedString, Service, VolumeId};
 use volumes::{NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
@@ -177,7 +177,7 @@ impl Dispatcher {
             }
         }
         let lacks_key = view.cluster().is_some_and(|cluster| {
-            cluster.backup_key.0.is_empty() && cluster.format_level >= limits::PEERS_LEVEL
+            cluster.backup_key.0.is_empty() && Feature::Peers.is_in(cluster.format_level)
         });
         if lacks_key && let Ok(key) = crate::new_unlock_key() {
             atoms.push(dispatch_change_set(Change::SetBackupKey(RedactedString(key))));

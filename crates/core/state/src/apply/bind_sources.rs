@@ -3,7 +3,7 @@
 //! The record is part of the service, so it outlives tasks, updates and leaders. A source that has
 //! existed never counts as created again.
 
-use types::{BindSource, Service, Task, TaskId, TaskState, TaskStatus, limits};
+use types::{BindSource, Feature, Service, Task, TaskId, TaskState, TaskStatus, limits};
 
 use crate::apply::EntryStamp;
 use crate::{Snapshot, StateEvent};
@@ -48,7 +48,7 @@ impl Snapshot {
                     mount.creates_source() && is_undecided(service.bind_sources.get(&path), task)
                 })
         };
-        self.format_level() >= limits::BIND_SOURCES_LEVEL
+        self.supports(Feature::BindSources)
             && can_decide(task)
             && self.tasks_of_service(task.service).any(|other| {
                 other.status.missing_binds.is_none()

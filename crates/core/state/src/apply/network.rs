@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use types::{
-    Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, PortSpec, PublishMode, Service,
-    ServiceEndpoint, ServiceId, ServiceSpec, Subnet, Task, TaskId, TaskNetwork, TaskState,
+    Attachment, ErrorCode, Fault, Feature, Network, NetworkId, NetworkSpec, PortSpec, PublishMode,
+    Service, ServiceEndpoint, ServiceId, ServiceSpec, Subnet, Task, TaskId, TaskNetwork, TaskState,
     TaskStatus, limits, nets_overlap,
 };
 
@@ -169,7 +169,7 @@ impl Snapshot {
     /// returns.
     fn is_stopping_on_lost_node(&self, task: &Task) -> bool {
         let is_lost = self.node_of(task).is_some_and(|node| node.is_lost());
-        self.format_level() >= 3 && task.desired > TaskState::Running && is_lost
+        self.supports(Feature::LostTaskNetworks) && task.desired > TaskState::Running && is_lost
     }
 
     fn allocate_network(

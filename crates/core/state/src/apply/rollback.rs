@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use types::{
-    ErrorCode, Fault, FileRevisions, Service, ServiceId, ServiceSpec, ServiceVersion, UpdateStatus,
-    VersionCause, limits,
+    ErrorCode, Fault, Feature, FileRevisions, Service, ServiceId, ServiceSpec, ServiceVersion,
+    UpdateStatus, VersionCause,
 };
 
 use super::service::first_run;
@@ -98,7 +98,7 @@ impl Snapshot {
     /// If the service was scaled during an update, its previous spec is the failing one too.
     /// Returns the version before that update.
     fn version_before_scaled_update(&self, service: &Service) -> Option<u64> {
-        if self.format_level() < limits::HISTORY_LEVEL {
+        if !self.supports(Feature::History) {
             return None;
         }
         let history = self.history(service);

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use types::{
-    ErrorCode, Fault, FileReference, SecretOrConfig, SecretOrConfigId, SecretOrConfigKind,
+    ErrorCode, Fault, Feature, FileReference, SecretOrConfig, SecretOrConfigId, SecretOrConfigKind,
     SecretOrConfigSpec, Service, ServiceHistory, ServiceSpec, VersionCause, limits,
 };
 
@@ -35,7 +35,8 @@ impl Snapshot {
             return Err(conflict("Name", message));
         }
         self.data_names.insert((kind, name), id);
-        let content_version = if self.format_level() < 3 { 0 } else { stamp.index };
+        let content_version =
+            if !self.supports(Feature::ContentVersions) { 0 } else { stamp.index };
         let meta = new_meta(stamp);
         let spec = (**spec).clone();
         let object = SecretOrConfig { id, kind, meta, spec, content_version, content_changes: 0 };
@@ -88,7 +89,7 @@ impl Snapshot {
             _ if is_new => stamp.index,
             _ => old.content_since(),
         };
-        let is_versioned = is_new && self.format_level() >= limits::HISTORY_LEVEL;
+        let is_versioned = is_new && self.supports(Feature::History);
         let content_changes = old.content_changes + u64::from(is_versioned);
         // Read the histories first, because a service that has none yet uses the newest content.
         let users = self.versioned_users(id);
@@ -154,7 +155,7 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let is_continued = self.record_version(stamp, old.id, history, new);
-        let can_be_undone = self.format_level() >= limits::HISTORY_LEVEL;
+        let can_be_undone = self.supports(Feature::History);
         self.add_revision(old.id, stamp.index, &old.spec);
         self.with_service(stamp, old.id, events, |service| {
             service.revision = stamp.index;

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use types::{
-    ErrorCode, Fault, JobRun, Rebalance, RestartHistory, Revision, Service, ServiceHistory,
-    ServiceId, ServiceReason, ServiceSpec, SlotKey, Task, UpdateCause, UpdateState, UpdateStatus,
-    VersionCause, limits,
+    ErrorCode, Fault, Feature, JobRun, Rebalance, RestartHistory, Revision, Service,
+    ServiceHistory, ServiceId, ServiceReason, ServiceSpec, SlotKey, Task, UpdateCause, UpdateState,
+    UpdateStatus, VersionCause, limits,
 };
 
 use crate::apply::{ChangeOrigin, EntryStamp, check_version, missing, new_meta, touch};
@@ -157,7 +157,7 @@ impl Snapshot {
         // A service that was rolled back to an old content keeps it through unrelated updates.
         let files = self.resolve_files(spec, &self.history(&old).files());
         let new = NewVersion { spec: Arc::clone(spec), files, cause: VersionCause::Update, origin };
-        let resets_status = self.format_level() >= limits::UPDATE_STATUS_LEVEL;
+        let resets_status = self.supports(Feature::UpdateStatus);
         self.replace_spec(stamp, &old, &new, events, |s| {
             let state = s.update.as_ref().map(|update| update.state);
             // Any change by a user resumes a paused update.

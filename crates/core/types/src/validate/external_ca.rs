@@ -1,15 +1,15 @@
 //! Validates the form of the cluster's external CAs. The manager checks their certificates.
 
 use super::{needs_upgrade, validate_labels};
-use crate::limits::{CUSTOM_CA_LEVEL, EXTERNAL_CAS_MAX};
-use crate::{ExternalCa, Fault};
+use crate::limits::EXTERNAL_CAS_MAX;
+use crate::{ExternalCa, Fault, Feature};
 
 const FIELD: &str = "--external-ca";
 const URL_BYTES_MAX: usize = 2_048;
 const CERTIFICATE_BYTES_MAX: usize = 32 * 1024;
 
 pub(super) fn validate(all: &[ExternalCa], level: u32) -> Result<(), Fault> {
-    if !all.is_empty() && level < CUSTOM_CA_LEVEL {
+    if !all.is_empty() && !Feature::CustomCa.is_in(level) {
         return Err(needs_upgrade(FIELD));
     }
     if all.len() > EXTERNAL_CAS_MAX {
@@ -54,12 +54,12 @@ mod tests {
             ..ExternalCa::default()
         };
         let good = ca("https://[::1]:8888/sign?a=b@c");
-        let is_valid = |all: &[ExternalCa]| validate(all, CUSTOM_CA_LEVEL).is_ok();
+        let is_valid = |all: &[ExternalCa]| validate(all, Feature::CustomCa.level()).is_ok();
 
         assert!(is_valid(&vec![good.clone(); EXTERNAL_CAS_MAX]));
         assert!(!is_valid(&vec![good.clone(); EXTERNAL_CAS_MAX + 1]));
         assert!(!is_valid(&[ExternalCa { protocol: "acme".into(), ..good.clone() }]));
-        assert!(validate(&[good], CUSTOM_CA_LEVEL - 1).is_err());
+        assert!(validate(&[good], Feature::CustomCa.level() - 1).is_err());
         for url in ["", "http://ca", "https://", "https:///a", "https://a:b@ca", "https://ca/\n"] {
             assert!(!is_valid(&[ca(url)]), "{url}");
         }

@@ -4,11 +4,11 @@
 //! effect here. Options that older managers reject stay rejected until all managers are upgraded.
 
 use super::{needs_upgrade, unsupported};
-use crate::{Fault, LogDriver, parse_size};
+use crate::{Fault, Feature, LogDriver, parse_size};
 
 pub(super) fn validate_default(driver: Option<&LogDriver>, level: u32) -> Result<(), Fault> {
     let Some(driver) = driver else { return Ok(()) };
-    if level < crate::limits::TASK_DEFAULTS_LEVEL {
+    if !Feature::TaskDefaults.is_in(level) {
         return Err(needs_upgrade("--log-driver"));
     }
 
@@ -25,12 +25,12 @@ pub(super) fn validate_default(driver: Option<&LogDriver>, level: u32) -> Result
 }
 
 pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), Fault> {
-    if level < 2 {
+    if !Feature::FullSpecs.is_in(level) {
         return Err(needs_upgrade("--log-driver"));
     }
     if let Some(name) = driver.plugin() {
         crate::validate_plugin_name("--log-driver", name)?;
-        if level < crate::limits::PLUGINS_LEVEL {
+        if !Feature::Plugins.is_in(level) {
             return Err(needs_upgrade("--log-driver"));
         }
         // Only the plugin knows which other options it takes.
@@ -46,7 +46,7 @@ pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), 
         if known.contains(&key) || driver.name != "none" && COMMON_OPTIONS.contains(&key) {
             continue;
         }
-        if level >= 4 && CACHE_OPTIONS.contains(&key) {
+        if Feature::LogCache.is_in(level) && CACHE_OPTIONS.contains(&key) {
             continue;
         }
         let is_newer = newer.contains(&key) || COMMON_OPTIONS_LEVEL_3.contains(&key);
@@ -54,11 +54,11 @@ pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), 
             let message = format!("unknown log opt '{key}' for {} log driver", driver.name);
             return Err(Fault::invalid("--log-opt", message));
         }
-        if level < 3 {
+        if !Feature::LogOptions.is_in(level) {
             return Err(needs_upgrade("--log-opt"));
         }
     }
-    if level >= 3 {
+    if Feature::LogOptions.is_in(level) {
         validate_buffer_options(driver)?;
     } else if driver.options.values().any(|value| value.starts_with("tcp+tls:")) {
         return Err(needs_upgrade("--log-opt"));

@@ -13,15 +13,10 @@ use crate::limits::{
     NETWORKS_PER_SERVICE_MAX, PORTS_PER_SERVICE_MAX, SUBNETS_PER_NETWORK_MAX, VNI_MAX,
 };
 use crate::{
-    DnsConfig, EndpointMode, ErrorCode, Fault, IpFamily, IpamPool, NetworkAttachment,
+    DnsConfig, EndpointMode, ErrorCode, Fault, Feature, IpFamily, IpamPool, NetworkAttachment,
     NetworkDriver, NetworkId, NetworkSpec, PortSpec, PublishMode, ServiceMode, ServiceSpec, Subnet,
     nets_overlap,
 };
-
-/// From this format level on, aliases and host entries need not be valid DNS names.
-const FREE_NAMES_LEVEL: u32 = 4;
-/// From this format level on, a service on the host's network may list its ports.
-const HOST_NETWORK_PORTS_LEVEL: u32 = 4;
 
 /// The smallest VNI that a user may choose, as in Docker.
 const CHOSEN_VNI_MIN: u32 = 256;
@@ -351,7 +346,7 @@ pub(super) fn validate_service_networking(spec: &ServiceSpec, level: u32) -> Res
         // On the host's network, such a port is already where the user wants it.
         let is_in_place = |port: &PortSpec| {
             own == NetworkId::HOST
-                && level >= HOST_NETWORK_PORTS_LEVEL
+                && Feature::HostNetworkPorts.is_in(level)
                 && port.mode == PublishMode::Host
                 && port.published == port.target
                 && port.host.is_empty()
@@ -380,12 +375,14 @@ fn validate_attachment(
         return bad("specify a network: --network NAME or --network name=NAME,alias=OTHER".into());
     }
     let is_any_name = |alias: &String| crate::is_valid_endpoint_name(alias);
-    match level >= FREE_NAMES_LEVEL && network.aliases.iter().all(is_any_name) {
+    match Feature::FreeNames.is_in(level) && network.aliases.iter().all(is_any_name) {
         true => validate_list("--network", &network.aliases)?,
         false => validate_aliases("--network", &network.aliases)?,
     }
     // Later managers keep them, as Docker does, and no driver reads them.
-    if let Some(key) = network.driver_options.keys().next().filter(|_| level < 2) {
+    if let Some(key) =
+        network.driver_options.keys().next().filter(|_| !Feature::FullSpecs.is_in(level))
+    {
         return bad(format!(
             "unknown driver option {key}: overlay networks have no per-service options"
         ));
@@ -532,7 +529,7 @@ pub(super) fn validate_extra_hosts(hosts: &[String], level: u32) -> Result<(), F
                 address.strip_prefix('[').map_or(address, |rest| rest.trim_end_matches(']'));
             // Docker writes any name into the file. Spaces give one address several names.
             let is_name = is_domain(name)
-                || level >= FREE_NAMES_LEVEL
+                || Feature::FreeNames.is_in(level)
                     && name.split(' ').all(crate::is_valid_endpoint_name)
                     && !name.contains('#');
             is_name && (address == "host-gateway" || address.parse::<IpAddr>().is_ok())

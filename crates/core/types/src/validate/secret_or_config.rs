@@ -2,7 +2,7 @@
 //! the content.
 
 use super::{needs_upgrade, validate_labels};
-use crate::{Fault, SecretDriver, SecretOrConfigKind, SecretOrConfigSpec, limits};
+use crate::{Fault, Feature, SecretDriver, SecretOrConfigKind, SecretOrConfigSpec};
 
 /// Rejects an invalid secret or config.
 pub fn validate_secret_or_config(
@@ -10,7 +10,7 @@ pub fn validate_secret_or_config(
     spec: &SecretOrConfigSpec,
     level: u32,
 ) -> Result<(), Fault> {
-    if level < 2 {
+    if !Feature::SecretsAndConfigs.is_in(level) {
         return Err(needs_upgrade(kind.name()));
     }
     let name = spec.name.as_bytes();
@@ -50,7 +50,7 @@ fn validate_driver(
         return Err(Fault::invalid("--driver", "only secrets can have a driver")
             .hint("create a secret instead, or give the config's content in a file"));
     }
-    if level < limits::SECRET_DRIVERS_LEVEL {
+    if !Feature::SecretDrivers.is_in(level) {
         return Err(needs_upgrade("--driver"));
     }
     crate::validate_plugin_name("--driver", &driver.name)?;

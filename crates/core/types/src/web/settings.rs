@@ -5,7 +5,7 @@ use crate::labels::{
     ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, DASHBOARD, TRAEFIK_CONSTRAINT,
     TRAEFIK_FILE, TRAEFIK_LABELS, TRAEFIK_MIDDLEWARES,
 };
-use crate::{ClusterSpec, Fault, limits};
+use crate::{ClusterSpec, Fault, Feature};
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -76,7 +76,7 @@ impl ClusterSpec {
     #[must_use]
     pub fn label_dialect(&self, level: u32) -> LabelDialect {
         match self.labels.get(TRAEFIK_LABELS) {
-            _ if level < limits::WEB_LEVEL => LabelDialect::None,
+            _ if !Feature::Web.is_in(level) => LabelDialect::None,
             Some(value) if value == "on" => LabelDialect::ShoalAndTraefik,
             _ => LabelDialect::Shoal,
         }

@@ -1,7 +1,7 @@
 //! Tests how stacks share middlewares and rules without breaking each other.
 
 use types::git_follow::GitFollow;
-use types::{ErrorCode, UpdateState, UpdateStatus};
+use types::{ErrorCode, Feature, UpdateState, UpdateStatus};
 
 use super::*;
 
@@ -102,7 +102,7 @@ fn a_restriction_without_room_blocks_the_copies_below_it() {
 fn a_node_that_cannot_enforce_a_route_is_named() {
     let fixture = testkit::fixture("node old ready").view;
     let mut node = (**fixture.nodes().next().unwrap()).clone();
-    node.description.format_level = types::limits::WEB_LEVEL;
+    node.description.format_level = Feature::Web.level();
     let mut builder = SnapshotBuilder::new(1, Timestamp(1));
     builder.cluster((**fixture.cluster().unwrap()).clone());
     builder.node(node);

@@ -18,7 +18,7 @@ use runtime::ImageOffer;
 use state::Snapshot;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
-use types::{Fault, SharedImage, limits};
+use types::{Fault, Feature, SharedImage};
 
 use super::catalog::{CATALOG, Catalog, part_name};
 use super::image_directory::ImageDirectory;
@@ -69,7 +69,7 @@ impl Membership {
         let mut warning = None;
         if contents == BackupContents::WithImages && view.images().next().is_some() {
             // During an upgrade, the previous release must be able to restore the file.
-            if view.format_level() < limits::RECOVERY_LEVEL {
+            if !view.supports(Feature::Recovery) {
                 warning = Some("the backup lacks images until all managers are upgraded".into());
             } else {
                 let deadline = Instant::now() + FETCH_LIMIT;

@@ -10,8 +10,8 @@ use manager::ClusterRequest;
 use manager::api::{completed, find, task_counts};
 use serde_json::{Value, json};
 use types::{
-    ErrorCode, Fault, ImageName, NodeRole, RedactedString, Service, ServiceSpec, SharedImage,
-    random_name,
+    ErrorCode, Fault, Feature, ImageName, NodeRole, RedactedString, Service, ServiceSpec,
+    SharedImage, random_name,
 };
 
 use super::{delivery, imports, objects, unsupported};
@@ -121,7 +121,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
             })?;
             imports::check_rollback(&cluster.view, &service.spec)?;
             imports::check_previous(&service.spec, &previous)?;
-            if cluster.view.format_level() >= 2 {
+            if cluster.view.supports(Feature::Rollbacks) {
                 return roll_back(&cluster, &service, spec_version).await;
             }
             previous
@@ -258,7 +258,7 @@ fn store_credentials(
 ) -> bool {
     let login = headers.get("x-registry-auth").and_then(|value| value.to_str().ok());
     let Some(login) = login.filter(|login| !NO_AUTH.contains(login)) else { return true };
-    let can_be_kept = cluster.view.format_level() >= 2;
+    let can_be_kept = cluster.view.supports(Feature::RegistryCredentials);
     if can_be_kept {
         spec.task.container.registry_auth = RedactedString(login.to_owned());
     }
@@ -284,8 +284,7 @@ fn worker_image_warning(view: &state::Snapshot, image: &str) -> Option<String> {
 /// Names a node that would start the service's tasks without their secret variables.
 fn secret_env_warning(view: &state::Snapshot, spec: &ServiceSpec) -> Option<String> {
     let (variable, _) = spec.task.container.secret_env().next()?;
-    let level = types::limits::DELIVERY_LEVEL;
-    let node = view.nodes().find(|node| node.description.format_level < level)?;
+    let node = view.nodes().find(|node| !node.supports(Feature::Delivery))?;
     Some(format!("tasks on node {} will not get {variable}: upgrade that node", node.hostname()))
 }
 

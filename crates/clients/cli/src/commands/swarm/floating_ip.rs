@@ -6,7 +6,7 @@ use std::time::Duration;
 use docker_api::object::{FloatingIpInfo, FloatingIpState, Swarm};
 use tokio::time::{Instant, sleep};
 use types::floating_ip::{FLAG, parse_address};
-use types::{ClusterSpec, limits};
+use types::{ClusterSpec, Feature};
 
 use crate::client::Daemon;
 use crate::commands::print_line;
@@ -43,7 +43,7 @@ impl FloatingIpFlags {
 
         // An older leader would store the label, and ignore it.
         let swarm: Swarm = daemon.get("/swarm").await?;
-        if swarm.format_level < limits::FLOATING_IP_LEVEL {
+        if !Feature::FloatingIps.is_in(swarm.format_level) {
             return Err(CliError::failed("upgrade all managers before you use floating IPs"));
         }
 

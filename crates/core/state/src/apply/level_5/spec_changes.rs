@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use types::delivery::{Hold, HoldCause, HoldPhase, StableVersion, Verdict};
 use types::{
-    Service, ServiceHistory, ServiceId, ServiceMode, ServiceSpec, ServiceVersion, TaskSpec,
-    TaskState, UpdateState, VersionCause, limits,
+    Feature, Service, ServiceHistory, ServiceId, ServiceMode, ServiceSpec, ServiceVersion,
+    TaskSpec, TaskState, UpdateState, VersionCause,
 };
 
 use super::{HoldEdit, TaskSet};
@@ -61,7 +61,7 @@ impl Snapshot {
         id: ServiceId,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        if self.format_level() < limits::DELIVERY_LEVEL {
+        if !self.supports(Feature::Delivery) {
             return Ok(());
         }
 
@@ -95,7 +95,7 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let Some(before) = history.current() else { return Ok(()) };
-        if self.format_level() < limits::DELIVERY_LEVEL || new.spec.mode.is_job() {
+        if !self.supports(Feature::Delivery) || new.spec.mode.is_job() {
             return Ok(());
         }
 
