@@ -10,16 +10,14 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use state::{ChangeAuthor, SetAsideReasons, Snapshot};
+use types::labels::REQUEST_ALERTS;
 use types::web::FailedRequests;
 use types::{
-    BadPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol, PortSpec,
-    PublishMode, Service, ServiceId, ServiceReason, Task,
+    BadPath, ConditionCode, Feature, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol,
+    PortSpec, PublishMode, Service, ServiceId, ServiceReason, Task,
 };
 
 use crate::network_check::{affects, describe_problem, is_down, members};
-
-/// On a service, `false`: its failing HTTP requests are not reported.
-const REQUEST_ALERTS: &str = "shoal.request-alerts";
 
 /// A port of a node.
 type NodePort<'a> = (&'a Arc<Node>, &'a PortBinding);
@@ -95,7 +93,7 @@ impl<'a> ReachabilityProblems<'a> {
         let problems = plan.problems(self.view, service.id);
         let mut reasons =
             Vec::from_iter(problems.into_iter().map(|it| reason(it.code, it.message, 0)));
-        let older = self.view.nodes_below_level(types::limits::WEB_LEVEL);
+        let older = self.view.nodes_without(Feature::Web);
         let outdated = older.filter(|node| {
             self.view.active_tasks_on(node.id) > 0 && self.runs_on(service, node.id)
         });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 use ipnet::IpNet;
-use types::{Node, NodeId, NodeRole};
+use types::{Feature, Node, NodeId, NodeRole};
 
 use crate::Snapshot;
 use crate::index::rekey;
@@ -88,10 +88,10 @@ impl Snapshot {
         self.nodes_in(NodeClass::HasConditions)
     }
 
-    /// The nodes that don't support this format level, oldest release first. That includes nodes
+    /// The nodes that don't support this feature, oldest release first. That includes nodes
     /// that haven't described themselves yet.
-    pub fn nodes_below_level(&self, level: u32) -> impl Iterator<Item = &Arc<Node>> {
-        let older = self.node_indexes.levels.range(..(level, NodeId::MIN));
+    pub fn nodes_without(&self, feature: Feature) -> impl Iterator<Item = &Arc<Node>> {
+        let older = self.node_indexes.levels.range(..(feature.level(), NodeId::MIN));
         counted(older).filter_map(|(_, id)| self.nodes.get(id))
     }
 

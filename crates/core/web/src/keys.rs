@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use state::Snapshot;
 use types::web::host_matches;
-use types::{IssuedPair, Node, NodeRole, WebCertificate, limits};
+use types::{Feature, IssuedPair, Node, NodeRole, WebCertificate};
 
 use crate::certificates;
 
@@ -32,7 +32,7 @@ impl WebAudience {
         match (node.spec.role, node.role) {
             _ if !node.spec.serves_web() => Self::Others,
             (NodeRole::Manager, NodeRole::Manager) => Self::Managers,
-            _ if node.description.format_level == limits::WEB_LEVEL => Self::OutdatedWorkers,
+            _ if node.description.format_level == Feature::Web.level() => Self::OutdatedWorkers,
             _ => Self::Workers,
         }
     }
@@ -40,7 +40,7 @@ impl WebAudience {
 
 /// The nodes that would stop serving a wildcard whose key stays on the managers.
 pub(crate) fn workers_needing_shared_keys(view: &Snapshot) -> impl Iterator<Item = &Node> {
-    let older = view.nodes_below_level(limits::WEB_LEVEL + 1).map(|node| &**node);
+    let older = view.nodes_without(Feature::WebSafety).map(|node| &**node);
     older.filter(|node| WebAudience::of(node) == WebAudience::OutdatedWorkers && !node.is_lost())
 }
 
@@ -75,7 +75,7 @@ impl<'a> KeyPolicy<'a> {
             let covering = records.filter(|it| covers_api(api_name, &it.name, &it.current));
             api_keys.extend(covering.map(|record| record.current.key.0.as_str()));
         }
-        let is_upgraded = view.format_level() >= limits::WEB_SAFETY_LEVEL;
+        let is_upgraded = view.supports(Feature::WebSafety);
         Self { view, api_name, api_keys, is_upgraded }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use base::Timestamp;
 use state::Snapshot;
-use types::{IssuedPair, ServiceId, limits};
+use types::{Feature, IssuedPair, ServiceId};
 
 use crate::WebPlan;
 use crate::certificates::WantedCertificate;
@@ -56,10 +56,8 @@ impl WebPlan {
     fn outdated_nodes_problem(&self, view: &Snapshot, service: ServiceId) -> Option<WebProblem> {
         let (_, unsuited) =
             self.routes_of(service).filter(|(_, it)| !it.route.suits_older_nodes()).last()?;
-        let outdated = view.nodes_below_level(limits::WEB_LEVEL + 1).filter(|node| {
-            node.description.format_level == limits::WEB_LEVEL
-                && node.spec.serves_web()
-                && !node.is_lost()
+        let outdated = view.nodes_without(Feature::WebSafety).filter(|node| {
+            node.supports(Feature::Web) && node.spec.serves_web() && !node.is_lost()
         });
         let names: BTreeSet<_> = outdated.map(|node| node.hostname()).collect();
 
