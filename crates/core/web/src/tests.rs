@@ -326,3 +326,11 @@ fn a_wildcard_does_not_serve_the_requests_of_the_files_routers() {
         assert!(!plan.certificates.contains_key("a.test"));
     }
 }
+
+#[test]
+fn a_login_service_can_refresh_its_session_cookie() {
+    let web = "web traefik.enable= shoal.http=a.test shoal.http-forward-auth=http://login:80/";
+    let plan = plan_of(&[web, "login traefik.enable= shoal.http=:80"]);
+    let Middleware::ForwardAuth(login) = &routes(&plan)[0].middlewares[0] else { panic!() };
+    assert!(login.returns_cookie(b"_oauth2_proxy") && login.returns_cookie(b"_oauth2_proxy_1"));
+}

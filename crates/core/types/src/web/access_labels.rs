@@ -67,6 +67,8 @@ fn login(labels: &Labels) -> Result<Option<Middleware>, Fault> {
     let mut login =
         parse_login_address(address).map_err(|it| Fault::invalid(HTTP_FORWARD_AUTH, it))?;
     login.preserves_location = true;
+    // A login service that refreshes its session sets a new cookie, under a name of its choice.
+    login.cookies = vec![ForwardAuth::ALL_COOKIES.to_owned()];
     for name in items(LOGIN_HEADERS).chain(items(headers.map_or("", String::as_str))) {
         let (name, _) = parse_header(name, "").map_err(invalid_headers)?;
         if !login.response_headers.contains(&name) {

@@ -117,6 +117,16 @@ pub struct ForwardAuth {
     pub response_bytes_max: Option<u64>,
 }
 
+impl ForwardAuth {
+    /// Stands for every name in `cookies`. No cookie can have this name, so older nodes ignore it.
+    pub const ALL_COOKIES: &str = "(all)";
+
+    #[must_use]
+    pub fn returns_cookie(&self, name: &[u8]) -> bool {
+        self.cookies.iter().any(|it| it == Self::ALL_COOKIES || it.as_bytes() == name)
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cors {

@@ -209,9 +209,7 @@ impl Passage<'_> {
             self.request.head.headers.append(name, value.clone());
         }
 
-        let is_wanted = |cookie: &&HeaderValue| {
-            login.spec.cookies.iter().any(|name| name.as_bytes() == cookie_name(cookie))
-        };
+        let is_wanted = |cookie: &&HeaderValue| login.spec.returns_cookie(cookie_name(cookie));
         let cookies = reply.get_all(header::SET_COOKIE).iter().filter(is_wanted);
         self.effects.push(Effect::Cookies(cookies.cloned().collect()));
     }
