@@ -16,6 +16,7 @@ use types::{
 };
 
 use crate::router::Route;
+use crate::routes::cluster::explain::{self, Subject};
 use crate::routes::cluster::secrets_and_configs;
 
 /// Replaces the values that the view role must not see.
@@ -38,6 +39,8 @@ enum Rule {
     Stack,
     /// The path or the query names services or tasks.
     ServiceOrTask,
+    /// The path names any object that can be explained.
+    Explained,
 }
 
 fn rule(route: &Route) -> Option<Rule> {
@@ -55,16 +58,14 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/shoal/volumes"
         | "/shoal/web/stats"
         | "/shoal/nodes/{}/paths"
+        | "/shoal/explain/volume/{}"
         | "/shoal/explain/node/{}" => Rule::AllStacks,
         "/services" | "/services/create" | "/tasks" | "/networks" | "/networks/"
         | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
         | "/shoal/web" => Rule::InHandler,
-        "/shoal/web/logs" | "/shoal/overview" | "/shoal/overview/tasks" | "/shoal/progress" => {
-            Rule::InHandler
-        }
-        "/shoal/problems" | "/shoal/stacks" | "/shoal/web/{}/renew" | "/containers/json" => {
-            Rule::InHandler
-        }
+        "/shoal/web/logs" | "/shoal/overview" | "/shoal/overview/tasks" => Rule::InHandler,
+        "/shoal/problems" | "/shoal/progress" | "/shoal/stacks" => Rule::InHandler,
+        "/shoal/web/{}/renew" | "/shoal/explain/host/{}" | "/containers/json" => Rule::InHandler,
         "/containers/{}/json"
         | "/containers/{}/logs"
         | "/containers/{}/stats"
@@ -88,7 +89,8 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/shoal/services/{}/rebalance"
         | "/shoal/explain/service/{}" => Rule::Service,
         "/tasks/{}" | "/tasks/{}/logs" => Rule::Task,
-        "/shoal/explain/task/{}" | "/shoal/explain/any/{}" | "/shoal/logs" => Rule::ServiceOrTask,
+        "/shoal/explain/task/{}" | "/shoal/logs" => Rule::ServiceOrTask,
+        "/shoal/explain/any/{}" => Rule::Explained,
         "/networks/{}" => Rule::Network,
         "/secrets/{}" | "/secrets/{}/update" | "/shoal/secrets/{}/compare" => {
             Rule::File(SecretOrConfigKind::Secret)
@@ -104,6 +106,7 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/shoal/stacks/{}/sync"
         | "/shoal/stacks/{}/check"
         | "/shoal/stacks/{}/begin"
+        | "/shoal/explain/stack/{}"
         | "/shoal/stacks/{}/finish" => Rule::Stack,
         _ => return None,
     })
@@ -175,6 +178,13 @@ pub(crate) fn check_objects(
             request.query.all("target").try_for_each(|it| check_service_or_task(cluster, it))
         }
         Some(Rule::ServiceOrTask) => check_service_or_task(cluster, name),
+        Some(Rule::Explained) => match explain::subject_named(cluster, name) {
+            Some(Subject::Stack) => check_stack(&cluster.caller, name, Some(name)),
+            // Only the caller's own routes are searched.
+            Some(Subject::Host) => Ok(()),
+            Some(Subject::Volume) => check_stack(&cluster.caller, name, None),
+            _ => check_service_or_task(cluster, name),
+        },
         Some(Rule::AllStacks) | None => check_stack(&cluster.caller, route.pattern, None),
     }
 }
@@ -297,8 +307,9 @@ mod tests {
         view GET /containers/{}/logs /containers/{}/stats /shoal/web/logs
         view GET /shoal/problems /shoal/stacks /shoal/progress /shoal/services/{}/progress
         view POST /shoal/stacks/{}/check
+        view GET /shoal/explain/stack/{} /shoal/explain/host/{}
         view GET /shoal/overview /shoal/overview/tasks
-        all GET /events /shoal/usage /shoal/volumes
+        all GET /events /shoal/usage /shoal/volumes /shoal/explain/volume/{}
         all GET /shoal/web/stats /shoal/explain/node/{} /shoal/nodes/{}/paths
         deploy GET /shoal/services/{}/history /distribution/{}/json
         deploy GET /containers/{}/json /containers/{}/archive /exec/{}/json

@@ -3,17 +3,15 @@
 use std::{fmt, io};
 
 use base::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::crypto::ContentId;
 use crate::{Repository, invalid_data, owner, summarize_names};
 
 /// One backup of a volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSnapshot {
-    #[serde(rename = "ID")]
     pub(crate) id: ContentId,
     /// The moment of its data, in milliseconds since 1970. The backups of a group share it.
     pub time_ms: u64,
@@ -27,18 +25,22 @@ pub struct BackupSnapshot {
     /// It is of another service's volume with the same name.
     pub is_unrelated: bool,
     /// `false` if another volume may need it, so that this one must not remove it.
-    #[serde(skip)]
     pub(crate) is_own: bool,
     /// `None` if the cluster that made it had never been restored.
-    #[serde(skip)]
     pub(crate) incarnation: Option<u64>,
     /// The other volumes that were captured in the same freeze.
     pub group: Vec<String>,
     /// The volume's creation time, which distinguishes it from others with the same name.
-    #[serde(skip)]
     pub created_ms: Option<u64>,
-    #[serde(skip)]
     pub(crate) tree: ContentId,
+}
+
+impl BackupSnapshot {
+    /// The ID by which restic knows the snapshot.
+    #[must_use]
+    pub fn id(&self) -> String {
+        self.id.to_string()
+    }
 }
 
 /// The backups of one volume.

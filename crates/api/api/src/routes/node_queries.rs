@@ -3,9 +3,11 @@
 //!
 //! A node that doesn't respond in time is listed in the response, but doesn't fail the request.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use docker_api::object::{NodeVolume, VolumesByNode};
 use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use futures::{Stream, StreamExt};
 use http::{Request, StatusCode};
@@ -13,7 +15,6 @@ use interfaces::runtime_faults::{FaultStyle, OrFault};
 use manager::api::find;
 use manager::{ClusterApi, ClusterRequest};
 use serde::de::DeserializeOwned;
-use serde_json::{Value as Json, json};
 use tokio::time::{Instant, timeout_at};
 use types::{Fault, NodeId};
 use usage::{ClusterReport, NodeReport, Span, UsageReport};
@@ -74,24 +75,24 @@ pub(crate) async fn usage(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
 pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
     let volumes = node.runtime.volumes().list().or_fault(FaultStyle::Node)?;
     Ok(docker_api::list(volumes.into_iter().map(move |volume| {
-        let is_used = node.runtime.is_volume_used(&volume.name);
-        json!({ "Name": volume.name, "Created": volume.created_at_ms, "InUse": is_used })
+        let in_use = node.runtime.is_volume_used(&volume.name);
+        NodeVolume { name: volume.name, created: volume.created_at_ms, in_use }
     })))
 }
 
 pub(crate) async fn volumes(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let path = "/shoal/node/volumes".to_owned();
-    let mut answers = ask_nodes::<Vec<Json>>(&cluster, request.query.get("node"), path)?;
-    let mut nodes = serde_json::Map::new();
+    let mut answers = ask_nodes::<Vec<NodeVolume>>(&cluster, request.query.get("node"), path)?;
+    let mut nodes = BTreeMap::new();
     let mut missing = Vec::new();
     while let Some(response) = answers.next().await {
         match response {
-            Ok((node, volumes)) => drop(nodes.insert(node.to_string(), volumes.into())),
+            Ok((node, volumes)) => drop(nodes.insert(node.to_string(), volumes)),
             Err(reason) => missing.push(reason.to_string()),
         }
     }
     missing.sort();
-    Ok(docker_api::json(&json!({ "Nodes": nodes, "Missing": missing })))
+    Ok(docker_api::json(&VolumesByNode { nodes, missing }))
 }
 
 fn span(request: &ApiRequest) -> Result<Span, Fault> {

@@ -2,6 +2,7 @@
 //!
 //! Shoal only adds fields. None of Docker's fields has a different meaning.
 
+mod cluster_backup;
 mod container;
 pub mod create;
 pub mod csi;
@@ -17,11 +18,14 @@ mod network;
 mod network_check;
 mod network_options;
 mod node;
+mod node_operation;
+mod overview;
 pub mod plugin;
 mod progress;
 mod resource;
 mod secret_or_config;
 mod service;
+mod shared_image;
 mod stack;
 pub mod stats;
 mod swarm;
@@ -32,6 +36,9 @@ mod web;
 use base::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub use cluster_backup::{
+    ReportedTemplate, RestoredCluster, ScheduledBackup, UnknownTask, UnknownTasks, UnknownTemplates,
+};
 pub use container::{ContainerState, ContainerSummary, HostSummary, add_settings};
 pub use delivery::{Decision, Delivery, HoldStatus, JudgedTraffic, ScaleStatus};
 pub use event::{Actor, Event};
@@ -42,7 +49,7 @@ pub use image::{
 };
 pub use info::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
 pub use log::{log_attributes, log_details};
-pub use monitoring::{AlertRequest, AlertSummary, DrainStatus, Problem};
+pub use monitoring::{AlertRequest, AlertSummary, DrainStatus, Explanation, Problem};
 pub use network::{
     ConfigFrom, Connect, Disconnect, EndpointConfig, FixedAddresses, Ipam, IpamConfig, Network,
     NetworkContainerInfo, NetworkPeer, NetworkRequest, NetworkService, NetworkTask, PeerKeys,
@@ -52,12 +59,20 @@ pub use network_check::{CheckLine, CheckProgress, CheckedPath};
 pub use node::{
     CertificateInfo, Engine, Node, NodeDescription, NodeManager, NodeStatus, Plugin, keys_of,
 };
-pub use progress::{ServiceProgress, SlotProgress};
+pub use node_operation::{DataDisk, DiskUsageTotals, NodeAddress, NodeDiskUsage, StoppedNode};
+pub use overview::{
+    Overview, OverviewCaller, OverviewCondition, OverviewFile, OverviewNetwork, OverviewNode,
+    OverviewReason, OverviewService, OverviewTask,
+};
+pub use progress::{Rebalance, ServiceProgress, SlotProgress, TaskExit};
 pub use resource::{GenericResource, NodeResources, generic};
-pub use secret_or_config::{Driver, SecretOrConfigObject, SecretOrConfigRequest};
+pub use secret_or_config::{
+    ContentComparison, Driver, SecretOrConfigObject, SecretOrConfigRequest,
+};
 pub use service::{
     Endpoint, JobStatus, Reason, Service, ServiceStatus, UpdateStatus, VirtualIp, with_defaults,
 };
+pub use shared_image::SharedImageSummary;
 pub use stack::{Stack, StackCheck, StackDeployRequest, StackFiles};
 pub use swarm::{
     FloatingIpInfo, FloatingIpState, InitRequest, JoinRequest, JoinTokens, KeyLag,
@@ -65,8 +80,14 @@ pub use swarm::{
 };
 pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, TaskStatus};
 pub use types::{container_id, container_id_for_name, task_of_container};
-pub use volume::{ClusterBackupStatus, ClusterVolume, UNREADABLE_HEADER};
-pub use web::{TokenRequest, TokenSummary, WebImport, WebKeys, WebPorts, WebRouteSummary};
+pub use volume::{
+    BackupKey, ClusterBackupStatus, ClusterVolume, NodeVolume, UNREADABLE_HEADER, VolumeBackup,
+    VolumeOutcome, VolumesByNode,
+};
+pub use web::{
+    CreatedToken, NameTraffic, TokenRequest, TokenSummary, WebCa, WebImport, WebKeys, WebPorts,
+    WebRouteSummary, WebStats,
+};
 
 /// The version of an object, which an update must specify.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

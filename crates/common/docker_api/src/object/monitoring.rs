@@ -1,4 +1,4 @@
-//! Shoal's own objects for problems and alerts.
+//! Shoal's own objects for problems, explanations and alerts.
 
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +46,17 @@ pub struct AlertSummary {
     /// Since the present leader's last successful request.
     pub last_sent_age_ms: Option<u64>,
     pub error: String,
+}
+
+/// Why an object is in its current state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Explanation {
+    /// Text for people.
+    pub lines: Vec<String>,
+    /// Only for a drained node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainStatus>,
 }
 
 /// What a drained node still holds.

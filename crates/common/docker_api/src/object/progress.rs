@@ -21,6 +21,8 @@ pub struct ServiceProgress {
     pub accepted: Option<String>,
     #[serde(rename = "FailedTaskID")]
     pub failed_task_id: Option<String>,
+    /// If the service is blocked or has failed, the last task that exited during the wait.
+    pub last_exit: Option<TaskExit>,
     pub is_login_missing: bool,
     pub is_job: bool,
     pub is_held: bool,
@@ -44,4 +46,22 @@ pub struct SlotProgress {
     /// `None` for a global service.
     pub number: Option<u64>,
     pub state: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct TaskExit {
+    #[serde(rename = "TaskID")]
+    pub task_id: String,
+    /// Its node could not create its container, so it has no logs.
+    pub is_rejected: bool,
+    pub image: String,
+}
+
+/// The start of a rebalance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Rebalance {
+    /// The number of tasks that will move.
+    pub moves: u32,
 }

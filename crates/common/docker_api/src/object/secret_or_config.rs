@@ -110,6 +110,13 @@ impl SecretOrConfigRequest {
     }
 }
 
+/// Whether a secret or config has the content that the request gave.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ContentComparison {
+    pub equal: bool,
+}
+
 #[cfg(test)]
 mod tests {
     use types::{ObjectMeta, SecretOrConfigId};

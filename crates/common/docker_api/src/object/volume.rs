@@ -1,6 +1,8 @@
 //! Shoal's list of the volumes of all nodes, which Docker's API lacks. Ages are durations, so the
 //! client's clock doesn't matter.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// One named volume of one node.
@@ -27,6 +29,59 @@ pub struct ClusterVolume {
     pub kept: Option<String>,
     /// Empty when all is well.
     pub status: String,
+}
+
+/// The volumes on the nodes' disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct VolumesByNode {
+    /// By the node's ID.
+    pub nodes: BTreeMap<String, Vec<NodeVolume>>,
+    /// The nodes that haven't responded, each with the reason.
+    pub missing: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NodeVolume {
+    pub name: String,
+    /// Milliseconds since 1970.
+    pub created: u64,
+    pub in_use: bool,
+}
+
+/// What a command such as a move or a backup has done.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct VolumeOutcome {
+    pub message: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct VolumeBackup {
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// The time of its data, in milliseconds since 1970.
+    pub time_ms: u64,
+    pub size_bytes: u64,
+    /// The bytes by which it made the repository grow.
+    pub added_bytes: u64,
+    /// The volume had recently lost its data and started empty.
+    pub is_after_empty_start: bool,
+    /// Another copy of the cluster made it, such as a test restore.
+    pub is_foreign: bool,
+    /// It is of another service's volume with the same name.
+    pub is_unrelated: bool,
+    /// The other volumes that were captured at the same time.
+    pub group: Vec<String>,
+}
+
+/// The password of the volume backups.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct BackupKey {
+    pub key: String,
 }
 
 /// The response header that names the snapshot files which a list of backups had to skip.

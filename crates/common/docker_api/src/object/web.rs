@@ -57,6 +57,40 @@ pub struct WebKeys {
     pub unconfirmed: Vec<String>,
 }
 
+/// The CA that signs the certificates of private names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct WebCa {
+    /// In PEM format.
+    pub certificate: String,
+}
+
+/// The proxy's counters, added up over all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct WebStats {
+    pub names: BTreeMap<String, NameTraffic>,
+    /// The nodes that haven't responded, each with the reason.
+    pub missing: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NameTraffic {
+    pub requests: u64,
+    pub errors: u64,
+    /// The upper bound of a latency bucket. The last bucket has none.
+    pub median_ms: Option<u64>,
+    pub p99_ms: Option<u64>,
+}
+
+/// The only response that contains a token.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct CreatedToken {
+    pub token: String,
+}
+
 /// The body of `POST /shoal/tokens/create`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

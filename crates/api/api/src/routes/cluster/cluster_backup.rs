@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use docker_api::object::ClusterBackupStatus;
+use docker_api::object::{ClusterBackupStatus, RestoredCluster, ScheduledBackup};
 use docker_api::{ApiRequest, ApiResult, Body};
 use http::Response;
 use http_body_util::BodyExt;
 use manager::ClusterRequest;
 use membership::{BackupContents, JoinOptions, Membership, RestoreMode, RestoreSource};
 use node::Node;
-use serde_json::json;
 use types::volume_policy::KEEP_DEFAULT;
 use types::{Availability, ClusterBackup, ErrorCode, Fault, RedactedString};
 
@@ -73,7 +72,7 @@ pub(crate) async fn schedule(cluster: ClusterRequest, request: ApiRequest) -> Ap
     let membership = membership(&request)?;
     let scheduled = async move { membership.schedule_cluster_backup(&cluster, backup).await };
     let (file, warning) = run_to_completion(scheduled).await?;
-    Ok(with_warning(docker_api::json(&json!({ "File": file })), warning))
+    Ok(with_warning(docker_api::json(&ScheduledBackup { file }), warning))
 }
 
 pub(crate) async fn unschedule(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
@@ -141,11 +140,11 @@ async fn restore_as(node: Arc<Node>, request: ApiRequest, mode: RestoreMode) -> 
     let restored =
         async move { node.membership.restore(options, source, mode, contents, ca_key).await };
     let outcome = run_to_completion(restored).await?;
-    let response = docker_api::json(&json!({
-        "AddressIsKnown": outcome.is_address_known,
-        "Source": outcome.source,
-        "FormerNodes": outcome.former_nodes,
-    }));
+    let response = docker_api::json(&RestoredCluster {
+        address_is_known: outcome.is_address_known,
+        source: outcome.source,
+        former_nodes: outcome.former_nodes,
+    });
     Ok(with_warning(response, outcome.warning))
 }
 

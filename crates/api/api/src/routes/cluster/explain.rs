@@ -1,46 +1,74 @@
-//! `/shoal/explain`: why a service, task or node is in its current state.
+//! `/shoal/explain`: why a service, task, node, stack, volume or host name is in its current state.
 
-use docker_api::{ApiRequest, ApiResult};
+use std::collections::BTreeSet;
+
+use base::Millis;
+use docker_api::object::{ClusterVolume, Explanation, Problem, WebRouteSummary};
+use docker_api::{ApiRequest, ApiResult, human_duration};
+use futures::future::try_join_all;
 use manager::ClusterRequest;
 use manager::api::{find, trial_lines};
-use serde_json::json;
-use types::{ErrorCode, Fault};
+use rollout::Wait;
+use types::delivery::ProgressState;
+use types::{ErrorCode, Fault, Service};
 
-fn lines(lines: &[String]) -> ApiResult {
-    Ok(docker_api::json(&json!({ "Lines": lines })))
+use super::alerts::current_problems;
+use super::{git_follows, progress, web, web_logs};
+
+/// Each may wait for a node's logs, and more would bury the first cause.
+const SERVICES_EXPLAINED_MAX: usize = 5;
+
+/// The kinds of object that can be explained.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Service,
+    Task,
+    Node,
+    Stack,
+    Host,
+    Volume,
 }
 
 /// Exact names come before ID prefixes, so a node named `a1` isn't mistaken for a service's ID.
-pub(crate) async fn any(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+pub(crate) fn subject_named(cluster: &ClusterRequest, name: &str) -> Option<Subject> {
     let view = &cluster.view;
-    let name = &request.parameter;
     let is_missing = |fault: Option<Fault>| fault.is_some_and(|it| it.code == ErrorCode::NotFound);
-    if view.service_by_name(name).is_some() {
-        service(cluster, request).await
-    } else if view.nodes().any(|node| node.hostname() == name) {
-        node(cluster, request).await
-    } else if find::task_by_name(view, name).is_some() {
-        task(cluster, request).await
-    } else if !is_missing(find::service(view, name).err()) {
-        service(cluster, request).await
-    } else if !is_missing(find::node(view, name).err()) {
-        node(cluster, request).await
-    } else if !is_missing(find::task(view, name).err()) {
-        task(cluster, request).await
-    } else {
-        Err(Fault::new(ErrorCode::NotFound, format!("no service, task or node is named {name}")))
+    Some(match () {
+        () if view.service_by_name(name).is_some() => Subject::Service,
+        () if view.nodes().any(|node| node.hostname() == name) => Subject::Node,
+        () if find::task_by_name(view, name).is_some() => Subject::Task,
+        () if is_stack(cluster, name) => Subject::Stack,
+        () if !routes_of(cluster, name).is_empty() => Subject::Host,
+        () if !volumes_named(cluster, name).is_empty() => Subject::Volume,
+        () if !is_missing(find::service(view, name).err()) => Subject::Service,
+        () if !is_missing(find::node(view, name).err()) => Subject::Node,
+        () if !is_missing(find::task(view, name).err()) => Subject::Task,
+        () => return None,
+    })
+}
+
+pub(crate) async fn any(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let name = &request.parameter;
+    match subject_named(&cluster, name) {
+        Some(Subject::Service) => service(cluster, request).await,
+        Some(Subject::Task) => task(cluster, request).await,
+        Some(Subject::Node) => node(cluster, request).await,
+        Some(Subject::Stack) => stack(cluster, request).await,
+        Some(Subject::Host) => host(cluster, request).await,
+        Some(Subject::Volume) => volume(cluster, request).await,
+        None => {
+            let kinds = "service, task, node, stack, volume or host name";
+            Err(Fault::new(ErrorCode::NotFound, format!("no {kinds} is named {name}")))
+        }
     }
 }
 
 pub(crate) async fn service(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&cluster.view, &request.parameter)?;
     if request.query.flag("trial") {
-        return lines(&trial_lines(&cluster.api.live_load(service.id)));
+        return respond(trial_lines(&cluster.api.live_load(service.id)));
     }
-
-    let mut explanation = cluster.explain_service(service).await;
-    explanation.extend(super::web_logs::recent_errors(&cluster, service).await?);
-    lines(&explanation)
+    respond(service_lines(&cluster, service).await?)
 }
 
 pub(crate) async fn task(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -48,15 +76,195 @@ pub(crate) async fn task(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
         Some(task) => task,
         None => find::task(&cluster.view, &request.parameter)?,
     };
-    lines(&cluster.explain_task(task))
+    respond(cluster.explain_task(task))
 }
 
 pub(crate) async fn node(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let node = find::node(&cluster.view, &request.parameter)?;
     let drain = cluster.drain_status(node);
-    let mut explanation = json!({ "Lines": cluster.explain_node(node, drain.as_ref()) });
-    if let Some(drain) = drain {
-        explanation["Drain"] = json!(drain);
+    Ok(docker_api::json(&Explanation { lines: cluster.explain_node(node, drain.as_ref()), drain }))
+}
+
+/// Only the services that need attention are explained.
+pub(crate) async fn stack(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let name = &request.parameter;
+    if !is_stack(&cluster, name) {
+        return Err(not_found("stack", name));
     }
-    Ok(docker_api::json(&explanation))
+
+    let problems = current_problems(&cluster);
+    let services: Vec<&Service> = cluster.view.services_of_stack(name).map(|it| &**it).collect();
+    let needs_attention = |service: &&Service| {
+        let progress = progress::show(&cluster, service, Wait::default());
+        let id = service.id.to_string();
+        progress.state != ProgressState::Done
+            || progress.note.is_some()
+            || problems.iter().any(|problem| problem.object_id == id)
+    };
+    let unwell: Vec<&Service> = services.iter().copied().filter(needs_attention).collect();
+
+    let ready = services.len() - unwell.len();
+    let mut lines = vec![format!("stack {name}: {ready} of {} services are ready", services.len())];
+    if let Some(follow) = cluster.view.git_follow(name) {
+        let status = git_follows::status(&cluster, follow);
+        lines.push(format!("it follows Git, and its state is {}", status.state.name()));
+        lines.extend(status.error.lines().map(str::to_owned).chain(status.waiting));
+    }
+    let is_own_volume = |problem: &Problem| {
+        let volume = cluster.view.volume(&problem.object_id);
+        volume.is_some_and(|volume| services.iter().any(|it| volume.services.contains(&it.id)))
+    };
+    lines.extend(problem_lines(&problems, |problem| match problem.object_type.as_str() {
+        "stack" => problem.object == *name,
+        "volume" => is_own_volume(problem),
+        _ => false,
+    }));
+    lines.extend(lines_of_services(&cluster, &unwell).await?);
+    respond(lines)
+}
+
+pub(crate) async fn host(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let routes = routes_of(&cluster, &request.parameter);
+    let Some(first) = routes.first() else {
+        return Err(not_found("host name", &request.parameter));
+    };
+
+    let mut lines: Vec<String> = routes.iter().map(route_line).collect();
+    lines.push(certificate_line(first));
+    lines.extend(problem_lines(&current_problems(&cluster), |problem| {
+        problem.object_type == "certificate"
+            && [&first.host, &first.certificate].contains(&&problem.object)
+    }));
+
+    let names: BTreeSet<&str> = routes.iter().map(|route| route.service.as_str()).collect();
+    let services = names.into_iter().filter_map(|name| cluster.view.service_by_name(name));
+    lines.extend(lines_of_services(&cluster, &Vec::from_iter(services.map(|it| &**it))).await?);
+    respond(lines)
+}
+
+/// Several nodes can each have a volume with the name.
+pub(crate) async fn volume(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let name = &request.parameter;
+    let volumes = volumes_named(&cluster, name);
+    if volumes.is_empty() {
+        return Err(not_found("volume", name));
+    }
+
+    let view = &cluster.view;
+    let mut lines: Vec<String> = volumes.iter().flat_map(volume_lines).collect();
+    let users = view.volumes_named(name).flat_map(|volume| &volume.services);
+    let users = users.filter_map(|id| Some(view.service(*id)?.spec.name.as_str()));
+    let users: BTreeSet<&str> = users.collect();
+    lines.extend(users.into_iter().map(|service| format!("service {service} uses it")));
+    lines.extend(problem_lines(&current_problems(&cluster), |problem| {
+        problem.object_type == "volume" && problem.object == *name
+    }));
+    respond(lines)
+}
+
+fn respond(lines: Vec<String>) -> ApiResult {
+    Ok(docker_api::json(&Explanation { lines, drain: None }))
+}
+
+fn not_found(kind: &str, name: &str) -> Fault {
+    Fault::new(ErrorCode::NotFound, format!("{kind} {name} not found"))
+}
+
+fn is_stack(cluster: &ClusterRequest, name: &str) -> bool {
+    let view = &cluster.view;
+    view.services_of_stack(name).next().is_some()
+        || view.stack(name).is_some()
+        || view.git_follow(name).is_some()
+}
+
+fn routes_of(cluster: &ClusterRequest, host: &str) -> Vec<WebRouteSummary> {
+    let mut routes = web::routes(cluster);
+    routes.retain(|route| route.host.eq_ignore_ascii_case(host));
+    routes
+}
+
+fn volumes_named(cluster: &ClusterRequest, name: &str) -> Vec<ClusterVolume> {
+    let local = cluster.api.volumes().into_iter().map(|(volume, _)| volume);
+    local.chain(cluster.csi_volume_rows()).filter(|volume| volume.name == name).collect()
+}
+
+async fn service_lines(cluster: &ClusterRequest, service: &Service) -> Result<Vec<String>, Fault> {
+    let mut lines = cluster.explain_service(service).await;
+    lines.extend(web_logs::recent_errors(cluster, service).await?);
+    Ok(lines)
+}
+
+/// Each service's details are indented below its first line.
+async fn lines_of_services(
+    cluster: &ClusterRequest,
+    services: &[&Service],
+) -> Result<Vec<String>, Fault> {
+    let (explained, others) = services.split_at(services.len().min(SERVICES_EXPLAINED_MAX));
+    let mut requests = Vec::new();
+    for service in explained {
+        requests.push(service_lines(cluster, service));
+    }
+
+    let mut lines = Vec::new();
+    for explanation in try_join_all(requests).await? {
+        let mut explanation = explanation.into_iter();
+        lines.extend(explanation.next());
+        lines.extend(explanation.map(|line| format!("  {line}")));
+    }
+    let names = others.iter().map(|service| &service.spec.name);
+    lines.extend(names.map(|name| format!("{name}: see `shoal explain service {name}`")));
+    Ok(lines)
+}
+
+fn problem_lines(problems: &[Problem], is_meant: impl Fn(&Problem) -> bool) -> Vec<String> {
+    let meant = problems.iter().filter(|problem| is_meant(problem));
+    meant.flat_map(|problem| [problem.message.clone(), format!("  {}", problem.hint)]).collect()
+}
+
+fn route_line(route: &WebRouteSummary) -> String {
+    let WebRouteSummary { host, path, service, target, .. } = route;
+    match service.as_str() {
+        "" => format!("{host}{path}: {target}"),
+        service => format!("{host}{path}: service {service}, {target}"),
+    }
+}
+
+fn certificate_line(route: &WebRouteSummary) -> String {
+    let WebRouteSummary { issuer, expires_at, error, .. } = route;
+    match () {
+        () if !error.is_empty() => format!("the last attempt to get a certificate failed: {error}"),
+        () if route.is_pending => "its certificate is being issued".to_owned(),
+        () if issuer.is_empty() => "it has no certificate".to_owned(),
+        () => format!("its certificate is valid until {expires_at} (issuer: {issuer})"),
+    }
+}
+
+fn volume_lines(volume: &ClusterVolume) -> Vec<String> {
+    let ClusterVolume { name, node, .. } = volume;
+    let place = match (&volume.csi_driver, node.as_str()) {
+        (Some(driver), "") => format!("is a CSI volume of {driver}"),
+        (Some(driver), nodes) => format!("is a CSI volume of {driver}, attached to {nodes}"),
+        (None, "") => "is on no node yet".to_owned(),
+        (None, node) => format!("is on node {node}"),
+    };
+    let status = volume.kept.as_ref().map(|reason| format!("it is retained: {reason}"));
+    let status = status.or_else(|| Some(volume.status.clone()).filter(|text| !text.is_empty()));
+    let mut lines = Vec::from_iter([format!("volume {name} {place}")].into_iter().chain(status));
+    if volume.csi_driver.is_some() || volume.kept.is_some() {
+        return lines;
+    }
+
+    let age = |ms: u64| human_duration(Millis(ms)).to_lowercase();
+    lines.push(match (&volume.holder, volume.copy_age_ms) {
+        (Some(node), Some(ms)) => format!("its standby is on node {node}, synced {} ago", age(ms)),
+        (Some(node), None) => format!("its standby on node {node} has not confirmed a sync yet"),
+        (None, _) if volume.copied => "it has no standby yet".to_owned(),
+        (None, _) => "it is not replicated; the label shoal.copies=1 adds a standby".to_owned(),
+    });
+    lines.push(match (&volume.backup_target, volume.backup_age_ms) {
+        (_, Some(ms)) => format!("its last backup was {} ago", age(ms)),
+        (Some(_), None) => format!("it has no backup yet: run `shoal volume backup {name}`"),
+        (None, None) => "it is not backed up; the label shoal.backup sets a target".to_owned(),
+    });
+    lines
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use docker_api::object::{DataDisk, NodeDiskUsage};
 use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use http::{Request, StatusCode};
 use manager::api::find;
@@ -19,19 +20,17 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1_800);
 const LIVENESS_POLL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn usage(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    ask_node(&cluster, request, "/shoal/node/df?verbose=false".to_owned()).await
+    let request = redirect(request, "/shoal/node/df?verbose=false", Body::default())?;
+    let usage = send_to_node(&cluster, request, NODE_TIMEOUT).await?;
+    Ok(docker_api::json(&docker_api::decode_value::<NodeDiskUsage>(usage)?))
 }
 
 pub(crate) async fn prune(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let name = request.parameter.clone();
     let request = request.into_request();
     let path = format!("/shoal/node/prune?{}", request.uri().query().unwrap_or_default());
-    ask_node(&cluster, ApiRequest::new(name, request), path).await
-}
-
-async fn ask_node(cluster: &ClusterRequest, request: ApiRequest, path: String) -> ApiResult {
-    let request = redirect(request, &path, Body::default())?;
-    Ok(docker_api::json(&send_to_node(cluster, request, NODE_TIMEOUT).await?))
+    let request = redirect(ApiRequest::new(name, request), &path, Body::default())?;
+    Ok(docker_api::json(&send_to_node(&cluster, request, NODE_TIMEOUT).await?))
 }
 
 /// Returns the request with another path and body.
@@ -93,8 +92,9 @@ pub(crate) async fn local_usage(server: ApiServer, request: ApiRequest) -> ApiRe
     let bytes = docker_api::read_body(disk_usage::disk_usage(server, request).await?.into_body());
     let mut usage: Json =
         serde_json::from_slice(&bytes.await?).map_err(|error| internal(error.to_string()))?;
-    usage["Disk"] =
-        json!({ "Used": disk.used_bytes, "Free": disk.free_bytes, "Percent": disk.percent });
+    let disk =
+        DataDisk { used: disk.used_bytes, free: disk.free_bytes, percent: disk.percent.into() };
+    usage["Disk"] = json!(disk);
     Ok(docker_api::json(&usage))
 }
 

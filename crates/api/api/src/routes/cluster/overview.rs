@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Millis;
+use docker_api::object::{
+    Overview, OverviewCaller, OverviewCondition, OverviewFile, OverviewNetwork, OverviewNode,
+    OverviewReason, OverviewService, OverviewTask,
+};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::{completed, find, sole_volumes, task_counts};
-use serde_json::{Value as Json, json};
 use types::{
     Fault, MountKind, Network, Node, NodeId, SecretOrConfig, Service, ServiceMode, ServiceReason,
     Task, TaskState,
@@ -22,11 +25,11 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
     let view = &cluster.view;
     let problems = cluster.reachability_problems();
     let caller = &cluster.caller;
-    let identity = json!({
-        "Name": caller.token_name().unwrap_or(&caller.name),
-        "Role": caller.role.permission.name(),
-        "Stacks": caller.role.stacks,
-    });
+    let identity = OverviewCaller {
+        name: caller.token_name().unwrap_or(&caller.name).to_owned(),
+        role: caller.role.permission.name().to_owned(),
+        stacks: caller.role.stacks.clone(),
+    };
 
     let networks = view.networks().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
     let files =
@@ -36,16 +39,15 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
     let tasks = active_tasks_by_node(view);
     let nodes = view.nodes().map(|it| node(&cluster, it, tasks.get(&it.id).copied().unwrap_or(0)));
 
-    let parts: [(&str, Json); 7] = [
-        ("Caller", identity),
-        ("Now", cluster.api.now().0.into()),
-        ("Problems", json!(super::alerts::current_problems(&cluster))),
-        ("Services", services.collect()),
-        ("Nodes", nodes.collect()),
-        ("Networks", networks.map(|item| network(&cluster, item)).collect()),
-        ("Files", files.map(|item| secret_or_config(item)).collect()),
-    ];
-    Ok(docker_api::json(&Json::from_iter(parts)))
+    Ok(docker_api::json(&Overview {
+        caller: identity,
+        now: cluster.api.now().0,
+        problems: super::alerts::current_problems(&cluster),
+        services: services.collect(),
+        nodes: nodes.collect(),
+        networks: networks.map(|item| network(&cluster, item)).collect(),
+        files: files.map(|item| secret_or_config(item)).collect(),
+    }))
 }
 
 /// The tasks of a service or of a node, each with its explanation.
@@ -68,31 +70,21 @@ pub(crate) async fn tasks(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
     Ok(docker_api::list(tasks.into_iter().map(move |item| task(&cluster, &item))))
 }
 
-fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> Json {
+fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) -> OverviewService {
     let view = &cluster.view;
     let spec = &service.spec;
     let container = &service.spec.task.container;
     let (running, desired) = task_counts(view, service);
-    let reason = |item: &ServiceReason| {
-        json!({
-            "Code": item.code,
-            "Message": item.message,
-            "Count": item.count,
-        })
+    let reason = |item: &ServiceReason| OverviewReason {
+        code: item.code.clone(),
+        message: item.message.clone(),
+        count: item.count,
     };
-    let mut reasons: Vec<Json> = service.reasons.iter().chain(more).map(reason).collect();
+    let mut reasons: Vec<_> = service.reasons.iter().chain(more).map(reason).collect();
     if reasons.is_empty() && running < desired {
         reasons.extend(slow_start(cluster, service));
     }
     let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let volumes = container.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
-    let mut volumes = Vec::from_iter(volumes.map(|mount| mount.source.as_str()));
-    if volumes.iter().any(|name| name.contains("{{")) {
-        let by_slot = view
-            .volumes()
-            .filter(|it| it.services.contains(&service.id) && !volumes.contains(&it.name.as_str()));
-        volumes.extend(Vec::from_iter(by_slot.map(|volume| volume.name.as_str())));
-    }
     let files = container.secrets.iter().chain(&container.configs);
     let replicas = match spec.mode {
         ServiceMode::Replicated(replicas) if spec.scale_policy().is_none() => Some(replicas),
@@ -101,44 +93,59 @@ fn service(cluster: &ClusterRequest, service: &Service, more: &[ServiceReason]) 
     let schedule = spec.schedule().filter(|_| !spec.is_stopped());
     let next_run = schedule.and_then(|schedule| schedule.next_after(cluster.api.now()));
     let progress = rollout::progress(view, service, more, <_>::default(), cluster.api.now());
-    json!({
-        "ID": service.id.to_string(),
-        "Name": spec.name,
-        "Progress": progress.state,
-        "Stack": spec.labels.get("com.docker.stack.namespace").map_or("", String::as_str),
-        "Image": container.image.split('@').next(),
-        "Mode": spec.mode.name(),
-        "Replicas": replicas,
-        "Running": running,
-        "Desired": desired,
-        "Completed": spec.mode.is_job().then(|| completed(view, service)),
-        "LastRun": service.run.as_ref().map(|run| run.started.0),
-        "NextRun": next_run.map(|at| at.0),
-        "Stopped": spec.is_stopped(),
-        "Update": service.update.as_ref().map_or("", |update| update.state.name()),
-        "Phase": service.hold().map_or("", |hold| hold.phase.name()),
-        "AwaitsPromotion": service.awaits_promotion(),
-        "Asleep": service.is_asleep(),
-        "HasDelivery": service.delivery.was_ever_held() || service.delivery.scale.is_some(),
-        "HasPrevious": service.previous.is_some(),
-        "TemplateChanged": service.previous.as_ref().is_some_and(|old| old.task != spec.task),
-        "HasFailedRun": view
+    OverviewService {
+        id: service.id.to_string(),
+        name: spec.name.clone(),
+        progress: progress.state,
+        stack: spec.stack().unwrap_or_default().to_owned(),
+        image: container.image.split('@').next().unwrap_or_default().to_owned(),
+        mode: spec.mode.name().to_owned(),
+        replicas,
+        running,
+        desired,
+        completed: spec.mode.is_job().then(|| completed(view, service)),
+        last_run: service.run.as_ref().map(|run| run.started.0),
+        next_run: next_run.map(|at| at.0),
+        stopped: spec.is_stopped(),
+        update: service.update.as_ref().map_or("", |update| update.state.name()).to_owned(),
+        phase: service.hold().map_or("", |hold| hold.phase.name()).to_owned(),
+        awaits_promotion: service.awaits_promotion(),
+        asleep: service.is_asleep(),
+        has_delivery: service.delivery.was_ever_held() || service.delivery.scale.is_some(),
+        has_previous: service.previous.is_some(),
+        template_changed: service.previous.as_ref().is_some_and(|old| old.task != spec.task),
+        has_failed_run: view
             .tasks_of_service(service.id)
             .any(|task| task.status.state == TaskState::Failed),
-        "Reasons": reasons,
-        "Ports": ports.map(|port| port.published).filter(|port| *port > 0).collect::<Json>(),
-        "Volumes": volumes,
-        "Files": files.map(|file| file.id.to_string()).collect::<Json>(),
-    })
+        reasons,
+        ports: ports.map(|port| port.published.into()).filter(|port| *port > 0).collect(),
+        volumes: volume_names(view, service),
+        files: files.map(|file| file.id.to_string()).collect(),
+    }
+}
+
+/// A name with a template is followed by the volumes that it has led to.
+fn volume_names(view: &state::Snapshot, service: &Service) -> Vec<String> {
+    let mounts = service.spec.task.container.mounts.iter();
+    let volumes = mounts.filter(|mount| mount.kind == MountKind::Volume);
+    let mut names = Vec::from_iter(volumes.map(|mount| mount.source.clone()));
+    if names.iter().any(|name| name.contains("{{")) {
+        let by_slot = view
+            .volumes()
+            .filter(|it| it.services.contains(&service.id) && !names.contains(&it.name));
+        names.extend(Vec::from_iter(by_slot.map(|volume| volume.name.clone())));
+    }
+    names
 }
 
 /// Flags a hanging pull or a task that never becomes healthy, which no decider reports.
-fn slow_start(cluster: &ClusterRequest, service: &Service) -> Option<Json> {
+fn slow_start(cluster: &ClusterRequest, service: &Service) -> Option<OverviewReason> {
     let task = cluster.view.tasks_of_service(service.id).find(|task| {
         let is_starting = task.desired == TaskState::Running && task.status.state < task.desired;
         is_starting && cluster.api.now().since(task.status.at) > SLOW_START_THRESHOLD
     })?;
-    Some(json!({ "Code": "slow-start", "Message": cluster.explain_task(task).first(), "Count": 1 }))
+    let message = cluster.explain_task(task).into_iter().next().unwrap_or_default();
+    Some(OverviewReason { code: "slow-start".to_owned(), message, count: 1 })
 }
 
 /// One pass over all tasks is several times faster than looking up those of each node.
@@ -150,59 +157,60 @@ fn active_tasks_by_node(view: &state::Snapshot) -> BTreeMap<NodeId, usize> {
     counts
 }
 
-fn node(cluster: &ClusterRequest, node: &Node, active_tasks: usize) -> Json {
+fn node(cluster: &ClusterRequest, node: &Node, active_tasks: usize) -> OverviewNode {
     let facts = cluster.api.node_facts(&cluster.view, node);
     let lists_volumes = node.is_lost() && cluster.caller.role.stacks.is_none();
     let described = &node.description;
     let conditions = facts.conditions.iter();
-    let conditions =
-        conditions.map(|item| json!({ "Code": item.code as i32, "Message": item.message }));
-    json!({
-        "ID": node.id.to_string(),
-        "Name": node.hostname(),
-        "Role": if facts.leader { "leader" } else { node.role.name() },
-        "Reachable": facts.reachable,
-        "State": node.status.state.name(),
-        "Message": node.status.message,
-        "Since": node.status.since.0,
-        "Availability": node.spec.availability.name(),
-        "Address": node.status.address,
-        "Version": described.engine_version,
-        "Cores": described.resources.cpu_nanos as f64 / 1e9,
-        "Memory": described.resources.memory_bytes,
-        "Labels": node.spec.labels,
-        "Tasks": active_tasks,
-        "OnlyCopies": if lists_volumes { sole_volumes(&cluster.view, node) } else { Vec::new() },
-        "Site": node.site().unwrap_or(types::site::NO_SITE),
-        "Certificate": facts.tls_status,
-        "Conditions": conditions.collect::<Json>(),
-    })
+    let conditions = conditions
+        .map(|item| OverviewCondition { code: item.code as i32, message: item.message.clone() });
+    OverviewNode {
+        id: node.id.to_string(),
+        name: node.hostname().to_owned(),
+        role: if facts.leader { "leader" } else { node.role.name() }.to_owned(),
+        reachable: facts.reachable,
+        state: node.status.state.name().to_owned(),
+        message: node.status.message.clone(),
+        since: node.status.since.0,
+        availability: node.spec.availability.name().to_owned(),
+        address: node.status.address.clone(),
+        version: described.engine_version.clone(),
+        cores: described.resources.cpu_nanos as f64 / 1e9,
+        memory: described.resources.memory_bytes,
+        labels: node.spec.labels.clone(),
+        tasks: active_tasks,
+        only_copies: if lists_volumes { sole_volumes(&cluster.view, node) } else { Vec::new() },
+        site: node.site().unwrap_or(types::site::NO_SITE).to_owned(),
+        certificate: facts.tls_status.to_owned(),
+        conditions: conditions.collect(),
+    }
 }
 
-fn network(cluster: &ClusterRequest, network: &Network) -> Json {
+fn network(cluster: &ClusterRequest, network: &Network) -> OverviewNetwork {
     let services = cluster.view.services_on_network(network.id);
     let services = services.filter(|it| is_visible(&cluster.caller, &it.spec.labels));
-    json!({
-        "ID": network.id.to_string(),
-        "Name": network.spec.name,
-        "Driver": network.spec.driver_name(),
-        "Ingress": network.spec.ingress,
-        "Encrypted": network.spec.is_encrypted(),
-        "Subnets": network.subnets.iter().map(|subnet| subnet.net.to_string()).collect::<Json>(),
-        "Services": services.map(|service| service.spec.name.as_str()).collect::<Json>(),
-    })
+    OverviewNetwork {
+        id: network.id.to_string(),
+        name: network.spec.name.clone(),
+        driver: network.spec.driver_name().to_owned(),
+        ingress: network.spec.ingress,
+        encrypted: network.spec.is_encrypted(),
+        subnets: network.subnets.iter().map(|subnet| subnet.net.to_string()).collect(),
+        services: services.map(|service| service.spec.name.clone()).collect(),
+    }
 }
 
-fn secret_or_config(file: &SecretOrConfig) -> Json {
-    let id = file.id.to_string();
-    let kind = file.kind.name();
-    json!({
-        "ID": id, "Name": file.spec.name, "Kind": kind, "Updated": file.meta.updated.0,
-        "Driver": file.spec.driver_name(),
-    })
+fn secret_or_config(file: &SecretOrConfig) -> OverviewFile {
+    OverviewFile {
+        id: file.id.to_string(),
+        name: file.spec.name.clone(),
+        kind: file.kind.name().to_owned(),
+        updated: file.meta.updated.0,
+        driver: file.spec.driver_name().map(str::to_owned),
+    }
 }
 
-fn task(cluster: &ClusterRequest, task: &Task) -> Json {
+fn task(cluster: &ClusterRequest, task: &Task) -> OverviewTask {
     let status = super::objects::task(&cluster.view, task).status;
     // A message of one word repeats the state, as does the explanation's first line.
     let message = Some(status.message).filter(|text| text.contains(' '));
@@ -210,16 +218,16 @@ fn task(cluster: &ClusterRequest, task: &Task) -> Json {
     let reason = cause.into_iter().chain(cluster.explain_task(task).into_iter().skip(1));
     let is_unknown = !task.status.state.is_terminal()
         && cluster.view.node_of(task).is_some_and(|node| node.is_lost());
-    json!({
-        "ID": task.id.to_string(),
-        "Name": find::task_name(&cluster.view, task),
-        "Node": task.node.map(|node| node.to_string()),
-        "State": if is_unknown { "unknown" } else { task.status.state.name() },
-        "Active": task.is_active() && !is_unknown,
-        "AwaitsNode": task.is_active() && is_unknown,
-        "Since": task.status.at.0,
-        "Why": reason.collect::<Vec<_>>().join("; "),
-    })
+    OverviewTask {
+        id: task.id.to_string(),
+        name: find::task_name(&cluster.view, task),
+        node: task.node.map(|node| node.to_string()),
+        state: if is_unknown { "unknown" } else { task.status.state.name() }.to_owned(),
+        active: task.is_active() && !is_unknown,
+        awaits_node: task.is_active() && is_unknown,
+        since: task.status.at.0,
+        why: reason.collect::<Vec<_>>().join("; "),
+    }
 }
 
 const SLOW_START_THRESHOLD: Millis = Millis::from_secs(300);

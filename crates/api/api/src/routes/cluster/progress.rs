@@ -1,15 +1,15 @@
 //! `/shoal/services/{id}/progress` and `/shoal/progress`: the verdict on a service, and on all
 //! that are being updated.
 
-use base::Millis;
-use docker_api::object::{ServiceProgress, SlotProgress};
+use base::{Millis, Timestamp};
+use docker_api::object::{ServiceProgress, SlotProgress, TaskExit};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::{find, trial_lines};
 use rollout::Wait;
 use state::Snapshot;
-use types::delivery::WaitIntent;
-use types::{Fault, Service, Slot};
+use types::delivery::{ProgressState, WaitIntent};
+use types::{Fault, Service, Slot, TaskState};
 
 use crate::token_access::is_visible;
 
@@ -49,8 +49,9 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&all))
 }
 
-fn show(cluster: &ClusterRequest, service: &Service, wait: Wait) -> ServiceProgress {
+pub(super) fn show(cluster: &ClusterRequest, service: &Service, wait: Wait) -> ServiceProgress {
     let progress = cluster.progress(service, wait);
+    let is_failing = matches!(progress.state, ProgressState::Blocked | ProgressState::Failed);
     ServiceProgress {
         name: service.spec.name.clone(),
         state: progress.state,
@@ -64,6 +65,7 @@ fn show(cluster: &ClusterRequest, service: &Service, wait: Wait) -> ServiceProgr
         version: progress.version,
         accepted: progress.accepted.map(|verdict| verdict.to_string()),
         failed_task_id: progress.failed_task.map(|task| task.to_string()),
+        last_exit: is_failing.then(|| last_exit(&cluster.view, service, wait.since)).flatten(),
         is_login_missing: progress.is_login_missing,
         is_job: service.spec.mode.is_job(),
         is_held: service.hold().is_some(),
@@ -71,6 +73,23 @@ fn show(cluster: &ClusterRequest, service: &Service, wait: Wait) -> ServiceProgr
         trial: Vec::new(),
         slots: Vec::new(),
     }
+}
+
+/// A task that exits with 0 counts too, unless it belongs to a job.
+fn last_exit(view: &Snapshot, service: &Service, since: Timestamp) -> Option<TaskExit> {
+    let exited = view.tasks_of_service(service.id).filter(|task| {
+        let is_early = task.status.state == TaskState::Complete && !service.spec.mode.is_job();
+        let is_recent = task.meta.updated >= since;
+        (task.status.has_failed() || is_early) && is_recent && !view.is_pre_deploy(task)
+    });
+    let task = exited.max_by_key(|task| task.status.at)?;
+
+    let revision = view.revision(service.id, task.revision);
+    Some(TaskExit {
+        task_id: task.id.to_string(),
+        is_rejected: task.status.state == TaskState::Rejected,
+        image: revision.map(|it| it.spec.container.image.clone()).unwrap_or_default(),
+    })
 }
 
 fn slots(view: &Snapshot, service: &Service) -> Vec<SlotProgress> {

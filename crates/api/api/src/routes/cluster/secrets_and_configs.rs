@@ -139,7 +139,7 @@ async fn compare(
     let spec = request.json::<SecretOrConfigRequest>().await?.into_spec(Some(&object.spec))?;
     // A deploy must send the content again to a service that was rolled back to an older one.
     let is_equal = spec == object.spec && !cluster.view.has_user_of_old_content(&object);
-    Ok(docker_api::json(&serde_json::json!({ "Equal": is_equal })))
+    Ok(docker_api::json(&docker_api::object::ContentComparison { equal: is_equal }))
 }
 
 async fn remove(

@@ -193,7 +193,7 @@ fn wants_previous(rollback: &str) -> Result<bool, Fault> {
 pub(crate) async fn rebalance(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&cluster.view, &request.parameter)?;
     let moves = cluster.rebalance_service(service).await?;
-    Ok(docker_api::json(&json!({ "Moves": moves })))
+    Ok(docker_api::json(&docker_api::object::Rebalance { moves }))
 }
 
 pub(crate) async fn promote(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt as _;
 use manager::ClusterRequest;
-use serde_json::json;
 
 use types::site::PeerPath;
 use types::{ErrorCode, Fault, Node};
@@ -37,7 +36,7 @@ pub(crate) async fn open_trial_port(node: Arc<node::Node>, request: ApiRequest) 
     let address = node.membership.open_trial_port(secret.as_u128()).await;
     let address =
         address.map_err(|error| Fault::new(ErrorCode::Unavailable, format!("{error:#}")))?;
-    Ok(docker_api::json(&json!(address)))
+    Ok(docker_api::json(&address))
 }
 
 /// Checks a connected node. One that runs an older release can't be asked, and passes.

@@ -1,7 +1,7 @@
 //! `/shoal/tokens`. A token is returned once, when it is created.
 
 use base::Millis;
-use docker_api::object::{TokenRequest, TokenSummary};
+use docker_api::object::{CreatedToken, TokenRequest, TokenSummary};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::TokenSpec;
@@ -33,7 +33,7 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let stacks = stacks.into_iter().collect();
     let spec = TokenSpec { name, permission, stacks, hosts, lifetime: Millis(lifetime_ms), quota };
     let token = cluster.create_token(spec).await?;
-    Ok(docker_api::created(&serde_json::json!({ "Token": token })))
+    Ok(docker_api::created(&CreatedToken { token }))
 }
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

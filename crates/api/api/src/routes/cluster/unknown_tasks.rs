@@ -3,22 +3,23 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use docker_api::object::{Created, ReportedTemplate, UnknownTask, UnknownTasks, UnknownTemplates};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use serde_json::{Value, json};
 use types::TaskSpec;
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let view = &cluster.view;
-    let shown = |(item, reason): (dispatch::UnknownTask, String)| {
-        let node = item.task.node.map(|node| view.node_name(node));
-        let state = item.task.status.state.name();
-        json!({ "Service": item.service_name, "Node": node, "State": state, "Reason": reason })
+    let shown = |(item, reason): (dispatch::UnknownTask, String)| UnknownTask {
+        node: item.task.node.map(|node| view.node_name(node)),
+        state: item.task.status.state.name().to_owned(),
+        service: item.service_name.to_string(),
+        reason,
     };
-    let tasks: Vec<Value> = cluster.unknown_tasks().into_iter().map(shown).collect();
+    let tasks = cluster.unknown_tasks().into_iter().map(shown).collect();
     let awaited: Vec<String> =
         view.awaited_workers().iter().map(|node| view.node_name(*node)).collect();
-    Ok(docker_api::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
+    Ok(docker_api::json(&UnknownTasks { tasks, awaited }))
 }
 
 /// The templates that `adopt` would take from nodes, beside the one that the service has now.
@@ -36,18 +37,22 @@ pub(crate) async fn templates(cluster: ClusterRequest, request: ApiRequest) -> A
             None => reported.push((&item.spec, node.into_iter().collect())),
         }
     }
-    let shown = |(spec, nodes)| json!({ "Nodes": nodes, "TaskTemplate": spec });
-    let reported: Vec<Value> = reported.into_iter().map(shown).collect();
-    Ok(docker_api::json(&json!({
-        "TaskTemplate": current, "Reported": reported,
-        "Fingerprint": manager::api::fingerprint(&tasks),
-    })))
+
+    let reported = reported.into_iter().map(|(spec, nodes)| ReportedTemplate {
+        nodes: nodes.into_iter().collect(),
+        task_template: Arc::clone(spec),
+    });
+    Ok(docker_api::json(&UnknownTemplates {
+        task_template: current,
+        reported: reported.collect(),
+        fingerprint: manager::api::fingerprint(&tasks),
+    }))
 }
 
 pub(crate) async fn adopt(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let reviewed = Some(request.query.get("fingerprint")).filter(|text| !text.is_empty());
     let id = cluster.adopt_service(&request.parameter, reviewed).await?;
-    Ok(docker_api::json(&json!({ "ID": id.to_string() })))
+    Ok(docker_api::json(&Created { id: id.to_string(), warnings: None }))
 }
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -3,17 +3,16 @@
 
 use std::sync::Arc;
 
-use backup::BackupList;
-use docker_api::object::UNREADABLE_HEADER;
+use backup::{BackupList, BackupSnapshot};
+use docker_api::object::{BackupKey, UNREADABLE_HEADER, VolumeBackup, VolumeOutcome};
 use docker_api::{ApiRequest, ApiResult, HttpConnection, percent_encode};
 use manager::ClusterRequest;
 use manager::api::{JobRequest, cluster_record, find};
 use node::Node;
-use serde_json::json;
 use types::{ErrorCode, Fault, NodeId, Volume, VolumeAction};
 
 fn message_response(message: Result<String, Fault>) -> ApiResult {
-    Ok(docker_api::json(&json!({ "Message": message? })))
+    Ok(docker_api::json(&VolumeOutcome { message: message? }))
 }
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
@@ -107,7 +106,7 @@ pub(crate) async fn key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
             ErrorCode::FailedPrecondition,
             "the backup key is not available until all managers are upgraded",
         )),
-        key => Ok(docker_api::json(&json!({ "Key": key }))),
+        key => Ok(docker_api::json(&BackupKey { key: key.to_owned() })),
     }
 }
 
@@ -145,7 +144,18 @@ pub(crate) async fn local_backups(node: Arc<Node>, request: ApiRequest) -> ApiRe
 }
 
 fn listed(snapshots: &BackupList) -> ApiResult {
-    let mut response = docker_api::json(&snapshots.all);
+    let backup = |snapshot: &BackupSnapshot| VolumeBackup {
+        id: snapshot.id(),
+        time_ms: snapshot.time_ms,
+        size_bytes: snapshot.size_bytes,
+        added_bytes: snapshot.added_bytes,
+        is_after_empty_start: snapshot.is_after_empty_start,
+        is_foreign: snapshot.is_foreign,
+        is_unrelated: snapshot.is_unrelated,
+        group: snapshot.group.clone(),
+    };
+
+    let mut response = docker_api::json(&snapshots.all.iter().map(backup).collect::<Vec<_>>());
     if let Some(names) = snapshots.name_unreadable().and_then(|names| names.parse().ok()) {
         response.headers_mut().insert(UNREADABLE_HEADER, names);
     }

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use docker_api::object::{WebImport, WebKeys, WebPorts, WebRouteSummary};
+use docker_api::object::{
+    NameTraffic, WebCa, WebImport, WebKeys, WebPorts, WebRouteSummary, WebStats,
+};
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt as _;
 use manager::ClusterRequest;
 use manager::api::{KeyPolicy, WebPlan};
 use node_network::{LATENCY_BOUNDS_MS, NameStats};
-use serde_json::{Value as Json, json};
 use types::web::RouteTarget;
 use types::{ErrorCode, Fault};
 
@@ -17,6 +18,11 @@ use crate::routes::node_queries::ask_nodes;
 use crate::token_access::is_visible;
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&routes(&cluster)))
+}
+
+/// The routes and certificates that the caller may see.
+pub(super) fn routes(cluster: &ClusterRequest) -> Vec<WebRouteSummary> {
     let view = &cluster.view;
     let plan = WebPlan::new(view);
     let settings = view.web_settings();
@@ -58,7 +64,7 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let wildcards = plan.certificates.keys().filter(|name| sees_all && !plan.has_routes(name));
     let wildcards = wildcards
         .map(|name| WebRouteSummary { target: "certificate only".to_owned(), ..certificate(name) });
-    Ok(docker_api::json(&summaries.chain(wildcards).collect::<Vec<_>>()))
+    summaries.chain(wildcards).collect()
 }
 
 pub(crate) async fn preview(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -96,7 +102,7 @@ pub(crate) async fn ports(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn ca(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    Ok(docker_api::json(&json!({ "Certificate": cluster.api.web_ca().await?.certificate })))
+    Ok(docker_api::json(&WebCa { certificate: cluster.api.web_ca().await?.certificate }))
 }
 
 pub(crate) async fn renew(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -163,25 +169,24 @@ pub(crate) async fn stats(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
         }
     }
     missing.sort();
-    let names: Json = sums.iter().map(|(name, sum)| (*name, traffic(sum))).collect();
-    Ok(docker_api::json(&json!({ "Names": names, "Missing": missing })))
+    let names = sums.iter().map(|(name, sum)| ((*name).to_owned(), traffic(sum))).collect();
+    Ok(docker_api::json(&WebStats { names, missing }))
 }
 
-fn traffic(stats: &NameStats) -> Json {
+fn traffic(stats: &NameStats) -> NameTraffic {
     let requests = stats.responses.into_iter().fold(0, u64::saturating_add);
-    // This is the upper bound of a bucket. The last bucket has none.
     let percentile = |share: f64| {
         let mut seen = 0.0;
         let reaches = |count: &u64| {
             seen += *count as f64;
             seen >= requests as f64 * share
         };
-        LATENCY_BOUNDS_MS.get(stats.latency.iter().position(reaches)?)
+        LATENCY_BOUNDS_MS.get(stats.latency.iter().position(reaches)?).copied()
     };
-    json!({
-        "Requests": requests,
-        "Errors": stats.responses[4],
-        "MedianMs": percentile(0.5),
-        "P99Ms": percentile(0.99),
-    })
+    NameTraffic {
+        requests,
+        errors: stats.responses[4],
+        median_ms: percentile(0.5),
+        p99_ms: percentile(0.99),
+    }
 }

@@ -4,7 +4,9 @@
 
 use std::sync::Arc;
 
-use docker_api::object::{Descriptor, Distribution, ProgressLine, familiar_name};
+use docker_api::object::{
+    Descriptor, Distribution, ProgressLine, SharedImageSummary, familiar_name,
+};
 use docker_api::{ApiRequest, ApiResult, Body};
 use http::Response;
 use interfaces::runtime::{ImageRecord, ImageRemoval};
@@ -97,9 +99,11 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let name = &request.parameter;
     let missing = || Fault::new(ErrorCode::NotFound, format!("no node has built or loaded {name}"));
     let record = node.image_sharing.shared_image(name).ok_or_else(missing)?;
-    let keepers: Vec<String> = record.replicas.iter().map(ToString::to_string).collect();
-    Ok(docker_api::json(&json!({
-        "Id": record.pinned_id(), "Origin": record.origin, "Keepers": keepers,
-        "Node": record.node.to_string(), "NamedBy": record.named_by.map(NodeRole::name),
-    })))
+    Ok(docker_api::json(&SharedImageSummary {
+        id: record.pinned_id().to_owned(),
+        origin: Some(record.origin),
+        keepers: record.replicas.iter().map(ToString::to_string).collect(),
+        node: record.node.to_string(),
+        named_by: record.named_by.map(|role| NodeRole::name(role).to_owned()),
+    }))
 }

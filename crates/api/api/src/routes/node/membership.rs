@@ -5,11 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use docker_api::object::{InitRequest, JoinRequest, SwarmSpec, UnlockKey};
+use docker_api::object::{
+    InitRequest, JoinRequest, NodeAddress, StoppedNode, SwarmSpec, UnlockKey,
+};
 use docker_api::{ApiRequest, ApiResult, Body};
 use http::Response;
 use manager::api::cluster_record;
-use serde_json::json;
 use types::{Caller, ClusterSpec, ErrorCode, Fault};
 
 use membership::{InitOptions, JoinOptions};
@@ -146,7 +147,7 @@ pub(crate) async fn set_address(node: Arc<Node>, request: ApiRequest) -> ApiResu
     let membership = Arc::clone(&node.membership);
     let moved = async move { membership.set_address(&advertise, &data_path).await };
     let response =
-        docker_api::json(&json!({ "Address": run_to_completion(moved).await?.to_string() }));
+        docker_api::json(&NodeAddress { address: run_to_completion(moved).await?.to_string() });
     Ok(docker_api::with_warning(response, node.membership.forwarding_warning().map(label_warning)))
 }
 
@@ -159,7 +160,7 @@ pub(crate) async fn stop_everything(node: Arc<Node>, _: ApiRequest) -> ApiResult
         let plugins = node.plugins.halt().await;
         containers.and(plugins).and(tasks)
     });
-    Ok(docker_api::json(&json!({ "InCluster": is_member.await? })))
+    Ok(docker_api::json(&StoppedNode { in_cluster: is_member.await? }))
 }
 
 pub(crate) async fn leave(node: Arc<Node>, request: ApiRequest) -> ApiResult {
