@@ -228,7 +228,7 @@ fn parse_task(line: &str) -> Result<Task> {
     };
     Ok(Task {
         id: id.to_owned(),
-        name: name.trim_start_matches(" \\_ ").to_owned(),
+        name: name.to_owned(),
         node: node.to_owned(),
         desired: desired.to_owned(),
         state: state.split(' ').next().unwrap_or_default().to_owned(),
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_line_of_service_ps_is_read() {
-        let line = "abc\t \\_ web.1\th1\tShutdown\tFailed 3 seconds ago\t\"exit\"";
+        let line = "abc\tweb.1\th1\tShutdown\tFailed 3 seconds ago\t\"exit\"";
         let task = parse_task(line).unwrap();
         assert_eq!((task.name.as_str(), task.state.as_str()), ("web.1", "Failed"));
         assert!(!task.is_running());

@@ -5,6 +5,7 @@
 mod defaults;
 pub(crate) mod docker;
 mod sandbox;
+mod unknown_key;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -371,6 +372,8 @@ fn read_file(named: Option<&Path>) -> Result<ConfigFile> {
         Err(error) => return Err(error).with_context(|| format!("--config {}", path.display())),
     };
     let text = base::decode_text(&bytes).with_context(|| format!("--config {}", path.display()))?;
+    unknown_key::check::<ConfigFile>(&text)
+        .with_context(|| format!("--config {}", path.display()))?;
     toml::from_str(&text).with_context(|| format!("--config {}", path.display()))
 }
 

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::host::Host;
 use crate::error::CliError;
+use crate::hints::missing::MissingObject;
 
 /// The header with which Docker's clients send a login to a registry.
 pub(crate) const REGISTRY_LOGIN: &str = "x-registry-auth";
@@ -235,6 +236,7 @@ impl Daemon {
         if let Some(deploy) = &self.deploy {
             request.headers_mut().insert(docker_api::object::DEPLOY_HEADER, deploy.clone());
         }
+        let uri = request.uri().clone();
         let is_local = self.host.socket().is_some();
         if is_local && !self.connection.ready().await {
             self.connection = self.host.open().await?;
@@ -255,8 +257,7 @@ impl Daemon {
         if response.status().is_success() || response.status() == StatusCode::NOT_MODIFIED {
             return Ok(response);
         }
-        let (head, body) = response.into_parts();
-        Err(CliError::from_daemon(parse_error_response(head.status, &read_body(body).await?)))
+        Err(rejection(&uri, response).await)
     }
 
     /// Waits for the response, as long as the daemon still answers pings.
@@ -316,13 +317,23 @@ async fn upgrade(
     line: &mut HttpConnection,
     request: Request<Body>,
 ) -> Result<(String, HijackedStream), CliError> {
+    let uri = request.uri().clone();
     match line.hijack(request).await.map_err(|unsent| lost(&unsent))? {
         Ok(taken) => Ok(taken),
-        Err(response) => {
-            let (head, body) = response.into_parts();
-            Err(CliError::from_daemon(parse_error_response(head.status, &read_body(body).await?)))
-        }
+        Err(response) => Err(rejection(&uri, response).await),
     }
+}
+
+async fn rejection(uri: &http::Uri, response: Response<Body>) -> CliError {
+    let (head, body) = response.into_parts();
+    let mut error = match read_body(body).await {
+        Ok(body) => CliError::from_daemon(parse_error_response(head.status, &body)),
+        Err(error) => error,
+    };
+    if error.is_not_found() && error.missing.is_none() {
+        error.missing = MissingObject::in_request(uri, &error.message).map(Box::new);
+    }
+    error
 }
 
 /// Reads and decodes a response.

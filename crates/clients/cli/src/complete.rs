@@ -3,55 +3,98 @@
 //! If the daemon doesn't respond at once, there are no candidates. Completion never blocks, and
 //! never prompts for a passphrase.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
-use serde_json::Value as Json;
 
-use crate::client::{self, Host};
-
-/// An argument's value name, the path that lists its objects, and where their names are.
-const KINDS: &[(&str, &str, &str)] = &[
-    ("CONTAINER", "/containers/json?all=1", "/Names/0"),
-    ("IMAGE", "/images/json", "/RepoTags/0"),
-    ("IMAGE [COMMAND] [ARG...]", "/images/json", "/RepoTags/0"),
-    ("NETWORK", "/networks", "/Name"),
-    ("NODE", "/nodes", "/Description/Hostname"),
-    ("SERVICE", "/services", "/Spec/Name"),
-    ("SERVICE|TASK", "/services", "/Spec/Name"),
-    ("VOLUME", "/volumes", "/Name"),
-];
+use crate::client;
+use crate::object_kind::ObjectKind;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Adds name completion to the commands' arguments.
-pub(crate) fn with_names(command: clap::Command) -> clap::Command {
+/// Adds name completion to the arguments of the command at `path` and of its subcommands.
+pub(crate) fn with_names(command: clap::Command, path: &str) -> clap::Command {
     let named = |arg: clap::Arg| {
-        let value = arg.get_value_names().and_then(<[_]>::first).map(ToString::to_string);
-        let kind = KINDS.iter().find(|(name, ..)| value.as_deref() == Some(name));
-        match kind {
-            Some((_, path, name)) => arg.add(ArgValueCandidates::new(|| names(path, name))),
-            None => arg,
+        let value = arg.get_value_names().and_then(<[_]>::first);
+        // An option called NAME is a host name, an alias or the like.
+        let value = value.filter(|value| arg.is_positional() || value.as_str() != "NAME");
+        match value.map_or(&[][..], |value| kinds(path, value.as_str())) {
+            [] => arg,
+            kinds => arg.add(ArgValueCandidates::new(|| names(kinds))),
         }
     };
-    command.mut_args(named).mut_subcommands(with_names)
+    command.mut_args(named).mut_subcommands(|child| {
+        let path = format!("{path} {}", child.get_name());
+        with_names(child, &path)
+    })
 }
 
-fn names(path: &str, name: &str) -> Vec<CompletionCandidate> {
+/// Returns what an argument can name, from its command and the name of its value.
+fn kinds(path: &str, value: &str) -> &'static [ObjectKind] {
+    use ObjectKind::{
+        Alert, AnyVolume, Config, Container, Host, Image, Network, Node, Plugin, Secret, Service,
+        Stack, Task, Token, Volume,
+    };
+
+    let group = path.split(' ').nth(1).unwrap_or_default();
+    let verb = path.rsplit(' ').next().unwrap_or_default();
+    match (value, group) {
+        ("CONTAINER", _) if matches!(verb, "exec" | "logs" | "top" | "stats" | "kill") => {
+            &[Task, Container]
+        }
+        ("CONTAINER", _) => &[Container],
+        ("CONFIG", _) => &[Config],
+        ("IMAGE" | "IMAGE [COMMAND] [ARG...]", _) => &[Image],
+        ("NETWORK", _) => &[Network],
+        ("NODE", _) => &[Node],
+        ("PLUGIN", _) => &[Plugin],
+        ("SECRET", _) => &[Secret],
+        ("SERVICE" | "SERVICE|TASK", _) => &[Service],
+        ("STACK", _) => &[Stack],
+        ("VOLUME", _) if matches!(verb, "inspect" | "rm" | "update") => &[Volume],
+        ("VOLUME", _) => &[AnyVolume],
+        ("[KIND] NAME", _) => &[Service, Stack, Node, Host, AnyVolume],
+        ("NAME", _) if matches!(verb, "create" | "add") => &[],
+        ("NAME", "alert") => &[Alert],
+        ("NAME", "config") => &[Config],
+        ("NAME", "secret") => &[Secret],
+        ("NAME", "token") => &[Token],
+        ("NAME", "web") => &[Host],
+        _ => &[],
+    }
+}
+
+fn names(kinds: &[ObjectKind]) -> Vec<CompletionCandidate> {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
         return Vec::new();
     };
-    let found = runtime.block_on(async {
-        let host = Host::parse(&host(std::env::args())).ok()?;
+
+    let mut names = Vec::new();
+    let collect = async {
+        let host = client::Host::parse(&host(std::env::args())).ok()?;
         host.socket()?;
-        let requested = async { client::connect(&host).await.ok()?.get_raw(path).await.ok() };
-        tokio::time::timeout(TIMEOUT, requested).await.ok()?
-    });
-    // Volumes are nested one level deeper than other lists.
-    let found = found.as_ref().map(|found| found.get("Volumes").unwrap_or(found));
-    let list = found.and_then(Json::as_array).into_iter().flatten();
-    let names = list.filter_map(|object| object.pointer(name)?.as_str());
-    names.map(|name| CompletionCandidate::new(name.trim_start_matches('/'))).collect()
+        let mut daemon = client::connect(&host).await.ok()?;
+        for kind in kinds {
+            names.extend(kind.names(&mut daemon).await.unwrap_or_default());
+        }
+        Some(())
+    };
+    // After a timeout, the names so far are better than none.
+    let _ = runtime.block_on(async { tokio::time::timeout(TIMEOUT, collect).await });
+    without_task_containers(names).into_iter().map(CompletionCandidate::new).collect()
+}
+
+/// Drops `web.1.TASK_ID` if `web.1` is offered, which keeps working after a restart.
+fn without_task_containers(names: Vec<String>) -> BTreeSet<String> {
+    let all = BTreeSet::from_iter(names);
+    let is_task_container = |name: &str| {
+        let parts = name.rsplit_once('.');
+        parts.is_some_and(|(task, id)| {
+            id.parse::<types::TaskId>().is_ok() && task.contains('.') && all.contains(task)
+        })
+    };
+    all.iter().filter(|name| !is_task_container(name)).cloned().collect()
 }
 
 /// The daemon that the line names, as it would be asked.
@@ -81,16 +124,26 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_is_an_argument_of_some_command() {
-        fn values(command: &clap::Command, all: &mut Vec<String>) {
-            let names = command.get_arguments().filter_map(|arg| arg.get_value_names());
-            all.extend(names.flatten().map(ToString::to_string));
-            command.get_subcommands().for_each(|command| values(command, all));
+    fn arguments_that_name_an_existing_object_are_completed() {
+        let root = crate::command(crate::BuildInfo { version: "0", commit: "0" });
+        let is_completed = |path: &str| {
+            let command = path.split(' ').fold(&root, |it, name| it.find_subcommand(name).unwrap());
+            command.get_positionals().next().unwrap().get::<ArgValueCandidates>().is_some()
+        };
+
+        let paths = "stack rm,stack status,stack ps,stack deploy,secret rm,secret update,config \
+                     inspect,token rm,alert test,web renew,explain,exec,rm,service logs,service \
+                     ps,volume backup,volume rm,node drain,network rm,run";
+        for path in paths.split(',') {
+            assert!(is_completed(path), "{path}");
         }
-        let mut all = Vec::new();
-        values(&crate::command(crate::BuildInfo { version: "0", commit: "0" }), &mut all);
-        for (name, ..) in KINDS {
-            assert!(all.iter().any(|value| value == name), "{name}");
-        }
+        assert!(!is_completed("secret create") && !is_completed("token create"));
+    }
+
+    #[test]
+    fn a_task_is_offered_without_its_id() {
+        let container = format!("web.1.{}", "1".repeat(25));
+        let names = ["web.1", &container, "db"].map(str::to_owned).to_vec();
+        assert_eq!(Vec::from_iter(without_task_containers(names)), ["db", "web.1"]);
     }
 }

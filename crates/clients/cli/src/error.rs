@@ -6,6 +6,9 @@ use std::process::ExitCode;
 
 use types::{ErrorCode, Fault, FaultCause};
 
+use crate::hints::missing::MissingObject;
+use crate::object_kind::ObjectKind;
+
 /// Exit codes, Docker's where it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitKind {
@@ -47,6 +50,8 @@ pub struct CliError {
     pub(crate) field: String,
     /// The connection to the daemon broke.
     pub(crate) is_disconnected: bool,
+    /// The object that wasn't found, from which a hint is derived.
+    pub(crate) missing: Option<Box<MissingObject>>,
 }
 
 impl CliError {
@@ -59,6 +64,7 @@ impl CliError {
             cause: FaultCause::Other,
             field: String::new(),
             is_disconnected: false,
+            missing: None,
         }
     }
 
@@ -75,7 +81,10 @@ impl CliError {
             }
             text => text,
         };
+        let network = (fault.cause == FaultCause::ServiceNetworkMissing)
+            .then(|| MissingObject { kind: ObjectKind::Network, name: fault.subject.into() });
         Self {
+            missing: network.map(Box::new),
             code: Some(fault.code),
             cause: fault.cause,
             field: fault.field,
@@ -100,6 +109,12 @@ impl CliError {
 
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
+        self
+    }
+
+    /// Names the object that doesn't exist, so that the hint can suggest another.
+    pub(crate) fn missing(mut self, kind: ObjectKind, name: &str) -> Self {
+        self.missing = Some(Box::new(MissingObject { kind, name: name.to_owned() }));
         self
     }
 

@@ -11,6 +11,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal swarm join", &["shoal swarm join --token TOKEN 192.0.2.10:2377"]),
     ("shoal swarm join-token", &["shoal swarm join-token worker"]),
     ("shoal swarm upgrade", &["shoal swarm upgrade shoal_0.3.0_amd64.deb shoal_0.3.0_arm64.deb"]),
+    ("shoal swarm inspect", &["shoal swarm inspect", "shoal swarm inspect --format json"]),
     ("shoal swarm update", &["shoal swarm update --autolock"]),
     (
         "shoal swarm backup",
@@ -21,6 +22,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ),
     ("shoal swarm restore", &["shoal swarm restore --key-file swarm.key swarm.backup"]),
     ("shoal swarm import", &["shoal swarm import", "shoal swarm import --apply shop"]),
+    ("shoal node add", &["shoal node add root@192.0.2.11"]),
     ("shoal node drain", &["shoal node drain node2"]),
     ("shoal node reboot", &["shoal node reboot node2", "shoal node reboot --all --if-required"]),
     (
@@ -69,7 +71,10 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("shoal network check", &["shoal network check backend"]),
-    ("shoal secret create", &["shoal secret create db_password password.txt"]),
+    (
+        "shoal secret create",
+        &["shoal secret create db_password password.txt", "shoal secret create db_password -"],
+    ),
     ("shoal secret update", &["shoal secret update db_password new-password.txt"]),
     ("shoal config create", &["shoal config create nginx_conf nginx.conf"]),
     (
@@ -98,7 +103,15 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal exec", &["shoal exec -it web.1 sh"]),
     ("shoal logs", &["shoal logs --follow --since 10m web"]),
     ("shoal cp", &["shoal cp web.1:/etc/nginx/nginx.conf ."]),
-    ("shoal explain", &["shoal explain web", "shoal explain web.1", "shoal explain node node2"]),
+    (
+        "shoal explain",
+        &[
+            "shoal explain web",
+            "shoal explain web.1",
+            "shoal explain stack shop",
+            "shoal explain shop.example.com",
+        ],
+    ),
     ("shoal status", &["shoal status", "shoal status --format json"]),
     (
         "shoal alert add",
@@ -120,6 +133,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("shoal port-forward", &["shoal port-forward db 5432", "shoal port-forward web 8080:80"]),
+    ("shoal stack status", &["shoal stack status shop"]),
     ("shoal stack rollback", &["shoal stack rollback shop"]),
     ("shoal stack logs", &["shoal stack logs --follow shop", "shoal stack logs shop web db"]),
     (

@@ -15,6 +15,9 @@ mod detach_keys;
 mod error;
 mod examples;
 mod flags;
+mod help_groups;
+mod hints;
+mod object_kind;
 mod output;
 mod polling;
 mod records;
@@ -26,13 +29,15 @@ mod wait;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::error::ContextKind;
 use clap::{CommandFactory, FromArgMatches};
 use clap_complete::CompleteEnv;
 
 pub use args::daemon::{DaemonArgs, Encryption, LogFormat};
 pub use args::doctor::{DoctorArgs, DoctorFormat};
 pub use error::{CliError, ExitKind};
+pub use hints::closest_name;
+
+use crate::hints::CommandLine;
 
 /// Parsed command line: the daemon, or a client of one.
 pub enum Invocation {
@@ -48,6 +53,8 @@ pub enum Invocation {
 pub struct Client {
     options: args::Global,
     command: args::Command,
+    /// The command line as it was typed, for hints.
+    words: Vec<OsString>,
 }
 
 /// Version and commit of this build, for `shoal version`.
@@ -68,7 +75,8 @@ const COMPLETE_VAR: &str = "SHOAL_COMPLETE";
 pub fn parse(build: BuildInfo) -> Result<Invocation, ExitCode> {
     // Ends the process when it is the shell that asks.
     CompleteEnv::with_factory(move || command(build)).var(COMPLETE_VAR).complete();
-    match parse_args(build, &std::env::args_os().collect::<Vec<_>>()) {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    match parse_args(build, &words) {
         Ok(args::Args { command: args::Command::Daemon(daemon), .. }) => {
             Ok(Invocation::Daemon(daemon))
         }
@@ -77,17 +85,16 @@ pub fn parse(build: BuildInfo) -> Result<Invocation, ExitCode> {
             Ok(Invocation::Doctor(doctor))
         }
         Ok(args) => {
-            let client = Client { options: args.options, command: args.command };
+            let client = Client { options: args.options, command: args.command, words };
             Ok(Invocation::Client(Box::new(client)))
         }
-        Err(error) => {
+        Err(mut error) => {
             let exit = if error.use_stderr() { ExitKind::Usage } else { ExitKind::Success };
+            let line = error.use_stderr().then(|| CommandLine::new(command(build), &words));
+            let hint = line.and_then(|line| hints::usage::hint(&mut error, &line));
             // Printing fails if the terminal is gone.
             drop(error.print());
-            let wrong = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
-            if let Some(instead) = wrong.as_deref().and_then(docker_command_hint) {
-                eprintln!("hint: {instead}");
-            }
+            hint.iter().for_each(|hint| eprintln!("hint: {hint}"));
             Err(exit.code())
         }
     }
@@ -138,16 +145,12 @@ fn with_flag_values(command: clap::Command) -> clap::Command {
     command.mut_args(allow).mut_subcommands(with_flag_values)
 }
 
-/// Returns a hint that names Shoal's counterpart of a Docker command.
-fn docker_command_hint(command: &str) -> Option<&'static str> {
-    (command == "buildx").then_some("use `shoal build` or `shoal builder`")
-}
-
 /// The definitions of all commands.
 #[must_use]
 pub fn command(build: BuildInfo) -> clap::Command {
     let command = examples::with_examples(args::Args::command().version(build.version), "shoal");
-    complete::with_names(with_negative_numbers(command))
+    let command = help_groups::with_groups(command, "shoal");
+    complete::with_names(with_negative_numbers(command), "shoal")
 }
 
 /// Treats `--replicas -1` as an invalid number instead of a flag `-1`, so that the error names the
@@ -167,7 +170,7 @@ impl Client {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let result = match runtime {
             Ok(runtime) => supplied_inputs::read_if(self.options.supplied_inputs)
-                .and_then(|()| runtime.block_on(commands::run(build, self.options, self.command))),
+                .and_then(|()| runtime.block_on(self.perform(build))),
             Err(source) => Err(CliError::failed(format!("cannot start: {source}"))),
         };
         match result {
@@ -177,6 +180,18 @@ impl Client {
                 error.write_cause_file();
                 error.exit.code()
             }
+        }
+    }
+
+    async fn perform(self, build: BuildInfo) -> Result<(), CliError> {
+        let host = client::Host::parse(&self.options.host)?;
+        match commands::run(build, &host, self.options.host, self.command).await {
+            // An error without a message only carries an exit code.
+            Err(error) if !error.message.is_empty() => {
+                let line = CommandLine::new(command(build), &self.words);
+                Err(hints::after_failure::with_hint(error, &host, &line).await)
+            }
+            result => result,
         }
     }
 }
@@ -229,13 +244,5 @@ mod tests {
             panic!("not a run")
         };
         assert!(run.create.rm && run.streams().stdin && !run.streams().tty);
-    }
-
-    #[test]
-    fn docker_commands_point_to_their_counterparts() {
-        let build = BuildInfo { version: "0", commit: "0" };
-        let error = command(build).try_get_matches_from(["shoal", "buildx", "build"]).unwrap_err();
-        let wrong = error.get(ContextKind::InvalidSubcommand).unwrap().to_string();
-        assert!(docker_command_hint(&wrong).is_some(), "{wrong}");
     }
 }

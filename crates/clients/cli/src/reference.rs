@@ -8,6 +8,7 @@ use clap::{Arg, Command, Subcommand};
 use crate::args::Global;
 use crate::commands::container::Common;
 use crate::examples;
+use crate::help_groups::{CommandGroup, command_groups};
 
 /// The page for `command` and everything below it.
 #[must_use]
@@ -44,9 +45,13 @@ fn write_command(page: &mut String, command: &Command, path: &str) -> std::fmt::
     )?;
     let children: Vec<&Command> =
         command.get_subcommands().filter(|child| !child.is_hide_set()).collect();
-    if !children.is_empty() {
-        writeln!(page, "\n| Command | Description |\n| --- | --- |")?;
-        for child in &children {
+    let mut groups = command_groups(command, path);
+    if groups.is_empty() && !children.is_empty() {
+        groups.push(CommandGroup { heading: "Command", commands: children.clone() });
+    }
+    for CommandGroup { heading, commands } in groups {
+        writeln!(page, "\n| {heading} | Description |\n| --- | --- |")?;
+        for child in commands {
             let about = child.get_about().map(ToString::to_string).unwrap_or_default();
             writeln!(page, "| `{path} {}` | {} |", child.get_name(), escape(&about))?;
         }
@@ -88,19 +93,16 @@ fn write_args(
         matches!(arg.get_id().as_str(), "help" | "version")
             || (arg.is_global_set() && path.split(' ').count() > depth)
     };
-    let mut rows = Vec::new();
-    for arg in positionals {
-        rows.push((format!("`{}`", names(arg)), help(arg)));
-    }
-    for arg in options.iter().filter(|arg| !is_common(arg)) {
-        rows.push((spellings(arg), help(arg)));
-    }
-    if rows.is_empty() {
-        return Ok(());
-    }
-    writeln!(page, "\n| Argument | Description |\n| --- | --- |")?;
-    for (name, help) in rows {
-        writeln!(page, "| {} | {} |", escape(&name), escape(&help))?;
+    let mut heading = None;
+    for arg in
+        positionals.iter().chain(options).filter(|arg| arg.is_positional() || !is_common(arg))
+    {
+        let own = arg.get_help_heading().unwrap_or("Argument");
+        if heading.replace(own) != Some(own) {
+            writeln!(page, "\n| {own} | Description |\n| --- | --- |")?;
+        }
+        let name = if arg.is_positional() { format!("`{}`", names(arg)) } else { spellings(arg) };
+        writeln!(page, "| {} | {} |", escape(&name), escape(&help(arg)))?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 use std::time::Instant;
 
 use base::Millis;
-use docker_api::object::ServiceProgress;
+use docker_api::object::{ServiceProgress, TaskExit};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget};
 use types::TaskState;
 use types::delivery::{ProgressState, WaitIntent};
@@ -18,7 +18,7 @@ use crate::output::status::one_line;
 use crate::polling::Poller;
 use crate::wait::{Outcome, ServiceWatch};
 
-/// Waits for the service `id`, called `name` in the texts.
+/// Waits for the service `id`, called `name` in the output that Docker's CLI has too.
 pub(crate) async fn wait(
     daemon: &mut Daemon,
     id: &str,
@@ -44,7 +44,7 @@ pub(crate) async fn wait_with(
             match (watch.judge(&progress, Instant::now()), poller.exceeded()) {
                 (Outcome::Wait, None) => poller.pause().await,
                 (Outcome::Wait, Some(limit)) => {
-                    return Err(timed_out(name, limit, &progress.message));
+                    return Err(timed_out(&progress, limit));
                 }
                 (outcome, _) => return Ok((outcome, progress)),
             }
@@ -62,7 +62,7 @@ pub(crate) async fn wait_with(
         return print_line(format!("Use `shoal service ps {name}` to check progress."));
     };
     if outcome == Outcome::Failed {
-        return Err(failed(daemon, name, &progress).await);
+        return Err(failed(daemon, &progress, waiting).await);
     }
 
     if let Some(note) = &progress.note {
@@ -70,42 +70,64 @@ pub(crate) async fn wait_with(
     }
     if outcome == Outcome::Converged && !waiting.quiet {
         if let Some(verdict) = &progress.accepted {
-            print_line(format!("{name}: {verdict}"))?;
+            print_line(format!("{}: {verdict}", progress.name))?;
         }
         print_line(format!("verify: Service {name} converged"))?;
+    }
+    if let Some(hint) = port_hint(&progress) {
+        eprintln!("hint: {hint}");
     }
     Ok(())
 }
 
-const LOGIN: &str = "the image may be private: run `shoal login` for its registry, then `shoal \
-                     service update --with-registry-auth` to send your credentials to the nodes";
+const LOGIN: &str = "check the image's name. If the image is private, run `shoal login` for its \
+                     registry, then `shoal service update --with-registry-auth` to send your \
+                     credentials to the nodes";
 
-/// Includes the last log lines of the task that made a held update fail.
+/// Includes the last log lines of the task that has failed.
 pub(crate) async fn failed(
     daemon: &mut Daemon,
-    name: &str,
     progress: &ServiceProgress,
+    waiting: &Waiting,
 ) -> CliError {
+    let name = &progress.name;
+    let exit = progress.last_exit.as_ref();
+    let replica = exit.filter(|exit| !exit.is_rejected && !waiting.omits_logs);
+    let task = progress.failed_task_id.as_ref().or(replica.map(|exit| &exit.task_id));
+
     let mut message = format!("service {name}: {}", progress.message);
-    if let Some(task) = progress.failed_task_id.as_ref().and_then(|id| id.parse().ok()) {
+    if let Some(task) = task.and_then(|id| id.parse().ok()) {
         message += &service_logs::excerpt(daemon, task).await;
     }
 
-    CliError::failed(message).hint(if progress.is_held {
-        format!("to see how to continue, run `shoal explain {}`", progress.name)
-    } else if progress.is_login_missing {
-        LOGIN.to_owned()
-    } else {
-        format!("see `shoal service ps --no-trunc {name}`")
+    // An image with a digest was found when the service was deployed.
+    let unresolved = exit.filter(|exit| exit.is_rejected && !exit.image.contains('@'));
+    CliError::failed(message).hint(match unresolved {
+        _ if progress.is_held => format!("to see how to continue, run `shoal explain {name}`"),
+        _ if progress.is_login_missing => LOGIN.to_owned(),
+        Some(TaskExit { image, .. }) => format!(
+            "no container has started; if {image} is the wrong name or tag, correct it with \
+             `shoal service update --image IMAGE {name}`"
+        ),
+        None => port_hint(progress).map_or_else(
+            || format!("for the details and what to do, run `shoal explain {name}`"),
+            str::to_owned,
+        ),
     })
 }
 
-pub(crate) fn timed_out(name: &str, limit: Millis, reason: &str) -> CliError {
+pub(crate) fn timed_out(progress: &ServiceProgress, limit: Millis) -> CliError {
+    let ServiceProgress { name, message, .. } = progress;
     let waited = crate::output::human::format_go_duration(limit);
-    CliError::timed_out(format!("service {name} did not converge within {waited}: {reason}")).hint(
-        format!(
-            "the operation continues in the background: see `shoal service ps --no-trunc {name}`"
-        ),
+    CliError::timed_out(format!("service {name} did not converge within {waited}: {message}"))
+        .hint(format!("the operation continues in the background: see `shoal explain {name}`"))
+}
+
+/// A service counts as running even if nothing listens on its port.
+pub(crate) fn port_hint(progress: &ServiceProgress) -> Option<&'static str> {
+    (progress.cause == crate::wait::NOT_LISTENING).then_some(
+        "requests will fail until the container port in --publish, --http or the Compose file is \
+         the port on which the process listens",
     )
 }
 

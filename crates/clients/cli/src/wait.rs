@@ -16,6 +16,7 @@ use crate::commands::now;
 use crate::error::CliError;
 use crate::polling::Poller;
 
+pub(crate) const NOT_LISTENING: &str = "not-listening";
 /// An obstacle that lasts this long without progress won't go away by itself.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
 const TERMINAL_TRIAL_PERIOD: Duration = Duration::from_secs(1);
@@ -39,6 +40,8 @@ pub(crate) struct ServiceWatch {
     version: Option<u64>,
     blocked_since: Option<Instant>,
     most_ready: u64,
+    /// At the last poll, a new task was not listening on its ports yet.
+    awaits_port: bool,
     trial: Option<Trial>,
     /// Only set if the leader is too old to give a verdict.
     legacy: Option<Box<ConvergenceTracker>>,
@@ -57,6 +60,7 @@ impl ServiceWatch {
             version: None,
             blocked_since: None,
             most_ready: 0,
+            awaits_port: false,
             trial: None,
             legacy: None,
         }
@@ -72,7 +76,10 @@ impl ServiceWatch {
             match poller.get(daemon, &self.path(service)).await {
                 // If it is the service that is missing, the next request says so.
                 Err(error) if error.is_unknown_route() => {}
-                progress => return Ok(self.with_trial(progress?)),
+                progress => {
+                    let progress = self.with_port(progress?);
+                    return Ok(self.with_trial(progress));
+                }
             }
         }
 
@@ -119,6 +126,15 @@ impl ServiceWatch {
         let trial = u8::from(self.trial.as_ref().is_none_or(|it| it.fetched.elapsed() >= period));
         let query = format!("intent={intent}&waited={waited}&trial={trial}{version}");
         format!("/shoal/services/{service}/progress?{query}")
+    }
+
+    /// A failed update has its own cause, which would hide that it was waiting for a port.
+    fn with_port(&mut self, mut progress: ServiceProgress) -> ServiceProgress {
+        let awaited = std::mem::replace(&mut self.awaits_port, progress.cause == NOT_LISTENING);
+        if awaited && progress.state == ProgressState::Failed && progress.last_exit.is_none() {
+            NOT_LISTENING.clone_into(&mut progress.cause);
+        }
+        progress
     }
 
     /// Appends the latest request counts of a held update to its message.

@@ -42,3 +42,23 @@ pub fn raw_request(host: &Host, request: &[u8]) -> (String, BufReader<UnixStream
 
 pub const CURRENT_CLI: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients/conda/bin/docker");
+
+/// `true` if `text` is `pattern` with any text for each `*`.
+fn is_like(pattern: &str, text: &str) -> bool {
+    let Some((head, rest)) = pattern.split_once('*') else { return pattern == text };
+    let Some(text) = text.strip_prefix(head) else { return false };
+    (0..=text.len()).any(|at| text.is_char_boundary(at) && is_like(rest, &text[at..]))
+}
+
+/// Like `is_like` for each line, where the pattern `...` stands for any lines.
+pub fn are_like(patterns: &[String], lines: &[&str]) -> bool {
+    match patterns {
+        [] => lines.is_empty(),
+        [any, rest @ ..] if any == "..." => {
+            (0..=lines.len()).any(|at| are_like(rest, &lines[at..]))
+        }
+        [pattern, rest @ ..] => lines.split_first().is_some_and(|(line, lines)| {
+            is_like(pattern, line.trim_end()) && are_like(rest, lines)
+        }),
+    }
+}

@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use integration::steps::cli::CURRENT_CLI;
+use integration::steps::cli::{CURRENT_CLI, are_like};
 use integration::{CommandOutput, IMAGE, LONG, Lab, eventually, joined};
 
 const LINES: &str = include_str!("docker.txt");
@@ -62,25 +62,6 @@ fn split_arguments(line: &str) -> Vec<String> {
         }
     }
     words
-}
-
-/// `true` if `text` is `pattern` with any text for each `*`.
-fn is_like(pattern: &str, text: &str) -> bool {
-    let Some((head, rest)) = pattern.split_once('*') else { return pattern == text };
-    let Some(text) = text.strip_prefix(head) else { return false };
-    (0..=text.len()).any(|at| text.is_char_boundary(at) && is_like(rest, &text[at..]))
-}
-
-fn are_like(patterns: &[String], lines: &[&str]) -> bool {
-    match patterns {
-        [] => lines.is_empty(),
-        [any, rest @ ..] if any == "..." => {
-            (0..=lines.len()).any(|at| are_like(rest, &lines[at..]))
-        }
-        [pattern, rest @ ..] => lines.split_first().is_some_and(|(line, lines)| {
-            is_like(pattern, line.trim_end()) && are_like(rest, lines)
-        }),
-    }
 }
 
 fn differences(case: &Case, answer: &CommandOutput) -> String {

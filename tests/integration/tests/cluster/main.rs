@@ -55,6 +55,7 @@ mod maintenance;
 mod mass_outage;
 mod membership;
 mod metrics;
+mod mistakes;
 mod mounted_socket;
 mod multi_platform;
 mod neighbors;

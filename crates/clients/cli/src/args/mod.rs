@@ -52,16 +52,16 @@ pub(crate) struct Global {
 pub(crate) enum Command {
     /// Run the Shoal daemon on this node
     Daemon(Box<daemon::DaemonArgs>),
-    /// Manage the swarm
+    /// Create, join, configure, upgrade and back up the cluster
     #[command(subcommand)]
     Swarm(Box<swarm::Command>),
-    /// Manage the nodes in the swarm
+    /// Manage the nodes in the cluster
     #[command(subcommand)]
     Node(node::Command),
     /// Manage services
     #[command(subcommand)]
     Service(service::Command),
-    /// Deploy Compose files to the swarm as stacks
+    /// Deploy Compose files to the cluster as stacks
     #[command(subcommand)]
     Stack(stack::Command),
     /// Run a Compose project on one node
@@ -115,9 +115,9 @@ pub(crate) enum Command {
     PortForward(crate::commands::port_forward::PortForward),
     /// Open the cluster dashboard in your browser
     Ui(ui::Ui),
-    /// Explain the state of a service, task or node, and how to fix any problem
+    /// Explain the state of a service, stack, node or other object, and how to fix it
     Explain(explain::Explain),
-    /// List the swarm's current problems, and exit with code 1 if there are any
+    /// List the cluster's current problems, and exit with code 1 if there are any
     Status(crate::commands::status::Status),
     /// Check whether this host can run Shoal, and exit with code 1 if it cannot
     Doctor(Box<doctor::DoctorArgs>),
@@ -145,7 +145,7 @@ pub(crate) enum Command {
     ///
     /// The available filters are `stars=NUMBER` and `is-official=true|false`.
     Search(image::registry::Search),
-    /// Show information about this node and its swarm
+    /// Show information about this node and its cluster
     Info(system::InfoArgs),
     /// Show the client and daemon versions
     Version(system::VersionArgs),
@@ -165,6 +165,23 @@ pub(crate) struct ListFormat {
     /// Only print IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
+}
+
+impl ListFormat {
+    pub(crate) fn is_table(&self) -> bool {
+        match &self.format {
+            Some(format) => format.split_whitespace().next() == Some("table"),
+            None => !self.quiet,
+        }
+    }
+}
+
+/// How a report is printed that is text for people by default.
+#[derive(clap::Args, Debug, Clone, Default)]
+pub(crate) struct ReportFormat {
+    /// Output format: `json` or a Go template
+    #[arg(long, value_name = "TEMPLATE")]
+    pub(crate) format: Option<String>,
 }
 
 /// Which objects are listed.

@@ -57,6 +57,10 @@ impl Host {
         }
     }
 
+    pub(crate) fn uses_token(&self) -> bool {
+        matches!(self, Self::Tcp { .. }) && token().is_some()
+    }
+
     pub(crate) async fn open(&self) -> Result<HttpConnection, CliError> {
         let opened = match self {
             Self::Unix(path) => HttpConnection::open(connect_unix(path).await?).await,
@@ -139,9 +143,13 @@ fn cert_dir() -> PathBuf {
     given("DOCKER_CERT_PATH").map_or_else(home, PathBuf::from)
 }
 
+fn token() -> Option<String> {
+    std::env::var("SHOAL_TOKEN").ok().filter(|token| !token.is_empty())
+}
+
 /// Returns the headers that carry `$SHOAL_TOKEN` through the proxy, or none if it isn't set.
 fn token_headers(host: &str) -> Result<http::HeaderMap, CliError> {
-    let Some(token) = std::env::var("SHOAL_TOKEN").ok().filter(|token| !token.is_empty()) else {
+    let Some(token) = token() else {
         return Ok(http::HeaderMap::new());
     };
     let invalid = |_| CliError::usage("SHOAL_TOKEN", "contains an invalid character");
@@ -176,9 +184,13 @@ async fn connect_tcp(
         false => files.connector(),
     };
     let connector = connector.map_err(|error| {
-        CliError::failed(base::chain(&error).to_string()).hint(
-            "set DOCKER_CERT_PATH to the directory that contains ca.pem, cert.pem and key.pem",
-        )
+        CliError::failed(base::chain(&error).to_string()).hint(match has_token {
+            true => TRUST_HINT,
+            false => {
+                "SHOAL_TOKEN is not set: set it to a token, or set DOCKER_CERT_PATH to the \
+                 directory that contains ca.pem, cert.pem and key.pem"
+            }
+        })
     })?;
     let opened = async {
         let stream = TcpStream::connect((host, port)).await?;
@@ -187,10 +199,21 @@ async fn connect_tcp(
     let late = || io::Error::from(io::ErrorKind::TimedOut);
     let opened = timeout(CONNECT_TIMEOUT, opened).await.unwrap_or_else(|_| Err(late()));
     opened.map_err(|source| {
-        CliError::disconnected(format!(
-            "cannot connect to the daemon at tcp://{host}:{port}: {source}"
-        ))
+        let message = format!("cannot connect to the daemon at tcp://{host}:{port}: {source}");
+        CliError::disconnected(message).hint(tcp_hint(host, port, has_token, &source))
     })
+}
+
+fn tcp_hint(host: &str, port: u16, has_token: bool, source: &io::Error) -> String {
+    let is_handshake = source.kind() == io::ErrorKind::InvalidData;
+    match (has_token, is_handshake) {
+        (true, _) if port == TLS_PORT => {
+            format!("tokens are accepted on the HTTPS port: use tcp://{host}:443")
+        }
+        (true, true) => format!("check that {host} is the cluster's --api-name; {TRUST_HINT}"),
+        (false, true) => "check that ca.pem has the CA of the daemon's certificate".to_owned(),
+        (_, false) => "check the name and port, and that no firewall blocks them".to_owned(),
+    }
 }
 
 fn cannot_connect(path: &Path, source: &io::Error) -> CliError {
@@ -200,7 +223,8 @@ fn cannot_connect(path: &Path, source: &io::Error) -> CliError {
             "run the command as root, or as a member of the group shoal"
         }
         _ => {
-            "is the daemon running? See `shoal daemon --help`, or use -H to connect to another one"
+            "is the daemon running? Start it with `sudo systemctl start shoal`, or use -H to \
+             connect to another host"
         }
     };
     CliError::failed(message).hint(hint)
@@ -284,6 +308,8 @@ impl AsyncWrite for SshStream {
 /// Where Debian, Red Hat, and Alpine and macOS keep their CA certificates.
 const SYSTEM_CAS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+const TRUST_HINT: &str = "to trust the cluster's own CA, save the output of `shoal web ca` as \
+                          ca.pem in the directory that DOCKER_CERT_PATH names";
 /// Docker's default TLS port.
 const TLS_PORT: u16 = 2376;
 

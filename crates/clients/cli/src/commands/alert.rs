@@ -130,5 +130,8 @@ fn row(alert: &AlertSummary) -> Row {
         "Open": alert.open,
         "Queued": alert.queued,
         "Status": status,
+        "PeriodMs": alert.period_ms,
+        "LastSentAgeMs": alert.last_sent_age_ms,
+        "Error": alert.error,
     }))
 }

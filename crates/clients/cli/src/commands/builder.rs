@@ -55,11 +55,12 @@ fn size(record: &Json) -> u64 {
 pub(super) fn row(record: &Json) -> Row {
     let text = |key: &str| record[key].as_str().unwrap_or_default();
     let used = base::time::parse_rfc3339_ns(text("LastUsedAt"));
-    let used = used.map(|ns| human::ago(now(), Timestamp(ns / 1_000_000)));
+    let used = used.map(|ns| Timestamp(ns / 1_000_000));
     row_of(json!({
         "ID": text("ID"), "Type": text("Type"), "Size": human::size(size(record)),
         "Shared": record["Shared"] == true, "InUse": record["InUse"] == true,
-        "LastUsedAt": used.unwrap_or_default(),
+        "LastUsedAt": used.map(|at| human::ago(now(), at)).unwrap_or_default(),
+        "LastUsedAtMs": used.map(|at| at.0), "SizeBytes": size(record),
         "Description": human::truncate(&printable(text("Description")), 50),
     }))
 }

@@ -1,7 +1,7 @@
 //! `system df --cluster` and `system prune --cluster`. A node that can't be asked is named at the
 //! end, and doesn't keep the others from being measured or pruned.
 
-use docker_api::object::Node;
+use docker_api::object::{Node, NodeDiskUsage};
 use serde_json::{Value as Json, json};
 
 use super::{Failures, print_line};
@@ -43,28 +43,34 @@ pub(super) async fn df(daemon: &mut Daemon, format: &ListFormat) -> Result<(), C
     let mut failures = Failures::default();
     let mut rows = Vec::new();
     for node in nodes(daemon).await? {
-        let usage = daemon.get_raw(&format!("/shoal/nodes/{}/df", node.id)).await;
+        let usage = daemon.get(&format!("/shoal/nodes/{}/df", node.id)).await;
         rows.extend(failures.collect(usage.map_err(on_node(&node))).map(|it| row(&node, &it)));
     }
     NODES.print(format, &rows)?;
     failures.finish()
 }
 
-fn row(node: &Node, usage: &Json) -> Row {
-    let bytes = |kind: &str, field: &str| usage[kind][field].as_u64().unwrap_or(0);
-    let size = |kind: &str| human::size(bytes(kind, "TotalSize"));
-    let unused = ["ImageUsage", "ContainerUsage", "BuildCacheUsage"].into_iter();
-    let unused = unused.fold(0_u64, |sum, kind| sum.saturating_add(bytes(kind, "Reclaimable")));
-    row_of(json!({
+fn row(node: &Node, usage: &NodeDiskUsage) -> Row {
+    let prunable = [&usage.image_usage, &usage.container_usage, &usage.build_cache_usage];
+    let unused = prunable.iter().fold(0_u64, |sum, kind| sum.saturating_add(kind.reclaimable));
+    let mut row = row_of(json!({
         "Node": node.description.hostname,
-        "DiskUsed": format!("{}%", bytes("Disk", "Percent")),
-        "DiskFree": human::size(bytes("Disk", "Free")),
-        "Images": size("ImageUsage"),
-        "Containers": size("ContainerUsage"),
-        "Volumes": size("VolumeUsage"),
-        "BuildCache": size("BuildCacheUsage"),
-        "Reclaimable": human::size(unused),
-    }))
+        "DiskUsed": format!("{}%", usage.disk.percent),
+        "DiskUsedPercent": usage.disk.percent,
+    }));
+
+    for (field, bytes) in [
+        ("DiskFree", usage.disk.free),
+        ("Images", usage.image_usage.total_size),
+        ("Containers", usage.container_usage.total_size),
+        ("Volumes", usage.volume_usage.total_size),
+        ("BuildCache", usage.build_cache_usage.total_size),
+        ("Reclaimable", unused),
+    ] {
+        row.insert(field.to_owned(), human::size(bytes).into());
+        row.insert(format!("{field}Bytes"), bytes.into());
+    }
+    row
 }
 
 pub(super) async fn prune(

@@ -60,6 +60,7 @@ fn image_row(image: &ImageSummary) -> Option<Row> {
     row.extend(row_of(json!({
         "SharedSize": human::size(shared),
         "UniqueSize": human::size(image.size.saturating_sub(shared)),
+        "SharedSizeBytes": shared,
         "Containers": image.containers.to_string(),
     })));
     Some(row)
@@ -70,6 +71,7 @@ fn volume_row(volume: &Json) -> Row {
     row_of(json!({
         "Name": volume["Name"], "Driver": volume["Driver"], "Mountpoint": volume["Mountpoint"],
         "Links": usage["RefCount"].to_string(), "Size": size(&usage["Size"]),
+        "SizeBytes": usage["Size"],
     }))
 }
 

@@ -448,7 +448,7 @@ pub(super) fn rows(image: &ImageSummary, in_full: bool, now: Timestamp) -> Vec<R
             "Repository": repository, "Tag": tag, "Digest": digest.unwrap_or("<none>"),
             "ID": if in_full { image.id.clone() } else { human::short_id(bare) },
             "CreatedSince": human::ago(now, created), "CreatedAt": created.to_string(),
-            "Size": human::size(image.size),
+            "Size": human::size(image.size), "SizeBytes": image.size, "CreatedAtMs": created.0,
         }))
     };
     references.iter().map(row).collect()
@@ -526,6 +526,7 @@ async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
                 human::truncate(&by, CREATED_BY_CHARS_MAX)
             },
             "Size": human::size(step.size), "Comment": step.comment,
+            "SizeBytes": step.size, "CreatedAtMs": created.0,
         }))
     };
     let rows: Vec<Row> = steps.iter().map(row).collect();

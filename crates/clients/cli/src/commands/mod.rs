@@ -63,36 +63,35 @@ use serde_json::Value as Json;
 
 use self::image::registry::{push, search};
 use crate::BuildInfo;
-use crate::args::{Command, Filters, Global, InspectFormat};
+use crate::args::{Command, Filters, InspectFormat};
 use crate::client::{self, Host, ListFilters};
 use crate::commands::system_disk::System;
 use crate::error::CliError;
 use crate::output::Template;
 
+/// `url` is the host as the user has written it.
 pub(crate) async fn run(
     build: BuildInfo,
-    options: Global,
+    host: &Host,
+    url: String,
     command: Command,
 ) -> Result<(), CliError> {
-    let host = Host::parse(&options.host)?;
-    let connect = || client::connect(&host);
+    let connect = || client::connect(host);
     let on_image = async |command| image::run(&mut connect().await?, command).await;
     match command {
         Command::Daemon(_) => Err(CliError::failed("`shoal daemon` is not a client command")),
         Command::Doctor(_) => Err(CliError::failed("`shoal doctor` is not a client command")),
         Command::Completion(args) => system::completion(args.shell),
-        Command::System(System::DialStdio) => system::dial(&host),
-        Command::Compose(command) => compose::run(&host, *command).await,
-        Command::Ui(args) => ui::run(host.clone(), options.host, &args).await,
-        Command::PortForward(args) => port_forward::run(&host, &args).await,
-        Command::Stack(command) => stack::run(&host, command).await,
-        Command::Container(command) => container::run(&host, command).await,
-        Command::Common(command) => {
-            container::run(&host, container::Command::Common(command)).await
-        }
-        Command::Ps(args) => container::run(&host, container::Command::Ls(args)).await,
+        Command::System(System::DialStdio) => system::dial(host),
+        Command::Compose(command) => compose::run(host, *command).await,
+        Command::Ui(args) => ui::run(host.clone(), url, &args).await,
+        Command::PortForward(args) => port_forward::run(host, &args).await,
+        Command::Stack(command) => stack::run(host, command).await,
+        Command::Container(command) => container::run(host, command).await,
+        Command::Common(command) => container::run(host, container::Command::Common(command)).await,
+        Command::Ps(args) => container::run(host, container::Command::Ls(args)).await,
         Command::Logout(args) => login::logout(args.registry.as_deref()).await,
-        Command::Version(args) => system::version(build, &host, args.format.as_deref()).await,
+        Command::Version(args) => system::version(build, host, args.format.as_deref()).await,
         Command::System(System::Df(args)) => system_disk::df(&mut connect().await?, &args).await,
         Command::System(System::Prune(args)) => {
             system_disk::prune(&mut connect().await?, &args).await

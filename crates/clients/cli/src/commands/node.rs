@@ -19,9 +19,9 @@ use crate::output::{ListLayout, Row, human, pretty, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Install Shoal on a host over ssh and join it to the swarm, or repair or upgrade it
+    /// Install Shoal on a host over ssh and join it to the cluster, or repair or upgrade it
     Add(super::node_add::Add),
-    /// List the nodes in the swarm
+    /// List the nodes in the cluster
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// Show detailed information about nodes
@@ -40,7 +40,7 @@ pub(crate) enum Command {
     Promote(Names),
     /// Demote managers to workers
     Demote(Names),
-    /// Remove nodes that are down from the swarm
+    /// Remove nodes that are down from the cluster
     #[command(visible_alias = "remove")]
     Rm(Rm),
 }
@@ -179,6 +179,7 @@ fn row(node: &Node, own: &str, paths: &[PeerPath]) -> Row {
         "TLSStatus": node.tls_status, "Tasks": node.tasks, "Conditions": conditions,
         "Site": site, "Path": path.path, "Reason": path.reason,
         "FloatingIPs": node.floating_ips.join(", "),
+        "RoundTripMs": path.round_trip_ms,
         "RoundTrip": path.round_trip_ms.map(|time| format!("{time}ms")).unwrap_or_default(),
     }))
 }

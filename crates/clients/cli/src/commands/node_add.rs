@@ -41,7 +41,7 @@ macro_rules! from_deploy {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Add {
-    /// Create a new swarm on the host instead of joining one
+    /// Create a new cluster on the host instead of joining one
     #[arg(long, conflicts_with_all = ["manager", "join_addr"])]
     pub(crate) init: bool,
     /// Join as a manager instead of a worker

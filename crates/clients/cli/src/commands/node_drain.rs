@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use docker_api::object::{DrainStatus, Node};
-use serde::Deserialize;
+use docker_api::object::{DrainStatus, Explanation, Node};
 use types::{Availability, ErrorCode, NodeSpec, labels, parse_duration};
 
 use super::{node, print_line};
@@ -31,12 +30,6 @@ pub(crate) struct Drain {
     /// Node name or ID, or `self` for this node
     #[arg(value_name = "NODE")]
     node: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Explanation {
-    drain: Option<DrainStatus>,
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Drain) -> Result<(), CliError> {
@@ -112,7 +105,7 @@ async fn observe(daemon: &mut Daemon, name: &str, id: &str) -> Result<DrainStatu
         matches!(error.code, None | Some(NoQuorum | TimedOut | Unavailable))
     };
     match daemon.get(&format!("/shoal/explain/node/{id}")).await {
-        Ok(Explanation { drain: Some(status) }) => Ok(status),
+        Ok(Explanation { drain: Some(status), .. }) => Ok(status),
         Ok(_) if node::find(daemon, id).await?.spec.availability == Availability::Drain => {
             let message = format!("{name} is draining, but the leader cannot report the progress");
             Err(CliError::failed(message).hint("upgrade Shoal on the managers"))

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use docker_api::object::{Distribution, Image, familiar_name};
+use docker_api::object::{Distribution, Image, SharedImageSummary, familiar_name};
 use docker_api::percent_encode;
 use http::{HeaderValue, Method};
-use types::{FaultCause, ImageName};
+use types::{FaultCause, ImageName, ImageOrigin};
 
 use super::image::login;
 use crate::args::service_options::Common;
@@ -45,9 +45,9 @@ pub(super) async fn resolve(
         return None;
     }
     let shared = daemon
-        .get::<serde_json::Value>(&format!("/shoal/images/{}/json", percent_encode(image)))
+        .get::<SharedImageSummary>(&format!("/shoal/images/{}/json", percent_encode(image)))
         .await;
-    let is_built = shared.as_ref().is_ok_and(|shared| shared["Origin"] == "Built");
+    let is_built = shared.as_ref().is_ok_and(|shared| shared.origin == Some(ImageOrigin::Built));
     if !is_built && is_loaded(daemon, image).await {
         return None;
     }

@@ -108,7 +108,7 @@ pub(super) async fn run(
     }
 }
 
-fn content(file: &str) -> Result<String, CliError> {
+fn content(kind: &str, file: &str) -> Result<String, CliError> {
     let mut bytes = Vec::new();
     let read = match file {
         "-" => std::io::stdin().lock().take(CONTENT_BYTES_MAX).read_to_end(&mut bytes),
@@ -116,7 +116,11 @@ fn content(file: &str) -> Result<String, CliError> {
             .and_then(|file| file.take(CONTENT_BYTES_MAX).read_to_end(&mut bytes)),
     };
     read.map_err(|error| {
-        CliError::usage("FILE", format!("Error reading content from {file:?}: {error}"))
+        let hint = format!(
+            "the last argument is a file; to give the value itself, use `printf %s VALUE | shoal \
+             {kind} create NAME -`"
+        );
+        CliError::usage("FILE", format!("Error reading content from {file:?}: {error}")).hint(hint)
     })?;
     Ok(STANDARD.encode(bytes))
 }
@@ -131,7 +135,7 @@ async fn create(daemon: &mut Daemon, kind: &str, args: &Create) -> Result<(), Cl
     let spec = SecretOrConfigRequest {
         name: args.name.clone(),
         labels: args.label.iter().cloned().collect(),
-        data: file.map(content).transpose()?,
+        data: file.map(|file| content(kind, file)).transpose()?,
         driver: args.driver.as_ref().map(driver),
         templating: args.template_driver.as_ref().map(driver),
     };
@@ -144,7 +148,7 @@ async fn create(daemon: &mut Daemon, kind: &str, args: &Create) -> Result<(), Cl
 async fn update(daemon: &mut Daemon, kind: &str, args: &Update) -> Result<(), CliError> {
     let known: SecretOrConfigObject =
         daemon.get(&format!("/{kind}s/{}", percent_encode(&args.name))).await?;
-    let spec = SecretOrConfigRequest { data: Some(content(&args.file)?), ..known.spec };
+    let spec = SecretOrConfigRequest { data: Some(content(kind, &args.file)?), ..known.spec };
     let version = args.if_version.unwrap_or(known.version.index);
     let path = format!("/{kind}s/{}/update?version={version}", known.id);
     let mut users: Vec<docker_api::object::Service> = Vec::new();
@@ -209,6 +213,7 @@ async fn ls(daemon: &mut Daemon, kind: &str, args: &Ls) -> Result<(), CliError> 
             "Driver": item.spec.driver.as_ref().map_or("", |driver| &driver.name),
             "CreatedAt": human::ago(now(), item.created_at),
             "UpdatedAt": human::ago(now(), item.updated_at),
+            "CreatedAtMs": item.created_at.0, "UpdatedAtMs": item.updated_at.0,
             "Labels": human::labels(&item.spec.labels),
         }))
     };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clap::Subcommand;
-use docker_api::object::{self, Created, Network, SecretOrConfigObject, ServiceStatus};
+use docker_api::object::{self, Created, Network, Rebalance, SecretOrConfigObject, ServiceStatus};
 use docker_api::percent_encode;
 use http::Method;
 use serde_json::{Value as Json, json};
@@ -45,6 +45,8 @@ pub(crate) enum Command {
     /// Show detailed information about services
     Inspect(Inspect),
     /// Set the number of replicas of services
+    ///
+    /// To scale with the load instead, use `service update --scale`.
     Scale(Scale),
     /// Update a service
     Update(Box<Update>),
@@ -220,6 +222,9 @@ impl ServiceRow {
             "Image": if in_full { image.clone() } else { without_digest(image) },
             "Ports": published_ports(&self.service),
             "Reason": reasons.join("; "),
+            "RunningTasks": self.status.running_tasks,
+            "DesiredTasks": self.status.desired_tasks,
+            "CompletedTasks": self.status.completed_tasks,
         }))
     }
 
@@ -250,6 +255,7 @@ impl ServiceRow {
 }
 
 async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
+    crate::hints::warn_of_late_option(&args.image_and_args);
     let mut spec = spec::create(args)?;
     resolve_secret_ids(daemon, &mut spec).await?;
     // Before a registry is asked, which may take a while.
@@ -497,19 +503,14 @@ async fn switch(
 }
 
 async fn rebalance(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {
-    #[derive(Default, serde::Deserialize)]
-    #[serde(rename_all = "PascalCase", default)]
-    struct Answer {
-        moves: u32,
-    }
     let mut failures = Failures::default();
     for name in &args.services {
         let path = format!("/shoal/services/{}/rebalance", percent_encode(name));
-        let requested = daemon.post::<Answer>(&path, &json!({})).await;
+        let requested = daemon.post::<Rebalance>(&path, &json!({})).await;
         match failures.collect(requested) {
             None => {}
-            Some(Answer { moves: 0 }) => print_line(format!("{name} is already spread evenly"))?,
-            Some(Answer { moves }) => {
+            Some(Rebalance { moves: 0 }) => print_line(format!("{name} is already spread evenly"))?,
+            Some(Rebalance { moves }) => {
                 print_line(format!("{name}: moving {moves} tasks"))?;
                 if !args.waiting.detach {
                     let watch = ServiceWatch::new(super::now(), WaitIntent::Rebalance);

@@ -105,6 +105,8 @@ fn row(version: &ServiceVersion, is_current: bool, in_full: bool) -> Row {
         "Version": version.number,
         "Current": is_current,
         "CreatedAt": known.map(|at| at.to_string()).unwrap_or_default(),
+        "CreatedAtMs": known.map(|at| at.0),
+        "Failed": version.failed,
         "CreatedSince": known.map_or_else(|| "unknown".to_owned(), |at| human::ago(now(), at)),
         "Caller": version.caller,
         "Image": image,

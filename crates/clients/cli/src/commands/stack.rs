@@ -11,6 +11,7 @@ mod plan;
 mod record;
 mod redeploy;
 mod rollback;
+mod status;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -30,6 +31,7 @@ use super::{Failures, service, task};
 use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, Host, ListFilters, connect};
 use crate::error::CliError;
+use crate::object_kind::ObjectKind;
 use crate::output::board::{Progress, ProgressBoard};
 use crate::output::{ListLayout, row_of};
 use crate::polling::Poller;
@@ -47,8 +49,8 @@ pub(crate) enum Command {
     Follow(follow::Follow),
     /// Deploy the latest commit of a stack that follows Git, and wait until it is running
     Sync(follow::SyncOptions),
-    /// Show the commit, drift and age recipient of a stack that follows Git
-    Status(follow::Status),
+    /// Show the health of a stack, and its commit and drift if it follows Git
+    Status(status::Status),
     /// Stop following Git, and leave the stack running
     Unfollow {
         /// Stack name
@@ -127,7 +129,7 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
         Command::FromGit(args) => deploy::from_git::run(host, &args).await,
         Command::Follow(args) => follow::follow(&mut connect(host).await?, args).await,
         Command::Sync(args) => follow::sync(&mut connect(host).await?, &args).await,
-        Command::Status(args) => follow::status(&mut connect(host).await?, &args).await,
+        Command::Status(args) => status::run(&mut connect(host).await?, &args).await,
         Command::Unfollow { stack } => follow::unfollow(&mut connect(host).await?, &stack).await,
         Command::Rollback(args) => rollback::run(&mut connect(host).await?, &args).await,
         Command::Logs(args) => logs(&mut connect(host).await?, args).await,
@@ -168,7 +170,7 @@ fn stack_filter(stack: &str) -> ListFilters {
 }
 
 fn nothing_in(stack: &str) -> CliError {
-    CliError::failed(format!("nothing found in stack: {stack}")).hint("see `shoal stack ls`")
+    CliError::failed(format!("nothing found in stack: {stack}")).missing(ObjectKind::Stack, stack)
 }
 
 async fn services(daemon: &mut Daemon, stack: &str) -> Result<Vec<object::Service>, CliError> {
@@ -185,7 +187,10 @@ async fn logs(
     for name in &names {
         let full_name = format!("{stack}_{name}");
         let found = all.iter().find(|it| it.spec.name == full_name || it.spec.name == *name);
-        let missing = || CliError::failed(format!("stack {stack} has no service {name}"));
+        let missing = || {
+            CliError::failed(format!("stack {stack} has no service {name}"))
+                .hint(format!("`shoal stack services {stack}` lists its services"))
+        };
         targets.push(found.ok_or_else(missing)?.id.clone());
     }
     if names.is_empty() {
@@ -216,11 +221,14 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
     let row = |(name, count): (&str, u64)| {
         let stack = records.iter().find(|stack| stack.name == name);
         let git = stack.and_then(|stack| stack.git.as_ref());
+        let expiry_ns = stack.and_then(|stack| base::time::parse_rfc3339_ns(&stack.expires));
         let drift = if git.is_some_and(|git| !git.drift.is_empty()) { ", drifted" } else { "" };
         let waits = if git.is_some_and(|git| !git.waiting.is_empty()) { ", waiting" } else { "" };
         row_of(json!({
             "Name": name,
             "Services": count.to_string(),
+            "ServiceCount": count,
+            "ExpiresAtMs": expiry_ns.map(|ns| ns / 1_000_000),
             "Expires": stack.map_or("", |stack| stack.expires.as_str()),
             "Commit": git.map(|git| format!("{:.12}", git.commit)).unwrap_or_default(),
             "Sync": format!("{}{waits}{drift}", git.map_or("", |git| git.state.name())),

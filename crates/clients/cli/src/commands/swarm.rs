@@ -6,6 +6,7 @@ pub(super) mod backup_schedule;
 mod ca;
 mod floating_ip;
 mod import;
+mod inspect;
 mod network_key;
 mod replace_tasks;
 mod settings;
@@ -26,13 +27,15 @@ use crate::output::status::{StatusLine, WithoutTerminal};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Create a swarm with this node as its first manager
+    /// Create a cluster with this node as its first manager
     Init(Init),
-    /// Join a swarm as a worker or manager, depending on the token
+    /// Join a cluster as a worker or manager, depending on the token
     Join(Join),
-    /// Leave the swarm
+    /// Leave the cluster
     Leave(Leave),
-    /// Update the swarm's settings
+    /// Show the cluster's settings
+    Inspect(inspect::Inspect),
+    /// Update the cluster's settings
     Update(Update),
     /// Install a release of Shoal on all nodes, one after another
     ///
@@ -46,11 +49,11 @@ pub(crate) enum Command {
     UnlockKey(UnlockKey),
     /// Unlock this manager with a key from a prompt or standard input
     Unlock,
-    /// Show or rotate the swarm's root CA certificate
+    /// Show or rotate the cluster's root CA certificate
     Ca(ca::Ca),
-    /// Back up the swarm's state to an encrypted file, once or on a schedule
+    /// Back up the cluster's state to an encrypted file, once or on a schedule
     Backup(backup::Backup),
-    /// Restore a swarm from a backup, with this node as the only manager
+    /// Restore a cluster from a backup, with this node as the only manager
     Restore(backup::Restore),
     /// Move running services from the Docker Swarm on the same hosts, or back
     ///
@@ -76,8 +79,10 @@ pub(crate) enum Command {
     /// List running tasks that have no service because they are newer than the restored backup
     Unknown {
         /// Stop and remove the unknown tasks of this service
-        #[arg(long, value_name = "SERVICE")]
+        #[arg(long, value_name = "SERVICE", conflicts_with = "format")]
         remove: Option<String>,
+        #[command(flatten)]
+        format: crate::args::ReportFormat,
     },
 }
 
@@ -100,7 +105,7 @@ const NEW_CLUSTER_FLAGS: [&str; 13] = [
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Init {
-    /// Recover from a lost quorum by making this node the only manager of its swarm
+    /// Recover from a lost quorum by making this node the only manager of its cluster
     #[arg(long, conflicts_with_all = NEW_CLUSTER_FLAGS)]
     pub(crate) force_new_cluster: bool,
     /// Continue even if the Raft log is damaged or out of date, and give up the changes it lacks
@@ -236,6 +241,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Init(args) => init(daemon, args).await,
         Command::Join(args) => join(daemon, args).await,
         Command::Leave(args) => leave(daemon, args.force).await,
+        Command::Inspect(args) => inspect::run(daemon, &args).await,
         Command::Update(args) => update(daemon, &args).await,
         Command::Upgrade(args) => Box::pin(super::maintenance::upgrade(daemon, &args)).await,
         Command::JoinToken(args) => join_token(daemon, &args).await,
@@ -249,7 +255,10 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Import(args) => Box::pin(import::run(daemon, &args)).await,
         Command::SetAddress(args) => address::set(daemon, &args).await,
         Command::Rejoin { address } => backup::rejoin(daemon, &address).await,
-        Command::Unknown { remove } => backup::unknown(daemon, remove.as_deref()).await,
+        Command::Unknown { remove: Some(service), .. } => {
+            backup::remove_unknown(daemon, &service).await
+        }
+        Command::Unknown { format, .. } => backup::unknown(daemon, format.format.as_deref()).await,
     }
 }
 

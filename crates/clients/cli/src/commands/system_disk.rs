@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use clap::Subcommand;
-use docker_api::object::{ContainerSummary, ImageSummary};
+use docker_api::object::{ContainerSummary, DiskUsageTotals, ImageSummary, StoppedNode};
 use http::Method;
 use serde::Deserialize;
 use serde_json::json;
@@ -20,7 +20,7 @@ pub(crate) struct Df {
     /// Output format: `table`, `json`, a Go template, or `table TEMPLATE`
     #[arg(long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
-    /// Show one line for each node of the swarm
+    /// Show one line for each node of the cluster
     #[arg(long)]
     cluster: bool,
     /// List every image, container, volume and build cache record
@@ -48,7 +48,7 @@ pub(crate) struct SystemPrune {
     /// Also remove unused anonymous volumes
     #[arg(long)]
     volumes: bool,
-    /// Prune every node of the swarm
+    /// Prune every node of the cluster
     #[arg(long)]
     cluster: bool,
 }
@@ -59,14 +59,14 @@ pub(crate) enum System {
     Df(Df),
     /// Stream events from this node and, on a manager, from the cluster
     Events(super::events::Events),
-    /// Show information about this node and its swarm
+    /// Show information about this node and its cluster
     Info(super::system::InfoArgs),
     /// Remove stopped containers and unused images, networks and build cache
     Prune(SystemPrune),
     /// Stop this node's containers and tasks in dependency order before the host shuts down
     ///
     /// Each container is stopped before the containers it depends on. Restart policies stay in
-    /// effect, so they start standalone containers again after the next boot. The swarm replaces
+    /// effect, so they start standalone containers again after the next boot. The cluster replaces
     /// the tasks, and this node gets no new ones until its daemon restarts.
     Stop,
     /// Connect standard input and output to the daemon's socket (for -H ssh://)
@@ -92,25 +92,8 @@ struct Usage {
     images: Vec<ImageSummary>,
     containers: Vec<ContainerSummary>,
     /// Disk usage of all images; `None` from an older daemon, which does not report it.
-    image_usage: Option<ImageUsage>,
-    build_cache_usage: CacheUsage,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct CacheUsage {
-    total_count: u64,
-    active_count: u64,
-    total_size: u64,
-    reclaimable: u64,
-}
-
-/// With each layer counted once.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct ImageUsage {
-    total_size: u64,
-    reclaimable: u64,
+    image_usage: Option<DiskUsageTotals>,
+    build_cache_usage: DiskUsageTotals,
 }
 
 pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
@@ -128,6 +111,7 @@ pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
         rows.push(row_of(json!({
             "Type": "Build Cache", "TotalCount": cache.total_count, "Active": cache.active_count,
             "Size": human::size(cache.total_size), "Reclaimable": human::size(cache.reclaimable),
+            "SizeBytes": cache.total_size, "ReclaimableBytes": cache.reclaimable,
         })));
     }
     SPACE.print(&format, &rows)
@@ -151,12 +135,13 @@ fn images(usage: &Usage) -> Row {
         "Type": "Images", "TotalCount": usage.images.len(),
         "Active": usage.images.iter().filter(is_used).count(), "Size": human::size(all),
         "Reclaimable": format!("{} ({share}%)", human::size(free)),
+        "SizeBytes": all, "ReclaimableBytes": free,
     }))
 }
 
 pub(super) async fn stop(daemon: &mut Daemon) -> Result<(), CliError> {
-    match daemon.post::<serde_json::Value>("/shoal/node/stop", &()).await {
-        Ok(stopped) if stopped["InCluster"] == true => {
+    match daemon.post::<StoppedNode>("/shoal/node/stop", &()).await {
+        Ok(stopped) if stopped.in_cluster => {
             eprintln!("This node gets no new tasks until its daemon restarts.");
             Ok(())
         }
@@ -223,7 +208,8 @@ mod tests {
         let row = images(&usage);
         assert_eq!((&row["Active"], &row["Size"]), (&json!(1), &json!("4kB")));
         assert_eq!(row["Reclaimable"], "1kB (25%)");
-        let output = ImageUsage { total_size: 3_500, reclaimable: 500 };
+        let output =
+            DiskUsageTotals { total_size: 3_500, reclaimable: 500, ..DiskUsageTotals::default() };
         let row = images(&Usage { image_usage: Some(output), ..usage });
         assert_eq!((&row["Size"], &row["Reclaimable"]), (&json!("3.5kB"), &json!("500B (14%)")));
         assert_eq!(images(&Usage::default())["Reclaimable"], "0B (0%)");

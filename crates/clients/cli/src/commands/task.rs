@@ -97,6 +97,10 @@ impl TaskRow {
             "CurrentState": format!("{state} {since}"),
             "Error": quoted(self.error(), options.no_trunc),
             "Ports": task_ports(&self.task),
+            "State": status.state.name(),
+            "StateSinceMs": status.at.0,
+            "CreatedAtMs": self.task.meta.created.0,
+            "ExitCode": status.exit_code,
         }))
     }
 }
@@ -152,16 +156,16 @@ pub(super) async fn ps(
 ) -> Result<(), CliError> {
     let tasks: Vec<object::Task> = daemon.list("/tasks", wanted).await?;
     let shown = tasks.into_iter().map(TaskRow::new).collect::<Result<Vec<_>, _>>()?;
-    TASKS.print(format, &rows(shown, options, format.quiet, now()))
+    TASKS.print(format, &rows(shown, options, format.is_table(), now()))
 }
 
-fn rows(mut tasks: Vec<TaskRow>, options: PsOptions, quiet: bool, now: Timestamp) -> Vec<Row> {
+fn rows(mut tasks: Vec<TaskRow>, options: PsOptions, is_table: bool, now: Timestamp) -> Vec<Row> {
     tasks.sort_by(|a, b| order(a, b, options));
     let mut previous = String::new();
     let mut rows = Vec::new();
     for task in &tasks {
         let name = task.name(options);
-        let is_older = name == previous && !quiet;
+        let is_older = name == previous && is_table;
         previous.clone_from(&name);
         let name = if is_older { format!(" \\_ {name}") } else { name };
         rows.push(task.row(name, options, now));
@@ -228,7 +232,7 @@ pub(crate) mod tests {
             shown(2, 2, 1, TaskState::Failed, long),
             shown(3, 2, 2, TaskState::Running, ""),
         ];
-        let rows = rows(tasks, PsOptions::default(), false, Timestamp(7_000));
+        let rows = rows(tasks, PsOptions::default(), true, Timestamp(7_000));
         let column = |name: &str| -> Vec<String> {
             rows.iter().map(|row| row[name].as_str().unwrap().to_owned()).collect()
         };
@@ -240,10 +244,22 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn only_a_table_indents_the_names() {
+        for (format, name) in
+            [("json", "web.1"), ("{{.Name}}", "web.1"), ("table {{.Name}}", " \\_ web.1")]
+        {
+            let format = ListFormat { format: Some(format.to_owned()), quiet: false };
+            let tasks = [1, 2].map(|id| shown(id, 1, 1, TaskState::Failed, "")).into();
+            let rows = rows(tasks, PsOptions::default(), format.is_table(), Timestamp(7_000));
+            assert_eq!(rows[1]["Name"], name, "{format:?}");
+        }
+    }
+
+    #[test]
     fn a_canary_does_not_make_the_stable_task_look_replaced() {
         let canary = TaskRow { role: "canary".into(), ..shown(2, 1, 2, TaskState::Running, "") };
         let tasks = vec![canary, shown(1, 1, 1, TaskState::Running, "")];
-        let rows = rows(tasks, PsOptions::default(), false, Timestamp(7_000));
+        let rows = rows(tasks, PsOptions::default(), true, Timestamp(7_000));
         assert_eq!(rows[0]["Name"], "web.1");
         assert_eq!(rows[1]["Name"], "web.1 (canary)");
     }

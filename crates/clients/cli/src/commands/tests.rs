@@ -151,12 +151,18 @@ impl Fixture {
         let url = format!("unix://{}/shoal.sock", self.dir.path().display());
         let words = ["shoal", "-H", &url].into_iter().chain(line.split(' '));
         let args = Args::try_parse_from(words).unwrap();
-        super::run(BuildInfo { version: "1", commit: "c" }, args.options, args.command).await
+        run(args).await
     }
 
     fn requests(&self) -> Vec<String> {
         std::mem::take(&mut self.fake.0.lock().asked)
     }
+}
+
+async fn run(args: Args) -> Result<(), CliError> {
+    let host = crate::client::Host::parse(&args.options.host)?;
+    super::run(BuildInfo { version: "1", commit: "c" }, &host, args.options.host, args.command)
+        .await
 }
 
 #[tokio::test]
@@ -239,8 +245,7 @@ async fn logs_ask_for_what_the_flags_say() {
 async fn without_a_daemon_the_socket_is_named() {
     let host = "unix:///nonexistent/shoal.sock";
     let args = Args::try_parse_from(["shoal", "-H", host, "node", "ls"]).unwrap();
-    let build = BuildInfo { version: "1", commit: "c" };
-    let error = super::run(build, args.options, args.command).await.unwrap_err();
+    let error = run(args).await.unwrap_err();
     assert!(error.message.contains(host) && !error.hint.is_empty(), "{error}");
 }
 

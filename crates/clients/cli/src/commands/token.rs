@@ -1,8 +1,8 @@
 //! `shoal token`: bearer tokens for the API.
 
 use base::Millis;
-use docker_api::object::{TokenRequest, TokenSummary};
-use serde_json::{Value as Json, json};
+use docker_api::object::{CreatedToken, TokenRequest, TokenSummary};
+use serde_json::json;
 use types::stack::StackQuota;
 
 use super::batch::{self, IfMissing};
@@ -93,9 +93,8 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
                 lifetime_ms: expires.0,
                 quota,
             };
-            let created: Json = daemon.post("/shoal/tokens/create", &request).await?;
-            let token = created["Token"].as_str();
-            print_line(token.ok_or_else(|| CliError::failed("the daemon's response has no token"))?)
+            let CreatedToken { token } = daemon.post("/shoal/tokens/create", &request).await?;
+            print_line(token)
         }
         Command::Ls(format) => {
             let tokens: Vec<TokenSummary> = daemon.get("/shoal/tokens").await?;
@@ -150,5 +149,8 @@ fn row(token: &TokenSummary) -> Row {
         "RequiresUserns": token.quota.requires_userns.to_string(),
         "CreatedBy": token.created_by,
         "Expires": format!("{}{state}", token.expires_at),
+        "CreatedAtMs": token.created_at.0,
+        "ExpiresAtMs": token.expires_at.0,
+        "Quota": token.quota,
     }))
 }

@@ -10,14 +10,16 @@ use futures::future::join_all;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Failures, print};
-use crate::args::ListFormat;
+use super::{Failures, print, print_one};
+use crate::args::{ListFormat, ReportFormat};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
 use crate::output::{ListLayout, Row, align, human, row_of};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Top {
+    #[command(flatten)]
+    pub(crate) format: ReportFormat,
     /// A container, a task such as web.1, or a service that has one task
     #[arg(value_name = "CONTAINER")]
     pub(crate) container: String,
@@ -63,6 +65,13 @@ pub(super) async fn top(daemon: &mut Daemon, args: &Top) -> Result<(), CliError>
     let options = percent_encode(&args.options.join(" "));
     let path = format!("/containers/{}/top?ps_args={options}", percent_encode(&args.container));
     let listed: ProcessList = daemon.get(&path).await?;
+    if let Some(format) = &args.format.format {
+        return listed.processes.iter().try_for_each(|process| {
+            let cells = listed.titles.iter().cloned().zip(process.iter().cloned());
+            print_one(format, &cells.collect())
+        });
+    }
+
     let lines = std::iter::once(&listed.titles).chain(&listed.processes);
     let lines: Vec<String> = lines.map(|row| row.join("\t")).collect();
     print(&align(&lines))
@@ -161,5 +170,8 @@ fn row(requested: &str, stats: &ContainerStats, in_full: bool) -> Row {
         "MemUsage": format!("{} / {}", human::memory(used), human::memory(limit)),
         "MemPerc": format!("{share:.2}%"), "NetIO": both(stats.traffic()),
         "BlockIO": both(stats.disk()), "PIDs": stats.pids_stats.current.to_string(),
+        "CPUPercent": stats.cpu_percent(), "MemUsageBytes": used, "MemLimitBytes": limit,
+        "ReceivedBytes": stats.traffic().0, "SentBytes": stats.traffic().1,
+        "ReadBytes": stats.disk().0, "WrittenBytes": stats.disk().1,
     }))
 }

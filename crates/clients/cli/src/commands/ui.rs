@@ -73,14 +73,14 @@ fn own_executable() -> std::io::Result<PathBuf> {
 
 async fn manager_and_caller(host: &Host) -> Result<(String, serde_json::Value), CliError> {
     let mut daemon = connect(host).await?;
-    let overview = daemon.get_raw("/shoal/overview").await;
+    let overview = daemon.get::<docker_api::object::Overview>("/shoal/overview").await;
     let overview = overview.map_err(|error| match error.is_not_found() {
         true => CliError::failed("the managers run a release that does not support the dashboard")
             .hint("upgrade the managers"),
         false => error,
     })?;
     let name = daemon.get_raw("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned();
-    Ok((name, overview["Caller"].clone()))
+    Ok((name, serde_json::json!(overview.caller)))
 }
 
 async fn open_browser(link: &str) {

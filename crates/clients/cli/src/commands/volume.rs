@@ -20,14 +20,14 @@ use crate::output::{ListLayout, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Create a volume on this node, or a cluster volume with a CSI plugin
+    /// Create a volume on this node, or a CSI volume with a storage plugin
     Create(Box<Create>),
-    /// List the volumes on this node, and on a manager the cluster volumes too
+    /// List the volumes on this node, and on a manager the CSI volumes too
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// Show detailed information about volumes
     Inspect(Inspect),
-    /// Pause, drain or activate a cluster volume
+    /// Pause, drain or activate a CSI volume
     Update(csi::Update),
     /// Remove volumes and their data
     #[command(visible_alias = "remove")]
@@ -78,7 +78,7 @@ pub(crate) struct Inspect {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
-    /// Ignore volumes that do not exist, and forget those whose plugin is gone. A cluster volume is
+    /// Ignore volumes that do not exist, and forget those whose plugin is gone. A CSI volume is
     /// only forgotten, and keeps its data
     #[arg(short, long)]
     pub(crate) force: bool,

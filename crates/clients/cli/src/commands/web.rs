@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use docker_api::object::WebRouteSummary;
+use docker_api::object::{WebCa, WebRouteSummary};
 use docker_api::percent_encode;
 use http::Method;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
 use super::{print_line, web_keys, web_logs, web_migration};
 use crate::args::ListFormat;
@@ -64,12 +64,8 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         }
         Command::Logs(args) => web_logs::run(daemon, &args).await,
         Command::Ca => {
-            let ca: Json = daemon.get("/shoal/web/ca").await?;
-            let certificate = ca["Certificate"].as_str().map(str::trim_end);
-            print_line(
-                certificate
-                    .ok_or_else(|| CliError::failed("the daemon's response has no certificate"))?,
-            )
+            let WebCa { certificate } = daemon.get("/shoal/web/ca").await?;
+            print_line(certificate.trim_end())
         }
         Command::Renew { name: Some(name), failed: false } => {
             let name = name.to_ascii_lowercase();
@@ -150,5 +146,8 @@ fn row(route: &WebRouteSummary) -> Row {
         "Target": route.target,
         "Issuer": issuer,
         "Status": status,
+        "ExpiresAtMs": (!route.issuer.is_empty()).then_some(route.expires_at.0),
+        "IsPending": route.is_pending,
+        "Error": route.error,
     }))
 }

@@ -68,7 +68,10 @@ impl ListLayout {
 
     fn table_text(&self, template: &str, rows: &[Row], heads: &Row) -> Result<String, CliError> {
         let template = Template::parse(template)?;
-        let head = self.head().into_iter().chain(heads.clone()).collect();
+        // A field without a declared head, such as a number for scripts, goes by its name.
+        let fields = rows.first().into_iter().flat_map(Row::keys);
+        let named = fields.map(|field| (field.clone(), Json::from(field.to_uppercase())));
+        let head = named.chain(self.head()).chain(heads.clone()).collect();
         let mut lines = vec![template.render(&Json::Object(head))?];
         for row in rows {
             lines.push(template.render(&Json::Object(row.clone()))?.replace('\n', " "));

@@ -197,7 +197,11 @@ pub(super) async fn top(at: ProjectLoader<'_>, services: &Services) -> Result<()
     let context = at.open(&services.names).await?;
     for item in context.containers().await?.iter().filter(|item| item.0.state == "running") {
         print_line(item.name())?;
-        let args = top_and_stats::Top { container: item.0.id.clone(), options: Vec::new() };
+        let args = top_and_stats::Top {
+            container: item.0.id.clone(),
+            options: Vec::new(),
+            format: <_>::default(),
+        };
         context.with_daemon(async |daemon| top_and_stats::top(daemon, &args).await).await?;
     }
     Ok(())

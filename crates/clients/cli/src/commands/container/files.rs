@@ -6,14 +6,17 @@ use docker_api::object::Created;
 use serde::Deserialize;
 
 use super::path_of;
+use crate::args::ReportFormat;
 use crate::client::{Daemon, query};
 use crate::commands::image::import::NewImage;
 use crate::commands::image::save::download;
-use crate::commands::print_line;
+use crate::commands::{print_line, print_one};
 use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Diff {
+    #[command(flatten)]
+    format: ReportFormat,
     /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
@@ -59,7 +62,11 @@ struct Change {
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
     let changes: Vec<Change> = daemon.get(&format!("{}/changes", path_of(&args.container))).await?;
     changes.iter().try_for_each(|Change { path, kind }| {
-        print_line(format!("{} {path}", ["C", "A", "D"].get(*kind).unwrap_or(&"?")))
+        let kind = ["C", "A", "D"].get(*kind).unwrap_or(&"?");
+        match &args.format.format {
+            Some(format) => print_one(format, &serde_json::json!({ "Kind": kind, "Path": path })),
+            None => print_line(format!("{kind} {path}")),
+        }
     })
 }
 

@@ -150,6 +150,7 @@ pub(crate) fn row(container: &Listed, in_full: bool, now: Timestamp) -> Row {
         "Image": image_id.map_or_else(|| container.image.clone(), human::short_id),
         "Command": Json::from(fitted(&container.command, COMMAND_CHARS_MAX)).to_string(),
         "RunningFor": human::ago(now, created), "CreatedAt": created.to_string(),
+        "CreatedAtMs": created.0, "SizeBytes": container.size_rw,
         "Status": container.status, "State": container.state,
         "Ports": port::column(&container.ports), "Names": names.join(","), "Size": size,
         "Labels": human::labels(&container.labels),

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::path_of;
+use crate::args::ReportFormat;
 use crate::client::Daemon;
-use crate::commands::print_line;
+use crate::commands::{print_line, print_one};
 use crate::error::CliError;
 use crate::output::human;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Port {
+    #[command(flatten)]
+    format: ReportFormat,
     /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
@@ -31,9 +34,16 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Port) -> Result<(), CliError
         for binding in bindings.as_array().into_iter().flatten() {
             let field = |name: &str| binding[name].as_str().unwrap_or_default();
             let host = address(field("HostIp"), field("HostPort"));
+            let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
+            let listed = ListedPort {
+                private_port: number.parse().unwrap_or_default(),
+                ip: field("HostIp").to_owned(),
+                public_port: field("HostPort").parse().unwrap_or_default(),
+                protocol: protocol.to_owned(),
+            };
             match &wanted {
-                None => lines.push(format!("{port} -> {host}")),
-                Some(wanted) if wanted == port => lines.push(host),
+                None => lines.push((format!("{port} -> {host}"), listed)),
+                Some(wanted) if wanted == port => lines.push((host, listed)),
                 Some(_) => {}
             }
         }
@@ -42,8 +52,11 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Port) -> Result<(), CliError
         let name = &args.container;
         return Err(CliError::failed(format!("no public port '{port}' published for {name}")));
     }
-    lines.sort_by(|a, b| human::natural_cmp(a, b));
-    lines.iter().try_for_each(print_line)
+    lines.sort_by(|a, b| human::natural_cmp(&a.0, &b.0));
+    lines.iter().try_for_each(|(line, port)| match &args.format.format {
+        Some(format) => print_one(format, &serde_json::json!(port)),
+        None => print_line(line),
+    })
 }
 
 fn address(ip: &str, port: impl std::fmt::Display) -> String {
@@ -51,7 +64,7 @@ fn address(ip: &str, port: impl std::fmt::Display) -> String {
 }
 
 /// A port in the list of containers; the fields are in the order of sorting.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct ListedPort {
     private_port: u16,

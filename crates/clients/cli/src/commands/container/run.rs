@@ -86,6 +86,7 @@ async fn create_container(
     args: &CreateOptions,
     streams: Streams,
 ) -> Result<String, CliError> {
+    crate::hints::warn_of_late_option(&args.image_and_args);
     let mut body = args.body(streams)?;
     if let Some((rows, columns)) = terminal_size() {
         body["HostConfig"]["ConsoleSize"] = json!([rows, columns]);

@@ -6,7 +6,8 @@ mod send;
 
 use compose::Project;
 use docker_api::object::DeploySteps;
-use serde_json::Value as Json;
+use serde::Serialize;
+use serde_json::{Value as Json, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::send::PlanSender;
@@ -15,9 +16,10 @@ use super::check::{self, Skipped};
 use super::plan::{DeployPlan, PlanOptions, ResourceChange, ServiceChange, name_of};
 use super::record::{self, RecordOptions};
 use super::{Files, wait};
+use crate::args::ReportFormat;
 use crate::args::service_options::Waiting;
 use crate::client::{Daemon, Host, connect};
-use crate::commands::{print_line, terminal};
+use crate::commands::{print_line, print_one, terminal};
 use crate::error::{CliError, ExitKind};
 use crate::output::board::{Progress, ProgressBoard};
 
@@ -48,11 +50,50 @@ pub(crate) struct Diff {
     /// Exit with code 2 if there are changes
     #[arg(long)]
     exit_code: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 impl ResourceChange {
     fn line(&self) -> String {
         format!("{} {}", self.kind.trim_end_matches('s'), name_of(&self.body))
+    }
+}
+
+/// One object that a deploy would change.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct PlannedChange {
+    action: Action,
+    kind: &'static str,
+    name: String,
+    /// Only for a new service.
+    image: Option<String>,
+    differences: Vec<String>,
+}
+
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Action {
+    Create,
+    Update,
+    Remove,
+}
+
+impl PlannedChange {
+    fn new(action: Action, kind: &'static str, name: &str) -> Self {
+        Self { action, kind, name: name.to_owned(), image: None, differences: Vec::new() }
+    }
+
+    fn text(&self) -> String {
+        let sign = match self.action {
+            Action::Create => '+',
+            Action::Update => '~',
+            Action::Remove => '-',
+        };
+        let image = self.image.as_ref().map(|image| format!(" ({image})")).unwrap_or_default();
+        let head = format!("{sign} {} {}{image}", self.kind, self.name);
+        self.differences.iter().fold(head, |text, line| format!("{text}\n    {line}"))
     }
 }
 
@@ -84,28 +125,44 @@ pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliErro
     let skipped = check::on_managers(daemon, &project.name, &plan.steps(&args.plan)).await?;
     skipped.iter().for_each(|reason| check::warn_of_skipped(reason));
 
-    let mut lines = Vec::new();
-    for change in &plan.resources {
-        lines.push(match change.update {
-            None => format!("+ {}", change.line()),
-            Some(_) => {
-                format!(
-                    "~ {}\n    the content changed, so the tasks that use it will be replaced",
-                    change.line()
-                )
-            }
+    let changes = planned_changes(&plan, &args.plan);
+    match &args.format.format {
+        Some(format) => changes.iter().try_for_each(|change| print_one(format, &json!(change)))?,
+        None if changes.is_empty() => print_line("No changes.")?,
+        None => changes.iter().try_for_each(|change| print_line(change.text()))?,
+    }
+    terminal::exit_with(if args.exit_code && !changes.is_empty() { 2 } else { 0 })
+}
+
+fn planned_changes(plan: &DeployPlan, options: &PlanOptions) -> Vec<PlannedChange> {
+    const NEW_CONTENT: &str = "the content changed, so the tasks that use it will be replaced";
+
+    let mut changes = Vec::new();
+    for ResourceChange { kind, body, update } in &plan.resources {
+        let change = |action| PlannedChange::new(action, kind.trim_end_matches('s'), name_of(body));
+        changes.push(match update {
+            None => change(Action::Create),
+            Some(_) => PlannedChange {
+                differences: vec![NEW_CONTENT.to_owned()],
+                ..change(Action::Update)
+            },
         });
     }
+
     for ServiceChange { spec, old, differences, .. } in &plan.services {
+        let change = |action| PlannedChange::new(action, "service", &spec.name);
         if old.is_none() {
-            lines.push(format!("+ service {} ({})", spec.name, spec.task.container.image));
+            let image = Some(spec.task.container.image.clone());
+            changes.push(PlannedChange { image, ..change(Action::Create) });
         } else if !differences.is_empty() {
-            lines.push(format!("~ service {}\n    {}", spec.name, differences.join("\n    ")));
+            changes
+                .push(PlannedChange { differences: differences.clone(), ..change(Action::Update) });
         }
     }
-    lines.extend(pruned(&plan, &args.plan).iter().map(|name| format!("- service {name}")));
-    print_line(if lines.is_empty() { "No changes.".to_owned() } else { lines.join("\n") })?;
-    terminal::exit_with(if args.exit_code && !lines.is_empty() { 2 } else { 0 })
+
+    let removed = pruned(plan, options);
+    changes.extend(removed.iter().map(|name| PlannedChange::new(Action::Remove, "service", name)));
+    changes
 }
 
 /// The services to remove. Warns of those that stay.
@@ -208,6 +265,7 @@ pub(super) async fn deploy(
         Some(_) => prune::take_deferred(daemon, &plan, &mut orphans).await?,
         None => Vec::new(),
     };
+    let waiting = Waiting { omits_logs: git.is_some(), ..args.waiting };
     let resumed = git.and_then(|git| git.resumed);
     let left_alone = resumed.as_deref().map(|changed| plan.leave_alone(changed));
     if !args.with_registry_auth {
@@ -218,7 +276,7 @@ pub(super) async fn deploy(
     let sent = interruptible(sender.send(daemon, &project, plan, &orphans)).await;
     let awaited = sent.map_err(|error| sender.with_applied(error))?;
     if !args.waiting.detach {
-        let outcome = interruptible(wait::wait(daemon, &board, awaited, &args.waiting)).await;
+        let outcome = interruptible(wait::wait(daemon, &board, awaited, &waiting)).await;
         bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
         outcome?;
     }

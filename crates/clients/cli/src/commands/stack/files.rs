@@ -50,9 +50,12 @@ pub(crate) struct Config {
     /// Print the stored files of the deploy before the last one
     #[arg(long, requires = "stack", conflicts_with = "compose_file")]
     previous: bool,
-    /// Print the stored files as JSON, with the stack's version
+    /// Short for `--stored --format json`, which includes the stack's version
     #[arg(long, requires = "stack", conflicts_with = "compose_file")]
     json: bool,
+    /// Output format
+    #[arg(long, default_value = "yaml", value_parser = ["yaml", "json"], conflicts_with = "json")]
+    format: String,
 }
 
 #[derive(clap::Args, Debug)]
@@ -189,7 +192,7 @@ pub(super) async fn config(host: &Host, args: &Config) -> Result<(), CliError> {
     let lookup = async { record::files(&mut connect(host).await?, stack, args.previous).await };
     let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
     match found.map_err(|_| CliError::failed("the daemon didn't respond"))?? {
-        Some(stored) if args.json => print_line(serde_json::json!(stored)),
+        Some(stored) if args.json || args.format == "json" => print_line(serde_json::json!(stored)),
         Some(stored) => record::print_files(&stored),
         None => Err(CliError::failed(format!("no files are stored for this deploy of {stack}"))
             .hint("only `shoal stack deploy` stores them; to print local files, use -c")),
@@ -214,7 +217,10 @@ async fn print_resolved(host: &Host, args: &Config) -> Result<(), CliError> {
     if !args.skip_interpolation {
         check_offline(&project)?;
     }
-    print(&project.to_yaml())
+    match args.format.as_str() {
+        "json" => print_line(format!("{:#}", project.to_file_json())),
+        _ => print(&project.to_yaml()),
+    }
 }
 
 pub(super) async fn check(host: &Host, args: &Check) -> Result<(), CliError> {

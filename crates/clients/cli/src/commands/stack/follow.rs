@@ -1,4 +1,4 @@
-//! `stack follow`, `sync`, `status` and `unfollow`, for stacks that the leader deploys from Git.
+//! `stack follow`, `sync` and `unfollow`, for stacks that the leader deploys from Git.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,6 @@ use types::git_follow::FollowSettings;
 use super::record::{self, path};
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
-use crate::commands::{print_line, print_one};
 use crate::error::CliError;
 use crate::output::board::{Progress, ProgressBoard};
 use crate::polling::Poller;
@@ -62,18 +61,6 @@ pub(crate) struct Follow {
 pub(crate) struct SyncOptions {
     #[command(flatten)]
     waiting: Waiting,
-    /// Stack name
-    stack: String,
-}
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct Status {
-    /// Output format: `json` or a Go template
-    #[arg(short, long, value_name = "TEMPLATE")]
-    format: Option<String>,
-    /// Only print the age recipient that the stack's files must be encrypted for
-    #[arg(long, conflicts_with = "format")]
-    recipient: bool,
     /// Stack name
     stack: String,
 }
@@ -153,32 +140,4 @@ async fn wait(
     board.done(&line, &format!("Synced to {:.12}", status.commit));
     status.waiting.iter().for_each(|step| board.warn(step));
     Ok(())
-}
-
-pub(super) async fn status(daemon: &mut Daemon, args: &Status) -> Result<(), CliError> {
-    let status: FollowStatus = daemon.get(&path(&args.stack, "/follow")).await?;
-    if let Some(format) = &args.format {
-        return print_one(format, &json!(status));
-    }
-    if args.recipient {
-        let secret = &status.settings.age_secret;
-        let missing = || CliError::failed(format!("secret {secret} is missing, or has no age key"));
-        return print_line(status.recipients.first().ok_or_else(missing)?);
-    }
-
-    let drift: Vec<_> = status.drift.iter().map(|(name, how)| format!("{name} {how}")).collect();
-    let stored = record::find(daemon, &args.stack).await?.unwrap_or_default();
-    let lines = [
-        ("Repository:", status.settings.url),
-        ("State:", status.state.name().to_owned()),
-        ("Commit:", status.commit),
-        ("Waiting:", status.waiting.join("; ")),
-        ("Expires:", stored.expires),
-        ("Drift:", drift.join(", ")),
-        ("Recipient:", status.recipients.join(", ")),
-        ("Rejected:", status.rejected_commit),
-        ("Error:", status.error),
-    ];
-    let mut shown = lines.iter().filter(|(_, value)| !value.is_empty());
-    shown.try_for_each(|(label, value)| print_line(format!("{label:<12}{value}")))
 }

@@ -17,6 +17,7 @@ use crate::client::Daemon;
 use crate::commands::{image, pin_image};
 use crate::compose_files::{read_file, reject_unsupported};
 use crate::error::CliError;
+use crate::object_kind::ObjectKind;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct PlanOptions {
@@ -342,10 +343,15 @@ async fn resource(
         );
     }
     if node["external"].is_set() {
-        return if old.is_some() {
-            Ok(None)
-        } else {
-            refuse("is declared as external but does not exist")
+        let missing = match kind {
+            "networks" => ObjectKind::Network,
+            "secrets" => ObjectKind::Secret,
+            _ => ObjectKind::Config,
+        };
+        return match old {
+            Some(_) => Ok(None),
+            None => refuse("is declared as external but does not exist")
+                .map_err(|error: CliError| error.missing(missing, name)),
         };
     }
     let body = stack::resource_request(project, kind, key, &read_file)?;
@@ -366,9 +372,10 @@ async fn resource(
         };
     }
     let id = percent_encode(id_of(old));
-    let response: Json = daemon.post(&format!("/shoal/{kind}/{id}/compare"), &body).await?;
+    let content: object::ContentComparison =
+        daemon.post(&format!("/shoal/{kind}/{id}/compare"), &body).await?;
     let update = Some(format!("/{kind}/{id}/update?version={}", old["Version"]["Index"]));
-    Ok((response["Equal"] != true).then_some(ResourceChange { kind, body, update }))
+    Ok((!content.equal).then_some(ResourceChange { kind, body, update }))
 }
 
 /// `true` if `whole` contains everything in `part`.

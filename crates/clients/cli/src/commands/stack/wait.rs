@@ -66,14 +66,15 @@ pub(super) async fn wait(
                     let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
                     board.done(&line, &format!("{}{detail}", service.count(&progress)));
                     progress.note.iter().for_each(|note| board.warn(note));
+                    service_progress::port_hint(&progress).iter().for_each(|hint| board.warn(hint));
                 }
                 // A later service may be stuck behind an earlier one.
                 (Outcome::Failed, _) if open.is_empty() => {
                     board.failed(&line, &progress.message);
-                    return Err(service_progress::failed(daemon, name, &progress).await);
+                    return Err(service_progress::failed(daemon, &progress, waiting).await);
                 }
                 (_, Some(limit)) => {
-                    return Err(service_progress::timed_out(name, limit, &progress.message));
+                    return Err(service_progress::timed_out(&progress, limit));
                 }
                 (_, None) => {
                     board.working(&line, &service.while_waiting(&progress));

@@ -1,5 +1,7 @@
 //! `swarm set-address`.
 
+use docker_api::object::NodeAddress;
+
 use crate::client::{Daemon, query};
 use crate::commands::print_line;
 use crate::error::CliError;
@@ -20,10 +22,7 @@ pub(super) async fn set(daemon: &mut Daemon, args: &SetAddress) -> Result<(), Cl
         ("advertise-addr", args.address.as_deref()),
         ("data-path-addr", args.data_path_addr.as_deref()),
     ]);
-    let moved: serde_json::Value =
+    let NodeAddress { address } =
         daemon.post(&format!("/shoal/swarm/address?{query}"), &()).await?;
-    print_line(format!(
-        "This node's address is now {}.",
-        moved["Address"].as_str().unwrap_or_default()
-    ))
+    print_line(format!("This node's address is now {address}."))
 }

@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum as _;
+use docker_api::object::{RestoredCluster, UnknownTask, UnknownTasks, UnknownTemplates};
 use docker_api::{Body, percent_encode};
 use http::{HeaderValue, Method, Request, Response};
-use serde::Deserialize;
-use serde_json::Value;
+use serde_json::json;
 
 use super::Addresses;
 use crate::client::{Daemon, next_chunk, query, read_json, request};
 use crate::commands::copy::from_thread;
 use crate::commands::stack::compare;
-use crate::commands::{print, print_line};
+use crate::commands::{print, print_line, print_one};
 use crate::error::CliError;
 use crate::flags::spec::environment::read_text;
 use crate::output::table::align;
@@ -47,12 +47,15 @@ pub(crate) struct Backup {
     /// Secret that contains the credentials for an S3 target
     #[arg(long, value_name = "NAME", requires = "schedule")]
     pub(super) secret: Option<String>,
-    /// Leave out the images that were built or loaded in the swarm
+    /// Leave out the images that were built or loaded in the cluster
     #[arg(long, conflicts_with = "status")]
     pub(super) no_images: bool,
     /// Show the schedule and the last result; exit with code 1 if the last attempt failed
     #[arg(long, conflicts_with_all = ["key_file", "schedule", "file"])]
     status: bool,
+    /// Output format of --status: `json` or a Go template
+    #[arg(long, value_name = "TEMPLATE", conflicts_with_all = ["key_file", "schedule", "file"])]
+    format: Option<String>,
     /// File to write; with --schedule, a directory on the managers or s3://BUCKET/PREFIX
     #[arg(value_name = "FILE", required_unless_present_any = ["schedule", "status"])]
     pub(super) file: Option<PathBuf>,
@@ -72,7 +75,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "FILE", conflicts_with = "rehearsal")]
     ca_key: Option<PathBuf>,
     /// Test the backup: keep backups, jobs, alerts and certificate orders off, and reject the
-    /// nodes of the real swarm
+    /// nodes of the real cluster
     #[arg(long)]
     rehearsal: bool,
     /// Do not restore the images in the backup
@@ -96,18 +99,11 @@ pub(crate) struct Adopt {
     service: String,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Unknown {
-    tasks: Vec<Value>,
-    awaited: Vec<String>,
-}
-
 pub(super) async fn backup(daemon: &mut Daemon, args: &Backup) -> Result<(), CliError> {
     match (&args.schedule, &args.file) {
         (Some(schedule), _) => super::backup_schedule::set(daemon, args, schedule).await,
         (None, Some(path)) if !args.status => write_file(daemon, args, path).await,
-        (None, _) => super::backup_schedule::status(daemon).await,
+        (None, _) => super::backup_schedule::status(daemon, args.format.as_deref()).await,
     }
 }
 
@@ -215,12 +211,11 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     if let Some(path) = &args.ca_key {
         requested.headers_mut().insert("shoal-ca-key", ca_key_header(path)?);
     }
-    let response: Value = read_json(daemon.send(requested).await?).await?;
-    response["Source"].as_str().filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
+    let restored: RestoredCluster = read_json(daemon.send(requested).await?).await?;
+    Some(&restored.source).filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
     print_line("Swarm restored: this node is its only manager.")?;
 
-    let former = response["FormerNodes"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let mut former: Vec<&str> = former.collect();
+    let mut former = restored.former_nodes;
     former.sort_unstable();
     let removal = format!("run `shoal node rm {}`, and then `shoal status`.", former.join(" "));
     if args.rehearsal {
@@ -242,9 +237,9 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     }
 
     let started = Instant::now();
-    while response["AddressIsKnown"] == true
+    while restored.address_is_known
         && started.elapsed() < RECONNECT_WAIT
-        && !daemon.get::<Unknown>(UNKNOWN).await?.awaited.is_empty()
+        && !daemon.get::<UnknownTasks>(UNKNOWN).await?.awaited.is_empty()
     {
         tokio::time::sleep(RECONNECT_POLL).await;
     }
@@ -258,12 +253,18 @@ pub(super) async fn rejoin(daemon: &mut Daemon, address: &str) -> Result<(), Cli
     print_line(format!("This node rejoined the swarm at {address}."))
 }
 
-pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result<(), CliError> {
-    if let Some(service) = remove {
-        daemon.execute(Method::DELETE, &format!("{UNKNOWN}/{}", percent_encode(service))).await?;
-        return print_line(service);
+pub(super) async fn remove_unknown(daemon: &mut Daemon, service: &str) -> Result<(), CliError> {
+    daemon.execute(Method::DELETE, &format!("{UNKNOWN}/{}", percent_encode(service))).await?;
+    print_line(service)
+}
+
+pub(super) async fn unknown(daemon: &mut Daemon, format: Option<&str>) -> Result<(), CliError> {
+    let unknown: UnknownTasks = daemon.get(UNKNOWN).await?;
+    if let Some(format) = format {
+        return print_one(format, &json!(unknown));
     }
-    let Unknown { tasks, awaited } = daemon.get(UNKNOWN).await?;
+
+    let UnknownTasks { tasks, awaited } = unknown;
     if !awaited.is_empty() {
         print_line(format!(
             "Not reconnected yet: {}. Run `shoal swarm rejoin ADDRESS` on each.",
@@ -273,10 +274,8 @@ pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result
     if tasks.is_empty() {
         return Ok(());
     }
-    let row = |task: &Value| {
-        ["Service", "Node", "State", "Reason"]
-            .map(|field| task[field].as_str().unwrap_or_default())
-            .join("\t")
+    let row = |UnknownTask { service, node, state, reason }: &UnknownTask| {
+        format!("{service}\t{}\t{state}\t{reason}", node.as_deref().unwrap_or_default())
     };
     let head = "SERVICE\tNODE\tSTATE\tUNKNOWN TO THE SWARM BECAUSE".to_owned();
     print(&align(&[head].into_iter().chain(tasks.iter().map(row)).collect::<Vec<_>>()))?;
@@ -290,7 +289,7 @@ pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result
 pub(crate) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliError> {
     let service = &args.service;
     let path = format!("{UNKNOWN}/{}", percent_encode(service));
-    let templates: Value = daemon.get(&path).await?;
+    let templates: UnknownTemplates = daemon.get(&path).await?;
     let differences = differences(service, &templates);
     if args.dry_run {
         return print_line(differences);
@@ -301,7 +300,7 @@ pub(crate) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliEr
     } else if !crate::commands::confirm(&differences)? {
         return Ok(());
     }
-    let shown = templates["Fingerprint"].as_str().unwrap_or_default();
+    let shown = &templates.fingerprint;
     daemon.execute(Method::POST, &format!("{path}/adopt?fingerprint={shown}")).await?;
     eprintln!(
         "Nodes do not store published ports, update settings or registry credentials: set them \
@@ -311,13 +310,12 @@ pub(crate) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliEr
 }
 
 /// Describes how the templates that nodes report differ from the service's.
-fn differences(service: &str, templates: &Value) -> String {
+fn differences(service: &str, templates: &UnknownTemplates) -> String {
     let mut text = Vec::new();
-    for reported in templates["Reported"].as_array().into_iter().flatten() {
+    for reported in &templates.reported {
         let mut lines = Vec::new();
-        compare("", &templates["TaskTemplate"], &reported["TaskTemplate"], &mut lines);
-        let nodes = reported["Nodes"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let nodes = nodes.collect::<Vec<_>>().join(", ");
+        compare("", &json!(templates.task_template), &json!(reported.task_template), &mut lines);
+        let nodes = reported.nodes.join(", ");
         text.push(match lines.is_empty() {
             true => format!("{service} runs unchanged on {nodes}."),
             false => format!("{service} runs with these changes on {nodes}:"),

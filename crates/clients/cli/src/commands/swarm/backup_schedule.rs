@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use base::Timestamp;
 use docker_api::Body;
-use docker_api::object::ClusterBackupStatus;
+use docker_api::object::{ClusterBackupStatus, ScheduledBackup};
 use http::Method;
-use serde_json::Value;
+use serde_json::json;
 
 use super::backup::{Backup, read_or_create_key, send};
 use crate::client::{Daemon, query, read_json};
-use crate::commands::print_line;
 use crate::commands::volume::cluster::age;
+use crate::commands::{print_line, print_one};
 use crate::error::CliError;
 
 const SCHEDULE: &str = "/shoal/swarm/backup/schedule";
@@ -44,36 +44,43 @@ pub(super) async fn set(
         ("no-images", args.no_images.then_some("1")),
     ]);
     let response = send(daemon, &format!("{SCHEDULE}?{options}"), &key, Body::default()).await?;
-    let answer: Value = read_json(response).await?;
-    let file = answer["File"].as_str().unwrap_or(target);
+    let ScheduledBackup { file } = read_json(response).await?;
     print_line(format!(
         "Saved the swarm backup to {file}. Further backups run on the schedule {schedule}."
     ))
 }
 
 /// Fails unless the last attempt succeeded, so that monitoring can use the exit code.
-pub(super) async fn status(daemon: &mut Daemon) -> Result<(), CliError> {
+pub(super) async fn status(daemon: &mut Daemon, format: Option<&str>) -> Result<(), CliError> {
     let status: Option<ClusterBackupStatus> = daemon.get(SCHEDULE).await?;
     let unset =
         || CliError::failed("no cluster backup is scheduled: see `shoal swarm backup --help`");
     let status = status.ok_or_else(unset)?;
-    let next = status.next_ms.map_or("never".to_owned(), |next| Timestamp(next).to_string());
-    let schedule = format!("{} {}", status.schedule, status.time_zone);
-    print_line(format!(
-        "Target:       {}\nSchedule:     {}\nKeep:         {}\nLast success: {}\nLast file:    {}\n\
-         Next attempt: {next}",
-        status.target,
-        schedule.trim_end(),
-        status.keep,
-        last_success(&status),
-        status.file,
-    ))?;
+    match format {
+        Some(format) => print_one(format, &json!(status))?,
+        None => print_line(describe(&status))?,
+    }
+
     if status.is_outdated && status.error.is_none() {
         return Err(CliError::failed(OUTDATED));
     }
     status.error.map_or(Ok(()), |reason| {
         Err(CliError::failed(format!("the last attempt failed: {reason}")))
     })
+}
+
+fn describe(status: &ClusterBackupStatus) -> String {
+    let next = status.next_ms.map_or("never".to_owned(), |next| Timestamp(next).to_string());
+    let schedule = format!("{} {}", status.schedule, status.time_zone);
+    format!(
+        "Target:       {}\nSchedule:     {}\nKeep:         {}\nLast success: {}\nLast file:    {}\n\
+         Next attempt: {next}",
+        status.target,
+        schedule.trim_end(),
+        status.keep,
+        last_success(status),
+        status.file,
+    )
 }
 
 /// Waits for the scheduled backup that follows a CA rotation, and warns if there is none in time.

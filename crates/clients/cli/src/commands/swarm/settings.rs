@@ -16,8 +16,8 @@ pub(crate) struct Settings {
     /// Validity period of node certificates, at least 1h [default: 2160h0m0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) cert_expiry: Option<Millis>,
-    /// Server that signs for the swarm's CA, as protocol=cfssl,url=URL; replaces the current ones.
-    /// To change the CA itself, use `swarm ca --rotate`
+    /// Server that signs for the cluster's CA, as protocol=cfssl,url=URL; replaces the current
+    /// ones. To change the CA itself, use `swarm ca --rotate`
     #[arg(long, value_name = "SPEC", value_parser = parse_external_ca)]
     pub(crate) external_ca: Vec<types::ExternalCa>,
     /// Interval between node heartbeats [default: 5s]

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use base::Timestamp;
 use clap::Subcommand;
-use docker_api::object::{ClusterVolume, UNREADABLE_HEADER};
+use docker_api::object::{
+    BackupKey, ClusterVolume, UNREADABLE_HEADER, VolumeBackup, VolumeOutcome,
+};
 use docker_api::{Body, percent_encode};
 use http::Method;
 use serde_json::{Value, json};
@@ -31,6 +33,8 @@ pub(crate) enum Command {
         target: String,
     },
     /// Force a failover of a volume whose node or disk is lost
+    ///
+    /// The writes since the last sync are lost. A working volume never needs to be started.
     Start {
         /// Use the standby copy no matter how old it is, or an empty volume if there is no copy
         #[arg(long, required = true)]
@@ -80,7 +84,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         volume: VolumeName,
     },
-    /// List a volume's backups, or the volumes that have no backups
+    /// List a volume's backups or the volumes without any, or print the backups' password
     Backups {
         /// Print the password that restic needs to read the backups
         #[arg(long, conflicts_with_all = ["format", "quiet", "node"])]
@@ -173,8 +177,8 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             (volume, format!("restore?{options}"))
         }
         Command::Backups { key: true, .. } => {
-            let response: Value = daemon.get("/shoal/backup-key").await?;
-            return print_line(response["Key"].as_str().unwrap_or_default());
+            let BackupKey { key } = daemon.get("/shoal/backup-key").await?;
+            return print_line(key);
         }
         Command::Backups { volume: Some(volume), node, format, .. } => {
             return backups(daemon, &node.qualify(&volume), &format).await;
@@ -192,8 +196,8 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
 
     let VolumeName { volume, node } = volume;
     let path = format!("{ALL}/{}/{action}", percent_encode(&node.qualify(&volume)));
-    let response: Value = daemon.post(&path, &()).await?;
-    print_line(response["Message"].as_str().unwrap_or(&volume))
+    let VolumeOutcome { message } = daemon.post(&path, &()).await?;
+    print_line(message)
 }
 
 /// A time from `volume backups` selects that backup, even if it was truncated to seconds.
@@ -261,6 +265,9 @@ fn row(volume: &ClusterVolume) -> Row {
         "Verified": volume.verify_age_ms.map_or("never".into(), |ms| format!("{} ago", age(ms))),
         "Size": volume.size_bytes.map(human::size).unwrap_or_default(),
         "Status": kept.as_ref().unwrap_or(&volume.status),
+        "Standby": volume.holder, "CopyAgeMs": volume.copy_age_ms,
+        "BackupAgeMs": volume.backup_age_ms, "VerifyAgeMs": volume.verify_age_ms,
+        "SizeBytes": volume.size_bytes,
     }))
 }
 
@@ -272,29 +279,31 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
     {
         eprintln!("WARNING: cannot read {names}");
     }
-    let all: Vec<Value> = read_json(response).await?;
-    for (field, origin) in [
-        ("IsAfterEmptyStart", "after the volume started empty"),
-        ("IsForeign", "by another copy of this cluster"),
-        ("IsUnrelated", "for another service's volume with this name"),
+    let all: Vec<VolumeBackup> = read_json(response).await?;
+    let count = |is_meant: fn(&VolumeBackup) -> bool| all.iter().filter(|it| is_meant(it)).count();
+    for (count, origin) in [
+        (count(|it| it.is_after_empty_start), "after the volume started empty"),
+        (count(|it| it.is_foreign), "by another copy of this cluster"),
+        (count(|it| it.is_unrelated), "for another service's volume with this name"),
     ] {
-        let count = all.iter().filter(|item| item[field] == true).count();
         if count > 0 {
             eprintln!(
                 "WARNING: {count} of these backups were made {origin}, so a restore skips them"
             );
         }
     }
-    let row = |item: &Value| {
-        let [time, size, added] =
-            ["TimeMs", "SizeBytes", "AddedBytes"].map(|name| item[name].as_u64().unwrap_or(0));
+    let row = |backup: &VolumeBackup| {
         row_of(json!({
-            "ID": format!("{:.8}", item["ID"].as_str().unwrap_or_default()),
-            "Time": Timestamp(time).to_string(),
-            "Size": human::size(size), "Added": human::size(added),
-            "Foreign": item["IsForeign"] == true,
-            "Unrelated": item["IsUnrelated"] == true,
-            "AfterEmptyStart": item["IsAfterEmptyStart"] == true,
+            "ID": format!("{:.8}", backup.id),
+            "Time": Timestamp(backup.time_ms).to_string(),
+            "Size": human::size(backup.size_bytes),
+            "Added": human::size(backup.added_bytes),
+            "Foreign": backup.is_foreign,
+            "Unrelated": backup.is_unrelated,
+            "AfterEmptyStart": backup.is_after_empty_start,
+            "TimeMs": backup.time_ms,
+            "SizeBytes": backup.size_bytes,
+            "AddedBytes": backup.added_bytes,
         }))
     };
     BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>())

@@ -14,7 +14,7 @@ use crate::commands::print_line;
 use crate::error::CliError;
 use crate::flags::values::{parse_bytes, parse_label};
 
-/// Any of these makes the volume a cluster volume.
+/// Any of these makes the volume a CSI volume.
 #[derive(clap::Args, Debug, Default, PartialEq)]
 #[command(next_help_heading = "Cluster volume (CSI) options")]
 pub(crate) struct CsiOptions {

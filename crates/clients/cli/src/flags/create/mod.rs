@@ -29,7 +29,7 @@ use crate::flags::values::{labels, parse_label};
 pub(crate) struct CreateOptions {
     /// Image to run, optionally followed by a command and its arguments
     #[arg(value_name = "IMAGE [COMMAND] [ARG...]", required = true, trailing_var_arg = true)]
-    image_and_args: Vec<String>,
+    pub(crate) image_and_args: Vec<String>,
     /// Container name [default: a random name]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,

@@ -137,8 +137,8 @@ impl Migration<'_> {
             return self.clusters.post(Side::Shoal, "/secrets/create", &spec).await.map(drop);
         };
         let path = format!("/shoal/secrets/{}/compare", id_of(&existing));
-        match self.clusters.post(Side::Shoal, &path, &spec).await?["Equal"].as_bool() {
-            Some(true) => Ok(()),
+        match docker_api::decode_value(self.clusters.post(Side::Shoal, &path, &spec).await?) {
+            Ok(docker_api::object::ContentComparison { equal: true }) => Ok(()),
             _ => Err(CliError::failed(format!(
                 "Shoal has a different secret named {name}: remove it"
             ))),

@@ -1,0 +1,161 @@
+//! `stack status`: the managers' verdict on each service of a stack, its problems, and its state in
+//! Git if it follows a repository.
+
+use docker_api::object::{self, FollowStatus, Problem};
+use serde::Serialize;
+use serde_json::json;
+use types::delivery::ProgressState;
+
+use super::{nothing_in, record, stack_filter};
+use crate::client::Daemon;
+use crate::commands::{print, print_line, print_one};
+use crate::error::CliError;
+use crate::output::{align, printable};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Status {
+    /// Output format: `json` or a Go template
+    #[arg(short, long, value_name = "TEMPLATE")]
+    format: Option<String>,
+    /// Only print the age recipient that the files of a stack from Git must be encrypted for
+    #[arg(long, conflicts_with = "format")]
+    recipient: bool,
+    /// Stack name
+    stack: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct StackStatus {
+    #[serde(flatten)]
+    git: Option<FollowStatus>,
+    name: String,
+    /// `healthy`, `updating`, `unhealthy` or `unknown`.
+    health: &'static str,
+    expires: String,
+    services: Vec<ServiceHealth>,
+    problems: Vec<Problem>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServiceHealth {
+    name: String,
+    state: ProgressState,
+    ready: u64,
+    wanted: u64,
+    message: String,
+}
+
+pub(super) async fn run(daemon: &mut Daemon, args: &Status) -> Result<(), CliError> {
+    if args.recipient {
+        let git: FollowStatus = daemon.get(&record::path(&args.stack, "/follow")).await?;
+        let secret = &git.settings.age_secret;
+        let missing = || CliError::failed(format!("secret {secret} is missing, or has no age key"));
+        return print_line(git.recipients.first().ok_or_else(missing)?);
+    }
+
+    let status = observe(daemon, &args.stack).await?;
+    match &args.format {
+        Some(format) => print_one(format, &json!(status)),
+        None => print(&describe(status)),
+    }
+}
+
+async fn observe(daemon: &mut Daemon, stack: &str) -> Result<StackStatus, CliError> {
+    let mut all: Vec<object::Service> = daemon.list("/services", &stack_filter(stack)).await?;
+    all.retain(|service| !service.spec.is_one_off());
+    all.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+    let stored = record::find(daemon, stack).await?.unwrap_or_default();
+    if all.is_empty() && stored.git.is_none() {
+        return Err(nothing_in(stack));
+    }
+
+    let mut services = Vec::new();
+    for service in &all {
+        let path = format!("/shoal/services/{}/progress", service.id);
+        let progress: object::ServiceProgress = match daemon.get(&path).await {
+            // It has just been removed, or the leader is too old to give a verdict.
+            Err(error) if error.is_unknown_route() => continue,
+            progress => progress?,
+        };
+        let is_done = progress.state == ProgressState::Done;
+        services.push(ServiceHealth {
+            name: progress.name,
+            state: progress.state,
+            ready: progress.ready,
+            wanted: progress.wanted,
+            message: progress.note.or((!is_done).then_some(progress.message)).unwrap_or_default(),
+        });
+    }
+
+    let mut problems: Vec<Problem> = daemon.get("/shoal/problems").await?;
+    problems.retain(|problem| concerns(problem, stack, &all));
+    Ok(StackStatus {
+        git: stored.git,
+        name: stack.to_owned(),
+        health: health(&services, &problems, all.len()),
+        expires: stored.expires,
+        services,
+        problems,
+    })
+}
+
+fn concerns(problem: &Problem, stack: &str, services: &[object::Service]) -> bool {
+    let mut mounts = services.iter().flat_map(|service| &service.spec.task.container.mounts);
+    match problem.object_type.as_str() {
+        "stack" => problem.object == stack,
+        "service" => services.iter().any(|service| service.id == problem.object_id),
+        "volume" => mounts.any(|mount| mount.source == problem.object),
+        _ => false,
+    }
+}
+
+/// `expected` is the number of services, of which some may have no verdict.
+fn health(services: &[ServiceHealth], problems: &[Problem], expected: usize) -> &'static str {
+    let has = |state| services.iter().any(|service| service.state == state);
+    match () {
+        () if !problems.is_empty() || has(ProgressState::Failed) || has(ProgressState::Blocked) => {
+            "unhealthy"
+        }
+        () if has(ProgressState::Working) || has(ProgressState::AwaitingPromotion) => "updating",
+        () if services.is_empty() || services.len() < expected => "unknown",
+        () => "healthy",
+    }
+}
+
+fn describe(status: StackStatus) -> String {
+    let mut fields = status.git.map(git_fields).unwrap_or_default();
+    fields.extend([("Expires:", status.expires), ("Health:", status.health.to_owned())]);
+    let fields = fields.iter().filter(|(_, value)| !value.is_empty());
+    let mut parts =
+        vec![String::from_iter(fields.map(|(label, value)| format!("{label:<12}{value}\n")))];
+
+    if !status.services.is_empty() {
+        let rows = status.services.iter().map(|service| {
+            let ServiceHealth { name, state, ready, wanted, message } = service;
+            let state = if *state == ProgressState::Done { "ready" } else { state.description() };
+            format!("{name}\t{ready}/{wanted}\t{state}\t{}", printable(message))
+        });
+        let head = "SERVICE\tTASKS\tSTATE\tREASON".to_owned();
+        parts.push(align(&Vec::from_iter([head].into_iter().chain(rows))));
+    }
+    parts.extend(status.problems.iter().map(|problem| {
+        format!("- {}\n  {}\n", printable(&problem.message), printable(&problem.hint))
+    }));
+    parts.join("\n")
+}
+
+fn git_fields(git: FollowStatus) -> Vec<(&'static str, String)> {
+    let drift: Vec<_> = git.drift.iter().map(|(name, how)| format!("{name} {how}")).collect();
+    vec![
+        ("Repository:", git.settings.url),
+        ("State:", git.state.name().to_owned()),
+        ("Commit:", git.commit),
+        ("Waiting:", git.waiting.join("; ")),
+        ("Drift:", drift.join(", ")),
+        ("Recipient:", git.recipients.join(", ")),
+        ("Rejected:", git.rejected_commit),
+        ("Error:", git.error),
+    ]
+}
