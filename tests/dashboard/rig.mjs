@@ -83,7 +83,7 @@ export const screens = (service) => Object.entries({
   ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'versions', 'edit', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),
 });
 
-/** Keeps a picture; axe must find nothing, and nothing may stick out at the side. */
+/** Keeps a picture; axe must find nothing, nothing may stick out at the side, and no name may break. */
 export async function inspect(page, name) {
   await settled(page);
   await screenshot(page, name);
@@ -92,6 +92,9 @@ export async function inspect(page, name) {
     .violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`));
   assert.deepEqual(findings, [], name);
   assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is too wide`);
+  const broken = await page.locator('td :is(a, .name)').evaluateAll((all) =>
+    all.filter((one) => new Set([...one.getClientRects()].map(({ top }) => top)).size > 1).map((one) => one.textContent));
+  assert.deepEqual(broken, [], `${name} breaks names`);
 }
 
 /** Confirms the open dialog, which must show `command`, and waits for `result`. */

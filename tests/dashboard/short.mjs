@@ -1,6 +1,8 @@
 // A bad deploy: from the first screen to its cause, its log, a shell, and back to the old version.
 
 import assert from 'node:assert/strict';
+import { checkEditing } from './editing.mjs';
+import { checkFormats } from './formats.mjs';
 import { checkMerge } from './merge.mjs';
 import { checkRedraw } from './redraw.mjs';
 import { breakCheckout, button, confirm, deployShop, drive, go, inspect, link, screenshot, see, shoal, until } from './rig.mjs';
@@ -17,6 +19,7 @@ await drive(async ({ page, address }) => {
   }
   assert.equal(await page.evaluate(checkRedraw), undefined);
   assert.equal(await page.evaluate(checkMerge), undefined);
+  assert.deepEqual(await page.evaluate(checkFormats), []);
 
   breakCheckout();
   await see(alerts, /exit.*3/);
@@ -61,4 +64,5 @@ await drive(async ({ page, address }) => {
   await go(page, 'services/shop_checkout/versions');
   await see(page.getByRole('row').filter({ hasText: 'current' }), /rollback/);
   await inspect(page, 'versions');
+  await checkEditing(page);
 });

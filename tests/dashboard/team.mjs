@@ -38,7 +38,6 @@ async function edit(page, stack, old, now) {
 }
 
 async function preview(page, stack) {
-  await box(page, 'Variables').fill(`KEY=${PASSWORD}`);
   await button(page, 'Preview changes').click();
   await button(page, `Deploy ${stack}`).waitFor();
   assert(!(await page.locator('.command').allInnerTexts()).join().includes(PASSWORD));
@@ -54,6 +53,7 @@ async function lifecycle(page, stack) {
   await go(page, 'deploy');
   await box(page, 'Stack name').fill(stack);
   await box(page, 'Compose file').fill(FILE);
+  await box(page, 'Variables').fill(`KEY=${PASSWORD}`);
   await deploy(page, stack);
 
   await edit(page, stack, 'COLOR: red', 'COLOR: green');

@@ -31,7 +31,8 @@ pub(crate) struct ConfinedCli {
     server: ApiServer,
     root: PathBuf,
     headers: HeaderMap,
-    sink: Option<OutputSink>,
+    stdout: Option<OutputSink>,
+    stderr: Option<OutputSink>,
     _scratch: Box<dyn Any + Send + Sync>,
 }
 
@@ -50,7 +51,8 @@ impl ConfinedCli {
             server: server.clone(),
             root,
             headers: HeaderMap::new(),
-            sink: None,
+            stdout: None,
+            stderr: None,
             _scratch: Box::new(scratch),
         };
 
@@ -74,11 +76,17 @@ impl ConfinedCli {
         self.set_mode("tmp", 0o1777).map_err(cannot_run)
     }
 
-    /// Adds `headers` to the command's requests, and streams its output to `sink` instead of
+    /// Adds `headers` to the command's requests, and streams its output to the sinks instead of
     /// returning it.
-    pub(crate) fn attach_client(&mut self, headers: HeaderMap, sink: OutputSink) {
+    pub(crate) fn attach_client(
+        &mut self,
+        headers: HeaderMap,
+        stdout: OutputSink,
+        stderr: OutputSink,
+    ) {
         self.headers = headers;
-        self.sink = Some(sink);
+        self.stdout = Some(stdout);
+        self.stderr = Some(stderr);
     }
 
     /// Runs `shoal ARGS`. Other users can read the arguments, so secrets belong in `stdin`.
@@ -134,26 +142,26 @@ impl ConfinedCli {
                 let _ = stdin.write_all(input).await;
             }
         };
-        let stdout = self.read_output(child.stdout.take(), STDOUT_BYTES_MAX);
-        let stderr = self.read_output(child.stderr.take(), STDERR_BYTES_MAX);
+        let stdout = read_output(child.stdout.take(), self.stdout.as_ref(), STDOUT_BYTES_MAX);
+        let stderr = read_output(child.stderr.take(), self.stderr.as_ref(), STDERR_BYTES_MAX);
         let ((), stdout, stderr) = tokio::join!(write, stdout, stderr);
         Ok(CliOutput { status: child.wait().await?, stdout: stdout?, stderr: stderr? })
     }
+}
 
-    async fn read_output(
-        &self,
-        mut pipe: Option<impl AsyncRead + Unpin>,
-        bytes_max: usize,
-    ) -> io::Result<String> {
-        if let (Some(sink), Some(pipe)) = (&self.sink, &mut pipe) {
-            let mut buffer = vec![0; 16 << 10];
-            while let count @ 1.. = pipe.read(&mut buffer).await? {
-                sink(&buffer[..count]);
-            }
-            return Ok(String::new());
+async fn read_output(
+    mut pipe: Option<impl AsyncRead + Unpin>,
+    sink: Option<&OutputSink>,
+    bytes_max: usize,
+) -> io::Result<String> {
+    if let (Some(sink), Some(pipe)) = (sink, &mut pipe) {
+        let mut buffer = vec![0; 16 << 10];
+        while let count @ 1.. = pipe.read(&mut buffer).await? {
+            sink(&buffer[..count]);
         }
-        read_end(pipe, bytes_max).await
+        return Ok(String::new());
     }
+    read_end(pipe, bytes_max).await
 }
 
 async fn read_end(pipe: Option<impl AsyncRead + Unpin>, bytes_max: usize) -> io::Result<String> {

@@ -94,7 +94,7 @@ impl Host {
     async fn run_confined(self, token: String, run: CliRun) -> Result<i32, Fault> {
         let caller = self.authenticate(token.clone()).await?;
         let mut cli = ConfinedCli::new(&self.server)?;
-        cli.attach_client(self.client.clone(), run.output);
+        cli.attach_client(self.client.clone(), run.stdout, run.stderr);
 
         let args: Vec<&str> = run.args.iter().map(String::as_str).collect();
         tokio::select! {

@@ -2,7 +2,7 @@
 
 import { changeButton, creation, remove, simple } from './changes.js';
 import { h } from './dom.js';
-import { ago, bytes, count, localTimes } from './format.js';
+import { ago, count, localTimes, memory } from './format.js';
 import { OBJECT_NAME, choice, field, option, repeated } from './forms.js';
 import { load } from './store.js';
 import { table } from './table.js';
@@ -50,7 +50,7 @@ function createAlert() {
 /** @param {Token} token */
 const scope = ({ Stacks, Hosts, Quota }) => [
   Stacks.join(', ') || 'all stacks', Hosts.join(', '), Quota?.Tasks && count(Quota.Tasks, 'task'),
-  Quota?.MemoryBytes && bytes(Quota.MemoryBytes), Quota?.CpuNanos && count(Quota.CpuNanos / 1e9, 'CPU'),
+  Quota?.MemoryBytes && memory(Quota.MemoryBytes), Quota?.CpuNanos && count(Quota.CpuNanos / 1e9, 'CPU'),
 ].filter(Boolean).join(' · ');
 
 /** @type {Column<Token>[]} */

@@ -67,11 +67,14 @@ function toggleTheme() {
   localStorage.theme = root.dataset.theme = isDark ? 'light' : 'dark';
 }
 
+/** Prefers the name from `swarm update --cluster-name` to that of the node. @returns {string} */
+const clusterName = () => load('/info', { periodic: true }).value?.Swarm?.Cluster?.Spec?.Labels?.['shoal.cluster-name'] || session.title;
+
 /** @type {(section: string, cluster?: Cluster) => VNode} */
 const header = (section, cluster) =>
   h('header', {},
     h('button.skip', { onclick: () => document.querySelector('main')?.focus() }, 'Skip to content'),
-    h('a.brand', { href: '#/' }, h('span.fish'), session.title),
+    h('a.brand', { href: '#/' }, h('span.fish'), clusterName()),
     h('nav.menu', { 'aria-label': 'Main' }, SCREENS.map(({ id, label, needs }) => label && needs?.() !== false &&
       h('a', { href: href(id), 'aria-current': id === (screenOf(section)?.under ?? section) && 'page' }, label))),
     search(cluster), h('button.theme', { 'aria-label': 'Switch between light and dark', onclick: toggleTheme }));
@@ -114,8 +117,9 @@ function signedInPage() {
 }
 
 function draw() {
-  render(/** @type {Element} */ (document.getElementById('app')), isShared && !session.token ? [signInScreen()] : signedInPage());
-  document.title = `${document.querySelector('h1')?.textContent ?? 'Shoal'} – ${session.title}`;
+  const isSignedOut = isShared && !session.token;
+  render(/** @type {Element} */ (document.getElementById('app')), isSignedOut ? [signInScreen()] : signedInPage());
+  document.title = `${document.querySelector('h1')?.textContent ?? 'Shoal'} – ${isSignedOut ? session.title : clusterName()}`;
 }
 
 root.dataset.theme = localStorage.theme ?? '';

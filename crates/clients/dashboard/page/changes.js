@@ -102,6 +102,10 @@ export const remove = (kind, name, effect, next) =>
   ({ ...simple('Remove', name, [kind, 'rm', name], `${effect} This cannot be undone.`, 'was removed'), next });
 
 /** @param {string} stack */
+export const rollBackStack = (stack) => simple('Roll back', stack, ['stack', 'rollback', stack],
+  'The services that the last deploy changed will return to their earlier versions. Data in volumes is not rolled back.', 'was rolled back');
+
+/** @param {string} stack */
 export const removeStack = (stack) => remove('stack', stack,
   'All services, networks, secrets and configs in this stack will be removed. Secrets cannot be read back, and the stored files and version history are lost. Volumes are kept.');
 

@@ -1,7 +1,7 @@
 // Charts of usage.
 
 import { h } from './dom.js';
-import { ago, bytes, clock, rounded } from './format.js';
+import { ago, clock, memory, rounded, size } from './format.js';
 import { seesCluster } from './roles.js';
 import { load, update, use } from './store.js';
 import { loaded, panel, withoutNodes } from './widgets.js';
@@ -11,8 +11,8 @@ import { loaded, panel, withoutNodes } from './widgets.js';
 const FIGURES = [
   { name: 'New connections', index: 2, floor: 1, text: (value) => `${rounded(value)} /s` },
   { name: 'CPU', index: 0, floor: 0.02, text: (value) => `${rounded(value)} cores` },
-  { name: 'Memory', index: 1, floor: 1 << 20, text: bytes },
-  { name: 'Traffic', index: 3, floor: 1024, text: (value) => `${bytes(value)}/s` },
+  { name: 'Memory', index: 1, floor: 1 << 20, text: memory },
+  { name: 'Traffic', index: 3, floor: 1024, text: (value) => `${size(value)}/s` },
 ];
 
 const choice = { span: 'day' };
@@ -38,12 +38,12 @@ function chart({ name, index, floor, text }, { Points, Services, StepMs, LastMs 
   const peak = Math.max(newest, ...values.map(Number));
   const place = Math.min(Math.floor(pointer.share * values.length), values.length - 1);
   const value = place < 0 ? (Points.some(Boolean) ? newest : null) : values[place];
-  const [amount, unit] = value === null ? ['–', 'not measured'] : text(value).split(' ');
+  const [amount, unit] = value === null ? ['–', ' not measured'] : text(value).split(/(?<=^[\d.,]+)(?![\d.,])/);
   const stretches = outlines(values, Math.max(peak, floor));
   const onpointermove = (/** @type {any} */ event) => update(pointer, { share: event.offsetX / event.currentTarget.clientWidth });
   return h('figure', {},
     h('figcaption.soft', {}, name, place >= 0 && ` at ${clock(LastMs - (values.length - 1 - place) * StepMs).slice(0, 5)}`),
-    h('strong', {}, amount, h('small', {}, ` ${unit}`)),
+    h('strong', {}, amount, h('small', {}, unit)),
     h('svg', {
       viewBox: `0 0 ${values.length} 100`, preserveAspectRatio: 'none', role: 'img', 'aria-label': `${name}: peak ${text(peak)}`,
       onpointermove, onpointerleave: () => update(pointer, { share: -1 }),

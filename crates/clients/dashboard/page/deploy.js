@@ -3,10 +3,11 @@
 import { isShared, session } from './api.js';
 import { execute, outcome } from './changes.js';
 import { h } from './dom.js';
+import { codeEditor, errorsIn } from './editor.js';
 import { href } from './format.js';
 import { PAIRS, STACK_NAME, checkbox, field, option, parsePairs, repeated } from './forms.js';
 import { load, update } from './store.js';
-import { command, heading, panel, prose } from './widgets.js';
+import { bound, command, heading, panel, prose } from './widgets.js';
 
 export const deployOptions = () => ({ variables: '', profiles: '', expires: '', prune: false });
 /** @typedef {ReturnType<typeof deployOptions>} Options */
@@ -31,9 +32,9 @@ export const optionFields = (options) => [
   checkbox('Remove services that are not in the file (services in inactive profiles are kept)', options, 'prune'),
 ];
 
-/** @param {Options} options @param {string[]} needed */
-export const variablesField = (options, needed) => field('Variables', options, 'variables', {
-  ...PAIRS, hint: `One per line, without quotes. Values aren't stored with the file.${needed.length ? ` Enter these again: ${needed.join(', ')}.` : ''}`,
+/** @param {Options} options @param {string[]} kept */
+export const variablesField = (options, kept) => field('Variables', options, 'variables', {
+  ...PAIRS, rows: 2, hint: `One per line, without quotes.${kept.length ? ` These keep their deployed values unless you set them here: ${kept.join(', ')}.` : ''}`,
 });
 
 /** @param {'diff' | 'deploy'} verb */
@@ -53,13 +54,14 @@ function begin(verb) {
 /** @type {Record<string, string>} */
 const TONES = { '+': 'ok', '-': 'bad', '~': 'warn' };
 
-/** Shows the output of `stack diff`, and the next step if it succeeded. @param {Run | false | undefined} diff @param {Child} next */
-export function review(diff, next) {
+/** Shows the output of `stack diff`, and the next step if it succeeded. @param {Run | false | undefined} diff @param {Child} next
+ * @param {boolean} isMarked An editor shows the error, and keeps the scroll position. */
+export function review(diff, next, isMarked) {
   if (!diff) return h('p.soft', {}, 'Preview the changes here before you deploy them.');
-  const created = (/** @type {Element} */ element) => element.scrollIntoView({ block: 'nearest' });
-  return h('div.stack', { created, 'aria-live': 'polite' }, diff.code === 0
+  const created = (/** @type {Element} */ element) => isMarked || element.scrollIntoView({ block: 'nearest' });
+  return h('div', { 'aria-live': 'polite' }, h('div.stack', { key: String(diff.code), created }, diff.code === 0
     ? [h('pre', {}, diff.output.trimEnd().split('\n').map((line) => h('div', { class: TONES[line[0]] }, line))), next]
-    : outcome(diff, ''));
+    : outcome(diff, '')));
 }
 
 export function deploy() {
@@ -73,22 +75,24 @@ export function deploy() {
     begin('diff');
   }
   const onchange = async (/** @type {any} */ { target }) => target.files[0] && update(form, { text: await target.files[0].text() });
+  const diff = runs.reviewed === JSON.stringify(form) && runs.diff;
+  const errors = errorsIn(diff, isShared ? 'compose.yaml' : '-');
   return [
     heading('Deploy a Compose file', prose(isShared
       ? 'The file cannot refer to other files. Create its secrets first, or take them from variables.'
       : 'Variables and relative paths are resolved where `shoal ui` is running.')),
-    h('div.halves', {},
+    h('div.stack', {},
       h('form.panel.stack.padded', { onsubmit },
         field('Stack name', form, 'stack', { ...STACK_NAME, hint: session.stacks && `Your token covers ${session.stacks.join(', ')}.` }),
-        field('Compose file', form, 'text', { required: true, rows: 14, wrap: 'off' }),
+        h('div.field', {}, 'Compose file', codeEditor('Compose file', { required: true, rows: 14, ...bound(form, 'text') }, errors)),
         h('input', { type: 'file', accept: '.yml,.yaml', 'aria-label': 'Load from a file', onchange }),
         isShared && variablesField(form, []), optionFields(form),
         !isShared && checkbox('Send my registry credentials to the nodes', form, 'logins'),
         h('div.actions', {}, h('button', {}, 'Preview changes'))),
       panel('Changes', null, h('div.stack.padded', {},
-        review(runs.reviewed === JSON.stringify(form) && runs.diff, h('div.between', {}, command(words('deploy')), runs.deploy
+        review(diff, h('div.between', {}, command(words('deploy')), runs.deploy
           ? h('a.button', { href: href('stacks', form.stack) }, 'Open the stack')
-          : h('button.primary', { onclick: () => begin('deploy') }, `Deploy ${form.stack}`))),
+          : h('button.primary', { onclick: () => begin('deploy') }, `Deploy ${form.stack}`)), errors.length > 0),
         runs.deploy && outcome(runs.deploy, 'The stack is deployed.')))),
   ];
 }

@@ -70,18 +70,22 @@ export async function save(draft, words, inputs) {
   // Even a failed command may have changed the version. If this read fails, the next refresh reports it.
   const refresh = () => request(draft.path, { signal: AbortSignal.timeout(10_000) }).then(async (answer) => receive(draft, await answer.json())).catch(() => {});
   await execute(run, words, inputs, refresh);
-  if (draft.run !== run) return;
+  if (draft.run !== run) return run;
   if (run.code === 0 && draft.latest.version > version && areEqual(sent, draft.texts)) reset(draft);
   update(draft, { sent: undefined });
+  return run;
 }
 
-/** @param {Draft<any>} draft @param {string} name @param {Record<string, any>} props */
-export function textBox(draft, name, props) {
+/** Props that tie a field to one text of a draft. @param {Draft<any>} draft @param {string} name */
+export function boundText(draft, name) {
   // Browsers turn CRLF into LF, which would change every line.
   const newline = draft.base.texts.get(name)?.includes('\r\n') ? '\r\n' : '\n';
   const oninput = (/** @type {any} */ { target }) => (draft.texts.set(name, target.value.replaceAll('\n', newline)), redraw());
-  return h(props.rows ? 'textarea' : 'input', { ...VERBATIM, value: draft.texts.get(name)?.replaceAll('\r\n', '\n'), oninput, ...props });
+  return { value: draft.texts.get(name)?.replaceAll('\r\n', '\n'), oninput };
 }
+
+/** @param {Draft<any>} draft @param {string} name @param {Record<string, any>} props */
+export const textBox = (draft, name, props) => h(props.rows ? 'textarea' : 'input', { ...VERBATIM, ...boundText(draft, name), ...props });
 
 /** @param {Draft<any>} draft */
 export const discardButton = (draft) => isEdited(draft) && h('button', { type: 'button', onclick: () => reset(draft) }, 'Discard my edits');

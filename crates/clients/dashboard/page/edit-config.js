@@ -2,7 +2,8 @@
 
 import { outcome } from './changes.js';
 import { h } from './dom.js';
-import { conflict, difference, discardButton, draftOf, hasConflict, isEdited, save, textBox } from './drafts.js';
+import { boundText, conflict, difference, discardButton, draftOf, hasConflict, isEdited, save } from './drafts.js';
+import { codeEditor } from './editor.js';
 import { isOwn } from './ownership.js';
 import { load } from './store.js';
 import { command, heading, loaded, note, panel, prose } from './widgets.js';
@@ -30,8 +31,8 @@ function editor({ ID, Name }, value) {
   const words = ['config', 'update', Name, '-', '--if-version', String(draft.base.version)];
   const onclick = () => save(draft, words, { input: draft.texts.get('Content') });
   const disabled = draft.sent?.get('Content') === draft.texts.get('Content');
-  return h('div.halves', {},
-    panel('Content', inspect, h('div.stack.padded', {}, textBox(draft, 'Content', { rows: 20, wrap: 'off', 'aria-label': 'Content' }))),
+  return h('div.stack', {},
+    panel('Content', inspect, h('div.stack.padded', {}, codeEditor('Content', { rows: 12, ...boundText(draft, 'Content') }))),
     panel('Changes', discardButton(draft), h('div.stack.padded', {},
       hasConflict(draft) ? conflict(draft, 'config') : isEdited(draft)
         ? [difference(draft.base.texts, draft.texts), h('div.between', {}, command(words), h('button.primary', { onclick, disabled }, `Update ${Name}`))]

@@ -3,7 +3,8 @@
 import { execute, outcome } from './changes.js';
 import { deployOptions, optionFields, optionWords, review, variablesField } from './deploy.js';
 import { h } from './dom.js';
-import { conflict, difference, discardButton, draftOf, hasConflict, save, textBox } from './drafts.js';
+import { boundText, conflict, difference, discardButton, draftOf, hasConflict, save } from './drafts.js';
+import { codeEditor, errorsIn } from './editor.js';
 import { field, option, parsePairs } from './forms.js';
 import { isAdmin } from './roles.js';
 import { load, update } from './store.js';
@@ -28,20 +29,41 @@ function localName({ Name }, index, files) {
 const parse = (value) =>
   ({ value, version: value.Version, texts: new Map(value.Source.Files.map((file, index, all) => [localName(file, index, all), file.Content])) });
 
+/** Returns the files that were named on the command line. @param {Draft} draft */
+const roots = ({ base }) => base.value.Source.Files.flatMap((file, index, all) => (file.IsIncluded ? [] : localName(file, index, all)));
+
 /** @param {string} verb @param {string} stack @param {Draft} draft @param {Form} form */
-function words(verb, stack, { base }, { options }) {
-  const names = base.value.Source.Files.flatMap((file, index, all) => (file.IsIncluded ? [] : localName(file, index, all)));
+function words(verb, stack, draft, { options }) {
+  const names = roots(draft);
   return [
     'stack', verb, stack, ...names.flatMap((name) => ['-c', name]), ...option('--project-directory', names[0]?.includes('/') && '.'),
-    '--keep-missing', '--resolve-image', 'changed', ...optionWords(verb, options), ...option('--if-version', verb === 'deploy' && String(base.version)),
+    '--keep-missing', '--resolve-image', 'changed', ...optionWords(verb, options), ...option('--if-version', verb === 'deploy' && String(draft.base.version)),
   ];
 }
 
-/** @type {(draft: Draft, form: Form) => Inputs} */
-const inputs = ({ texts }, { envFiles, options }) => ({
-  files: [...texts, ...Object.entries(envFiles).filter(([, content]) => content)].map(([name, content]) => ({ name, content })),
-  variables: parsePairs(options.variables),
-});
+/** The server adds the deployed values that the form doesn't replace. @type {(stack: string, draft: Draft, form: Form) => Inputs} */
+function inputs(stack, draft, { envFiles, options }) {
+  const { texts, value: { Source, IsFinished } } = draft.base;
+  return {
+    files: [...draft.texts, ...Object.entries(envFiles).filter(([, content]) => content)].map(([name, content]) => ({ name, content })),
+    variables: parsePairs(options.variables),
+    keep: { stack, files: Object.fromEntries(texts), roots: roots(draft), variables: Source.Variables, envFiles: Source.EnvFiles, isFinished: IsFinished },
+  };
+}
+
+/** Has a field for each deployed env file, and for any other file that the last preview couldn't find.
+ * @param {Draft} draft @param {Form} form */
+function envFileFields(draft, { diff, envFiles }) {
+  const missing = [...diff?.output.matchAll(/(?:no such file:|^ {2}file) (.+)/gm) ?? []].map(([, name]) => name);
+  const deployed = draft.base.value.Source.EnvFiles;
+  const pasted = Object.keys(envFiles).filter((name) => envFiles[name]);
+  return [...new Set([...deployed, ...pasted, ...missing])].map((name) => field(name, envFiles, name, {
+    rows: 2, value: envFiles[name] ?? '',
+    hint: !deployed.includes(name) ? 'Paste the content of this file.'
+      : missing.includes(name) ? "The running services don't show what was in this file. Paste its content."
+      : 'Leave this empty to keep the deployed values, or paste the whole file to replace them.',
+  }));
+}
 
 /** A deploy token can store settings that it may not deploy, and the difference doesn't show those of a new service.
  * @param {StackFiles} files */
@@ -58,22 +80,30 @@ function authorWarning({ DeployedBy }) {
 /** @param {string} stack @param {Draft} draft @param {Form} form */
 function editor(stack, draft, form) {
   const { Source, IsModified, IsFinished } = draft.base.value;
-  const fingerprint = () => JSON.stringify([words('deploy', stack, draft, form), inputs(draft, form)]);
+  const fingerprint = () => JSON.stringify([words('deploy', stack, draft, form), inputs(stack, draft, form)]);
   /** @param {Event} event */
   function onsubmit(event) {
     event.preventDefault();
     const diff = { output: '', code: null };
     update(form, { diff, reviewed: fingerprint() });
     update(draft, { run: undefined, sent: undefined });
-    execute(diff, words('diff', stack, draft, form), inputs(draft, form));
+    execute(diff, words('diff', stack, draft, form), inputs(stack, draft, form));
   }
-  const onclick = () => !draft.run && form.reviewed === fingerprint() && save(draft, words('deploy', stack, draft, form), inputs(draft, form));
+  async function onclick() {
+    if (draft.run || form.reviewed !== fingerprint()) return;
+    const typed = JSON.stringify(form);
+    const run = await save(draft, words('deploy', stack, draft, form), inputs(stack, draft, form));
+    // These are the deployed values now, and must not undo a later change by someone else.
+    if (run.code === 0 && typed === JSON.stringify(form)) update(form, { envFiles: Object.create(null), options: { ...form.options, variables: '' } });
+  }
+  const diff = form.reviewed === fingerprint() && form.diff;
+  const names = [...draft.texts.keys()];
 
-  return h('div.halves', {},
+  return h('div.stack', {},
     panel('Files', command(['stack', 'config', '--stored', stack]), h('form.stack.padded', { onsubmit },
-      [...draft.texts.keys()].map((name, index) => h('label.field', { key: name }, name, textBox(draft, name, { rows: index ? 10 : 20, wrap: 'off' }))),
+      names.map((name) => h('div.field', { key: name }, name, codeEditor(name, { rows: 6, ...boundText(draft, name) }, errorsIn(diff, name)))),
       variablesField(form.options, Source.Variables),
-      Source.EnvFiles.map((name) => field(name, form.envFiles, name, { rows: 3, value: form.envFiles[name] ?? '', hint: "This file isn't stored. Paste its content again." })),
+      envFileFields(draft, form),
       optionFields(form.options),
       h('div.actions', {}, h('button', {}, 'Preview changes'), discardButton(draft)))),
     panel('Changes', null, h('div.stack.padded', {},
@@ -82,8 +112,9 @@ function editor(stack, draft, form) {
         warning(IsModified && 'The stack has been changed since these files were deployed. Deploying them may undo that.'),
         warning(!IsFinished && !draft.run && "The deploy of these files has failed, or hasn't finished yet."),
         difference(draft.base.texts, draft.texts),
-        !draft.run && review(form.reviewed === fingerprint() && form.diff,
-          h('div.between', {}, command(words('deploy', stack, draft, form)), h('button.primary', { onclick }, `Deploy ${stack}`))),
+        !draft.run && review(diff,
+          h('div.between', {}, command(words('deploy', stack, draft, form)), h('button.primary', { onclick }, `Deploy ${stack}`)),
+          names.some((name) => errorsIn(diff, name).length)),
       ],
       draft.run && outcome(draft.run, 'The stack is deployed.'))));
 }

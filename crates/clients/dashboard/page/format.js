@@ -1,4 +1,4 @@
-// Numbers, times and names as people read them.
+// Formats numbers, times and names. Sizes and durations follow the CLI, which follows Docker.
 
 export const compare = new Intl.Collator('en', { numeric: true }).compare;
 /** @type {(a: { Name: string }, b: { Name: string }) => number} */
@@ -7,6 +7,7 @@ export const byName = (a, b) => compare(a.Name, b.Name);
 export const number = new Intl.NumberFormat('en', { maximumFractionDigits: 3 }).format;
 export const clock = new Intl.DateTimeFormat('en-GB', { timeStyle: 'medium' }).format;
 export const moment = new Intl.DateTimeFormat('en-GB', { dateStyle: 'medium', timeStyle: 'medium' }).format;
+export const date = new Intl.DateTimeFormat('en-GB', { dateStyle: 'medium' }).format;
 
 /** @type {(amount: number, noun: string) => string} */
 export const count = (amount, noun) => `${number(amount)} ${noun}${amount === 1 ? '' : 's'}`;
@@ -15,18 +16,42 @@ export const rounded = (value) => number(Number(value.toPrecision(3)));
 /** @param {number} share */
 export const percent = (share) => `${Math.round(share * 100)} %`;
 
-/** @param {number} amount */
-export function bytes(amount) {
-  const power = Math.min(Math.floor(Math.log2(Math.max(amount, 1)) / 10), 4);
-  return `${rounded(amount / 1024 ** power)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+/** @type {(amount: number, base: number, units: string[], digits: number) => string} */
+function scaled(amount, base, units, digits) {
+  let unit = 0;
+  for (; amount >= base && unit + 1 < units.length; unit++) amount /= base;
+  return `${Number(amount < 1 ? amount.toFixed(digits - 1) : amount.toPrecision(digits))}${units[unit]}`;
+}
+
+/** `4.26MB`, for disks and traffic. @param {number} bytes */
+export const size = (bytes) => scaled(bytes, 1000, ['B', 'kB', 'MB', 'GB', 'TB', 'PB'], 3);
+/** `23.28GiB`. @param {number} bytes */
+export const memory = (bytes) => scaled(bytes, 1024, ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'], 4);
+
+/** `About a minute`, `3 weeks`. @param {number} ms */
+export function duration(ms) {
+  const seconds = Math.floor(ms / 1000);
+  if (seconds < 1) return 'Less than a second';
+  if (seconds < 60) return count(seconds, 'second');
+  if (seconds < 120) return 'About a minute';
+  if (seconds < 3600) return count(Math.floor(seconds / 60), 'minute');
+
+  const hours = Math.round(seconds / 3600);
+  if (hours < 48) return hours === 1 ? 'About an hour' : count(hours, 'hour');
+  const days = Math.floor(hours / 24);
+  if (days < 14) return count(days, 'day');
+  if (days < 60) return count(Math.floor(days / 7), 'week');
+  return days < 730 ? count(Math.floor(days / 30), 'month') : count(Math.floor(days / 365), 'year');
 }
 
 /** @param {number} ms */
-export function ago(ms) {
-  const minutes = Math.floor(ms / 60_000);
-  if (minutes < 1) return 'just now';
-  if (minutes < 120) return `${minutes} min ago`;
-  return minutes < 2880 ? `${Math.round(minutes / 60)} h ago` : `${Math.round(minutes / 1440)} days ago`;
+export const ago = (ms) => `${duration(ms)} ago`;
+
+/** `1m30s`: a setting, as you would write it in a command. @param {number} ms */
+export function exactDuration(ms) {
+  if (ms < 1000) return ms ? `${ms}ms` : '0s';
+  const [hours, minutes] = [Math.floor(ms / 3_600_000), Math.floor(ms / 60_000) % 60];
+  return `${hours ? `${hours}h` : ''}${hours || minutes ? `${minutes}m` : ''}${(ms % 60_000) / 1000}s`;
 }
 
 /** A word as a shell needs it. @param {string} word */

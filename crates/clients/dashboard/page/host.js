@@ -1,7 +1,7 @@
 // The containers and images of the manager that the dashboard is connected to.
 
 import { h } from './dom.js';
-import { ago, byName, bytes } from './format.js';
+import { ago, byName, size } from './format.js';
 import { nodeTabs } from './nodes.js';
 import { load, use } from './store.js';
 import { table } from './table.js';
@@ -23,7 +23,7 @@ function screen(title, path, words, nameOf, columns) {
 export const containers = () => screen('Containers', '/containers/json?all=1', ['ps', '--all'], ({ Names }) => Names[0].slice(1), [
   { head: 'State', class: 'narrow', cell: ({ State }) => tag(State, State === 'running' ? '' : 'idle') },
   { head: 'Status', class: 'soft wide', cell: ({ Status }) => Status },
-  { head: 'Image', class: 'soft wide', cell: ({ Image }) => Image.split('@')[0] },
+  { head: 'Image', class: 'soft wide clip', cell: ({ Image }) => Image.split('@')[0] },
   { head: 'Service', class: 'wide', cell: ({ Labels }) => serviceLinks([Labels?.['com.docker.swarm.service.name']].filter(Boolean)) },
 ]);
 
@@ -32,5 +32,5 @@ export const images = (cluster) =>
   screen('Images', '/images/json', ['image', 'ls'], ({ RepoTags, RepoDigests }) => RepoTags?.join(', ') || RepoDigests?.[0]?.split('@')[0] || 'untagged', [
     { head: 'ID', class: 'soft wide', cell: ({ ID }) => h('code', {}, ID.replace('sha256:', '').slice(0, 12)) },
     { head: 'Created', class: 'soft wide', cell: ({ Created }) => (Created > 0 ? ago(cluster.Now - Created * 1000) : '–') },
-    { head: 'Size', class: 'number', cell: ({ Size }) => bytes(Size) },
+    { head: 'Size', class: 'number', cell: ({ Size }) => size(Size) },
   ]);

@@ -4,7 +4,7 @@ import { changeButton, nodeChanges } from './changes.js';
 import { charts, loadUsage } from './charts.js';
 import { h } from './dom.js';
 import { eventTable } from './events.js';
-import { bytes, count, href, percent } from './format.js';
+import { count, href, memory, percent } from './format.js';
 import { PAIRS, choice, field, parsePairs } from './forms.js';
 import { isAdmin } from './roles.js';
 import { load } from './store.js';
@@ -118,7 +118,7 @@ function nodeScreen(cluster, id) {
   if (!node) return heading('No such node', 'It may have been removed.');
   const { target, drain, activate, retire } = nodeChanges(cluster, node);
   return [
-    heading(node.Name, [nodeState(node), ` ${node.Role} · ${node.Address} · ${count(node.Cores, 'core')} · ${bytes(node.Memory)}`],
+    heading(node.Name, [nodeState(node), ` ${node.Role} · ${node.Address} · ${count(node.Cores, 'core')} · ${memory(node.Memory)}`],
       changeButton(editLabels(node, target)),
       node.Availability !== 'active' && changeButton(activate), node.Availability !== 'drain' && changeButton(drain),
       node.State === 'down' && changeButton(retire, 'danger')),

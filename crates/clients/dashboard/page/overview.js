@@ -1,24 +1,32 @@
 // The first screen.
 
 import { alertList, findAlerts } from './alerts.js';
-import { changeButton, removeStack } from './changes.js';
+import { changeButton, removeStack, rollBackStack } from './changes.js';
 import { charts, loadUsage } from './charts.js';
 import { h } from './dom.js';
-import { bytes, count, href, rounded } from './format.js';
+import { count, href, memory, rounded } from './format.js';
 import { nodeList } from './nodes.js';
 import { mayDeploy, seesCluster } from './roles.js';
 import { use } from './store.js';
 import { table } from './table.js';
-import { filterField, heading, panel, school, serviceState } from './widgets.js';
+import { filterField, heading, loadHostNames, panel, school, serviceState } from './widgets.js';
 
-/** @type {Column<Service>[]} */
-export const serviceColumns = [
-  { head: 'Service', cell: ({ Name }) => h('a.name', { href: href('services', Name) }, Name) },
-  { head: 'State', class: 'narrow', cell: serviceState },
-  { head: 'Tasks', class: 'school', cell: school },
-  { head: 'Image', class: 'soft wide', cell: ({ Image }) => Image },
-  { head: 'Ports', class: 'number wide', cell: ({ Ports }) => Ports.slice(0, 2).join(', ') + (Ports.length > 2 ? ', …' : '') },
-];
+/** @returns {Column<Service>[]} */
+export function serviceColumns() {
+  const hostsOf = loadHostNames();
+  /** @param {Service} service */
+  function name({ Name }) {
+    const [first, ...more] = hostsOf(Name);
+    return [h('a.name', { href: href('services', Name) }, Name), first && h('small.host', {}, first, more.length > 0 && ` +${more.length}`)];
+  }
+  return [
+    { head: 'Service', cell: name },
+    { head: 'State', class: 'narrow', cell: serviceState },
+    { head: 'Tasks', class: 'school', cell: school },
+    { head: 'Image', class: 'soft wide clip', cell: ({ Image }) => Image },
+    { head: 'Ports', class: 'number wide', cell: ({ Ports }) => Ports.slice(0, 2).join(', ') + (Ports.length > 2 ? ', …' : '') },
+  ];
+}
 
 export const deployLink = () => mayDeploy() && h('a.button', { href: '#/deploy' }, 'Deploy a Compose file');
 
@@ -46,14 +54,16 @@ function services(cluster, usage) {
   const figure = (head, index, text) => ({
     head, class: 'number wide', cell: ({ ID }) => (usage?.Usage.Services[ID] ? text(usage.Usage.Services[ID][index]) : '–'),
   });
-  const figures = [figure('Connections/s', 2, rounded), figure('Cores', 0, rounded), figure('Memory', 1, bytes)];
-  const columns = [...serviceColumns, ...(seesCluster() ? figures : [])];
+  const figures = [figure('Connections/s', 2, rounded), figure('Cores', 0, rounded), figure('Memory', 1, memory)];
+  const columns = [...serviceColumns(), ...(seesCluster() ? figures : [])];
   return panel('Services', filterField('Filter services', filter),
     table('Services', columns, rows, query ? 'No service name or image matches the filter.' : 'No services yet. Deploy a Compose file to get started.'));
 }
 
 /** @type {(stack: string, members: Service[]) => Child} */
 const banner = (stack, members) => [
-  stack ? h('a.name', { href: href('stacks', stack) }, stack) : h('b', {}, 'Not in a stack'), h('small', {}, count(members.length, 'service')),
-  stack && changeButton(removeStack(stack), 'quiet'),
+  h('span', {}, stack ? h('a.name', { href: href('stacks', stack) }, stack) : h('b', {}, 'Not in a stack'), h('small', {}, count(members.length, 'service'))),
+  stack && mayDeploy() && h('span', {},
+    h('a.button.quiet', { href: href('stacks', stack, 'files'), 'aria-label': `Edit ${stack}` }, 'Edit'),
+    changeButton(rollBackStack(stack), 'quiet'), changeButton(removeStack(stack), 'quiet')),
 ];

@@ -2,13 +2,14 @@
 
 import { changeButton, promote, remove, restart, rollBack, runJob, scale, start } from './changes.js';
 import { charts, loadUsage } from './charts.js';
+import { h } from './dom.js';
 import { eventTable } from './events.js';
 import { logs } from './logs.js';
 import { mayDeploy, seesCluster } from './roles.js';
 import { lastChange, settings } from './spec.js';
 import { explanation, taskPanel } from './tasks.js';
 import { versions } from './versions.js';
-import { command, heading, lazy, panel, school, serviceState, tabBar } from './widgets.js';
+import { command, heading, lazy, loadHostNames, panel, school, serviceState, tabBar } from './widgets.js';
 
 const editorModule = () => import('./edit-service.js');
 const shellModule = () => import('./shell.js');
@@ -32,10 +33,11 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
     ['settings', 'Settings', () => settings(service)],
     ['edit', 'Edit', () => lazy(editorModule, ({ editService }) => editService(service)), mayDeploy()],
   ];
+  const hostNames = loadHostNames()(name).map((host) => [' · ', h('span.part', {}, host)]);
   const tabs = all.filter(([, , , isAllowed = true]) => isAllowed);
   const current = tabs.find(([id]) => id === tab) ?? tabs[0];
   return [
-    heading(name, [serviceState(service), ' ', school(service), ` ${service.Mode} · ${service.Image}`],
+    heading(name, [serviceState(service), ' ', school(service), ` ${service.Mode} · ${service.Image}`, hostNames],
       service.Replicas !== null && changeButton(scale(service)),
       changeButton(service.Stopped ? start(service) : service.Completed === null ? restart(service) : runJob(service)),
       service.AwaitsPromotion && changeButton(promote(service)),

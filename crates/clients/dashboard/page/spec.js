@@ -1,7 +1,7 @@
 // The spec of a service, and its difference from the one before.
 
 import { h } from './dom.js';
-import { bytes, count, number, quoted } from './format.js';
+import { count, exactDuration, memory, quoted } from './format.js';
 import { mayDeploy } from './roles.js';
 import { load, update, use } from './store.js';
 import { table } from './table.js';
@@ -22,8 +22,8 @@ function fields(value, path = '') {
   if (typeof value === 'number' && name.endsWith('NanoCPUs')) return [[name, count(value / 1e9, 'core')]];
   if (name.endsWith('File.Mode')) return [[name, `0${value.toString(8)}`]];
   if (/^Networks\.\d+\.Target$/.test(name)) return [[name, networkName(value)]];
-  if (typeof value === 'number' && /(Delay|Monitor|Period|Interval|Timeout|Window)$/.test(name)) return [[name, `${number(value / 1e9)} s`]];
-  return [[name, typeof value === 'number' && value > 0 && name.endsWith('Bytes') ? bytes(value) : String(value) || "''"]];
+  if (typeof value === 'number' && /(Delay|Monitor|Period|Interval|Timeout|Window)$/.test(name)) return [[name, exactDuration(value / 1e6)]];
+  return [[name, typeof value === 'number' && value > 0 && name.endsWith('Bytes') ? memory(value) : String(value) || "''"]];
 }
 
 /** Environment variables often hold passwords, so each value is hidden until it is asked for. @param {string} name @param {string} [value] */
@@ -75,8 +75,8 @@ export const lastChange = (service) => loaded(load(`/services/${service.ID}`), (
   /** @type {Column<{ ID: string }>[]} */
   const columns = [
     { head: 'Field', cell: ({ ID }) => ID },
-    { head: 'Before', cell: ({ ID }) => (before.has(ID) ? h('del', {}, shown(ID, before.get(ID))) : '–') },
-    { head: 'Now', cell: ({ ID }) => (after.has(ID) ? h('ins', {}, shown(ID, after.get(ID))) : '–') },
+    { head: 'Before', class: 'wraps', cell: ({ ID }) => (before.has(ID) ? h('del', {}, shown(ID, before.get(ID))) : '–') },
+    { head: 'Now', class: 'wraps', cell: ({ ID }) => (after.has(ID) ? h('ins', {}, shown(ID, after.get(ID))) : '–') },
   ];
   return table('Changed fields', columns, names.map((ID) => ({ ID })), 'No settings changed. The content of a secret or config may have: see Versions.');
 });

@@ -1,7 +1,7 @@
 // Stacks, and one stack with its services and files.
 
 import { alertList, findAlerts } from './alerts.js';
-import { changeButton, removeStack, simple } from './changes.js';
+import { changeButton, removeStack, rollBackStack } from './changes.js';
 import { h } from './dom.js';
 import { stackFiles } from './edit-stack.js';
 import { byName, count, href, localTimes } from './format.js';
@@ -49,19 +49,17 @@ const COLUMNS = [
 /** @param {Cluster} cluster @param {Row} stack @param {string} tab */
 function stackScreen(cluster, stack, tab) {
   const { Name, Git, HasSource, services } = stack;
-  const rollBack = simple('Roll back', Name, ['stack', 'rollback', Name],
-    'The services that the last deploy changed will return to their earlier versions. Data in volumes is not rolled back.', 'was rolled back');
   const ids = new Set(services.map(({ ID }) => ID));
   const Problems = cluster.Problems.filter((one) => ids.has(one.ObjectID) || (one.ObjectType === 'stack' && one.Object === Name));
   const files = () => (HasSource ? stackFiles(Name, Boolean(Git))
     : !Git && panel('Files', deployLink(), note('No files are stored for this stack. Deploy its Compose file with Shoal once, and you can edit it here.')));
   return [
     heading(Name, [state(stack), ` ${count(services.length, 'service')}`, stack.Expires && ` · ${expiry(stack)}`],
-      Git && syncButton(Name), changeButton(rollBack), changeButton({ ...removeStack(Name), next: '#/stacks' }, 'danger')),
+      Git && syncButton(Name), changeButton(rollBackStack(Name)), changeButton({ ...removeStack(Name), next: '#/stacks' }, 'danger')),
     mayDeploy() && tabBar('Stack', ['stacks', Name], [['services', 'Services'], ['files', 'Files']], tab),
     tab === 'files' && mayDeploy() ? [Git && h('p.soft', {}, 'This stack follows Git. To change its files, push a commit.'), files()] : [
       alertList(cluster, findAlerts({ ...cluster, Problems })), Git && gitPanel(Name, Git),
-      panel('Services', command(['stack', 'services', Name]), table('Services', serviceColumns, services, 'This stack has no services.')),
+      panel('Services', command(['stack', 'services', Name]), table('Services', serviceColumns(), services, 'This stack has no services.')),
     ],
   ];
 }

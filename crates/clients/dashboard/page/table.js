@@ -25,15 +25,21 @@ export function table(label, columns, rows, empty) {
   const shown = rows.slice(first, first + size).map((row, index) =>
     h('tr', { key: row.ID, 'aria-rowindex': first + index + 2 },
       'banner' in row
-        ? h('td.banner', { colspan: columns.filter(isSeen).length }, row.banner())
-        : columns.map((column) => h('td', { class: column.class }, column.cell(row)))));
+        ? h('td.banner', { colspan: columns.filter(isSeen).length }, h('div.between', {}, row.banner()))
+        : columns.map((column) => h('td', { class: column.class, 'data-head': column.head }, column.cell(row)))));
   const gap = (/** @type {number} */ amount) =>
     amount > 0 && h('tr', { 'aria-hidden': 'true', style: { height: `${amount * ROW_PX}px` } });
   const onscroll = (/** @type {any} */ event) => update(box, { top: event.target.scrollTop });
-  return h('div.rows', isLong ? { class: 'long', tabindex: 0, role: 'group', 'aria-label': label, onscroll, onmouseover } : {},
+  return h('div.rows', isLong ? { class: 'long', tabindex: 0, role: 'group', 'aria-label': label, onscroll, onmouseover } : { drawn: fit, onmouseover },
     h('table', { 'aria-label': label, 'aria-rowcount': rows.length + 1 },
       h('thead', {}, h('tr', { 'aria-rowindex': 1 }, columns.map((one) => h('th', { scope: 'col', class: one.class }, one.head)))),
       h('tbody', {}, gap(first), shown, gap(rows.length - first - size))));
+}
+
+/** Names never wrap, so a table that is too wide for its box shows each row as a card instead. @param {HTMLElement} box */
+function fit(box) {
+  if (box.clientWidth >= Number(box.dataset.needs)) delete box.dataset.needs;
+  if (!box.dataset.needs && box.scrollWidth > box.clientWidth) box.dataset.needs = String(box.scrollWidth);
 }
 
 const phone = matchMedia('(max-width: 860px)');

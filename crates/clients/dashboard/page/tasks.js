@@ -24,6 +24,12 @@ function sort(tasks, isOfService) {
     task.IsHistory = isOfService ? seen.has(task.Name) || task.State === 'shutdown' : !task.AwaitsNode;
     seen.add(task.Name);
   }
+
+  // A replacement is `ready` while it waits for the restart delay, which would look healthy.
+  const failing = new Set(tasks.filter(hasFailed).map((task) => task.Name));
+  for (const task of tasks) {
+    if (task.Active && task.State === 'ready' && failing.has(task.Name) && !sound.has(task.Name)) task.State = 'restarting';
+  }
 }
 
 /** @type {(scope: string) => Remote<Task[]>} */

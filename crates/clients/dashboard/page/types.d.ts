@@ -71,7 +71,8 @@ type Child = VNode | string | number | false | null | undefined | Child[];
 interface Remote<T> { value?: T; error?: string; isDenied?: boolean; headers?: Headers; loadedAt?: number; waitingSince?: number }
 interface Column<T> { head: string; cell: (row: T) => Child; class?: string }
 interface Run { output: string; code: number | null; isUnknown?: boolean }
-interface Inputs { input?: string; files?: { name: string; content: string }[]; variables?: Record<string, string> }
+interface Inputs { input?: string; files?: { name: string; content: string }[]; variables?: Record<string, string>; keep?: LastDeploy }
+interface LastDeploy { stack: string; files: Record<string, string>; roots: string[]; variables: string[]; envFiles: string[]; isFinished: boolean }
 interface Session { token: string; title: string; prefix: string; name: string; role: string; stacks: string[] | null }
 type Texts = Map<string, string>;
 /** The editable parts of an object. `spec` is set if a change of status alone also raises the version. */

@@ -26,7 +26,7 @@ export function versions(cluster, service) {
       { head: 'Version', class: 'narrow', cell: ({ Number, Failed }) => [Number, ' ', Failed && tag('failed', 'bad')] },
       { head: 'Created', class: 'narrow soft wide', cell: created },
       { head: 'By', class: 'narrow wide', cell: ({ Caller }) => Caller },
-      { head: 'Image', class: 'soft wide', cell: ({ Image }) => shortImage(Image) },
+      { head: 'Image', class: 'soft wide clip', cell: ({ Image }) => shortImage(Image) },
       { head: 'Changes', class: 'text', cell: ({ Changes, Outcome }) => (Outcome ? `${Changes} (${Outcome})` : Changes) },
       { head: 'Action', class: 'narrow', cell: (version) => (version.Number === current ? tag('current') : changeButton(restore(service, version))) },
     ];

@@ -2,7 +2,7 @@
 
 import { changeButton, simple } from './changes.js';
 import { h } from './dom.js';
-import { ago, byName, bytes, href, moment } from './format.js';
+import { ago, byName, href, moment, size } from './format.js';
 import { isAdmin } from './roles.js';
 import { load } from './store.js';
 import { table } from './table.js';
@@ -14,9 +14,13 @@ import { command, heading, loaded, nodeLink, note, pairs, panel, prose, serviceL
 const loadDetails = () => load('/shoal/volumes', { periodic: true, periodMs: 30_000 });
 
 /** @param {VolumeDetails} [volume] */
-const size = (volume) => (volume?.SizeBytes == null ? '–' : bytes(volume.SizeBytes));
+const dataSize = (volume) => (volume?.SizeBytes == null ? '–' : size(volume.SizeBytes));
 /** @param {VolumeDetails} [volume] */
 const lastBackup = (volume) => (!volume?.BackupTarget ? '–' : volume.BackupAgeMs === null ? tag('none yet', 'warn') : ago(volume.BackupAgeMs));
+/** @param {VolumeDetails} [volume] */
+const standby = (volume) => volume?.Holder || '–';
+/** @param {VolumeDetails} [volume] */
+const status = (volume) => prose(volume?.Status || volume?.Kept || '');
 /** @type {Column<Named>} */
 const NAME = { head: 'Name', cell: ({ Name }) => h('a.name', { href: href('volumes', Name) }, Name) };
 
@@ -38,10 +42,12 @@ export function volumeTable(cluster, node = '') {
     NAME,
     { head: 'Node', cell: ({ Node }) => nodeLink(cluster, Node) },
     { head: 'State', class: 'narrow', cell: ({ InUse, Created }) => (!Created ? tag('node down', 'bad') : InUse ? tag('in use') : tag('unused', 'idle')) },
-    { head: 'Size', class: 'number', cell: (row) => size(details(row)) },
+    { head: 'Size', class: 'number', cell: (row) => dataSize(details(row)) },
+    { head: 'Standby', class: 'wide', cell: (row) => standby(details(row)) },
     { head: 'Last backup', class: 'wide', cell: (row) => lastBackup(details(row)) },
     { head: 'Created', class: 'soft wide', cell: ({ Created }) => (Created ? ago(cluster.Now - Created) : '–') },
-    { head: 'Used by', class: 'wide', cell: ({ Name }) => serviceLinks(cluster.Services.filter((one) => one.Volumes.includes(Name)).map((one) => one.Name)) },
+    { head: 'Used by', class: 'wide wraps', cell: ({ Name }) => serviceLinks(cluster.Services.filter((one) => one.Volumes.includes(Name)).map((one) => one.Name)) },
+    { head: 'Status', class: 'text', cell: (row) => status(details(row)) },
   ];
   // A node that is down can't list its volumes, but the managers remember those that only it has.
   const unreachable = cluster.Nodes.filter(({ ID }) => !node || ID === node).flatMap(({ ID, OnlyCopies = [] }) =>
@@ -56,10 +62,10 @@ function detailTable(isWanted) {
   const columns = [
     NAME,
     { head: 'Node', cell: ({ Node }) => Node },
-    { head: 'Size', class: 'number', cell: size },
-    { head: 'Standby', class: 'wide', cell: ({ Holder }) => Holder || '–' },
+    { head: 'Size', class: 'number', cell: dataSize },
+    { head: 'Standby', class: 'wide', cell: standby },
     { head: 'Last backup', class: 'wide', cell: lastBackup },
-    { head: 'Status', class: 'text', cell: ({ Status, Kept }) => prose(Status || Kept || '') },
+    { head: 'Status', class: 'text', cell: status },
   ];
   return loaded(loadDetails(), (all) => table('Volumes', columns, all.filter(isWanted).map((one) => ({ ...one, ID: `${one.Node} ${one.Name}` })), 'No named volumes found.'));
 }
@@ -68,8 +74,8 @@ function detailTable(isWanted) {
 const BACKUPS = [
   { head: 'Backup', cell: ({ ID, IsAfterEmptyStart }) => [h('code', {}, ID.slice(0, 8)), ' ', IsAfterEmptyStart && tag('after data loss', 'warn')] },
   { head: 'Time', cell: ({ TimeMs }) => moment(TimeMs) },
-  { head: 'Size', class: 'number', cell: ({ SizeBytes }) => bytes(SizeBytes) },
-  { head: 'Added', class: 'number wide', cell: ({ AddedBytes }) => bytes(AddedBytes) },
+  { head: 'Size', class: 'number', cell: ({ SizeBytes }) => size(SizeBytes) },
+  { head: 'Added', class: 'number wide', cell: ({ AddedBytes }) => size(AddedBytes) },
 ];
 
 /** @param {string} name */

@@ -1,7 +1,7 @@
 // The host names that the cluster serves, with their certificates and traffic.
 
 import { h } from './dom.js';
-import { localTimes, number } from './format.js';
+import { date, localTimes, number } from './format.js';
 import { seesCluster } from './roles.js';
 import { load } from './store.js';
 import { table } from './table.js';
@@ -11,7 +11,7 @@ import { command, heading, loaded, panel, serviceLinks, tag, withoutNodes } from
 function certificate({ IsPending, Error, Issuer, ExpiresAt }) {
   if (IsPending) return tag('pending', 'idle');
   if (Error) return [tag('failed', 'bad'), ' ', Error];
-  return Issuer ? `until ${new Date(ExpiresAt).toLocaleDateString()}` : 'none';
+  return Issuer ? `until ${date(Date.parse(ExpiresAt) || 0)}` : 'none';
 }
 
 /** @type {(traffic: WebTraffic | undefined, key: 'MedianMs' | 'P99Ms') => string} */
@@ -24,7 +24,7 @@ const firstName = () => h('div.stack.padded', {},
 
 /** @type {Column<WebRequest>[]} */
 const REQUESTS = [
-  { head: 'Request', cell: ({ Method, Host, Path }) => `${Method} ${Host}${Path}` },
+  { head: 'Request', class: 'wraps', cell: ({ Method, Host, Path }) => `${Method} ${Host}${Path}` },
   { head: 'Status', class: 'narrow', cell: ({ Status }) => tag(String(Status || 'none'), Status >= 500 ? 'bad' : 'warn') },
   { head: 'Time', class: 'narrow soft wide', cell: ({ Time }) => localTimes(Time) },
   { head: 'Service', class: 'narrow wide', cell: ({ Service }) => Service && serviceLinks([Service]) },
@@ -50,7 +50,7 @@ export function web() {
   const columns = [
     { head: 'Name', cell: ({ Host, Path }) => h('span.name', {}, Host + Path) },
     { head: 'Service', cell: ({ Service, Target }) => (Service ? serviceLinks([Service]) : Target) },
-    { head: 'Certificate', class: 'wide', cell: certificate },
+    { head: 'Certificate', class: 'wide wraps', cell: certificate },
   ];
   /** @type {typeof columns} */
   const traffic = [

@@ -18,7 +18,8 @@ const FILES: &[(&str, &str)] = embedded!(
 /// Modules that the browser only loads when a screen needs them.
 const DEFERRED: &[(&str, &str)] = embedded!(
     "admin.js" "deploy.js" "diff.js" "drafts.js" "edit-config.js" "edit-service.js" "edit-stack.js"
-    "git.js" "host.js" "ownership.js" "resources.js" "shell.js" "stacks.js" "volumes.js" "web.js"
+    "editor.js" "git.js" "host.js" "ownership.js" "resources.js" "shell.js" "stacks.js" "volumes.js"
+    "web.js"
 );
 
 static ASSET_DIR: LazyLock<String> = LazyLock::new(|| {

@@ -5,12 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
 use docker_api::dashboard::{CliRun, OutputSink};
-use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -19,6 +16,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use types::Fault;
 
+use crate::deployed::LastDeploy;
+use crate::output::Transcript;
 use crate::site::Backend;
 use crate::{allowed, unavailable};
 
@@ -45,6 +44,8 @@ pub(crate) struct Invocation {
     input: String,
     files: Option<Vec<File>>,
     variables: Option<BTreeMap<String, String>>,
+    /// The deploy whose variables and env files stay, unless the fields above replace them.
+    keep: Option<LastDeploy>,
 }
 
 #[derive(Deserialize)]
@@ -53,27 +54,36 @@ struct File {
     content: String,
 }
 
+/// An [`Invocation`] that is allowed to run.
+struct CheckedCommand {
+    args: Vec<String>,
+    input: String,
+    /// Without these, the command sees the directory and environment of `shoal ui`.
+    supplied: Option<SuppliedInputs>,
+    keep: Option<LastDeploy>,
+}
+
 #[derive(Default)]
 pub(crate) struct Commands {
-    runs: BTreeMap<u64, Arc<Mutex<Run>>>,
+    runs: BTreeMap<u64, Transcript>,
     pub(crate) running: JoinSet<()>,
 }
 
-#[derive(Default)]
-struct Run {
-    output: Vec<u8>,
-    code: Option<i32>,
+impl SuppliedInputs {
+    pub(crate) fn to_line(&self) -> String {
+        format!("{}\n", json!(self))
+    }
 }
 
 impl Invocation {
-    fn into_run(self, is_shared: bool, output: OutputSink) -> Result<CliRun, Fault> {
-        let Self { words: mut args, input, files, variables } = self;
+    fn check(self, is_shared: bool) -> Result<CheckedCommand, Fault> {
+        let Self { words: args, input, files, variables, keep } = self;
         if !allowed::is_command(&args) {
             let message = format!("`{}` cannot be run from the dashboard", args.join(" "));
             return Err(Fault::invalid("words", message));
         }
         if !is_shared && files.is_none() && variables.is_none() {
-            return Ok(CliRun { args, stdin: input.into_bytes(), output });
+            return Ok(CheckedCommand { args, input, supplied: None, keep: None });
         }
 
         let variables = variables.unwrap_or_default();
@@ -85,9 +95,27 @@ impl Invocation {
             }
             supplied.files.insert(name, content);
         }
+        Ok(CheckedCommand { args, input, supplied: Some(supplied), keep })
+    }
+}
 
-        args.insert(0, "--supplied-inputs".to_owned());
-        Ok(CliRun { args, stdin: format!("{}\n{input}", json!(supplied)).into_bytes(), output })
+impl CheckedCommand {
+    async fn run(mut self, backend: Backend, transcript: &Transcript) -> Result<i32, Fault> {
+        if let (Some(last), Some(supplied)) = (self.keep.take(), &mut self.supplied) {
+            transcript.hide(last.complete(&backend, supplied).await?)?;
+        }
+        (backend.runner)(self.into_cli_run(transcript)).await
+    }
+
+    fn into_cli_run(self, transcript: &Transcript) -> CliRun {
+        let Self { mut args, mut input, supplied, .. } = self;
+        if let Some(supplied) = supplied {
+            args.insert(0, "--supplied-inputs".to_owned());
+            input.insert_str(0, &supplied.to_line());
+        }
+
+        let [stdout, stderr] = transcript.sinks();
+        CliRun { args, stdin: input.into_bytes(), stdout, stderr }
     }
 }
 
@@ -99,48 +127,34 @@ impl Commands {
         requested: Invocation,
         slot: OwnedSemaphorePermit,
     ) -> Result<u64, Fault> {
-        let run = Arc::<Mutex<Run>>::default();
-        let written = Arc::clone(&run);
-        let output: OutputSink = Arc::new(move |bytes: &[u8]| written.lock().append(bytes));
-        let process = (backend.runner)(requested.into_run(backend.is_shared, output)?);
-
+        let command = requested.check(backend.is_shared)?;
+        let transcript = Transcript::default();
         while self.running.try_join_next().is_some() {}
-        self.running.spawn(supervise(process, Arc::clone(&run), slot));
+        self.running.spawn(supervise(command, backend.clone(), transcript.clone(), slot));
 
         let number = self.runs.last_key_value().map_or(1, |(last, _)| last + 1);
-        self.runs.retain(|old, run| old + ENDED_KEPT > number || run.lock().code.is_none());
-        self.runs.insert(number, run);
+        self.runs.retain(|old, run| old + ENDED_KEPT > number || !run.has_ended());
+        self.runs.insert(number, transcript);
         Ok(number)
     }
 
     /// The output so far, and the exit code once there is one.
     pub(crate) fn status(&self, number: &str) -> Option<Json> {
-        let run = self.runs.get(&number.parse().ok()?)?.lock();
-        Some(json!({ "output": String::from_utf8_lossy(&run.output), "code": run.code }))
-    }
-}
-
-impl Run {
-    fn append(&mut self, bytes: &[u8]) {
-        self.output.extend(bytes);
-        self.output.drain(..self.output.len().saturating_sub(OUTPUT_BYTES_MAX));
+        Some(self.runs.get(&number.parse().ok()?)?.status())
     }
 }
 
 async fn supervise(
-    process: BoxFuture<'static, Result<i32, Fault>>,
-    run: Arc<Mutex<Run>>,
+    command: CheckedCommand,
+    backend: Backend,
+    transcript: Transcript,
     _slot: OwnedSemaphorePermit,
 ) {
-    let (code, note) = match tokio::time::timeout(RUN_TIMEOUT, process).await {
-        Ok(Ok(code)) => (code, String::new()),
-        Ok(Err(fault)) => (1, format!("\n{fault}\n")),
-        Err(_) => (1, "\nNot finished after 15 minutes. The cluster keeps trying.\n".to_owned()),
-    };
-
-    let mut run = run.lock();
-    run.append(note.as_bytes());
-    run.code = Some(code);
+    match tokio::time::timeout(RUN_TIMEOUT, command.run(backend, &transcript)).await {
+        Ok(Ok(code)) => transcript.end(code, ""),
+        Ok(Err(fault)) => transcript.end(1, &format!("\n{fault}\n")),
+        Err(_) => transcript.end(1, "\nNot finished after 15 minutes. The cluster keeps trying.\n"),
+    }
 }
 
 impl CliProgram {
@@ -154,8 +168,8 @@ impl CliProgram {
         let stdin = child.stdin.take();
         // A command that doesn't read its input reports its own error.
         let feed = async { stdin?.write_all(&run.stdin).await.ok() };
-        let stdout = collect_output(child.stdout.take(), &run.output);
-        let stderr = collect_output(child.stderr.take(), &run.output);
+        let stdout = collect_output(child.stdout.take(), &run.stdout);
+        let stderr = collect_output(child.stderr.take(), &run.stderr);
         let (status, ..) = tokio::join!(child.wait(), feed, stdout, stderr);
         Ok(status.map_err(unavailable)?.code().unwrap_or(1))
     }
@@ -170,7 +184,6 @@ async fn collect_output(pipe: Option<impl AsyncRead + Unpin>, output: &OutputSin
 }
 
 const ENDED_KEPT: u64 = 16;
-const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// A command waits for its service, which may never find a node.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
@@ -181,7 +194,7 @@ mod tests {
     fn prepare(mut fields: Json, is_shared: bool) -> Result<CliRun, Fault> {
         fields["words"] = json!(["stack", "deploy", "-c", "-", "shop"]);
         let requested: Invocation = serde_json::from_value(fields).unwrap();
-        requested.into_run(is_shared, Arc::new(|_: &[u8]| {}))
+        Ok(requested.check(is_shared)?.into_cli_run(&Transcript::default()))
     }
 
     #[test]

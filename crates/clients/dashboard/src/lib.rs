@@ -8,6 +8,8 @@ mod assets;
 mod auth;
 mod commands;
 mod daemon;
+mod deployed;
+mod output;
 mod screen;
 mod server;
 mod sessions;
@@ -17,6 +19,7 @@ mod site;
 
 pub use commands::{CliProgram, SuppliedInputs};
 pub use daemon::Dialer;
+pub use deployed::template::fuzz as fuzz_template;
 pub use server::{DashboardOptions, DashboardServer};
 pub use shared::shared_handler;
 

@@ -50,7 +50,7 @@ impl DashboardServer {
         let guard = SessionAuth::new(listener.local_addr()?.port())?;
         let daemon = Arc::new(Daemon::new(dialer));
         let program = options.program.clone();
-        let runner: Runner = Box::new(move |run| Box::pin(program.clone().run(run)));
+        let runner: Runner = Arc::new(move |run| Box::pin(program.clone().run(run)));
         let backend = Backend { daemon, runner, is_shared: false };
         let workspace = Workspace::new(Slots::new(COMMANDS_MAX, SHELLS_MAX));
         Ok(Self { listener, site: Arc::new(Site { options, guard, backend, workspace }) })

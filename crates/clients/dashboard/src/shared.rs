@@ -107,7 +107,7 @@ fn backend(host: Host, token: String) -> Backend {
         let token = token.clone();
         Box::new(move || host.connect(token.clone()))
     };
-    let runner: Runner = Box::new(move |run| host.run(token.clone(), run));
+    let runner: Runner = Arc::new(move |run| host.run(token.clone(), run));
     Backend { daemon: Arc::new(Daemon::new(dialer)), runner, is_shared: true }
 }
 

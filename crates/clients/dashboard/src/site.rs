@@ -23,9 +23,10 @@ use crate::shells::Shells;
 use crate::{assets, unavailable};
 
 pub(crate) type Runner =
-    Box<dyn Fn(CliRun) -> BoxFuture<'static, Result<i32, Fault>> + Send + Sync>;
+    Arc<dyn Fn(CliRun) -> BoxFuture<'static, Result<i32, Fault>> + Send + Sync>;
 
 /// Reaches the cluster with one user's permissions.
+#[derive(Clone)]
 pub(crate) struct Backend {
     pub(crate) daemon: Arc<Daemon>,
     pub(crate) runner: Runner,

@@ -23,8 +23,9 @@ pub type OutputSink = Arc<dyn Fn(&[u8]) + Send + Sync>;
 pub struct CliRun {
     pub args: Vec<String>,
     pub stdin: Vec<u8>,
-    /// Receives standard output and standard error as they are written.
-    pub output: OutputSink,
+    /// The sinks receive the output as it is written.
+    pub stdout: OutputSink,
+    pub stderr: OutputSink,
 }
 
 /// The manager that has received a request. It logs every write with that client's address.

@@ -7,7 +7,7 @@ use std::process::Command;
 use integration::{IMAGE, LONG, eventually, joined, program};
 use serde_json::Value as Json;
 
-/// `SHOAL_PAGE` names another script: `long`, `team`, `gallery`, `measure` or `picture`.
+/// `SHOAL_PAGE` names another of the scripts that `tests/dashboard/run` lists.
 #[test]
 fn chromium_drives_the_dashboard() {
     run_script(&std::env::var("SHOAL_PAGE").unwrap_or_else(|_| "short".to_owned()));

@@ -52,7 +52,7 @@ impl DashboardHost for Manager {
     }
 
     fn run(&self, token: String, run: CliRun) -> BoxFuture<'static, Result<i32, Fault>> {
-        (run.output)(token.as_bytes());
+        (run.stdout)(format!("{token}\n").as_bytes());
         Box::pin(std::future::pending())
     }
 
@@ -162,7 +162,9 @@ async fn users_share_neither_output_nor_slots() {
     for _ in 0..COMMANDS_PER_TOKEN_MAX {
         assert_eq!(ann.status("POST", "/ui/commands").await, 200);
     }
-    assert_eq!(read(ann.send("GET", "/ui/commands/1").await).await["output"], "token-ann");
+    // A command starts in a task of its own.
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!(read(ann.send("GET", "/ui/commands/1").await).await["output"], "token-ann\n");
 
     ann.send("DELETE", "/ui/session").await;
     sleep(Duration::from_secs(10)).await;
