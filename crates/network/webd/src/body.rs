@@ -248,6 +248,18 @@ pub(crate) fn text_response(status: StatusCode, text: String) -> Response<Respon
     response
 }
 
+/// Prepares the response to a HEAD request. Over HTTP/2, hyper would send its body, which clients
+/// treat as a protocol error.
+pub(crate) fn remove_body(response: &mut Response<ResponseBody>) {
+    if response.body().is_end_stream() {
+        return;
+    }
+    if let Some(length) = response.body().size_hint().exact() {
+        response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
+    }
+    response.body_mut().source = Source::Own(Full::default());
+}
+
 pub(crate) fn announced_length(response: &Response<ResponseBody>) -> Option<u64> {
     match response.status() {
         StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED => Some(0),

@@ -14,7 +14,7 @@ use types::request_log::{NodeRequests, RequestQuery};
 use types::web::FailedRequests;
 
 use crate::backend::Service;
-use crate::body::{RequestBody, ResponseBody, announced_length, text_response};
+use crate::body::{RequestBody, ResponseBody, announced_length, remove_body, text_response};
 use crate::client_address::real_client;
 use crate::connection::{Client, RequestSlot};
 use crate::limits::Limits;
@@ -141,6 +141,10 @@ impl Proxy {
                     .headers_mut()
                     .insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
+        }
+
+        if is_head {
+            remove_body(&mut response);
         }
 
         slot.record.status = response.status().as_u16();

@@ -15,11 +15,15 @@ const V2_LOCAL: u8 = 0x20;
 const V2_PROXY: u8 = 0x21;
 const TCP_OVER_IPV4: u8 = 0x11;
 const TCP_OVER_IPV6: u8 = 0x21;
+/// The highest address family, Unix sockets, and the highest transport, datagrams.
+const FAMILY_MAX: u8 = 3;
+const TRANSPORT_MAX: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub length: usize,
-    /// `None` for the load balancer's own connections, such as health checks.
+    /// `None` for the load balancer's own connections, such as health checks, and for clients
+    /// that didn't use TCP.
     pub client: Option<IpAddr>,
 }
 
@@ -83,9 +87,12 @@ fn parse_v2(bytes: &[u8]) -> Result<Option<Header>, HeaderError> {
 
     // Two addresses and two ports come first. The optional fields after them are skipped.
     let client = match (command, family, rest.len()) {
-        (V2_LOCAL, ..) | (V2_PROXY, 0, _) => None,
+        (V2_LOCAL, ..) => None,
         (V2_PROXY, TCP_OVER_IPV4, 12..) => rest.first_chunk::<4>().copied().map(IpAddr::from),
         (V2_PROXY, TCP_OVER_IPV6, 36..) => rest.first_chunk::<16>().copied().map(IpAddr::from),
+        (V2_PROXY, TCP_OVER_IPV4 | TCP_OVER_IPV6, _) => return Err(HeaderError::Malformed),
+        // Section 2.2 of the protocol treats a valid but unsupported family as unspecified.
+        (V2_PROXY, ..) if family >> 4 <= FAMILY_MAX && family & 0xf <= TRANSPORT_MAX => None,
         _ => return Err(HeaderError::Malformed),
     };
     Ok(Some(Header { length, client: client.map(|it| it.to_canonical()) }))
@@ -131,6 +138,9 @@ mod tests {
             (v2(V2_PROXY, TCP_OVER_IPV4, 99), "1.1.1.1"),
             (v2(V2_PROXY, TCP_OVER_IPV6, 36), "101:101:101:101:101:101:101:101"),
             (v2(V2_LOCAL, TCP_OVER_IPV4, 12), ""),
+            (v2(V2_PROXY, 0x00, 0), ""),
+            (v2(V2_PROXY, 0x12, 12), ""),
+            (v2(V2_PROXY, 0x31, 216), ""),
         ] {
             let length = bytes.len();
             assert!((0..length).all(|end| parse(&bytes[..end]) == Ok(None)));
@@ -144,6 +154,8 @@ mod tests {
         assert_eq!(parse(b"POST"), Err(HeaderError::Missing));
         assert_eq!(parse(b"PROXY TCP4 ::1 ::1 1 2\r\n"), Err(HeaderError::Malformed));
         assert_eq!(parse(&v2(V2_PROXY, TCP_OVER_IPV6, 35)), Err(HeaderError::Malformed));
+        assert_eq!(parse(&v2(V2_PROXY, 0x41, 216)), Err(HeaderError::Malformed));
+        assert_eq!(parse(&v2(V2_PROXY, 0x13, 216)), Err(HeaderError::Malformed));
         assert_eq!(parse(&v2(V2_LOCAL, 0, 5_000)), Err(HeaderError::TooLong));
         assert_eq!(parse(&V1_SIGNATURE.repeat(20)), Err(HeaderError::TooLong));
     }

@@ -374,3 +374,15 @@ async fn small_unread_uploads_do_not_stall_later_calls() {
     }
     assert_echoes(&mut sender, 5).await;
 }
+
+#[tokio::test]
+async fn the_proxys_own_response_to_head_has_no_body() {
+    let (_proxy, mut sender) = connect(1).await;
+    let (_, mut request) = post("/../a");
+    *request.method_mut() = http::Method::HEAD;
+
+    let response = timeout(PATIENCE, sender.send_request(request)).await.unwrap().unwrap();
+    assert_eq!(response.status(), 400);
+    assert_ne!(response.headers()["content-length"], "0");
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "");
+}
