@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
-    ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus,
 };
 use types::{AcmeAccount, AcmeOrder, IssuedPair, Record, RedactedString, WebCertificate};
 use web::{AccountBinding, certificates};
 
 use crate::issuer::Issuer;
+use crate::polling::OrderPoller;
 use crate::self_check::SelfCheck;
 use crate::{IssueError, dns_hook};
 
@@ -19,8 +20,8 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const NODES_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this many failures, the CA is asked whatever the self-check says.
 const SELF_CHECK_FAILURES_MAX: u32 = 3;
-const POLLING: RetryPolicy =
-    RetryPolicy::new().initial_delay(Duration::from_millis(100)).timeout(Duration::from_secs(120));
+/// How long an attempt waits for a CA that sends `Retry-After`. The next one continues the order.
+const PATIENCE: Duration = Duration::from_secs(10 * 60);
 
 fn other(message: impl Into<String>) -> IssueError {
     IssueError::Other(message.into())
@@ -74,11 +75,12 @@ impl Issuer {
         directory: &str,
         published: &mut Option<String>,
     ) -> Result<IssuedPair, IssueError> {
+        let poller = OrderPoller::new(PATIENCE);
         let (mut order, stored) = self.open_order(record, directory).await?;
         if order.state().status == OrderStatus::Pending {
             self.prove_control(&mut order, record, published).await?;
             // The authorization has a better reason than the order.
-            let polled = order.poll_ready(&POLLING).await;
+            let polled = poller.until_ready(&mut order).await;
             if !matches!(polled, Ok(OrderStatus::Ready)) {
                 check_authorizations(&mut order).await?;
             }
@@ -96,7 +98,7 @@ impl Issuer {
                 return Err(other("the CA has rejected the order"));
             }
         }
-        let chain = order.poll_certificate(&POLLING).await?;
+        let chain = poller.until_issued(&mut order).await?;
         let pair = pki::web::check(
             &format!("{chain}\n{}", stored.key.0),
             &record.name,

@@ -16,6 +16,7 @@ use web::certificates::{self, WantedCertificate};
 use web::{KeyPolicy, PortHolders};
 
 use crate::http_client::AcmeHttp;
+use crate::polling::postponed;
 use crate::{IssueError, STORE_RETRY};
 
 const EXPOSED_SECRET: &str = "it is also valid for the API's name, and workers have had its key: \
@@ -135,9 +136,8 @@ impl Issuer {
             }
             Err(error @ IssueError::Store(_)) => return Err(error),
             Err(error) => {
-                let is_temporary = error.is_temporary();
-                let error = base::chain(&error).to_string();
-                tracing::warn!(name, error, "cannot get a certificate");
+                let message = base::chain(&error).to_string();
+                tracing::warn!(name, error = message, "cannot get a certificate");
                 // The temporary certificate can get a new key without the CA that has failed.
                 if record.current.issuer == IssuedPair::CLUSTER
                     && record.request != IssuedPair::CLUSTER
@@ -145,9 +145,10 @@ impl Issuer {
                 {
                     record.current = self.issue_from_cluster_ca(name).await?;
                 }
-                match is_temporary {
-                    true => certificates::interrupted(&record, &error, now),
-                    false => certificates::failed(&record, &error, now),
+                match error {
+                    IssueError::Unfinished(wait) => postponed(&record, &message, wait, now),
+                    _ if error.is_temporary() => certificates::interrupted(&record, &message, now),
+                    _ => certificates::failed(&record, &message, now),
                 }
             }
         };

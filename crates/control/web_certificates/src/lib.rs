@@ -7,6 +7,7 @@ mod acme;
 mod dns_hook;
 mod http_client;
 mod issuer;
+mod polling;
 mod port_watch;
 mod renewal_info;
 mod self_check;
@@ -42,6 +43,9 @@ enum IssueError {
     Store(Fault),
     #[error(transparent)]
     Acme(#[from] instant_acme::Error),
+    /// The order is still open, and the CA may have said when to ask again.
+    #[error("the CA is still processing the order")]
+    Unfinished(Option<Duration>),
     #[error(transparent)]
     Certificate(#[from] pki::web::WebCertificateError),
     #[error("{0}")]
