@@ -89,9 +89,7 @@ pub fn plan_build(
 ) -> Result<PlanOutcome, DockerfileError> {
     let target = find_target(file, &options.target)?;
     let globals = Globals::new(file, options, target, checks, budget)?;
-    let epoch = options.args.get(EPOCH_ARG).map(String::as_str);
-    let epoch = epoch.or(globals.variables.get(EPOCH_ARG)).and_then(|text| text.parse().ok());
-    let plan = BuildPlan { epoch, ..BuildPlan::default() };
+    let plan = BuildPlan { epoch: globals.epoch(options)?, ..BuildPlan::default() };
     let (needed, done, open, sources) = Default::default();
     let mut planner = Planner {
         file,

@@ -63,7 +63,7 @@ impl GitSource {
     /// Reads `REMOTE#REF:DIR` or `REMOTE?branch=…`. `None`: it is no repository.
     ///
     /// # Errors
-    /// The query has an unknown key.
+    /// The query has an unknown key, or the URL names two different refs or directories.
     pub fn parse(text: &str) -> Result<Option<Self>, String> {
         let (address, fragment) = text.split_once('#').unwrap_or((text, ""));
         let (remote, query) = address.split_once('?').unwrap_or((address, ""));
@@ -86,10 +86,10 @@ impl GitSource {
             let switch =
                 || parse_bool(value).ok_or_else(|| format!("invalid {key} value: {value:?}"));
             match key {
-                "ref" => source.reference = value.to_owned(),
-                "branch" => source.reference = format!("refs/heads/{value}"),
-                "tag" => source.reference = format!("refs/tags/{value}"),
-                "subdir" => source.subdir = value.to_owned(),
+                "ref" => set_once(&mut source.reference, "ref", "", value)?,
+                "branch" => set_once(&mut source.reference, "ref", "refs/heads/", value)?,
+                "tag" => set_once(&mut source.reference, "ref", "refs/tags/", value)?,
+                "subdir" => set_once(&mut source.subdir, "directory", "", value)?,
                 "checksum" | "commit" => source.checksum = value.to_owned(),
                 "keep-git-dir" => source.keep_git_dir = switch()?,
                 "submodules" => source.skip_submodules = !switch()?,
@@ -98,4 +98,14 @@ impl GitSource {
         }
         Ok(Some(source))
     }
+}
+
+/// A URL may repeat a value, with or without its prefix, but must not contradict it.
+fn set_once(field: &mut String, noun: &str, prefix: &str, value: &str) -> Result<(), String> {
+    let whole = format!("{prefix}{}", value.strip_prefix(prefix).unwrap_or(value));
+    if !field.is_empty() && *field != whole && field != value {
+        return Err(format!("the git URL names both {field:?} and {whole:?}: keep one {noun}"));
+    }
+    *field = whole;
+    Ok(())
 }

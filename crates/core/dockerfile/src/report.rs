@@ -75,6 +75,8 @@ pub fn lint(
             "detail": message, "location": at,
         }));
     }
+    let verdict = checks.verdict().err();
+    let error = error.or(verdict.as_ref());
     let status = u8::from(!warnings.is_empty() || error.is_some());
     let mut json = json!({ "warnings": warnings, "sources": [source.info()] });
     if let Some(DockerfileError { message, lines }) = error {

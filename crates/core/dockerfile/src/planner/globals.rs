@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::PlannerOptions;
+use super::{EPOCH_ARG, PlannerOptions};
 use crate::budget::{ITEM_STEPS, PlanningBudget};
 use crate::error::{DockerfileError, suggestion, suggestion_steps};
 use crate::expand::{ExpandStyle, Variables};
@@ -73,6 +73,19 @@ impl Globals {
             globals.bases.push(base.map_err(|problem| stage.line.lines.error(problem))?);
         }
         Ok(globals)
+    }
+
+    /// Returns `SOURCE_DATE_EPOCH`, from a build argument or from its default.
+    pub(super) fn epoch(&self, options: &PlannerOptions) -> Result<Option<u32>, DockerfileError> {
+        let text = options.args.get(EPOCH_ARG).map(String::as_str);
+        let Some(text) = text.or(self.variables.get(EPOCH_ARG)).filter(|it| !it.is_empty()) else {
+            return Ok(None);
+        };
+
+        text.parse().map(Some).map_err(|_| DockerfileError {
+            message: format!("invalid {EPOCH_ARG} {text:?}: use a number of seconds since 1970"),
+            lines: self.arguments.get(EPOCH_ARG).map(|arg| arg.lines),
+        })
     }
 
     fn define(

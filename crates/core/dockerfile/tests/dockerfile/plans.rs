@@ -231,3 +231,32 @@ fn a_long_plain_file_fits_the_budget_and_a_cancelled_build_does_not() {
     budget.clone().cancel();
     plan_within("FROM scratch", &[], &mut Linter::default(), &budget).unwrap_err();
 }
+
+#[test]
+fn a_git_url_names_only_one_ref_and_directory() {
+    let git = |rest: &str| GitSource::parse(&format!("https://h/b.git{rest}"));
+    assert_eq!(git("?tag=v1#v1").unwrap().unwrap().reference, "refs/tags/v1");
+    for rest in ["?tag=v1#main", "?tag=a&branch=a", "?ref=a&ref=b", "?subdir=a#main:b"] {
+        assert!(git(rest).unwrap_err().contains("names both"), "{rest}");
+    }
+}
+
+#[test]
+fn a_default_for_the_build_time_must_be_a_number() {
+    let epoch = |value: &str| plan(&format!("ARG SOURCE_DATE_EPOCH={value}\nFROM a"));
+    assert_eq!([epoch("7").unwrap().epoch, epoch("").unwrap().epoch], [Some(7), None]);
+
+    let error = epoch("yesterday").unwrap_err();
+    assert!(error.message.contains("use a number of seconds"), "{}", error.message);
+    assert_eq!(error.lines.unwrap().first, 1);
+}
+
+#[test]
+fn a_check_reports_warnings_as_a_build_error_only_if_the_file_asks_for_that() {
+    for (directive, is_error) in [("# check=error=true\n", true), ("", false)] {
+        let mut checks = Linter::default();
+        plan_with(&format!("{directive}FROM a as b"), &[], &mut checks).unwrap();
+        let report = dockerfile::report::lint(&<_>::default(), &checks, None);
+        assert_eq!((report.status, report.json.get("buildError").is_some()), (1, is_error));
+    }
+}
