@@ -100,14 +100,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "image_archive" => vec![archive()],
         "image_documents" => texts(&[CONFIG, MANIFEST, INDEX]),
         "image_changes" => texts(&IMAGE_CHANGES),
-        "image_name" => texts(&[
-            "busybox",
-            "docker.io/library/busybox:1.36",
-            "localhost:5000/a/b-c.d_e@sha256:\
-             0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
-            "sha256:deadbeef",
-            "[::1]:5000/x",
-        ]),
+        "image_name" => texts(IMAGE_NAMES),
         "constraint" => texts(CONSTRAINTS),
         "schedule" => texts(&["*/5 1-3,7 * jan mon-fri\nEurope/Berlin", "@daily", "0 2 29 2 ?"]),
         "path_message" => path_messages(),
@@ -223,6 +216,15 @@ pub(crate) fn checked_network() -> (Snapshot, Network) {
     };
     (fixture(CLUSTER).view, network)
 }
+
+const IMAGE_NAMES: &[&str] = &[
+    "busybox",
+    "docker.io/library/busybox:1.36",
+    "localhost:5000/a/b-c.d_e@sha256:\
+     0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
+    "sha256:deadbeef",
+    "[::1]:5000/x",
+];
 
 /// Returns a node's report on its paths to itself, a known node and an unknown node.
 const CONSTRAINTS: &[&str] = &[
