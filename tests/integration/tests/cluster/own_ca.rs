@@ -84,6 +84,8 @@ fn nodes_follow_an_intermediate_and_reject_the_cas_above_it() {
     worker.start().unwrap();
     wait_for_rotation(manager, 3);
     assert_ne!(token(), before.0);
+    let supplied = std::fs::read_to_string(&ca.certificate).unwrap();
+    assert_eq!(manager.run("swarm ca").unwrap(), supplied);
     for host in lab.hosts() {
         ca.check_node(host).unwrap();
     }

@@ -61,7 +61,7 @@ pub use service::{
 pub use stack::{Stack, StackCheck, StackDeployRequest, StackFiles};
 pub use swarm::{
     FloatingIpInfo, FloatingIpState, InitRequest, JoinRequest, JoinTokens, KeyLag,
-    KeyRotationStatus, Swarm, SwarmSpec, UnlockKey,
+    KeyRotationStatus, Swarm, SwarmSpec, UnlockKey, shown_pem,
 };
 pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, TaskStatus};
 pub use types::{container_id, container_id_for_name, task_of_container};

@@ -197,7 +197,7 @@ impl From<&ClusterSpec> for SwarmSpec {
             ca_config: CaConfig {
                 node_cert_expiry: nanos(spec.certificate_expiry),
                 force_rotate: spec.force_rotate,
-                external_cas: spec.external_cas.clone(),
+                external_cas: spec.external_cas.iter().map(shown_ca).collect(),
                 ..CaConfig::default()
             },
             task_defaults: TaskDefaults { log_driver: spec.log_driver.clone() },
@@ -264,6 +264,11 @@ impl SwarmSpec {
             nanos => Millis(nanos.div_ceil(NANOS)),
         };
         let history = self.orchestration.task_history_retention_limit;
+        // A server that the client only sends back must not count as changed.
+        let as_stored = |given: types::ExternalCa| {
+            let stored = known.external_cas.iter().find(|it| shown_ca(it) == shown_ca(&given));
+            stored.cloned().unwrap_or(given)
+        };
         ClusterSpec {
             labels: self.labels,
             task_history_limit: history.unwrap_or(defaults.task_history_limit),
@@ -283,9 +288,20 @@ impl SwarmSpec {
                 .filter(|kept| ![0, SLOW_FOLLOWERS].contains(kept)),
             force_rotate: self.ca_config.force_rotate,
             log_driver: self.task_defaults.log_driver,
-            external_cas: self.ca_config.external_cas,
+            external_cas: self.ca_config.external_cas.into_iter().map(as_stored).collect(),
         }
     }
+}
+
+/// Returns a certificate with Docker's line ends. Stored certificates have CRLF, and must keep it,
+/// because managers of all releases compare their text.
+#[must_use]
+pub fn shown_pem(stored: &str) -> String {
+    stored.replace("\r\n", "\n")
+}
+
+fn shown_ca(stored: &types::ExternalCa) -> types::ExternalCa {
+    types::ExternalCa { ca_certificate: shown_pem(&stored.ca_certificate), ..stored.clone() }
 }
 
 /// The body of `POST /swarm/init`.
@@ -384,5 +400,14 @@ mod tests {
         let spec =
             crate::decode_json::<SwarmSpec>(output).unwrap().merge_into(&ClusterSpec::default());
         assert!(spec.autolock && spec.snapshot_interval == 7);
+    }
+
+    #[test]
+    fn an_external_cas_certificate_is_shown_with_lf_and_stays_as_it_is_stored() {
+        let ca = types::ExternalCa { ca_certificate: "a\r\nb\r\n".into(), ..Default::default() };
+        let known = ClusterSpec { external_cas: vec![ca], ..ClusterSpec::default() };
+        let shown = SwarmSpec::from(&known);
+        assert_eq!(shown.ca_config.external_cas[0].ca_certificate, "a\nb\n");
+        assert_eq!(shown.to_spec(&known).external_cas, known.external_cas);
     }
 }

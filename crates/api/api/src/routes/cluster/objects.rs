@@ -287,7 +287,7 @@ pub(super) fn root(cluster: &Cluster) -> CertificateInfo {
     let next = cluster.ca_rotation.as_ref().map(|next| &next.certificate);
     let issuer = pki::issuer_of(next.unwrap_or(&cluster.ca_certificate));
     CertificateInfo {
-        trust_root: cluster.ca_certificate.clone(),
+        trust_root: object::shown_pem(&cluster.ca_certificate),
         cert_issuer_subject: issuer
             .as_ref()
             .map(|(subject, _)| encoded(subject))
