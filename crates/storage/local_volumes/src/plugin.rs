@@ -83,6 +83,10 @@ struct Capabilities {
     scope: String,
 }
 
+fn names_other_driver(wanted: &Volume, known: &Volume) -> bool {
+    !wanted.driver.is_empty() && !is_same_plugin(&wanted.driver, known.driver_name())
+}
+
 impl PluginVolumes {
     #[must_use]
     pub fn new(
@@ -115,10 +119,7 @@ impl PluginVolumes {
     ) -> BoxFuture<'a, Result<Option<Volume>, Fault>> {
         Box::pin(async move {
             let known = self.0.store.find(name).or_fault(FaultStyle::Internal)?;
-            let is_other = |known: &&Volume| {
-                !wanted.driver.is_empty() && !is_same_plugin(&wanted.driver, known.driver_name())
-            };
-            if let Some(known) = known.as_ref().filter(is_other) {
+            if let Some(known) = known.as_ref().filter(|it| names_other_driver(wanted, it)) {
                 return Err(Fault::new(ErrorCode::Conflict, other_driver(known)));
             }
             if types::volume_plugin(&wanted.driver).is_some() {
@@ -235,14 +236,39 @@ impl PluginVolumes {
                 }
                 Err(error) => return Err(error.into()),
             }
-            let store = Arc::clone(&self.0.store);
-            let name = name.clone();
-            let removed = blocking("cannot remove a volume", move || match store.find(&name)? {
-                Some(known) if known.is_from_plugin() => store.remove_directory(&name),
-                _ => Ok(()),
-            });
-            removed.await.or_fault(FaultStyle::Internal)
+            self.remove_record(name.clone()).await
         })
+    }
+
+    /// Frees the name of a volume that was deleted on the storage side, if `wanted` is for another
+    /// driver. The caller must make sure that no container refers to the volume.
+    pub fn release_name<'a>(
+        &'a self,
+        name: &'a str,
+        wanted: &'a Volume,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            let known = self.0.store.find(name).or_fault(FaultStyle::Internal)?;
+            let known = known.filter(|it| it.is_from_plugin() && names_other_driver(wanted, it));
+            let Some(known) = known else { return Ok(()) };
+
+            let _turn = self.lock(&known).await?;
+            if self.has_users(name) || !self.is_deleted(&known).await {
+                return Ok(());
+            }
+            let plugin = self.0.registry.find(&known.driver, PluginKind::Volume).await?;
+            self.settle(&known, Some(&plugin)).await?;
+            self.remove_record(known.name).await
+        })
+    }
+
+    async fn remove_record(&self, name: String) -> Result<(), Fault> {
+        let store = Arc::clone(&self.0.store);
+        let removed = blocking("cannot remove a volume", move || match store.find(&name)? {
+            Some(known) if known.is_from_plugin() => store.remove_directory(&name),
+            _ => Ok(()),
+        });
+        removed.await.or_fault(FaultStyle::Internal)
     }
 
     async fn create(&self, wanted: Volume, known: Option<Volume>) -> Result<Volume, Fault> {

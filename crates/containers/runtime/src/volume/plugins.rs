@@ -33,6 +33,9 @@ impl ContainerRuntime {
         wanted: Volume,
     ) -> BoxFuture<'a, Result<Volume, Fault>> {
         Box::pin(async move {
+            if !self.is_volume_used(name) {
+                self.inner.plugin_volumes.release_name(name, &wanted).await?;
+            }
             if let Some(volume) = self.inner.plugin_volumes.get_or_create(name, &wanted).await? {
                 return Ok(volume);
             }

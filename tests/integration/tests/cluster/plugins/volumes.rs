@@ -62,6 +62,9 @@ fn a_volume_is_mounted_once_and_only_while_containers_run() {
     assert_eq!(host.run("volume ls -q").unwrap(), "shared\n");
     host.run("volume create -d mock -o size=2 lost").unwrap();
     assert_eq!(host.run("volume inspect -f {{.Options.size}}{{.Mountpoint}} lost").unwrap(), "2\n");
+    mock.call("VolumeDriver.Remove", &json!({ "Name": "lost" }));
+    host.run("volume create -d local lost").unwrap();
+    assert_eq!(host.run("volume inspect -f {{.Driver}} lost").unwrap(), "local\n");
 
     mock.configure(
         json!({ "override": { "VolumeDriver.Mount": { "Mountpoint": host.data_dir() } } }),
