@@ -95,14 +95,7 @@ impl Supervisor {
         let inherited = self.mounts_from(&host.volumes_from).await?;
         let mut mounts = mounts::resolve(&config, &host, inherited)?;
         host.mounts.iter().try_for_each(check_bind_source)?;
-        for point in mounts.iter_mut().filter(|point| point.mount.kind == MountKind::Bind) {
-            let data_dir = &self.runtime().options().data_dir;
-            let options = point.mount.bind.get_or_insert_default();
-            let default = runtime::default_propagation(&point.mount.source, options, data_dir);
-            if options.propagation.is_empty() && default != "rprivate" {
-                default.clone_into(&mut options.propagation);
-            }
-        }
+        set_propagation(&mut mounts, &self.runtime().options().data_dir)?;
         let mut settings = ContainerSettings {
             image_id: image.id,
             config,
@@ -313,6 +306,26 @@ fn check_bind_source(mount: &types::Mount) -> Result<(), Fault> {
         return Ok(());
     }
     Err(mounts::invalid_mount(mount, &format!("bind source path does not exist: {}", mount.source)))
+}
+
+/// A private mount of the data directory would keep other containers' file systems busy.
+fn set_propagation(mounts: &mut [MountPoint], data_dir: &Path) -> Result<(), Fault> {
+    for point in mounts.iter_mut().filter(|point| point.mount.kind == MountKind::Bind) {
+        let options = point.mount.bind.get_or_insert_default();
+        let default = runtime::default_propagation(&point.mount.source, options, data_dir);
+        if default == "rprivate" {
+            continue;
+        }
+        if options.propagation.ends_with("private") {
+            let reason = "must use either propagation mode \"rslave\" or \"rshared\" when mount \
+                              source is within the daemon root";
+            return Err(mounts::invalid_mount(&point.mount, reason));
+        }
+        if options.propagation.is_empty() {
+            default.clone_into(&mut options.propagation);
+        }
+    }
+    Ok(())
 }
 
 const NAME_TRIES: usize = 10;

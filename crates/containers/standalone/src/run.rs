@@ -131,7 +131,18 @@ impl Supervisor {
                 )));
             }
         }
-        Ok(())
+
+        let is_on_bridge = |it: &ContainerSettings| it.endpoints.iter().any(|it| it.0 == "bridge");
+        let linked = settings.links.iter().filter_map(|link| self.get(&link.container));
+        match linked.map(|other| other.settings()).find(|other| !is_on_bridge(other)) {
+            Some(other) if is_on_bridge(settings) => {
+                let name = &other.name;
+                let message =
+                    format!("cannot link to /{name}, as it does not belong to the default network");
+                Err(failed(message).hint(format!("use --network to join a network of {name}")))
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn fail_run(&self, container: &StandaloneContainer, fault: &Fault, policy: ExitPolicy) {

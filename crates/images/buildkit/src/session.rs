@@ -35,6 +35,8 @@ pub struct FileFilter {
     pub exclude: Vec<String>,
     /// The sender's own choice, which the receiver can't ask for.
     pub rejects_lfs_pointers: bool,
+    /// The time that the sender gives every file, in seconds.
+    pub epoch: Option<u32>,
 }
 
 impl ClientSession {
@@ -59,18 +61,21 @@ impl ClientSession {
         Ok(files::receive(incoming, requests, destination).await?)
     }
 
-    /// Sends a directory to the client's exporter with this number.
+    /// Sends a directory to the client's exporter with this number. With `epoch`, every file gets
+    /// that time, in seconds.
     pub async fn send_directory(
         &self,
         exporter: usize,
         dir: impl AsRef<Path> + Clone + Send + 'static,
+        epoch: Option<u32>,
     ) -> Result<(), BuildError> {
         let headers = metadata(&[(method::EXPORTER, &[exporter.to_string()])])?;
         let (packets, outgoing) = mpsc::channel(files::PACKETS_MAX);
         // The client responds only after it has received packets.
         let incoming =
             self.channel.stream(method::FILES_OUT, headers, ReceiverStream::new(outgoing).boxed());
-        let mut rest = files::send(dir, FileFilter::default(), incoming, packets).await?;
+        let filter = FileFilter { epoch, ..FileFilter::default() };
+        let mut rest = files::send(dir, filter, incoming, packets).await?;
         Ok(rest.trailers().await.map(drop)?)
     }
 

@@ -22,7 +22,7 @@ use crate::ImageStore;
 use crate::chunks::stream_from_writer;
 use crate::error::{ImageError, blocking, invalid, io_failed, refused};
 use crate::gc::{collect_now, pause_gc};
-use crate::pack::{Subtree, write_subtree};
+use crate::pack::{Subtree, write_subtree_with_time};
 use crate::store::layers::layer_positions;
 use crate::{StackImage, StoredImage, disk_space};
 
@@ -258,10 +258,12 @@ impl ImageStore {
     }
 }
 
-/// Streams a directory as a tar archive.
-pub fn pack_directory(dir: &Path) -> io::Result<BoxStream<io::Result<Bytes>>> {
+/// Streams a directory as a tar archive. With `epoch`, every file gets that time, in seconds.
+pub fn pack_directory(dir: &Path, epoch: Option<u32>) -> io::Result<BoxStream<io::Result<Bytes>>> {
     let part = Subtree::whole(Root::open(dir)?);
-    Ok(stream_from_writer(Box::new(move |out| write_subtree(part, out))))
+    Ok(stream_from_writer(Box::new(move |out| {
+        write_subtree_with_time(&part, epoch.map(i64::from), out)
+    })))
 }
 
 const STEP: &str = "cannot create a layer";

@@ -157,17 +157,12 @@ impl ImageStore {
 
     /// Returns the size of each layer of an image, lowest first, or nothing if the image is
     /// missing.
-    pub fn layer_sizes<'a>(&'a self, image_id: &'a str) -> BoxFuture<'a, Vec<u64>> {
-        Box::pin(async move {
-            let image = self.inner.disk.list().into_iter().find(|image| image.id == image_id);
-            let layers = image.map(|image| image.layers).unwrap_or_default();
-            let store = &self.inner.disk;
-            let dirs: Vec<_> = layers.iter().map(|layer| store.layer_dir(layer)).collect();
-            let measured = tokio::task::spawn_blocking(move || {
-                dirs.iter().map(|dir| safefs::size(dir)).collect()
-            });
-            measured.await.unwrap_or_default()
-        })
+    #[must_use]
+    pub fn layer_sizes(&self, image_id: &str) -> Vec<u64> {
+        let store = &self.inner.disk;
+        let image = store.list().into_iter().find(|image| image.id == image_id);
+        let layers = image.map(|image| image.layers).unwrap_or_default();
+        layers.chunks(1).map(|layer| store.size_of(layer)).collect()
     }
 
     /// Returns the size of all images. Shared layers count once.

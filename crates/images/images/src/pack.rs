@@ -23,7 +23,7 @@ use crate::whiteout::{OPAQUE_NAME, is_opaque, is_whiteout};
 
 /// Writes the directory of a layer as its archive. Returns the total size of its files.
 pub(crate) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<u64> {
-    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, None, out)
+    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, FileTimes::Kept, out)
 }
 
 /// Like [`write_layer`], but no file is newer than `seconds` after the epoch.
@@ -32,12 +32,13 @@ pub(crate) fn write_layer_with_times_until(
     seconds: i64,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    write(&Subtree::whole(Root::open(files)?), TreeKind::ImageLayer, Some(seconds), out).map(drop)
+    let layer = Subtree::whole(Root::open(files)?);
+    write(&layer, TreeKind::ImageLayer, FileTimes::AtMost(seconds), out).map(drop)
 }
 
 /// Writes a container's writable layer, which may change meanwhile.
 pub(crate) fn write_container_layer(root: Root, out: &mut dyn Write) -> io::Result<()> {
-    write(&Subtree::whole(root), TreeKind::ContainerLayer, None, out).map(drop)
+    write(&Subtree::whole(root), TreeKind::ContainerLayer, FileTimes::Kept, out).map(drop)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,6 +47,14 @@ enum TreeKind {
     ContainerLayer,
     /// The merged tree that a container sees.
     Merged,
+}
+
+/// The modification times in an archive, in seconds after the epoch.
+#[derive(Clone, Copy)]
+enum FileTimes {
+    Kept,
+    AtMost(i64),
+    Fixed(i64),
 }
 
 /// A file or directory in the tree that a container sees.
@@ -116,13 +125,23 @@ impl Subtree {
 
 /// Writes part of the tree that a container sees, which may change meanwhile.
 pub fn write_subtree(subtree: Subtree, out: &mut dyn Write) -> io::Result<()> {
-    write(&subtree, TreeKind::Merged, None, out).map(drop)
+    write(&subtree, TreeKind::Merged, FileTimes::Kept, out).map(drop)
+}
+
+/// Like [`write_subtree`], but with `seconds` after the epoch as the time of every file, if given.
+pub(crate) fn write_subtree_with_time(
+    subtree: &Subtree,
+    seconds: Option<i64>,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    write(subtree, TreeKind::Merged, seconds.map_or(FileTimes::Kept, FileTimes::Fixed), out)
+        .map(drop)
 }
 
 fn write(
     subtree: &Subtree,
     source: TreeKind,
-    seconds_max: Option<i64>,
+    times: FileTimes,
     out: &mut dyn Write,
 ) -> io::Result<u64> {
     let is_layer = source != TreeKind::Merged;
@@ -130,7 +149,7 @@ fn write(
         subtree,
         is_layer,
         keeps_labels: source == TreeKind::ImageLayer,
-        seconds_max,
+        times,
         archive: Builder::new(out),
         hard_links: BTreeMap::new(),
         file_bytes: 0,
@@ -140,8 +159,7 @@ fn write(
 }
 
 struct TreeWriter<'a, 'b> {
-    /// Later modification times are replaced by this one.
-    seconds_max: Option<i64>,
+    times: FileTimes,
     subtree: &'a Subtree,
     /// Whiteouts and opaque directories are written to the archive instead of being ignored.
     is_layer: bool,
@@ -159,9 +177,11 @@ impl TreeWriter<'_, '_> {
         let mut metadata = FileMetadata::read(fd, stat)?;
         self.subtree.shift.to_container(&mut metadata);
         metadata.xattrs.retain(|(name, _)| self.keeps_labels || !is_host_label(name));
-        if let Some(seconds) = self.seconds_max {
-            metadata.modified = metadata.modified.min(TimeSpec::new(seconds, 0));
-        }
+        metadata.modified = match self.times {
+            FileTimes::Kept => metadata.modified,
+            FileTimes::AtMost(seconds) => metadata.modified.min(TimeSpec::new(seconds, 0)),
+            FileTimes::Fixed(seconds) => TimeSpec::new(seconds, 0),
+        };
         Ok(metadata)
     }
 

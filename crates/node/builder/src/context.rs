@@ -10,13 +10,15 @@ use buildkit::{BuildError, BuildInput, BuildJob, FileFilter, Vertex};
 use bytes::Bytes;
 use dockerfile::plan::CONTEXT;
 use dockerfile::report::DockerfileSource;
-use dockerfile::{GitSource, IgnorePatterns, is_url, parse_ignore_file};
+use dockerfile::{
+    Dockerfile, GitSource, IgnorePatterns, Linter, is_url, parse_ignore_file, redacted,
+};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use runtime::build::{is_archive, unpack_archive};
 use tokio::io::AsyncWriteExt;
 
-use crate::options::is_on;
+use crate::options::{JobOptions, is_on};
 use crate::tree::{Tree, set_mode};
 use crate::{Build, Result, blocking};
 
@@ -24,14 +26,17 @@ use crate::{Build, Result, blocking};
 pub struct UploadedContext(pub(crate) Tree);
 
 impl UploadedContext {
-    /// Rejects an empty Dockerfile, which the legacy API reports before the build starts.
-    pub fn check_dockerfile(&self, job: &BuildJob) -> Result<()> {
+    /// Rejects a Dockerfile that can't be parsed. One that is missing or unreadable is left to the
+    /// build, which also looks for it under other names.
+    pub(crate) fn check_dockerfile(&self, job: &BuildJob, options: &JobOptions) -> Result<()> {
         let name = Some(job.attr("filename")).filter(|it| !it.is_empty()).unwrap_or("Dockerfile");
-        let meta = self.0.locate(name).and_then(|path| path.metadata());
-        if meta.is_ok_and(|meta| meta.is_file() && meta.len() == 0) {
+        let Ok(Some(bytes)) = self.0.read(name) else { return Ok(()) };
+        if bytes.is_empty() {
             return Err(format!("the Dockerfile ({name}) cannot be empty").into());
         }
-        Ok(())
+
+        let parsed = Dockerfile::parse(&decode(&bytes), &options.plan.args, &mut Linter::default());
+        parsed.map(drop).map_err(|error| redacted(&error.message).into())
     }
 }
 
@@ -129,6 +134,11 @@ impl<'a> Contexts<'a> {
     }
 }
 
+/// Old Dockerfiles have comments in Latin-1.
+fn decode(bytes: &[u8]) -> String {
+    base::decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into())
+}
+
 /// A client that packs the context sends these two even when they are ignored.
 fn remove_if_ignored(tree: &Tree, names: [&str; 2]) -> Result<()> {
     let ignored =
@@ -203,11 +213,8 @@ impl<'a> Build<'a> {
         let missing =
             || format!("failed to read dockerfile: open {name}: no such file or directory");
         let bytes = tree.read(name)?.or(tree.read(&names[1])?).ok_or_else(missing)?;
-        // Old files have comments in Latin-1.
-        let text =
-            base::decode_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
         Ok((
-            DockerfileSource { name: name.to_owned(), text },
+            DockerfileSource { name: name.to_owned(), text: decode(&bytes) },
             tree.read(&names[2])?.as_deref().map(parse_ignore_file),
         ))
     }

@@ -163,9 +163,10 @@ impl Build<'_> {
             _ => self.combine_files(built, splits).await?,
         };
 
+        let epoch = epoch(self.job, exporter).or(built.iter().find_map(|variant| variant.epoch));
         match exporter.kind.as_str() {
-            "tar" => client.send_file(number, pack_directory(&files.root)?).await,
-            _ => client.send_directory(number, files).await,
+            "tar" => client.send_file(number, pack_directory(&files.root, epoch)?).await,
+            _ => client.send_directory(number, files, epoch).await,
         }
     }
 

@@ -108,6 +108,12 @@ impl Builder {
         build.unpack(packed).await.map(UploadedContext)
     }
 
+    /// Finds the mistakes that the legacy API reports with its status, before the build starts.
+    pub fn check_legacy(&self, job: &BuildJob, context: Option<&UploadedContext>) -> Result<()> {
+        let options = options::JobOptions::parse(job, &self.platform, StepOrder::Sequential)?;
+        context.map_or(Ok(()), |context| context.check_dockerfile(job, &options))
+    }
+
     /// Builds and exports, for `POST /build`. Returns the exporters' response.
     pub fn build<'a>(
         &'a self,

@@ -131,6 +131,12 @@ fn a_mounted_image_is_in_use_and_a_prune_keeps_only_the_names_that_containers_us
     assert!(pruned.contains("untagged: unused:latest") && !pruned.contains("sha256"), "{pruned}");
     assert_eq!(host.run("images --format {{.Repository}}").unwrap().lines().count(), 2);
 
+    let id = host.run("commit -m other plain first").unwrap();
+    host.run("tag first second").unwrap();
+    host.run(&format!("create --name by-id {}", id.trim())).unwrap();
+    assert_eq!(host.run("image prune -af").unwrap().to_lowercase().matches("untagged").count(), 1);
+    assert_eq!(host.run("images --format {{.Repository}}").unwrap().lines().count(), 3);
+
     idle(host, "--name app --link db:store");
     assert_eq!(host.run("container inspect -f {{.Name}} app/store").unwrap(), "/db\n");
 }

@@ -64,6 +64,9 @@ fn images_are_imported_measured_and_pulled_as_with_docker() {
     host.run(&format!("import {} linked", dir.join("linked.tar").display())).unwrap();
     let size = get(host, "/images/linked/history")[0]["Size"].as_u64().unwrap();
     assert!((100_001..200_000).contains(&size), "{size}");
+    assert_eq!(get(host, "/images/linked/json")["Size"], size);
+    let usage = get(host, "/system/df?type=image");
+    assert_eq!(usage["ImageUsage"]["TotalSize"], usage["LayersSize"]);
 
     let _registry = Registry::serve(&lab, None).unwrap();
     let missing = call(host, "POST /images/create?fromSrc=http://127.0.0.1:5000/nothing");
@@ -114,6 +117,15 @@ fn the_hosts_files_and_shared_mounts_reach_a_container_and_back() {
         assert!(host.run(&format!("create {options} {IMAGE}")).is_err(), "{options}");
     }
     assert_eq!(call(host, "GET /events?since=20&until=10").0, 400);
+
+    let rejection = |line: &str| host.attempt(line).unwrap().failure().unwrap();
+    let data = format!("create -v {}:/d:rprivate {IMAGE}", host.data_dir().display());
+    assert!(rejection(&data).contains("must use either propagation mode"));
+    idle(host, "--name apart --network none");
+    let linked = format!("run --rm --link apart {BUSYBOX} {IMAGE} true");
+    assert!(rejection(&linked).contains("does not belong to the default network"));
+    assert!(rejection("network disconnect -f nosuch nobody").contains("nosuch not found"));
+    host.run("network disconnect -f bridge nobody").unwrap();
 }
 
 #[test]
@@ -136,4 +148,42 @@ fn an_archive_may_name_a_parent_directory_inside_itself() {
     assert!(copy("d/../inside").contains(" 200 "));
     assert!(!copy("d/../../outside").contains(" 200 "));
     assert_eq!(script(host, "target", "cat /etc/inside; test ! -e /outside").unwrap(), "text\n");
+}
+
+#[test]
+fn builds_report_mistakes_and_keep_times_and_ancestors_as_with_docker() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let dir = host.folder().join("context");
+    std::fs::create_dir(&dir).unwrap();
+    let shell = |line: &str| {
+        let line = format!("cd {} && {line}", dir.display());
+        host.inside("sh", &["-c", &line]).unwrap().ok().unwrap()
+    };
+    let legacy_build = |query: &str, dockerfile: &str| {
+        std::fs::write(dir.join("Dockerfile"), dockerfile).unwrap();
+        shell("tar -cf ../context.tar Dockerfile");
+        let archive = std::fs::read(host.folder().join("context.tar")).unwrap();
+        let length = archive.len();
+        let head = format!("POST /build?{query} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n");
+        let (head, mut stream) = raw_request(host, &[head.as_bytes(), &archive].concat());
+        stream.read_to_end(&mut Vec::new()).unwrap();
+        head[9..12].to_owned()
+    };
+
+    let labelled = format!("FROM {IMAGE}\nLABEL a=b");
+    assert_eq!(legacy_build("t=app", "# only a comment"), "400");
+    assert_eq!(legacy_build("platform=foo", &labelled), "400");
+    assert_eq!(legacy_build("t=app", &labelled), "200");
+    host.run("create --name child app").unwrap();
+    let found = host.run(&format!("ps -a --filter ancestor={IMAGE} --format {{{{.Names}}}}"));
+    assert_eq!(found.unwrap(), "child\n");
+
+    // One file is older than the build's time, and the other is newer.
+    shell("printf 'FROM scratch\\nCOPY * /dir/' >Dockerfile && touch -d @5 old");
+    let dir = dir.display();
+    let outputs = format!("-o {dir}/../files -o type=tar,dest={dir}/../files.tar");
+    host.run(&format!("build --build-arg SOURCE_DATE_EPOCH=1600000000 {outputs} {dir}")).unwrap();
+    let times = shell("tar -xf ../files.tar && stat -c %Y dir dir/* ../files/dir/*");
+    assert_eq!(times, "1600000000\n".repeat(5));
 }

@@ -231,6 +231,11 @@ async fn bad_archives_are_refused() {
         assert!(result.is_err(), "{name}");
         assert_eq!(host.runtime.list_images().await.unwrap().len(), 1, "{name}");
     }
+    let truncated = layer(&[("large", &[1; 2_000])])[..1_024].to_vec();
+    let result = host.load(image_archive(&[&truncated], &["bad/c:1"], config_json())).await;
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains("cannot unpack a layer: sha256:"), "{error}");
+
     assert!(host.load(archive).await.is_ok());
     host.wait_for_empty_ingest().await;
 }

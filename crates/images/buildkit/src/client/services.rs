@@ -23,6 +23,7 @@ pub(super) async fn serve(options: Arc<BuildOptions>, call: Call) -> Result<Repl
             let dir =
                 offered(options.directories.get(&value(&headers, method::DIRECTORY)))?.clone();
             let filter = FileFilter {
+                epoch: None,
                 paths: values(&headers, method::FOLLOW),
                 exclude: values(&headers, method::EXCLUDE),
                 rejects_lfs_pointers: options.rejects_lfs_pointers,

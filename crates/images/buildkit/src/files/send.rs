@@ -80,6 +80,9 @@ fn list(dir: &Path, filter: &FileFilter, outgoing: &Sender<Packet>) -> Result<Ve
             .open_entry(name)
             .and_then(|fd| Stat::of(&fd, name, meta))
             .map_err(path_error(name))?;
+        if let Some(seconds) = filter.epoch {
+            stat.modified_ns = i64::from(seconds) * 1_000_000_000;
+        }
         if meta.is_file() && meta.nlink() > 1 {
             let first = *first_names.entry((meta.dev(), meta.ino())).or_insert(name);
             if first != name {

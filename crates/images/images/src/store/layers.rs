@@ -153,7 +153,7 @@ impl DiskStore {
         archive: &mut dyn io::Read,
         check: impl FnOnce() -> Result<(), ImageError>,
     ) -> Result<StagedLayer, ImageError> {
-        let (staged, diff_id) = self.unpack_any(archive)?;
+        let (staged, diff_id) = self.unpack_named(archive, &position.diff_id)?;
         check()?;
         if diff_id != position.diff_id {
             let words =
@@ -168,6 +168,14 @@ impl DiskStore {
         &self,
         archive: &mut dyn io::Read,
     ) -> Result<(StagedLayer, String), ImageError> {
+        self.unpack_named(archive, "the archive")
+    }
+
+    fn unpack_named(
+        &self,
+        archive: &mut dyn io::Read,
+        name: &str,
+    ) -> Result<(StagedLayer, String), ImageError> {
         let mut staged = StagedLayer {
             ingest: self.ingest_path()?,
             trash: self.trash_dir(),
@@ -177,8 +185,14 @@ impl DiskStore {
         };
         let files = staged.ingest.join(FILES_DIR);
         create_dir_with_mode(&files, 0o755).map_err(io_failed("cannot unpack a layer", &files))?;
-        let unpacked = unpack_with_outline(archive, &files)
-            .map_err(io_failed("cannot unpack a layer", &self.data_dir))?;
+        let unpacked =
+            unpack_with_outline(archive, &files).map_err(|error| match error.kind() {
+                // These are faults of the archive, not of the disk.
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
+                    refused("cannot unpack a layer", format!("{name}: {}", base::chain(&error)))
+                }
+                _ => io_failed("cannot unpack a layer", &self.data_dir)(error),
+            })?;
         staged.needs = unpacked.needs;
         staged.bytes = unpacked.bytes;
         Ok((staged, unpacked.diff_id))

@@ -78,13 +78,13 @@ pub(crate) async fn summaries(node: &Node) -> Result<Vec<ImageSummary>, Fault> {
     Ok(images)
 }
 
-/// The layers of all images. They are measured, which takes a while.
+/// The layers of all images, with their sizes.
 pub(crate) async fn layers(node: &Node) -> Result<Layers, Fault> {
     let mut layers = Layers::new();
     for record in node.runtime.list_images().await.or_fault(FaultStyle::Node)? {
         let ids = config(&record)["rootfs"]["diff_ids"].take();
         let ids: Vec<String> = serde_json::from_value(ids).unwrap_or_default();
-        let sizes = node.runtime.images().layer_sizes(&record.id).await;
+        let sizes = node.runtime.images().layer_sizes(&record.id);
         layers.insert(record.id, ids.into_iter().zip(sizes).collect());
     }
     Ok(layers)
@@ -247,7 +247,7 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let steps = config(&record)["history"].take();
     let steps = steps.as_array().cloned().unwrap_or_default();
     // Every step has a layer unless it is marked as empty.
-    let mut sizes = node.runtime.images().layer_sizes(&record.id).await.into_iter();
+    let mut sizes = node.runtime.images().layer_sizes(&record.id).into_iter();
     let has_layer = |step: &Value| step["empty_layer"].as_bool() != Some(true);
     let sizes: Vec<u64> = steps
         .iter()
@@ -456,7 +456,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 }
 
 /// Removes the names of images in use that no container was created with, and returns Docker's
-/// lines. An image keeps all of its names if containers only refer to it by ID or digest.
+/// lines. An image keeps its last name if containers only refer to it by ID or digest.
 async fn prune_names(node: &Node, among: &[String]) -> Result<Vec<ImageRemoval>, Fault> {
     let containers = node.containers.all();
     let requested = containers.iter().flat_map(|container| {
@@ -469,10 +469,14 @@ async fn prune_names(node: &Node, among: &[String]) -> Result<Vec<ImageRemoval>,
     let used: std::collections::BTreeSet<String> = requested.collect();
     let mut lines = Vec::new();
     for image in node.runtime.images().list().iter().filter(|image| among.contains(&image.id)) {
-        if !image.references.iter().any(|name| used.contains(name)) {
-            continue;
+        let mut unused = Vec::from_iter(image.references.iter().filter(|it| !used.contains(*it)));
+        if unused.len() == image.references.len() {
+            if !containers.iter().any(|container| container.settings().image_id == image.id) {
+                continue;
+            }
+            unused.pop();
         }
-        for name in image.references.iter().filter(|name| !used.contains(*name)) {
+        for name in unused {
             let removed = node.runtime.remove_image(name, false).await;
             lines.extend(removed.or_fault(FaultStyle::Node)?);
             emit(node, "untag", &image.id, familiar_name(name));

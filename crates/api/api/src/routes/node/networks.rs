@@ -367,7 +367,16 @@ pub(crate) async fn disconnect(node: Arc<Node>, mut request: ApiRequest) -> ApiR
     let disconnected = run_to_completion(async move {
         match node.containers.get(&id) {
             Some(container) => node.containers.disconnect(&container, &network).await,
-            None => node.attacher.disconnect_network(&network, &id, force).await,
+            None => {
+                // `force` only excuses a container that is gone.
+                if force
+                    && let Err(fault) = node.attacher.resolve_network(&network).await
+                    && fault.code == ErrorCode::NotFound
+                {
+                    return Err(fault);
+                }
+                node.attacher.disconnect_network(&network, &id, force).await
+            }
         }
     });
     disconnected.await.map(|()| docker_api::empty())

@@ -54,11 +54,10 @@ pub(crate) async fn build(server: ApiServer, request: ApiRequest) -> ApiResult {
     let mut context = None;
     if query.get("remote").is_empty() {
         let body = request.into_body().into_data_stream().map_err(std::io::Error::other);
-        let uploaded = builds.builder.upload(&job, body.boxed()).await.map_err(build_fault)?;
-        if pace == StepOrder::Sequential {
-            uploaded.check_dockerfile(&job).map_err(build_fault)?;
-        }
-        context = Some(uploaded);
+        context = Some(builds.builder.upload(&job, body.boxed()).await.map_err(build_fault)?);
+    }
+    if pace == StepOrder::Sequential {
+        builds.builder.check_legacy(&job, context.as_ref()).map_err(build_fault)?;
     }
     let progress = job
         .progress

@@ -246,24 +246,32 @@ impl ContainerFilter {
     }
 }
 
-/// Ids of the named images, and of those that add layers to them.
+/// Returns the IDs of the named images, and of those that were built on them.
 async fn descendants(node: &Node, names: &[String]) -> Vec<String> {
-    let layers = |config: &str| {
-        let config: Value = serde_json::from_str(config).unwrap_or_default();
-        config["rootfs"]["diff_ids"].as_array().cloned().unwrap_or_default()
-    };
     let mut ids = Vec::new();
     for name in names {
         let Ok(Some(ancestor)) = node.runtime.find_image(name).await else { continue };
-        let below = layers(&ancestor.config_json);
+        let base = serde_json::from_str(&ancestor.config_json).unwrap_or_default();
         for image in node.runtime.list_images().await.unwrap_or_default() {
-            let own = layers(&image.config_json);
-            let is_built_on =
-                !below.is_empty() && own.len() > below.len() && own.starts_with(&below);
-            ids.extend((is_built_on || image.id == ancestor.id).then_some(image.id));
+            let own = serde_json::from_str(&image.config_json).unwrap_or_default();
+            ids.extend((image.id == ancestor.id || is_built_on(&own, &base)).then_some(image.id));
         }
     }
     ids
+}
+
+/// Compares two image configurations. An image that only adds metadata has a longer history.
+fn is_built_on(own: &Value, base: &Value) -> bool {
+    let list = |config: &Value, path: &str| {
+        config.pointer(path).and_then(Value::as_array).cloned().unwrap_or_default()
+    };
+    let [own_layers, base_layers] = [own, base].map(|it| list(it, "/rootfs/diff_ids"));
+    let [own_steps, base_steps] = [own, base].map(|it| list(it, "/history"));
+
+    let adds_steps = own_steps.len() > base_steps.len() && own_steps.starts_with(&base_steps);
+    !base_layers.is_empty()
+        && own_layers.starts_with(&base_layers)
+        && (own_layers.len() > base_layers.len() || adds_steps)
 }
 
 fn check_values(filters: &Filters) -> Result<(), Fault> {
