@@ -17,6 +17,16 @@ pub(crate) struct BaseDirs<'a> {
     pub(crate) keeps_variables: bool,
 }
 
+fn has_field(form: &FieldForm, key: &str) -> bool {
+    matches!(form, FieldForm::Object(fields) if fields.iter().any(|field| field.name == key))
+}
+
+/// An object that is named like one of its own fields is usually a field of the object above it.
+fn indentation_hint(name: &str, form: &FieldForm) -> Option<String> {
+    let (_, key) = name.rsplit_once('.').filter(|(_, key)| has_field(form, key))?;
+    Some(format!("; if `{key}` belongs to the entry above it, indent it further"))
+}
+
 impl BaseDirs<'_> {
     /// `name` is the field's path, for errors. `budget` pays for what the conversion adds.
     pub(crate) fn convert(
@@ -80,7 +90,10 @@ impl BaseDirs<'_> {
                 self.object(node, fields, name, budget)
             }
             _ => {
-                let wrong = || node.error(format!("{name} must be {}", expected(form, node)));
+                let wrong = || {
+                    let hint = indentation_hint(name, form).unwrap_or_default();
+                    node.error(format!("{name} must be {}{hint}", expected(form, node)))
+                };
                 let before = node.text().len();
                 node.value = self.scalar(node, form).ok_or_else(wrong)?;
                 budget.spend(node.text().len().saturating_sub(before), &node.location)
@@ -108,7 +121,10 @@ impl BaseDirs<'_> {
         for (key, item) in node.map_mut().iter_mut().filter(|(key, _)| !key.starts_with("x-")) {
             let name = if name.is_empty() { key.clone() } else { format!("{name}.{key}") };
             let Some(field) = fields.iter().find(|field| field.name == key) else {
-                let hint = suggestion(key, fields.iter().map(|field| field.name));
+                let hint = match fields.iter().find(|field| has_field(&field.form, key)) {
+                    Some(parent) => format!("; move it into `{}`", parent.name),
+                    None => suggestion(key, fields.iter().map(|field| field.name)),
+                };
                 return Err(item.error(format!("unknown field {name}{hint}")));
             };
             let form = if is_bind && key == "source" { &FieldForm::Path } else { &field.form };
