@@ -214,8 +214,8 @@ pub(crate) fn set_name(name: &std::ffi::CStr) -> io::Result<()> {
 /// kernel loads them again on demand.
 pub(crate) fn release_code_pages() {
     for pages in read_only_pages() {
-        // SAFETY: the range maps a file and has never been writable, so dropping its pages loses
-        // nothing: the next access reads them again.
+        // SAFETY: the range maps a file or the vDSO, and has never been writable, so dropping its
+        // pages loses nothing: the next access reads them again.
         unsafe {
             libc::madvise(pages.start as *mut libc::c_void, pages.len(), libc::MADV_DONTNEED)
         };

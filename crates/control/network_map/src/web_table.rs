@@ -100,6 +100,9 @@ impl WebTable {
         if self.has_new_settings || self.published.is_none() {
             self.changed_deliveries.extend(view.services().map(|service| service.id));
         }
+        // The plan has just looked at these services' tasks, and the facts must agree with it.
+        let changing_ports = self.deliveries.iter().filter(|(_, it)| it.uses_old_ports.is_some());
+        self.changed_deliveries.extend(changing_ports.map(|(id, _)| *id));
         for id in self.changed_deliveries.clone() {
             self.publish_delivery(view, table, id);
         }

@@ -35,6 +35,10 @@ impl PortWatch {
         plan: &WebPlan,
         changed: &BTreeSet<String>,
     ) {
+        if changed.is_empty() && self.failing.is_empty() {
+            return;
+        }
+
         let before = std::mem::replace(&mut self.holders, PortHolders::new(view));
         let is_freed = !before.names.is_subset(&self.holders.names)
             || before.is_everywhere && !self.holders.is_everywhere;

@@ -147,9 +147,8 @@ impl WebPlan {
 
     /// Makes this the plan for `view`, which may be older or newer than the last one.
     pub fn refresh(&mut self, view: &Snapshot) {
-        // A service that is set aside can block any host, and is tried again each time.
         let now = view.definitions();
-        if self.is_incomplete || self.basis.is_obsolete(view, &now) {
+        if self.basis.is_obsolete(view, &now) {
             *self = Self::new(view);
             return;
         }
@@ -167,12 +166,15 @@ impl WebPlan {
         }
         self.basis.key_holders = KeyHolders::of(view);
 
-        let may_displace =
-            !outdated.services.is_empty() && (was_at_limit || self.links.may_exceed_limit());
-        if !may_displace {
+        // A service that is set aside can block any host, and its secrets are unknown.
+        let was_incomplete = self.is_incomplete;
+        let is_entangled = was_incomplete || was_at_limit || self.links.may_exceed_limit();
+        let affects_all = is_entangled && !outdated.services.is_empty()
+            || was_incomplete && before.changed_files(&now).next().is_some();
+        if !affects_all {
             self.derive_again(view, outdated, None);
         }
-        if may_displace || self.is_incomplete {
+        if affects_all || self.is_incomplete && !was_incomplete {
             *self = Self::new(view);
         }
     }

@@ -234,7 +234,7 @@ fn a_higher_priority_moves_a_name_once_all_managers_know_the_label() {
 
 #[test]
 fn every_route_label_is_refused_below_the_level_of_its_feature() {
-    let check = |level, text: &str| check_service(&cluster_at(level, &[]), None, &spec(text));
+    let check = |level, text: &str| check_new(&cluster_at(level, &[]), &spec(text));
     for (label, value) in [
         (labels::HTTP, "a.test"),
         (labels::HTTP_ALLOW, "10.0.0.0/8"),

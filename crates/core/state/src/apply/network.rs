@@ -555,7 +555,6 @@ impl Snapshot {
     }
 }
 
-/// Subnets that a network has or asks for.
 /// `true` if both networks were created with permission to have the same subnets.
 fn may_overlap(item: &NetworkSpec, other: &NetworkSpec) -> bool {
     item.may_overlap() && other.may_overlap()
