@@ -61,22 +61,36 @@ impl LastDeploy {
         let Some(model) = self.read_model(backend, &self.files).await? else {
             return Ok(BTreeMap::new());
         };
-        let running = self.running_services(backend).await?;
+        let mut running = self.running_services(backend).await?;
+        // A service that was rolled back has the values of an earlier deploy.
+        running.retain(|it| {
+            self.is_finished || !text(&it["UpdateStatus"]["State"]).starts_with("rollback")
+        });
 
         let services = self.pair(&model, &running);
         let mut files = KeptFiles::recover(&services, &self, inputs);
         if files.depends_on_edit() {
             files.check_edit(self.read_model(backend, &inputs.files).await?.as_ref());
         }
-        let mut kept = self.kept_variables(&services, inputs);
-        inputs.files.extend(files.into_contents());
-        inputs.variables.extend(kept.clone());
+        inputs.variables.extend(self.kept_variables(&services, inputs));
+        let mut contents = BTreeMap::from_iter(files.into_contents());
+        // A rebuilt `.env` would also supply the variables that are too uncertain to keep.
+        let is_missing =
+            |name: &str| self.variables.contains(name) && !inputs.variables.contains_key(name);
+        if !uses_swarm_rules(&services)
+            && contents.get(".env").is_some_and(|it| names_in(it).any(is_missing))
+        {
+            contents.remove(".env");
+        }
+        inputs.files.extend(contents);
 
-        // Hiding a value such as `shop` would make every name in the output unreadable.
-        kept.retain(|_, value| {
+        // A preview also shows the old values of replaced variables. Hiding a value such as `shop`
+        // would make every name in the output unreadable.
+        let mut hidden = variables::recover(&services, &self.variables);
+        hidden.retain(|_, value| {
             !services.iter().any(|it| text(&it.spec["Name"]).contains(&**value))
         });
-        Ok(kept)
+        Ok(hidden)
     }
 
     fn kept_variables(
@@ -86,10 +100,7 @@ impl LastDeploy {
     ) -> BTreeMap<String, String> {
         // A kept variable would take precedence over the new value in a pasted `.env`.
         let dotenv = inputs.files.get(".env").filter(|_| !uses_swarm_rules(services));
-        let lines = dotenv.into_iter().flat_map(|content| content.lines());
-        let pasted: BTreeSet<&str> = lines
-            .filter_map(|line| line.split_once(['=', ':'])?.0.split_whitespace().next_back())
-            .collect();
+        let pasted = BTreeSet::from_iter(dotenv.into_iter().flat_map(|content| names_in(content)));
 
         let mut kept = variables::recover(services, &self.variables);
         kept.retain(|name, _| !inputs.variables.contains_key(name) && !pasted.contains(&**name));
@@ -149,6 +160,12 @@ impl<'a> DeployedService<'a> {
     fn environment(&self) -> BTreeMap<&'a str, &'a str> {
         items(&self.container()["Env"]).filter_map(|entry| text(entry).split_once('=')).collect()
     }
+}
+
+fn names_in(env_file: &str) -> impl Iterator<Item = &str> {
+    env_file
+        .lines()
+        .filter_map(|line| line.split_once(['=', ':'])?.0.split_whitespace().next_back())
 }
 
 fn uses_swarm_rules(services: &[DeployedService<'_>]) -> bool {
