@@ -21,10 +21,16 @@ fn has_field(form: &FieldForm, key: &str) -> bool {
     matches!(form, FieldForm::Object(fields) if fields.iter().any(|field| field.name == key))
 }
 
-/// An object that is named like one of its own fields is usually a field of the object above it.
-fn indentation_hint(name: &str, form: &FieldForm) -> Option<String> {
-    let (_, key) = name.rsplit_once('.').filter(|(_, key)| has_field(form, key))?;
-    Some(format!("; if `{key}` belongs to the entry above it, indent it further"))
+fn wrong_type(name: &str, form: &FieldForm, node: &YamlNode) -> String {
+    let message = format!("{name} must be {}", expected(form, node));
+
+    // An object that is named like one of its own fields is usually a field of the one above it.
+    match name.rsplit_once('.').filter(|(_, key)| has_field(form, key)) {
+        Some((_, key)) => {
+            format!("{message}; if `{key}` belongs to the entry above it, indent it further")
+        }
+        None => message,
+    }
 }
 
 impl BaseDirs<'_> {
@@ -90,10 +96,7 @@ impl BaseDirs<'_> {
                 self.object(node, fields, name, budget)
             }
             _ => {
-                let wrong = || {
-                    let hint = indentation_hint(name, form).unwrap_or_default();
-                    node.error(format!("{name} must be {}{hint}", expected(form, node)))
-                };
+                let wrong = || node.error(wrong_type(name, form, node));
                 let before = node.text().len();
                 node.value = self.scalar(node, form).ok_or_else(wrong)?;
                 budget.spend(node.text().len().saturating_sub(before), &node.location)

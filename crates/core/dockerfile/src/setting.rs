@@ -172,8 +172,8 @@ fn parse_period(name: &str, text: &str) -> Result<Millis, String> {
     if text.is_empty() {
         return Ok(Millis::ZERO);
     }
-    types::parse_duration(text).map_err(|problem| {
-        match types::parse_duration(&format!("1s{text}")) {
+    types::parse_go_duration(text).map_err(|problem| {
+        match types::parse_go_duration(&format!("1s{text}")) {
             Ok(_) => format!("Interval {name:?} cannot be less than 1ms"),
             Err(_) if text.parse::<f64>().is_ok() => {
                 format!("time: missing unit in duration {text:?}")

@@ -80,7 +80,9 @@ async fn manager_and_caller(host: &Host) -> Result<(String, serde_json::Value), 
         false => error,
     })?;
     let name = daemon.get_raw("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned();
-    Ok((name, serde_json::json!(overview.caller)))
+    // Managers of format level 4 don't name the caller.
+    let caller = Some(overview.caller).filter(|caller| !caller.role.is_empty());
+    Ok((name, serde_json::json!(caller)))
 }
 
 async fn open_browser(link: &str) {

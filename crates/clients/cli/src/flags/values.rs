@@ -24,7 +24,9 @@ pub(crate) fn with_switch_words(command: clap::Command) -> clap::Command {
             return arg;
         }
 
-        let needs_equals = arg.is_require_equals_set() && has_arguments;
+        // Without `=`, the `q` in `-aq` would be the value of `-a`.
+        let needs_equals =
+            arg.is_require_equals_set() && (has_arguments || arg.get_short().is_some());
         let parser = on_or_off().map(|word| parse_switch(&word) == Some(true));
         arg.value_parser(parser).require_equals(needs_equals)
     })

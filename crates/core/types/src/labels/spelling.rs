@@ -57,11 +57,10 @@ pub fn respell(
     for (key, text) in labels.clone() {
         let Some(label) = find(&key).filter(|it| it.objects.contains(&object)) else { continue };
         let spelling = label.stored_spelling(&text);
-        let is_left_alone = match label.strictness {
-            // Such a label has never been refused, and none of them grants access when rewritten.
-            Strictness::Ignored => !Feature::LabelSpellings.is_in(level),
-            _ => stored.is_some_and(|stored| stored.get(&key) == Some(&text)),
-        };
+        // A label that only warns has never been refused, so a lower level stores it as it is.
+        let is_left_alone = stored.is_some_and(|stored| stored.get(&key) == Some(&text))
+            || matches!(label.strictness, Strictness::Ignored)
+                && !Feature::LabelSpellings.is_in(level);
         if is_left_alone || spelling.as_ref() == Some(&text) {
             continue;
         }

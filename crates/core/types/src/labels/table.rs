@@ -34,7 +34,7 @@ labels! {
     /// Services to wait for before the first task starts, such as `db,migrate:completed`
     DEPENDS_ON = "shoal.depends-on",
         service(Parsed(|it| super::parse_dependencies(it).map(drop))).checked_by_store()
-            .off_removes().flag("--depends-on").see("services.md#start-order");
+            .flag("--depends-on").see("services.md#start-order");
     /// How long a new task may take to start; default `10m`, and `0` or `off` for no limit
     UPDATE_DEADLINE = "shoal.update-deadline",
         service(Duration).checked_by_store().off_is("0").flag("--update-deadline");
@@ -210,8 +210,7 @@ labels! {
 
     /// The cluster's name in chat alerts
     CLUSTER_NAME = "shoal.cluster-name",
-        cluster("--cluster-name", Text).off_removes()
-            .see("../how-to/set-up-alerts.md#add-an-alert");
+        cluster("--cluster-name", Text).see("../how-to/set-up-alerts.md#add-an-alert");
     /// The host name under which the managers serve the API to callers with a token
     API_NAME = "shoal.api-name",
         cluster("--api-name", Parsed(settings::check_api_name)).since(Web).off_removes()
@@ -232,7 +231,7 @@ labels! {
         cluster("--traefik-file", Text).since(WebSafety).see("traefik-labels.md#the-file-provider");
     /// The middlewares that come first on every Traefik router
     TRAEFIK_MIDDLEWARES = "shoal.traefik-middlewares",
-        cluster("--traefik-middlewares", Text).since(WebSafety).off_removes();
+        cluster("--traefik-middlewares", Text).since(WebSafety);
     /// The ACME directories to order certificates from, separated by commas
     ACME_URL = "shoal.acme-url",
         cluster("--acme-url", Parsed(settings::check_acme_urls)).since(Web).see(OTHER_CAS);

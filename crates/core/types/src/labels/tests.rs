@@ -195,7 +195,7 @@ fn a_stored_value_that_was_ignored_never_starts_to_take_effect() {
     respell(Node, &mut labels, Some(&stored), FORMAT_LEVEL).unwrap();
     assert_eq!(labels, stored);
 
-    let labels = [(HTTP, "a.test"), (SLEEP_AFTER, "1d"), (SHARED, "on")];
+    let labels = [(HTTP, "a.test"), (SLEEP_AFTER, "1d"), (SHARED, "on"), (REQUEST_ALERTS, "off")];
     let stored = with(&labels, ServiceMode::Replicated(1));
     let mut spec = stored.clone();
     spec.respell_labels(Some(&stored), FORMAT_LEVEL).unwrap();

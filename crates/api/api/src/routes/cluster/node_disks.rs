@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use docker_api::object::{DataDisk, NodeDiskUsage};
+use docker_api::object::DataDisk;
 use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use http::{Request, StatusCode};
 use manager::api::find;
@@ -21,8 +21,8 @@ const LIVENESS_POLL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn usage(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let request = redirect(request, "/shoal/node/df?verbose=false", Body::default())?;
-    let usage = send_to_node(&cluster, request, NODE_TIMEOUT).await?;
-    Ok(docker_api::json(&docker_api::decode_value::<NodeDiskUsage>(usage)?))
+    // The node's response has the form of the client's API version, so it is passed on as it is.
+    Ok(docker_api::json(&send_to_node(&cluster, request, NODE_TIMEOUT).await?))
 }
 
 pub(crate) async fn prune(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
