@@ -269,7 +269,11 @@ impl WebPlan {
                 let names = versions.iter().map(|it| Link::Login(it.spec.name.to_lowercase()));
                 outdated.services.extend(names.flat_map(|name| self.links.holders(&name)));
             }
-            if !self.is_current(view, id) {
+
+            // A service that was set aside has no links, but may be blocking hosts.
+            let is_unlinked =
+                self.links.service(id).is_none() && versions.iter().any(|it| has_labels(&it.spec));
+            if is_unlinked || !self.is_current(view, id) {
                 outdated.former_links.extend(self.link_service(view, id));
                 outdated.services.insert(id);
             }
