@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::Timestamp;
 use manager::ClusterApi;
 use pki::web::CheckedPair;
-use state::{Change, ChangeAuthor};
+use state::{Change, ChangeAuthor, Snapshot};
 use types::{
     ErrorCode, Fault, Feature, IssuedPair, Record, RedactedString, SecretOrConfigId, WebCa,
     WebCertificate,
@@ -64,7 +64,8 @@ impl Issuer {
         let settings = view.web_settings();
         let request = wanted.request(&settings);
         let mut known = view.web_certificate(name).cloned();
-        if let Some(mut record) = known.take_if(|it| KeyPolicy::new(&view).lacks_names(&it.current))
+        if let Some(mut record) =
+            known.take_if(|it| self.key_policy(&view).lacks_names(&it.current))
         {
             record.current.names = pki::web::certified_names(&record.current.chain);
             // Even for a chain that can't be read, this step must not be due again.
@@ -122,7 +123,7 @@ impl Issuer {
         let name = record.name.as_str();
         let now = self.cluster.now();
         let view = self.cluster.snapshot();
-        let policy = KeyPolicy::new(&view);
+        let policy = self.key_policy(&view);
         let mut next = match issued {
             Ok(pair) => {
                 let expires = pair.not_after;
@@ -234,6 +235,10 @@ impl Issuer {
             not_after: pair.not_after,
             is_confined: false,
         };
-        KeyPolicy::new(&self.cluster.snapshot()).admit(name, pair)
+        self.key_policy(&self.cluster.snapshot()).admit(name, pair)
+    }
+
+    fn key_policy<'a>(&self, view: &'a Snapshot) -> KeyPolicy<'a> {
+        self.cluster.web_plan(view).key_policy(view)
     }
 }

@@ -138,7 +138,8 @@ fn check_conflicts(
         let priority = if route.router.is_some() { "router priority" } else { HTTP_PRIORITY };
         let message =
             format!("{}{} is already used by service {}", route.host, route.path, other.spec.name);
-        return Err(taken(label, message).hint(format!("to take it over, set a higher {priority}")));
+        let hint = format!("use another name or path; to take it over, set a higher {priority}");
+        return Err(taken(label, message).hint(hint));
     }
     Ok(())
 }
@@ -187,8 +188,7 @@ fn proxy_warnings(view: &Snapshot, id: Option<ServiceId>, spec: &ServiceSpec) ->
 
 /// # Errors
 /// Fails if a service has a route on this host.
-pub fn check_api_name(view: &Snapshot, name: &str) -> Result<(), Fault> {
-    let plan = WebPlan::new(view);
+pub fn check_api_name(view: &Snapshot, plan: &WebPlan, name: &str) -> Result<(), Fault> {
     let routes = plan.routes_on(name).map(|(_, planned)| planned);
     match routes.filter_map(|it| view.service(it.service?)).next() {
         Some(owner) => {

@@ -199,10 +199,12 @@ impl WebPlan {
         }
 
         let is_at_limit = self.links.may_exceed_limit() || plan.links.may_exceed_limit();
-        let outdated = Outdated { services, former_links, ..Outdated::default() };
-        let affected = plan.derive_again(view, outdated, Some(change));
-        if !is_at_limit && !plan.is_incomplete {
-            return (plan, affected);
+        if !is_at_limit && !self.is_incomplete {
+            let outdated = Outdated { services, former_links, ..Outdated::default() };
+            let affected = plan.derive_again(view, outdated, Some(change));
+            if !plan.is_incomplete {
+                return (plan, affected);
+            }
         }
         let all = view.services().map(|service| service.id).chain([change.id]).collect();
         (Self::derive(view, Rules::of(view), Some(change)), all)

@@ -57,7 +57,8 @@ impl ClusterRequest {
 
         let lock = autolock_change(spec.autolock, &known.unlock_key)?;
         let (rotation, warning) = self.change_ca(known, &mut spec, supplied).await?;
-        let services = super::web::follow_settings(&self.api.snapshot(), &spec)?;
+        let view = self.api.snapshot();
+        let services = super::web::follow_settings(&view, &self.api.web_plan(&view), &spec)?;
         let change = Change::UpdateCluster { expect, spec: Box::new(spec) };
         let further = (!pools.is_empty()).then_some(Change::AddAddressPools(pools));
         let changes =

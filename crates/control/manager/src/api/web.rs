@@ -152,7 +152,7 @@ impl ClusterRequest {
         }
 
         types::validate_cluster_spec(&spec, self.view.format_level())?;
-        follow_settings(&self.view, &spec)?;
+        follow_settings(&self.view, &self.api.web_plan(&self.view), &spec)?;
         Ok(::web::preview(&self.view, &spec, self.api.now()))
     }
 
@@ -193,7 +193,7 @@ impl ClusterRequest {
             false => Change::RemoveRecord((RecordKind::Certificate, record.name.clone())),
         };
 
-        let policy = ::web::KeyPolicy::new(&view);
+        let policy = plan.key_policy(&view);
         let (kept, replaced): (Vec<_>, Vec<_>) = view.web_certificates().partition(|record| {
             !plan.certificates.contains_key(&record.name) && policy.must_remember(record)
         });
@@ -264,9 +264,13 @@ impl super::ClusterApi {
 
 /// Checks new settings. Returns the updates that give services with Traefik's labels an address in
 /// the routing mesh, if the settings turn those labels on.
-pub(super) fn follow_settings(view: &Snapshot, spec: &ClusterSpec) -> Result<Vec<Change>, Fault> {
+pub(super) fn follow_settings(
+    view: &Snapshot,
+    plan: &::web::WebPlan,
+    spec: &ClusterSpec,
+) -> Result<Vec<Change>, Fault> {
     if let Some(name) = spec.web_settings().api_name {
-        ::web::check_api_name(view, &name)?;
+        ::web::check_api_name(view, plan, &name)?;
     }
     ::web::load_traefik_file(view, &spec.web_settings())
         .map_err(|reason| Fault::invalid("--traefik-file", reason))?;

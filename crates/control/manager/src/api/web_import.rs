@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::web::certificates::{self, WantedCertificate};
-use ::web::{AcmeFileEntry, KeyPolicy, WebPlan};
+use ::web::{AcmeFileEntry, WebPlan};
 use base::Timestamp;
 use pki::web::WebCertificateError;
 use state::{Change, Snapshot};
@@ -27,7 +27,9 @@ impl ClusterRequest {
         let entries = ::web::parse_acme_file(file).map_err(|it| Fault::invalid("acme.json", it))?;
 
         let _writing = self.api.lock_certificates().await;
-        let (report, changes) = plan_import(&self.api.snapshot(), &entries, self.api.now());
+        let view = self.api.snapshot();
+        let (report, changes) =
+            plan_import(&view, &self.api.web_plan(&view), &entries, self.api.now());
         if changes.len() > limits::WEB_ROUTES_MAX {
             let message =
                 format!("it has more than {} names: remove unused ones", limits::WEB_ROUTES_MAX);
@@ -45,6 +47,7 @@ impl ClusterRequest {
 
 fn plan_import(
     view: &Snapshot,
+    plan: &WebPlan,
     entries: &[AcmeFileEntry],
     now: Timestamp,
 ) -> (Vec<ImportedName>, Vec<Change>) {
@@ -66,11 +69,10 @@ fn plan_import(
         best.extend(pair.names.iter().filter_map(|name| Some((parse_host(name).ok()?, pair))));
     }
 
-    let plan = WebPlan::new(view);
-    let policy = KeyPolicy::new(view);
+    let policy = plan.key_policy(view);
     let mut changes = Vec::new();
     for (name, pair) in best {
-        if let Some(detail) = reason_to_keep(view, &plan, &name, pair, now) {
+        if let Some(detail) = reason_to_keep(view, plan, &name, pair, now) {
             report.push(ImportedName { name, outcome: ImportOutcome::Kept, detail });
             continue;
         }
@@ -147,7 +149,8 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_798_700_000_000);
 
     fn import(view: &mut Snapshot, file: &str, now: Timestamp) -> Vec<ImportOutcome> {
-        let (report, changes) = plan_import(view, &::web::parse_acme_file(file).unwrap(), now);
+        let (report, changes) =
+            plan_import(view, &WebPlan::new(view), &::web::parse_acme_file(file).unwrap(), now);
         for change in changes {
             testkit::apply(view, state::ChangeAuthor::Cluster, change);
         }
@@ -160,7 +163,7 @@ mod tests {
         assert_eq!(import(&mut view, FILE, NOW), [ImportOutcome::Imported; 3]);
         assert_eq!(import(&mut view, FILE, NOW), [ImportOutcome::Kept; 3]);
 
-        let policy = KeyPolicy::new(&view);
+        let policy = ::web::KeyPolicy::new(&view);
         for name in ["*.apps.example.com", "blog.example.com", "www.example.com"] {
             let record = view.web_certificate(name).unwrap();
             let due = policy.due(Some(record), "acme https://another");

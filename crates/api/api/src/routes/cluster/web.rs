@@ -9,7 +9,6 @@ use docker_api::object::{
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt as _;
 use manager::ClusterRequest;
-use manager::api::KeyPolicy;
 use node_network::{LATENCY_BOUNDS_MS, NameStats};
 use types::web::RouteTarget;
 use types::{ErrorCode, Fault};
@@ -26,7 +25,7 @@ pub(super) fn routes(cluster: &ClusterRequest) -> Vec<WebRouteSummary> {
     let view = &cluster.view;
     let plan = cluster.api.web_plan(view);
     let settings = view.web_settings();
-    let policy = KeyPolicy::new(view);
+    let policy = plan.key_policy(view);
     let certificate = |host: &str| {
         let name = plan.certificate_name(host);
         let wanted = plan.certificates.get(name).map(|wanted| wanted.request(&settings));
