@@ -17,6 +17,8 @@ export async function checkEditing(page) {
   writeFileSync('notes.yaml', FILE);
   writeFileSync('app.env', 'TOKEN=only-in-the-file\n');
   shoal('stack deploy -d --resolve-image never -c notes.yaml notes');
+  // A later change that leaves the values alone doesn't make them uncertain.
+  shoal('service update -d --hostname by-hand notes_app');
 
   const responses = [];
   const record = (response) => /\/(commands|source)/.test(response.url()) && responses.push(response.text().catch(() => ''));

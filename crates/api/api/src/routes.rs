@@ -4,6 +4,8 @@
 pub(crate) mod cluster;
 pub(crate) mod node;
 pub(crate) mod node_queries;
+#[cfg(test)]
+mod samples;
 
 use cluster::{alerts, history, node_disks};
 use cluster::{cluster_backup, networks as shared, overview, tasks, unknown_tasks};
@@ -216,6 +218,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/stacks/{}/rollback", Write, Deploy, history::roll_back_stack)
         .on(GET, "/shoal/stacks", Read, View, cluster::stacks::list)
         .on(GET, "/shoal/stacks/{}/source", Read, Deploy, cluster::stacks::source)
+        .on(GET, "/shoal/stacks/{}/specs", Read, Deploy, cluster::stacks::specs)
         .on(POST, "/shoal/stacks/{}/check", Leader, View, cluster::stacks::check)
         .on(POST, "/shoal/stacks/{}/begin", Write, Deploy, cluster::stacks::begin)
         .on(POST, "/shoal/stacks/{}/finish", Write, Deploy, cluster::stacks::finish)

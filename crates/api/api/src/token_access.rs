@@ -101,6 +101,7 @@ fn rule(route: &Route) -> Option<Rule> {
         "/shoal/stacks/{}/rollback"
         | "/shoal/stacks/{}"
         | "/shoal/stacks/{}/source"
+        | "/shoal/stacks/{}/specs"
         | "/shoal/stacks/{}/follow"
         | "/shoal/stacks/{}/unfollow"
         | "/shoal/stacks/{}/sync"
@@ -316,7 +317,7 @@ mod tests {
         deploy GET /shoal/services/{}/one-off
         deploy POST /shoal/services/{}/one-off /shoal/containers/{}/run /containers/{}/resize
         deploy POST /shoal/containers/{}/port-forward /shoal/services/{}/promote
-        deploy GET /containers/json /shoal/stacks/{}/source
+        deploy GET /containers/json /shoal/stacks/{}/source /shoal/stacks/{}/specs
         deploy POST /auth /shoal/web/{}/renew /shoal/stacks/{}/begin /shoal/stacks/{}/finish
         deploy DELETE /shoal/stacks/{}
         view GET /shoal/stacks/{}/follow

@@ -60,7 +60,7 @@ function envFileFields(draft, { diff, envFiles }) {
   return [...new Set([...deployed, ...pasted, ...missing])].map((name) => field(name, envFiles, name, {
     rows: 2, value: envFiles[name] ?? '',
     hint: !deployed.includes(name) ? 'Paste the content of this file.'
-      : missing.includes(name) ? "The running services don't show what was in this file. Paste its content."
+      : missing.includes(name) ? "The deployed services don't show what was in this file. Paste its content."
       : 'Leave this empty to keep the deployed values, or paste the whole file to replace them.',
   }));
 }

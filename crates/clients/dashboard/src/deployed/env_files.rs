@@ -1,7 +1,7 @@
 //! Rebuilds a stack's env files from the variables that its services have, but its Compose files
 //! don't list.
 //!
-//! A rebuilt file is only used if it gives every running service the environment that it has now.
+//! A rebuilt file is only used if it gives every service the environment that it was deployed with.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ pub(super) struct KeptFiles<'a> {
     exact: BTreeSet<&'a str>,
 }
 
-/// A running service that has env files.
+/// A deployed service that has env files.
 struct Reader<'a> {
     written: &'a Json,
     files: Vec<&'a str>,
@@ -76,10 +76,6 @@ impl<'a> KeptFiles<'a> {
         kept
     }
 
-    pub(super) fn depends_on_edit(&self) -> bool {
-        self.combinations.iter().flatten().any(|name| self.contents.contains_key(name))
-    }
-
     /// Drops the combined files that the edited model, if it is valid, uses in a new way.
     pub(super) fn check_edit(&mut self, model: Option<&Json>) {
         let mut combined: BTreeSet<&str> = self.combinations.iter().flatten().copied().collect();
@@ -89,6 +85,10 @@ impl<'a> KeptFiles<'a> {
         };
 
         for (_, service) in entries(&model["services"]) {
+            // The preview would show these values as labels.
+            let labels = Vec::from_iter(items(&service["label_file"]).map(file_name));
+            self.contents.retain(|name, _| !labels.contains(name));
+
             let files = file_names(service);
             if !self.combinations.iter().any(|known| *known == files) {
                 self.contents.retain(|name, _| !files.contains(name) || !combined.contains(name));
@@ -139,7 +139,7 @@ fn file_names(service: &Json) -> Vec<&str> {
 }
 
 fn file_name(entry: &Json) -> &str {
-    let path = text(&entry["path"]);
+    let path = text(entry.get("path").unwrap_or(entry));
     path.strip_prefix(CONFINED_DIR).and_then(|rest| rest.strip_prefix('/')).unwrap_or(path)
 }
 

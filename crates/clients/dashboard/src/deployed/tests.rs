@@ -47,7 +47,7 @@ impl Stack {
         let project = self.load(inputs, false);
         let service = |name| {
             let body = compose::stack::service_request(&project, name, &|_| Ok(None)).unwrap();
-            json!({ "Spec": docker_api::decode_value::<types::ServiceSpec>(body).unwrap() })
+            json!(docker_api::decode_value::<types::ServiceSpec>(body).unwrap())
         };
         project.services().map(|(name, _)| service(name)).collect()
     }
@@ -68,12 +68,7 @@ impl Stack {
             ..LastDeploy::default()
         };
         let model = self.model();
-        let services = last.pair(&model, running);
-
-        let mut files = KeptFiles::recover(&services, &last, &new);
-        files.check_edit(Some(&edited.model()));
-        new.variables.extend(last.kept_variables(&services, &new));
-        new.files.extend(files.into_contents());
+        last.add_kept(&last.pair(&model, running), Some(&edited.model()), &mut new);
         new
     }
 
@@ -147,7 +142,7 @@ fn a_value_that_differs_between_services_is_not_guessed() {
     let stack = Stack::new(&format!("services: {{a: {service}, b: {service}}}"));
     let first = inputs(&[("app.env", "X=1")], &[("KEY", "1")]);
     let mut running = stack.deploy(&first);
-    running[1]["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["KEY=2", "X=2"]);
+    running[1]["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["KEY=2", "X=2"]);
 
     let kept = stack.keep(&first, &running, &stack, SuppliedInputs::default());
     assert!(kept.variables.is_empty() && kept.files.is_empty());
@@ -166,4 +161,86 @@ fn a_file_that_was_only_read_with_another_is_kept_only_with_it() {
     assert_eq!(names(&stack, inputs(&[("web.env", "")], &[])), "common.env web.env");
     let alone = Stack::new(&SEVERAL_FILES.replace("[common.env, web.env]", "web.env"));
     assert_eq!(names(&alone, SuppliedInputs::default()), "common.env");
+}
+
+#[test]
+fn a_value_whose_spelling_is_lost_is_not_kept_for_a_field_that_needs_it() {
+    let service = "services: {a: {image: a, command: 'run $KEY', mem_limit: $SIZE";
+    let stack = Stack::new(&format!("{service}}}}}"));
+    let first = inputs(&[], &[("KEY", r"ab\cd"), ("SIZE", "64m")]);
+    let kept = |rest: &str| {
+        let edited = Stack::new(&format!("{service}{rest}"));
+        let kept = stack.keep(&first, &stack.deploy(&first), &edited, SuppliedInputs::default());
+        Vec::from_iter(kept.variables.into_keys()).join(" ")
+    };
+
+    assert_eq!(kept("}}"), "KEY SIZE");
+    assert_eq!(kept("}}\nsecrets: {s: {environment: KEY}}"), "SIZE");
+    assert_eq!(kept("}}\nconfigs: {c: {content: '${SIZE} $$KEY'}}"), "KEY");
+    assert_eq!(kept(", environment: [KEY], labels: {a: $SIZE}}}"), "");
+
+    let pasted = inputs(&[("new.env", "KEY\nLIMIT=${SIZE}")], &[]);
+    assert!(stack.keep(&first, &stack.deploy(&first), &stack, pasted).variables.is_empty());
+}
+
+#[test]
+fn a_dotenv_is_kept_unless_it_would_supply_an_uncertain_variable() {
+    let stack = Stack::new("services: {a: {image: a, env_file: .env}}");
+    // A deploy records the variables that equal those in `.env`.
+    let first = inputs(&[(".env", "KEY=1")], &[("KEY", "1")]);
+    let files = |edited| stack.keep(&first, &stack.deploy(&first), edited, <_>::default()).files;
+
+    assert_eq!(files(&stack)[".env"], "KEY=1\n");
+    let edited = Stack::new(&format!("{}\nconfigs: {{c: {{content: $KEY}}}}", stack.text));
+    assert!(files(&edited).is_empty());
+}
+
+#[test]
+fn kept_values_are_hidden_unless_they_are_part_of_a_name() {
+    let stack = Stack::new("services: {web: {image: a, environment: [KEY, NAME]}}");
+    let first = inputs(&[], &[("KEY", "sesame"), ("NAME", "shop")]);
+    let variables = first.variables.keys().cloned().collect();
+    let last = LastDeploy { stack: "shop".into(), variables, ..LastDeploy::default() };
+    let model = stack.model();
+    let specs = stack.deploy(&first);
+
+    let hidden = last.add_kept(&last.pair(&model, &specs), Some(&model), &mut <_>::default());
+    assert_eq!(hidden, inputs(&[], &[("KEY", "sesame")]).variables);
+}
+
+#[test]
+fn a_service_with_a_profile_may_be_outdated_and_reveals_nothing() {
+    let stack = Stack::new("services: {a: {image: a, environment: [KEY]}}");
+    let first = inputs(&[], &[("KEY", "old")]);
+    let specs = stack.deploy(&first);
+    let optional = Stack::new(&stack.text.replace("image", "profiles: [debug], image"));
+    assert!(optional.keep(&first, &specs, &optional, <_>::default()).variables.is_empty());
+}
+
+#[test]
+fn a_kept_variable_does_not_undo_the_rotation_of_a_secret() {
+    let stack = Stack::new(
+        "services: {a: {image: a, environment: [KEY, MODE]}}\nsecrets: {s: {environment: KEY}}",
+    );
+    let first = inputs(&[], &[("KEY", "old"), ("MODE", "a")]);
+    let last = LastDeploy {
+        stack: "shop".into(),
+        variables: first.variables.keys().cloned().collect(),
+        has_changed_files: true,
+        ..LastDeploy::default()
+    };
+    let model = stack.model();
+    let specs = stack.deploy(&first);
+
+    let mut kept = SuppliedInputs::default();
+    last.add_kept(&last.pair(&model, &specs), Some(&model), &mut kept);
+    assert_eq!(kept.variables, inputs(&[], &[("MODE", "a")]).variables);
+}
+
+#[test]
+fn a_kept_env_file_is_not_turned_into_labels() {
+    let stack = Stack::new("services: {a: {image: a, env_file: a.env}}");
+    let first = inputs(&[("a.env", "KEY=1")], &[]);
+    let edited = Stack::new(&stack.text.replace("image", "label_file: a.env, image"));
+    assert!(stack.keep(&first, &stack.deploy(&first), &edited, <_>::default()).files.is_empty());
 }

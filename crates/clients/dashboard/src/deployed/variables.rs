@@ -22,11 +22,18 @@ struct Clues<'a> {
     budget: Budget,
 }
 
+pub(super) struct Recovered {
+    pub text: String,
+    /// `false` if the text only has the same effect in the field that revealed it: `512m` comes
+    /// back as a number of bytes, and a word of a command without its quotes and backslashes.
+    pub is_exact: bool,
+}
+
 /// Leaves out a variable that no field reveals, or that has different values in two places.
 pub(super) fn recover(
     services: &[DeployedService<'_>],
     set: &BTreeSet<String>,
-) -> BTreeMap<String, String> {
+) -> BTreeMap<String, Recovered> {
     let mut clues = Clues { set, exact: Vec::new(), converted: Vec::new(), budget: Budget::new() };
     for service in services {
         clues.add_texts(service);
@@ -39,8 +46,10 @@ pub(super) fn recover(
     let Clues { exact, converted, mut budget, .. } = clues;
     let mut known = Values::new();
     let mut disputed = BTreeSet::new();
+    // The variables that the exact fields have revealed.
+    let mut settled = BTreeSet::<&str>::new();
     for group in [&exact, &converted] {
-        let settled: BTreeSet<&str> = known.keys().copied().collect();
+        settled = known.keys().copied().collect();
         // A value from one field can make another field unambiguous.
         for clue in (0..ROUNDS).flat_map(|_| group) {
             let mut solve = |known: &Values<'_>| {
@@ -59,7 +68,10 @@ pub(super) fn recover(
     // A search that was cut short may have missed a dispute.
     let is_complete = budget.spend(0);
     known.retain(|name, _| is_complete && !disputed.contains(name));
-    known.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    let recovered = |(name, value): (&str, &str)| {
+        (name.to_owned(), Recovered { text: value.to_owned(), is_exact: settled.contains(name) })
+    };
+    known.into_iter().map(recovered).collect()
 }
 
 impl Clues<'_> {
@@ -194,7 +206,7 @@ const COPIED: [(&str, &str); 10] = [
     ("/deploy/placement/constraints", "/TaskTemplate/Placement/Constraints"),
 ];
 /// Each number, with the factor by which the spec's value is larger.
-const NUMBERS: [(&str, &str, f64); 7] = [
+pub(super) const NUMBERS: [(&str, &str, f64); 7] = [
     ("/deploy/replicas", "/Mode/Replicated/Replicas", 1.0),
     ("/cpus", "/TaskTemplate/Resources/Limits/NanoCPUs", 1e9),
     ("/mem_limit", "/TaskTemplate/Resources/Limits/MemoryBytes", 1.0),

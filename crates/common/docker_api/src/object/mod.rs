@@ -59,7 +59,9 @@ pub use network_check::{CheckLine, CheckProgress, CheckedPath};
 pub use node::{
     CertificateInfo, Engine, Node, NodeDescription, NodeManager, NodeStatus, Plugin, keys_of,
 };
-pub use node_operation::{DataDisk, DiskUsageTotals, NodeAddress, NodeDiskUsage, StoppedNode};
+pub use node_operation::{
+    DataDisk, DiskUsageTotals, NodeAddress, NodeDiskUsage, PrunedSpace, StoppedNode,
+};
 pub use overview::{
     Overview, OverviewCaller, OverviewCondition, OverviewFile, OverviewNetwork, OverviewNode,
     OverviewReason, OverviewService, OverviewTask,
@@ -73,7 +75,7 @@ pub use service::{
     Endpoint, JobStatus, Reason, Service, ServiceStatus, UpdateStatus, VirtualIp, with_defaults,
 };
 pub use shared_image::SharedImageSummary;
-pub use stack::{Stack, StackCheck, StackDeployRequest, StackFiles};
+pub use stack::{DeployedSpecs, Stack, StackCheck, StackDeployRequest, StackFiles};
 pub use swarm::{
     FloatingIpInfo, FloatingIpState, InitRequest, JoinRequest, JoinTokens, KeyLag,
     KeyRotationStatus, Swarm, SwarmSpec, UnlockKey, shown_pem,

@@ -27,6 +27,13 @@ pub struct NodeDiskUsage {
     pub disk: DataDisk,
 }
 
+/// The field that Docker's responses to a prune have in common.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PrunedSpace {
+    pub space_reclaimed: u64,
+}
+
 /// The disk space that one kind of object takes, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

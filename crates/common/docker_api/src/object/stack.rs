@@ -29,6 +29,18 @@ pub struct StackFiles {
     pub is_modified: bool,
 }
 
+/// The specs that the last deploy gave a stack's services. If it is uncertain which one a service
+/// had then, all of the candidates are listed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DeployedSpecs {
+    pub specs: Vec<types::ServiceSpec>,
+    /// The services that an unfinished deploy hasn't changed, which come from the files before it.
+    pub earlier_specs: Vec<types::ServiceSpec>,
+    /// A secret or config of these services has changed since the deploy.
+    pub has_changed_files: bool,
+}
+
 /// Announces a deploy, before it changes anything.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

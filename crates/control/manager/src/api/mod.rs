@@ -37,6 +37,7 @@ mod secrets_and_configs;
 mod services;
 mod settings;
 mod stack_expiry;
+mod stack_specs;
 mod stacks;
 pub mod tasks;
 mod tokens;
@@ -64,7 +65,6 @@ use crate::leader::{LeaderClient, not_leader};
 
 pub use ::alerts::{DeliveryStatus, url_origin};
 pub use ::problems::{Problem, ProblemKind, runs_pre_deploy};
-pub use ::web::KeyPolicy;
 pub use cluster::{sole_images, sole_volumes};
 pub use dispatch::LiveLoad;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};

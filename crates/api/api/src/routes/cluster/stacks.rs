@@ -27,6 +27,10 @@ pub(crate) async fn source(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     Ok(docker_api::json(&cluster.stack_files(&request.parameter, request.query.flag("previous"))?))
 }
 
+pub(crate) async fn specs(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&cluster.deployed_specs(&request.parameter)?))
+}
+
 pub(crate) async fn begin(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let mut deploy: StackDeployRequest = request.json().await?;
     if let Some(plan) = deploy.plan.take() {

@@ -1,14 +1,14 @@
-//! Checks the responses of Shoal's own routes against the samples in `responses.txt`.
+//! Checks the responses of Shoal's own routes against the samples in `samples.txt`.
 //!
-//! Released clients read these fields, so a response may gain fields, but never lose or change one.
-#![allow(clippy::unwrap_used)]
+//! Released clients and nodes read these fields, so a response may gain fields, but never lose or
+//! change one.
 
 use docker_api::object;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 
-const SAMPLES: &str = include_str!("responses.txt");
+const SAMPLES: &str = include_str!("samples.txt");
 
 /// Reads a sample as the CLI does, and writes it as the daemon does.
 fn rewrite<T: Serialize + DeserializeOwned + Default>(sample: Json) -> Json {
@@ -20,15 +20,28 @@ fn response_of(route: &str) -> fn(Json) -> Json {
     match route {
         "alerts" => rewrite::<Vec<object::AlertSummary>>,
         "backup-key" => rewrite::<object::BackupKey>,
+        "csi-volumes" => rewrite::<Vec<object::csi::CsiVolumeObject>>,
         "explain/service/{}" => rewrite::<object::Explanation>,
         "images/{}/json" => rewrite::<object::SharedImageSummary>,
+        "maintenance#Plan" => rewrite::<maintenance::Plan>,
+        "maintenance#Step" => rewrite::<maintenance::Progress>,
         "network-key" => rewrite::<object::KeyRotationStatus>,
         "networks/check" => rewrite::<object::CheckLine>,
+        "node/maintenance" => rewrite::<maintenance::HostState>,
+        "node/paths" => rewrite::<Vec<types::site::PeerPath>>,
         "node/stop" => rewrite::<object::StoppedNode>,
+        "node/usage" => rewrite::<usage::NodeReport>,
+        "node/volumes" => rewrite::<Vec<object::NodeVolume>>,
+        "node/web" => rewrite::<Vec<node_network::NameStats>>,
+        "node/web/logs" => rewrite::<types::request_log::NodeRequests>,
         "nodes/{}/df" => rewrite::<object::NodeDiskUsage>,
+        "nodes/{}/import#Inventory" => rewrite::<swarm_import::NodeInventory>,
+        "nodes/{}/prune" => rewrite::<object::PrunedSpace>,
         "overview" => rewrite::<object::Overview>,
         "overview/tasks" => rewrite::<Vec<object::OverviewTask>>,
         "overview/volumes" => rewrite::<object::VolumesByNode>,
+        "plugins" => rewrite::<Vec<object::plugin::ClusterPluginStatus>>,
+        "plugins/resolve" => rewrite::<object::plugin::ResolvedPlugin>,
         "problems" => rewrite::<Vec<object::Problem>>,
         "secrets/{}/compare" => rewrite::<object::ContentComparison>,
         "services/{}/history" => rewrite::<object::ServiceHistory>,
@@ -39,6 +52,7 @@ fn response_of(route: &str) -> fn(Json) -> Json {
         "stacks/{}/follow" => rewrite::<object::FollowStatus>,
         "stacks/{}/rollback" => rewrite::<Vec<object::StackRollback>>,
         "stacks/{}/source" => rewrite::<object::StackFiles>,
+        "stacks/{}/specs" => rewrite::<object::DeployedSpecs>,
         "swarm/address" => rewrite::<object::NodeAddress>,
         "swarm/backup/schedule#GET" => rewrite::<object::ClusterBackupStatus>,
         "swarm/backup/schedule#POST" => rewrite::<object::ScheduledBackup>,
@@ -54,6 +68,7 @@ fn response_of(route: &str) -> fn(Json) -> Json {
         "volumes/{}/backups" => rewrite::<Vec<object::VolumeBackup>>,
         "web" => rewrite::<Vec<object::WebRouteSummary>>,
         "web/ca" => rewrite::<object::WebCa>,
+        "web/import" => rewrite::<Vec<types::web::ImportedName>>,
         "web/keys" => rewrite::<object::WebKeys>,
         "web/logs" => rewrite::<types::request_log::ClusterRequests>,
         "web/ports" => rewrite::<object::WebPorts>,
