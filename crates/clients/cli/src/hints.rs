@@ -5,6 +5,7 @@
 pub(crate) mod after_failure;
 mod command_line;
 pub(crate) mod missing;
+mod refusals;
 pub(crate) mod usage;
 
 pub(crate) use self::command_line::CommandLine;

@@ -106,7 +106,7 @@ pub(crate) async fn failed(
         _ if progress.is_held => format!("to see how to continue, run `shoal explain {name}`"),
         _ if progress.is_login_missing => LOGIN.to_owned(),
         Some(TaskExit { image, .. }) => format!(
-            "no container has started; if {image} is the wrong name or tag, correct it with \
+            "no container has started: fix the error above; if {image} is the wrong image, run \
              `shoal service update --image IMAGE {name}`"
         ),
         None => port_hint(progress).map_or_else(

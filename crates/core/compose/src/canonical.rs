@@ -126,6 +126,9 @@ impl BaseDirs<'_> {
             let Some(field) = fields.iter().find(|field| field.name == key) else {
                 let hint = match fields.iter().find(|field| has_field(&field.form, key)) {
                     Some(parent) => format!("; move it into `{}`", parent.name),
+                    None if name == *key && item.get("image").is_some() => {
+                        "; move it into `services`".to_owned()
+                    }
                     None => suggestion(key, fields.iter().map(|field| field.name)),
                 };
                 return Err(item.error(format!("unknown field {name}{hint}")));
@@ -197,7 +200,7 @@ fn expected(form: &FieldForm, node: &YamlNode) -> String {
         FieldForm::Bytes => "a size, such as 512m",
         FieldForm::Duration => "a duration of at least 1ms, such as 1m30s",
         FieldForm::Mode => "a file mode, such as 0440",
-        FieldForm::List(_) => "a list",
+        FieldForm::List(_) => "a list: put `- ` before each item, or write [a, b]",
         FieldForm::Map(_)
         | FieldForm::Object(_)
         | FieldForm::Main(..)

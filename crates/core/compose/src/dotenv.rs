@@ -18,7 +18,7 @@ pub fn parse(
     outer: Lookup<'_>,
     variables: &mut Environment,
 ) -> Result<(), ComposeError> {
-    let text = unify_line_ends(path, text)?;
+    let text = normalize_file(path, text)?;
     let mut budget = MemoryBudget::new();
     let mut rest = text.as_str();
     let mut place = Location { line: 1, column: 1, ..Location::of_file(path) };
@@ -33,9 +33,24 @@ pub fn parse(
     Ok(())
 }
 
-pub(crate) fn unify_line_ends(path: &str, text: &str) -> Result<String, ComposeError> {
-    base::with_unix_line_ends(text)
-        .map_err(|reason| Location::of_file(path).error(format!("the file {reason}")))
+/// Converts the line ends of an env file, and removes the BOMs of files that were appended to it.
+///
+/// # Errors
+/// Returns the rest of a sentence about the file.
+pub fn normalize(text: &str) -> Result<String, String> {
+    let text = base::with_unix_line_ends(text).map_err(|reason| reason.to_string())?;
+    let text = text.replace("\n\u{feff}", "\n");
+
+    // ASCII that was appended to UTF-16 decodes as other characters, without any line end.
+    let last = text.rsplit('\n').next().unwrap_or_default().trim();
+    if !last.is_empty() && !last.contains(|it: char| it.is_ascii()) {
+        return Err("ends with text in another encoding: save all of it as UTF-8".to_owned());
+    }
+    Ok(text)
+}
+
+pub(crate) fn normalize_file(path: &str, text: &str) -> Result<String, ComposeError> {
+    normalize(text).map_err(|reason| Location::of_file(path).error(format!("the file {reason}")))
 }
 
 /// Like [`parse`], for `format: raw`, which takes values literally.

@@ -76,7 +76,13 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     let has_v1_names = options.has_v1_names
         || environment.get("COMPOSE_COMPATIBILITY").is_some_and(|it| it == "true" || it == "1");
     defaults::fill_project(&mut root, &name, separator(has_v1_names), &mut loader.budget)?;
-    let unset = |name| format!("The \"{name}\" variable is not set. Defaulting to a blank string.");
+    // Scripts look for Compose's two sentences.
+    let unset = |name| {
+        format!(
+            "The \"{name}\" variable is not set. Defaulting to a blank string. Set it, write \
+             ${{{name}:-VALUE}} for a default, or write $$ for a literal $."
+        )
+    };
     let mut project = Project {
         name,
         dir,
@@ -248,7 +254,7 @@ impl<'a> Loader<'a> {
         };
         self.inputs.env_files.insert(path.to_owned(), text.is_some());
 
-        let text = dotenv::unify_line_ends(path, &text.unwrap_or_default())?;
+        let text = dotenv::normalize_file(path, &text.unwrap_or_default())?;
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
             // A name without a value takes it from the environment.
             let mark = if line.contains('=') { "" } else { "$" };

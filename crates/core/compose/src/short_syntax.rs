@@ -89,8 +89,13 @@ pub(crate) fn one_or_more(node: &mut YamlNode) -> Outcome {
 fn keyed(node: &mut YamlNode, entry: impl Fn(&YamlNode, &str) -> (String, YamlNode)) -> Outcome {
     let YamlValue::List(items) = &node.value else { return Ok(()) };
     let entries = items.iter().filter(|item| item.tag.is_none()).map(|item| {
-        let text =
-            item.scalar().ok_or_else(|| item.error("this item must be a string: quote it"))?;
+        let wrong = || match item.entries().next() {
+            Some((key, _)) if !key.contains('=') => {
+                item.error(format!("write `- {key}=VALUE`, or `{key}: VALUE` without the dash"))
+            }
+            _ => item.error("this item must be a string: quote it"),
+        };
+        let text = item.scalar().ok_or_else(wrong)?;
         Ok(entry(item, &text))
     });
     node.value = YamlValue::Map(entries.collect::<Result<_, ComposeError>>()?);

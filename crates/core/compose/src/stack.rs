@@ -166,7 +166,9 @@ fn mode(project: &Project, name: &str) -> Result<Json, ComposeError> {
             json!({ "ReplicatedJob": { "MaxConcurrent": count, "TotalCompletions": count } })
         }
         "global" | "global-job" if project.replicas(name).is_some() => {
-            return Err(mode.error("a global service cannot have `replicas`"));
+            return Err(
+                mode.error("a global service cannot have `replicas`: remove one of the two")
+            );
         }
         "global" => json!({ "Global": {} }),
         "global-job" => json!({ "GlobalJob": {} }),

@@ -178,7 +178,8 @@ pub(crate) fn security_options(
 }
 
 fn read_file(path: &YamlNode, read: ReadFile<'_>) -> Result<Vec<u8>, ComposeError> {
-    let bytes = read(path.text()).and_then(|bytes| bytes.ok_or_else(|| "no such file".to_owned()));
+    let missing = || "no such file; create it, or correct the path".to_owned();
+    let bytes = read(path.text()).and_then(|bytes| bytes.ok_or_else(missing));
     bytes.map_err(|reason| path.error(format!("cannot read {}: {reason}", path.text())))
 }
 

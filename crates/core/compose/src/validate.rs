@@ -68,7 +68,7 @@ pub(crate) fn validate_container_names(project: &Project) -> Result<(), ComposeE
 
 fn validate_service(service: &YamlNode) -> Result<(), ComposeError> {
     if !["image", "build", "provider"].iter().any(|key| service[key].is_set()) {
-        return Err(service.error("it has neither `image` nor `build`"));
+        return Err(service.error("it has neither `image` nor `build`: add one of them"));
     }
     let pairs = [
         (service, "network_mode", "networks"),
@@ -122,7 +122,14 @@ fn validate_references(project: &Project, service: &YamlNode) -> Result<(), Comp
             return Err(at.error(format!("it depends on `{name}`, whose profile is not active")));
         }
         if project.root[kind].get(name).is_none() {
-            let hint = suggestion(name, project.root[kind].keys());
+            let mut hint = suggestion(name, project.root[kind].keys());
+            if hint.is_empty() {
+                hint = match kind {
+                    "services" => String::new(),
+                    "secrets" | "configs" => ": add it there, with `file` or `external`".into(),
+                    _ => format!(": add `{name}:` there"),
+                };
+            }
             return Err(
                 at.error(format!("`{name}` is not defined in the top-level `{kind}`{hint}"))
             );

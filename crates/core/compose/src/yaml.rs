@@ -29,8 +29,10 @@ pub(crate) fn parse(
     let mut open = Vec::<OpenCollection>::new();
     let mut anchors = BTreeMap::<usize, YamlNode>::new();
     for event in Parser::new_from_str(text) {
-        let (event, span) = event
-            .map_err(|error| at(error.marker().line(), error.marker().col()).error(error.info()))?;
+        let (event, span) = event.map_err(|error| {
+            let marker = error.marker();
+            at(marker.line(), marker.col()).error(with_fix(&error.info(), text, marker.line()))
+        })?;
         let location = at(span.start.line(), span.start.col());
         let is_map = matches!(event, Event::MappingStart { .. });
         let (node, anchor) = match event {
@@ -162,3 +164,17 @@ fn number(text: &str) -> Option<YamlValue> {
 }
 
 const DEPTH_MAX: usize = 100;
+
+/// Adds advice to a syntax error, if its line has a common mistake.
+fn with_fix(problem: &str, text: &str, line: usize) -> String {
+    let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+    let line = line.split(" #").next().unwrap_or_default();
+    let fix = match () {
+        () if line.trim_start_matches(' ').starts_with('\t') => ": indent with spaces",
+        () if line.matches(": ").count() > 1 && !line.contains(['{', '"', '\'']) => {
+            ": quote a value that contains a colon"
+        }
+        () => "",
+    };
+    format!("{problem}{fix}")
+}

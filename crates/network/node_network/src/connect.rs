@@ -158,7 +158,8 @@ impl NodeNetwork {
                         "network {name} is configuration-only: containers cannot be attached to it"
                     )
                 };
-                return Err(Fault::new(ErrorCode::PermissionDenied, what));
+                let hint = if network.swarm { "create the network with --attachable" } else { "" };
+                return Err(Fault::new(ErrorCode::PermissionDenied, what).hint(hint));
             }
             _ => {}
         }

@@ -147,7 +147,10 @@ fn parse_token(text: &str) -> Result<JoinToken, Fault> {
             Fault::invalid("--token", "a valid join token is necessary to join this cluster");
         return Err(fault.hint("to get one, run this on a manager: shoal swarm join-token worker"));
     }
-    text.parse().map_err(|error: pki::TokenError| Fault::invalid("--token", error.to_string()))
+    text.parse().map_err(|error: pki::TokenError| {
+        Fault::invalid("--token", error.to_string())
+            .hint("copy the whole token from `shoal swarm join-token worker` on a manager")
+    })
 }
 
 /// A leader that has just failed is still named for a moment, so only one that stays counts.

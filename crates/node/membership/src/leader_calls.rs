@@ -112,8 +112,10 @@ async fn check_manager(token: &JoinToken, address: &str) -> Result<(), Fault> {
 }
 
 fn cannot_connect(address: &str, reason: &str) -> Fault {
+    let hint = "check the address and the port (2377 by default), that a manager runs there, and \
+                that the port is open";
     Fault::new(ErrorCode::Unavailable, format!("cannot connect to manager {address}: {reason}"))
-        .hint("check the address, that a manager runs there, and that its TCP port is open")
+        .hint(hint)
 }
 
 fn untrusted_manager(mismatch: &pki::PeerMismatch) -> Fault {

@@ -72,6 +72,8 @@ fn each_command_has_the_same_effect_with_both_tools() {
         assert_eq!(site.compose(tool, "run --rm -T --no-deps migrate"), "rows");
         assert_eq!(site.run(tool, "compose run --rm --no-deps web ls /none").code, 1);
         assert!(site.compose(tool, "top db").contains("httpd -f"));
+        assert!(site.shoal("compose top --format {{.Container}} db").contains("shop-db-1"));
+        assert_eq!(site.shoal("compose port --format {{.TargetPort}} web 80"), "80");
         site.compose(tool, "cp .env web:/copy");
         assert_eq!(site.shoal("exec shop-web-1 cat /copy"), "TOKEN=one");
         site.check_watch(tool);
@@ -235,6 +237,7 @@ fn a_stack_remembers_its_rules_and_which_bind_sources_hold_data() {
     assert!(site.shoal("stack diff --resolve-image never").contains("PASSWORD=k7$Tq9"));
     assert!(site.shoal("stack config").contains("k7$$Tq9"));
     assert!(site.shoal("stack check").contains("services.db.environment.PASSWORD"));
+    assert!(site.shoal("stack check --format json").contains(r#""Line":"#));
 
     // Under Compose's rules, the password changes, so the task is replaced.
     fs::rename(site.dir.join("src"), site.dir.join("unmounted")).unwrap();

@@ -128,6 +128,9 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Alert(crate::commands::alert::Command),
     /// Show the host names that the cluster serves, and manage their certificates
+    ///
+    /// A service gets a name with --http, and Shoal gets its certificate. To use your own, put the
+    /// certificate and its key in one secret, and set the service label shoal.http-cert=SECRET.
     #[command(subcommand)]
     Web(crate::commands::web::Command),
     /// Manage tokens for the API

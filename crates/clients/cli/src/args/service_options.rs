@@ -12,7 +12,7 @@ use types::{EndpointMode, FailureAction, NetworkAttachment, UpdateOrder};
 use super::task::{Changes, Container, Lists};
 use crate::flags::networking::{Publish, parse_endpoint_mode, parse_network, parse_publish};
 use crate::flags::values::{
-    parse_bytes, parse_command, parse_cpus, parse_duration, parse_label, parse_preference,
+    limit, parse_bytes, parse_command, parse_cpus, parse_duration, parse_label, parse_preference,
 };
 
 #[derive(clap::Args, Debug)]
@@ -197,16 +197,16 @@ pub(crate) struct Common {
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<u64>,
     /// Maximum number of tasks per node, or 0 for no limit
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = limit(str::parse::<u64>))]
     pub(crate) replicas_max_per_node: Option<u64>,
-    /// CPU limit per task, such as 0.5
-    #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]
+    /// CPU limit per task, such as 0.5, or off
+    #[arg(long, value_name = "CPUS", value_parser = limit(parse_cpus))]
     pub(crate) limit_cpu: Option<u64>,
-    /// Memory limit per task, such as 512m
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    /// Memory limit per task, such as 512m, or off
+    #[arg(long, value_name = "BYTES", value_parser = limit(parse_bytes))]
     pub(crate) limit_memory: Option<u64>,
-    /// Maximum number of processes per task, or 0 for no limit
-    #[arg(long, value_name = "N")]
+    /// Maximum number of processes per task; 0 or off for no limit
+    #[arg(long, value_name = "N", value_parser = limit(str::parse::<u64>))]
     pub(crate) limit_pids: Option<u64>,
     /// CPUs to reserve for each task
     #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]

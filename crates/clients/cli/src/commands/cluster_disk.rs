@@ -1,8 +1,8 @@
 //! `system df --cluster` and `system prune --cluster`. A node that can't be asked is named at the
 //! end, and doesn't keep the others from being measured or pruned.
 
-use docker_api::object::{Node, NodeDiskUsage};
-use serde_json::{Value as Json, json};
+use docker_api::object::{Node, NodeDiskUsage, PrunedSpace};
+use serde_json::json;
 
 use super::{Failures, print_line};
 use crate::args::ListFormat;
@@ -102,9 +102,9 @@ pub(super) async fn prune(
 async fn prune_node(daemon: &mut Daemon, node: &Node, queries: &[String]) -> Result<u64, CliError> {
     let mut reclaimed = 0_u64;
     for query in queries {
-        let pruned: Json =
+        let pruned: PrunedSpace =
             daemon.post(&format!("/shoal/nodes/{}/prune{query}", node.id), &()).await?;
-        reclaimed = reclaimed.saturating_add(pruned["SpaceReclaimed"].as_u64().unwrap_or(0));
+        reclaimed = reclaimed.saturating_add(pruned.space_reclaimed);
     }
     Ok(reclaimed)
 }

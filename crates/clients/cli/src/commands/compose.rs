@@ -142,7 +142,7 @@ enum Command {
     /// Show container logs
     Logs(logs::Logs),
     /// Show the processes running in containers
-    Top(Services),
+    Top(show::Top),
     /// Print the host address that a port is published on
     Port(show::Port),
     /// Stream container events
@@ -195,7 +195,7 @@ pub(super) async fn run(host: &Host, args: Compose) -> Result<(), CliError> {
         Command::Ps(args) => show::ps(at, &args).await,
         Command::Ls(args) => show::ls(host, &args).await,
         Command::Logs(args) => logs::run(at, &args).await,
-        Command::Top(services) => show::top(at, &services).await,
+        Command::Top(args) => show::top(at, &args).await,
         Command::Port(args) => show::port(at, &args).await,
         Command::Events(args) => show::events(at, &args).await,
         Command::Exec(args) => exec::exec(at, args).await,

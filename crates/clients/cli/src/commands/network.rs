@@ -80,10 +80,10 @@ pub(crate) struct Create {
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) ipv6: Option<bool>,
     /// Subnet in CIDR notation; can be given once for IPv4 and once for IPv6
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", value_parser = crate::flags::values::parse_subnet)]
     pub(crate) subnet: Vec<IpNet>,
     /// Allocate container addresses from this part of the subnet
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", value_parser = crate::flags::values::parse_subnet)]
     pub(crate) ip_range: Vec<IpNet>,
     /// Gateway address for a subnet
     #[arg(long, value_name = "ADDRESS")]

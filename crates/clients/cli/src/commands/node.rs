@@ -288,7 +288,8 @@ async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
 fn edit(spec: &mut NodeSpec, args: &Update) -> Result<(), CliError> {
     for key in &args.label_rm {
         if spec.labels.remove(key).is_none() {
-            return Err(CliError::failed(format!("key {key} doesn't exist in node's labels")));
+            return Err(CliError::failed(format!("key {key} doesn't exist in node's labels"))
+                .hint("pass only the label's key; `shoal node inspect NODE` lists the labels"));
         }
     }
     spec.labels.extend(args.label_add.iter().cloned());

@@ -117,8 +117,8 @@ fn content(kind: &str, file: &str) -> Result<String, CliError> {
     };
     read.map_err(|error| {
         let hint = format!(
-            "the last argument is a file; to give the value itself, use `printf %s VALUE | shoal \
-             {kind} create NAME -`"
+            "the name comes first, and then a file; to give the value itself, use `printf %s VALUE \
+             | shoal {kind} create NAME -`"
         );
         CliError::usage("FILE", format!("Error reading content from {file:?}: {error}")).hint(hint)
     })?;

@@ -437,7 +437,12 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
         (None, false) => None,
     };
     let args = &*args;
-    let edit = |spec: &mut ServiceSpec| spec::update(spec, args);
+    // A conflict makes the edit run again.
+    let warned = std::sync::Once::new();
+    let edit = |spec: &mut ServiceSpec| {
+        warned.call_once(|| warn(&spec::unmatched_removals(spec, args)));
+        spec::update(spec, args)
+    };
     let options =
         ChangeOptions { login: login.as_ref(), version: args.if_version, is_scale: false };
     let id = change(daemon, &args.service, edit, options).await?;
@@ -541,7 +546,9 @@ async fn scale(daemon: &mut Daemon, args: &Scale) -> Result<(), CliError> {
                 ServiceMode::ReplicatedJob(job) => job.total_completions = *replicas,
                 ServiceMode::Global | ServiceMode::GlobalJob => {
                     let text = "scale can only be used with replicated or replicated-job mode";
-                    return Err(CliError::failed(format!("{name}: {text}")));
+                    return Err(
+                        CliError::failed(format!("{name}: {text}")).hint(spec::GLOBAL_SCALE)
+                    );
                 }
             }
             Ok(())

@@ -332,7 +332,8 @@ async fn unlock_key(daemon: &mut Daemon, args: &UnlockKey) -> Result<(), CliErro
     }
     let object::UnlockKey { unlock_key } = daemon.get("/swarm/unlockkey").await?;
     match (unlock_key.is_empty(), args.quiet) {
-        (true, _) => Err(CliError::failed("no unlock key is set")),
+        (true, _) => Err(CliError::failed("no unlock key is set")
+            .hint("to lock the managers with one, run `shoal swarm update --autolock`")),
         (false, true) => print_line(unlock_key),
         (false, false) => print_unlock_key(daemon).await,
     }

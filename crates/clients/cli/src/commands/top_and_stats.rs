@@ -19,13 +19,13 @@ use crate::output::{ListLayout, Row, align, human, row_of};
 #[derive(clap::Args, Debug)]
 pub(crate) struct Top {
     #[command(flatten)]
-    pub(crate) format: ReportFormat,
+    format: ReportFormat,
     /// A container, a task such as web.1, or a service that has one task
     #[arg(value_name = "CONTAINER")]
-    pub(crate) container: String,
+    container: String,
     /// Options as for ps(1): -ef, aux, or -o with column names
     #[arg(value_name = "PS OPTION", trailing_var_arg = true, allow_hyphen_values = true)]
-    pub(crate) options: Vec<String>,
+    options: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -56,25 +56,41 @@ pub(crate) struct StatsOptions {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct ProcessList {
+pub(super) struct ProcessList {
     titles: Vec<String>,
     processes: Vec<Vec<String>>,
 }
 
-pub(super) async fn top(daemon: &mut Daemon, args: &Top) -> Result<(), CliError> {
-    let options = percent_encode(&args.options.join(" "));
-    let path = format!("/containers/{}/top?ps_args={options}", percent_encode(&args.container));
-    let listed: ProcessList = daemon.get(&path).await?;
-    if let Some(format) = &args.format.format {
-        return listed.processes.iter().try_for_each(|process| {
-            let cells = listed.titles.iter().cloned().zip(process.iter().cloned());
-            print_one(format, &cells.collect())
-        });
+impl ProcessList {
+    pub(super) async fn of(
+        daemon: &mut Daemon,
+        container: &str,
+        options: &[String],
+    ) -> Result<Self, CliError> {
+        let options = percent_encode(&options.join(" "));
+        daemon
+            .get(&format!("/containers/{}/top?ps_args={options}", percent_encode(container)))
+            .await
     }
 
-    let lines = std::iter::once(&listed.titles).chain(&listed.processes);
-    let lines: Vec<String> = lines.map(|row| row.join("\t")).collect();
-    print(&align(&lines))
+    pub(super) fn print(&self, format: &ReportFormat, container: &str) -> Result<(), CliError> {
+        if let Some(format) = &format.format {
+            return self.processes.iter().try_for_each(|process| {
+                let cells = self.titles.iter().cloned().zip(process.iter().cloned());
+                let owner = ("Container".to_owned(), container.to_owned());
+                print_one(format, &cells.chain([owner]).collect())
+            });
+        }
+
+        let lines = std::iter::once(&self.titles).chain(&self.processes);
+        let lines: Vec<String> = lines.map(|row| row.join("\t")).collect();
+        print(&align(&lines))
+    }
+}
+
+pub(super) async fn top(daemon: &mut Daemon, args: &Top) -> Result<(), CliError> {
+    let listed = ProcessList::of(daemon, &args.container, &args.options).await?;
+    listed.print(&args.format, &args.container)
 }
 
 const STATS: ListLayout = ListLayout {

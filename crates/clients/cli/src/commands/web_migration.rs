@@ -114,9 +114,18 @@ fn print_tables(report: &WebPreview) -> Result<(), CliError> {
     Ok(())
 }
 
+const OWN_CERTIFICATE: &str = "to serve your own certificate, run `cat cert.pem key.pem | shoal \
+                               secret create NAME -`, then `shoal service update --label-add \
+                               shoal.http-cert=NAME SERVICE`";
+
 pub(super) async fn import(daemon: &mut Daemon, args: Import) -> Result<(), CliError> {
     let content = read_text(&args.file)
         .map_err(|reason| CliError::failed(format!("cannot read {}: {reason}", args.file)))?;
+    if content.trim_start().starts_with("-----BEGIN ") {
+        let message = format!("{} is a PEM file, not Traefik's acme.json", args.file);
+        return Err(CliError::failed(message).hint(OWN_CERTIFICATE));
+    }
+
     let request = WebImport { content, dry_run: args.dry_run };
     let report: Vec<ImportedName> = daemon.post("/shoal/web/import", &request).await?;
 

@@ -39,6 +39,16 @@ fn octal(key: &str, text: &str) -> Result<u32, String> {
     u32::from_str_radix(text, 8).map_err(|_| format!("invalid value for {key}: {text}"))
 }
 
+/// Converts the `SOURCE:TARGET` of `--volume`.
+fn long_form(short: &str) -> Option<String> {
+    let mut parts = short.split(':');
+    let source = parts.next()?;
+    let target = parts.next()?;
+    let kind = if source.starts_with(['/', '.']) { "type=bind," } else { "" };
+    let access = if parts.next() == Some("ro") { ",readonly" } else { "" };
+    Some(format!("{kind}source={source},target={target}{access}"))
+}
+
 /// `type=bind,source=/a,target=/b,readonly`.
 pub(crate) fn parse_mount(text: &str) -> Result<Mount, String> {
     let mut mount = Mount::default();
@@ -51,7 +61,9 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, String> {
             continue;
         }
         let Some(value) = value else {
-            return Err(format!("invalid field '{field}' must be a key=value pair"));
+            let example = long_form(&field).map(|it| format!(": use {it}"));
+            let example = example.unwrap_or_default();
+            return Err(format!("invalid field '{field}' must be a key=value pair{example}"));
         };
         apply(&mut mount, &key, value)?;
     }
@@ -276,6 +288,7 @@ mod tests {
             ("type=npipe,target=/a", "use volume, bind"),
             ("target=/a,smell=x", "unexpected key 'smell'"),
             ("target=/a,source", "must be a key=value pair"),
+            ("/srv:/data:ro", "use type=bind,source=/srv,target=/data,readonly"),
             ("target=/a,ro=maybe", "invalid value for ro"),
         ] {
             assert!(parse_mount(text).unwrap_err().contains(words), "{text}");

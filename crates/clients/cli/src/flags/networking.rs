@@ -70,7 +70,8 @@ fn empty() -> PortSpec {
 pub(crate) fn protocol(name: &str) -> Result<PortProtocol, String> {
     let lower = name.to_ascii_lowercase();
     let known = PortProtocol::from_name(&lower).filter(|_| !lower.is_empty());
-    known.ok_or_else(|| format!("invalid protocol {name}: use tcp, udp or sctp"))
+    let place = if name.contains(':') { ", after both ports, as in 8080:80/tcp" } else { "" };
+    known.ok_or_else(|| format!("invalid protocol {name}: use tcp, udp or sctp{place}"))
 }
 
 /// Parses `80` or `8000-8010`. `what` is `target` or `published`; only the latter may be 0.

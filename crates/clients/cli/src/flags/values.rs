@@ -43,6 +43,18 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
     types::parse_size(text).ok_or_else(wrong)
 }
 
+/// Lets a limit take `off`, which means the same as 0.
+pub(crate) fn limit<E: ToString>(
+    parse: fn(&str) -> Result<u64, E>,
+) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| if text == types::OFF { Ok(0) } else { parse(text).map_err(|it| it.to_string()) }
+}
+
+pub(crate) fn parse_subnet(text: &str) -> Result<ipnet::IpNet, String> {
+    let example = "use an address and a prefix length, such as 10.20.0.0/24";
+    text.parse().map_err(|_| format!("`{text}` is not a subnet: {example}"))
+}
+
 /// `0.5`, `2`: cores, to billionths of one.
 pub(crate) fn parse_cpus(text: &str) -> Result<u64, String> {
     let wrong = || format!("`{text}` is not a number of CPUs: use a value such as 0.5 or 2");

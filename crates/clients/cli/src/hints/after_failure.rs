@@ -26,6 +26,9 @@ pub(crate) async fn with_hint(mut error: CliError, host: &Host, line: &CommandLi
     if !error.hint.is_empty() {
         return error;
     }
+    if let Some(hint) = super::refusals::hint(&error, line) {
+        return error.hint(hint);
+    }
 
     let looked_up = tokio::time::timeout(LOOKUP_TIMEOUT, from_daemon(&error, host, line)).await;
     let general = || error.missing.as_ref().map(|missing| missing.general_hint(line));

@@ -190,6 +190,10 @@ fn for_foreign_option(line: &CommandLine, flag: &str) -> String {
     let mut owners = siblings.filter(|it| !it.is_hide_set() && find_option(it, flag).is_some());
 
     match owners.next().filter(|_| flag.starts_with("--")) {
+        Some(owner) if owner.get_name() == "create" && path == "shoal service update" => format!(
+            "only `shoal service create` takes {flag}: to change it, remove the service and create \
+             it again"
+        ),
         Some(owner) => format!(
             "{flag} is an option of `shoal {group} {}`; `{path} --help` lists the options of this \
              command",
@@ -224,6 +228,15 @@ fn for_arguments(line: &CommandLine) -> Option<String> {
         && count.parse::<u64>().is_ok()
     {
         return Some(format!("join the name and the number with =: `{path} {name}={count}`"));
+    }
+    let takes_equals = |flag: &str| {
+        find_option(line.command(), flag).is_some_and(clap::Arg::is_require_equals_set)
+    };
+    let mut pairs = line.rest.iter().zip(line.rest.iter().skip(1));
+    if let Some((flag, value)) =
+        pairs.find(|(flag, value)| takes_equals(flag) && types::parse_switch(value).is_some())
+    {
+        return Some(format!("a switch takes its value after =: `{flag}={value}`"));
     }
     examples::of(&path).first().map(|example| format!("for example, `{example}`"))
 }

@@ -46,6 +46,7 @@ fn without_value(error: &str) -> String {
 
 fn template_error(text: &str, message: &str) -> CliError {
     CliError::usage("--format", format!("template `{text}`: {message}"))
+        .hint("`--format json` lists the fields; use them as in {{.Name}}")
 }
 
 /// In Docker's formats `\t` and `\n` stand for the characters. Inside of `{{ }}` the template reads

@@ -158,7 +158,14 @@ fn unsatisfiable_constraints(view: &Snapshot, service: &Service) -> Option<Strin
         _ => false,
     };
     let none: Vec<&str> = constraints.iter().filter(is_impossible).map(String::as_str).collect();
-    (!none.is_empty()).then(|| format!("no node matches {}", none.join(", or ")))
+
+    let label = none.iter().find_map(|text| text.strip_prefix("node.labels.")?.split_once("=="));
+    let fix = label.map(|(key, value)| {
+        let label = format!("{}={}", key.trim(), value.trim());
+        format!("; to label one, run `shoal node update --label-add {label} NODE`")
+    });
+    (!none.is_empty())
+        .then(|| format!("no node matches {}{}", none.join(", or "), fix.unwrap_or_default()))
 }
 
 fn service_lines(
@@ -425,6 +432,7 @@ mod tests {
         };
         assert_eq!(with(&["node.hostname==a", "node.role==worker"]), None);
         let named = with(&["node.hostname==a", "node.labels.disk==ssd"]).unwrap();
-        assert_eq!(named, "no node matches node.labels.disk==ssd");
+        assert!(named.starts_with("no node matches node.labels.disk==ssd; "), "{named}");
+        assert!(named.ends_with("--label-add disk=ssd NODE`"), "{named}");
     }
 }

@@ -42,7 +42,11 @@ pub fn request_job(
 ) -> Result<Vec<Volume>, JobRefusal> {
     let action = &request.action;
     if volume.policy().backup.is_none() && !matches!(action, VolumeAction::Use { .. }) {
-        let reason = "backups are not configured: add the label shoal.backup".to_owned();
+        let reason = "backups are not configured: add the label shoal.backup=/DIRECTORY or \
+                      shoal.backup=s3://BUCKET/PREFIX to the volume in its stack file, or repeat \
+                      its mount with `shoal service update --mount-add \
+                      source=VOLUME,target=PATH,volume-label=shoal.backup=/DIRECTORY`"
+            .to_owned();
         return Err(JobRefusal::Impossible(reason));
     }
     if input.view.is_rehearsal() && matches!(action, VolumeAction::Backup | VolumeAction::Prune) {

@@ -51,7 +51,10 @@ pub(super) enum Access {
 }
 
 pub(super) fn policy(volume: &Volume) -> io::Result<BackupPolicy> {
-    let absent = || io::Error::other(format!("volume {} has no label {BACKUP}", volume.name));
+    let absent = || {
+        let fix = format!("add volume-label={BACKUP}=TARGET to its service's mount");
+        io::Error::other(format!("volume {} has no label {BACKUP}: {fix}", volume.name))
+    };
     volume.policy().backup.ok_or_else(absent)
 }
 

@@ -9,10 +9,10 @@ use serde_json::{Value as Json, json};
 
 use super::Services;
 use super::context::{Container, ProjectLoader};
-use crate::args::ListFormat;
+use crate::args::{ListFormat, ReportFormat};
 use crate::client::{Host, JsonLines, ListFilters, connect, request};
 use crate::commands::container::list;
-use crate::commands::{now, print_line, top_and_stats};
+use crate::commands::{now, print_line, print_one, top_and_stats};
 use crate::error::CliError;
 use crate::output::{ListLayout, Row, row_of};
 
@@ -50,7 +50,17 @@ pub(super) struct Ls {
 }
 
 #[derive(clap::Args, Debug)]
+pub(super) struct Top {
+    #[command(flatten)]
+    format: ReportFormat,
+    #[command(flatten)]
+    only: Services,
+}
+
+#[derive(clap::Args, Debug)]
 pub(super) struct Port {
+    #[command(flatten)]
+    format: ReportFormat,
     /// Replica number, if the service has several containers
     #[arg(long, value_name = "NUMBER")]
     index: Option<u64>,
@@ -193,16 +203,15 @@ pub(super) async fn ls(host: &Host, args: &Ls) -> Result<(), CliError> {
     list.print(&args.format, &rows)
 }
 
-pub(super) async fn top(at: ProjectLoader<'_>, services: &Services) -> Result<(), CliError> {
-    let context = at.open(&services.names).await?;
+pub(super) async fn top(at: ProjectLoader<'_>, args: &Top) -> Result<(), CliError> {
+    let context = at.open(&args.only.names).await?;
+    let mut daemon = context.daemon().await?;
     for item in context.containers().await?.iter().filter(|item| item.0.state == "running") {
-        print_line(item.name())?;
-        let args = top_and_stats::Top {
-            container: item.0.id.clone(),
-            options: Vec::new(),
-            format: <_>::default(),
-        };
-        context.with_daemon(async |daemon| top_and_stats::top(daemon, &args).await).await?;
+        let listed = top_and_stats::ProcessList::of(&mut daemon, &item.0.id, &[]).await?;
+        if args.format.format.is_none() {
+            print_line(item.name())?;
+        }
+        listed.print(&args.format, item.name())?;
     }
     Ok(())
 }
@@ -227,7 +236,7 @@ pub(super) fn version(args: &Version) -> Result<(), CliError> {
 }
 
 pub(super) async fn port(at: ProjectLoader<'_>, args: &Port) -> Result<(), CliError> {
-    let Port { index, protocol, name, port } = args;
+    let Port { format, index, protocol, name, port } = args;
     let item = at.open(std::slice::from_ref(name)).await?.running(name, *index).await?;
     let mut ports = item
         .0
@@ -242,7 +251,16 @@ pub(super) async fn port(at: ProjectLoader<'_>, args: &Port) -> Result<(), CliEr
     let missing = || {
         CliError::failed(format!("{} does not publish {port}/{protocol}", item.progress_label()))
     };
-    print_line(found.ok_or_else(missing)?)
+
+    let address = found.ok_or_else(missing)?;
+    let Some(format) = &format.format else { return print_line(address) };
+    let fields = json!({
+        "URL": address.ip(),
+        "TargetPort": port,
+        "PublishedPort": address.port(),
+        "Protocol": protocol,
+    });
+    print_one(format, &fields)
 }
 
 pub(super) async fn events(at: ProjectLoader<'_>, args: &Events) -> Result<(), CliError> {

@@ -190,7 +190,10 @@ async fn warn_of_unbuilt(daemon: &mut Daemon, project: &Project, plan: &DeployPl
             && daemon.get_raw(&format!("/shoal/images/{encoded}/json")).await.is_err()
             && daemon.get_raw(&format!("/images/{encoded}/json")).await.is_err()
         {
-            eprintln!("WARNING: image {image} has not been built: to build it, use --build");
+            eprintln!(
+                "WARNING: image {image} has not been built: to build it, use --build; otherwise, \
+                 service {name} only starts if a registry has the image"
+            );
         }
     }
     let is_same = |change: &ServiceChange| change.old.is_some() && change.differences.is_empty();

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use compose::{ComposeError, DeployTarget, LoadOptions, Project};
 use docker_api::object;
+use serde_json::json;
 use types::labels::{STACK_RULES, STACK_RULES_SWARM};
 
 use super::{built_services, check, plan, record, stack_filter};
+use crate::args::ReportFormat;
 use crate::client::{Daemon, Host, connect};
-use crate::commands::{print, print_line};
+use crate::commands::{print, print_line, print_one};
 use crate::compose_files::{self, ProjectOptions};
 use crate::error::CliError;
 use crate::flags::spec::environment::read_text;
@@ -66,6 +68,8 @@ pub(crate) struct Check {
     /// Check a deploy that removes the services that are no longer in the Compose files
     #[arg(long)]
     prune: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 /// Loads a stack's files, more than once if necessary.
@@ -240,7 +244,17 @@ pub(super) async fn check(host: &Host, args: &Check) -> Result<(), CliError> {
     found.extend(compose::swarm::migration_notes(&project));
     found.sort_by_key(|it| (it.location.file.clone(), it.location.line));
     for difference in &found {
-        print_line(difference)?;
+        let ComposeError { location, message, .. } = difference;
+        let fields = json!({
+            "File": location.file.as_deref(),
+            "Line": location.line,
+            "Column": location.column,
+            "Message": message,
+        });
+        match &args.format.format {
+            Some(format) => print_one(format, &fields)?,
+            None => print_line(difference)?,
+        }
     }
 
     check_offline(&project)?;
@@ -249,7 +263,10 @@ pub(super) async fn check(host: &Host, args: &Check) -> Result<(), CliError> {
         Ok(Err(error)) => check::warn_of_skipped(&error),
         Err(_) => check::warn_of_skipped(&"the daemon didn't respond"),
     }
-    if found.is_empty() { print_line("No differences from Swarm.") } else { Ok(()) }
+    if found.is_empty() && args.format.format.is_none() {
+        print_line("No differences from Swarm.")?;
+    }
+    Ok(())
 }
 
 fn check_offline(project: &Project) -> Result<(), CliError> {

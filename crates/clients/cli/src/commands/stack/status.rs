@@ -33,6 +33,7 @@ struct StackStatus {
     /// `healthy`, `updating`, `unhealthy` or `unknown`.
     health: &'static str,
     expires: String,
+    expires_at_ms: Option<u64>,
     services: Vec<ServiceHealth>,
     problems: Vec<Problem>,
 }
@@ -95,6 +96,7 @@ async fn observe(daemon: &mut Daemon, stack: &str) -> Result<StackStatus, CliErr
         git: stored.git,
         name: stack.to_owned(),
         health: health(&services, &problems, all.len()),
+        expires_at_ms: base::time::parse_rfc3339_ns(&stored.expires).map(|ns| ns / 1_000_000),
         expires: stored.expires,
         services,
         problems,

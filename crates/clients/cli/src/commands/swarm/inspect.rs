@@ -10,22 +10,13 @@ use crate::error::CliError;
 use crate::output::human::format_go_duration;
 use crate::output::{Row, align, printable};
 
-/// The options that are stored in a label, each with the value that applies without one.
-const LABELS: &[(&str, &str, &str)] = &[
-    ("cluster-name", labels::CLUSTER_NAME, ""),
-    ("api-name", web::API_NAME, ""),
-    ("dashboard", web::DASHBOARD, "off"),
-    ("floating-ip", labels::FLOATING_IPS, ""),
-    ("acme-url", web::ACME_URL, "Let's Encrypt"),
-    ("acme-email", web::ACME_EMAIL, ""),
-    ("acme-eab", web::ACME_EAB, ""),
-    ("acme-profile", web::ACME_PROFILE, ""),
-    ("traefik-labels", web::TRAEFIK_LABELS, "off"),
-    ("traefik-constraint", web::TRAEFIK_CONSTRAINT, ""),
-    ("traefik-file", web::TRAEFIK_FILE, ""),
-    ("traefik-middlewares", web::TRAEFIK_MIDDLEWARES, ""),
-    ("worker-images", labels::WORKER_IMAGES, "on"),
-    ("remove-down-nodes", labels::REMOVE_DOWN_NODES, "never"),
+/// The values that apply without a label. The other settings are empty by default.
+const DEFAULTS: &[(&str, &str)] = &[
+    (web::DASHBOARD, "off"),
+    (web::ACME_URL, "Let's Encrypt"),
+    (web::TRAEFIK_LABELS, "off"),
+    (labels::WORKER_IMAGES, "on"),
+    (labels::REMOVE_DOWN_NODES, "never"),
 ];
 
 #[derive(clap::Args, Debug)]
@@ -61,9 +52,11 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliEr
 
 fn settings(swarm: &Swarm) -> Vec<(&'static str, String)> {
     let spec = swarm.spec.clone().to_spec(&ClusterSpec::default());
-    let label = |&(name, label, default): &(&'static str, &str, &str)| {
-        (name, spec.labels.get(label).map_or(default, String::as_str).to_owned())
-    };
+    let stored = labels::settable_on(labels::LabelObject::Cluster).map(|label| {
+        let default = DEFAULTS.iter().find(|(name, _)| *name == label.name).map_or("", |it| it.1);
+        let value = spec.labels.get(label.name).map_or(default, String::as_str);
+        (label.flag.trim_start_matches('-'), value.to_owned())
+    });
     let external_cas: Vec<&str> = spec.external_cas.iter().map(|ca| ca.url.as_str()).collect();
     let ports: Vec<String> = swarm.encryption_ports.iter().map(ToString::to_string).collect();
 
@@ -81,7 +74,7 @@ fn settings(swarm: &Swarm) -> Vec<(&'static str, String)> {
         ("data-path-port", swarm.data_path_port.to_string()),
         ("encryption-ports", ports.join(",")),
     ];
-    LABELS.iter().map(label).chain(others).collect()
+    stored.chain(others).collect()
 }
 
 #[cfg(test)]

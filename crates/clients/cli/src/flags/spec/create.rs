@@ -81,7 +81,8 @@ fn mode(args: &Create) -> Result<ServiceMode, CliError> {
         ("global" | "global-job", Some(_)) => Err(CliError::usage(
             "--replicas",
             "replicas can only be used with replicated or replicated-job mode",
-        )),
+        )
+        .hint(super::GLOBAL_SCALE)),
         (other, _) => Err(CliError::usage(
             "--mode",
             format!(

@@ -37,7 +37,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<String>, CliError> {
 
 /// The lines `NAME=VALUE` and `NAME` of the file that `option` names.
 pub(crate) fn read_entries(option: &str, path: &Path) -> Result<Vec<String>, CliError> {
-    let text = base::with_unix_line_ends(&read_text(option, path)?)
+    let text = compose::dotenv::normalize(&read_text(option, path)?)
         .map_err(|source| CliError::usage(option, format!("{} {source}", path.display())))?;
     parse(&text).map_err(|(line, message)| {
         CliError::usage(option, format!("{} line {line}: {message}", path.display()))
@@ -98,6 +98,11 @@ mod tests {
             std::fs::write(&file, text.replace('\n', end)).unwrap();
             assert_eq!(read(file.path()).unwrap(), ["A=1", "B=x y "], "{end:?}");
         }
+        std::fs::write(&file, "\u{feff}A=1\n\u{feff}B=2\n\u{feff}").unwrap();
+        assert_eq!(read(file.path()).unwrap(), ["A=1", "B=2"]);
+        std::fs::write(&file, b"\xff\xfeA\0=\x001\0\n\0KEY=abc\n").unwrap();
+        assert!(read(file.path()).unwrap_err().message.contains("another encoding"));
+
         assert_eq!(parse("A=1\n=x").unwrap_err().0, 2);
         assert_eq!(parse("A B=1").unwrap_err().0, 1);
     }

@@ -9,7 +9,7 @@ mod update;
 
 pub(crate) use create::create;
 pub(crate) use rollout::set_label;
-pub(crate) use update::update;
+pub(crate) use update::{GLOBAL_SCALE, unmatched_removals, update};
 
 use types::{RestartCondition, ServiceSpec};
 

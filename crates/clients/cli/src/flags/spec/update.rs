@@ -1,11 +1,14 @@
 //! Applies the options of `service update`. Removals come first, so `--x-rm A --x-add A` moves A to
 //! the end.
 
-use types::{DnsConfig, Labels, PortSpec, ServiceMode, ServiceSpec};
+use types::{DnsConfig, FileReference, Labels, PortSpec, PublishMode, ServiceMode, ServiceSpec};
 
 use super::{apply_common, environment, insert, set, task};
 use crate::args::service_options::Update;
 use crate::error::CliError;
+
+pub(crate) const GLOBAL_SCALE: &str = "a global service has one task on each node: choose the \
+                                       nodes with a constraint, or create it without --mode global";
 
 pub(crate) fn update(spec: &mut ServiceSpec, args: &Update) -> Result<(), CliError> {
     apply_common(spec, &args.common)?;
@@ -15,7 +18,7 @@ pub(crate) fn update(spec: &mut ServiceSpec, args: &Update) -> Result<(), CliErr
             ServiceMode::ReplicatedJob(job) => job.total_completions = replicas,
             ServiceMode::Global | ServiceMode::GlobalJob => {
                 let message = "replicas can only be used with replicated mode";
-                return Err(CliError::usage("--replicas", message));
+                return Err(CliError::usage("--replicas", message).hint(GLOBAL_SCALE));
             }
         }
     }
@@ -57,6 +60,42 @@ pub(crate) fn update(spec: &mut ServiceSpec, args: &Update) -> Result<(), CliErr
     change_ports(spec, args);
     task::update_lists(spec, &args.changes);
     Ok(())
+}
+
+/// Warns if the common `-rm` options would remove nothing. As in Docker, that isn't an error.
+pub(crate) fn unmatched_removals(spec: &ServiceSpec, args: &Update) -> Vec<String> {
+    let container = &spec.task.container;
+    let mut warnings = Vec::new();
+    let mut check = |option: &str, removed: &[String], present: Vec<String>| {
+        let listed = if present.is_empty() { "none".to_owned() } else { present.join(", ") };
+        for value in removed.iter().filter(|value| !present.contains(value)) {
+            warnings.push(format!(
+                "WARNING: --{option}-rm {value} matches nothing; the service has {listed}"
+            ));
+        }
+    };
+
+    let name = |entry: &String| environment::name_of(entry).to_owned();
+    check(
+        "env",
+        &Vec::from_iter(args.env_rm.iter().map(name)),
+        container.env.iter().map(name).collect(),
+    );
+    check("label", &args.label_rm, spec.labels.keys().cloned().collect());
+    check("constraint", &args.constraint_rm, spec.task.placement.constraints.clone());
+    let targets = container.mounts.iter().map(|mount| mount.target.clone());
+    check("mount", &args.changes.mount_rm, targets.collect());
+    let names = |files: &[FileReference]| files.iter().map(|file| file.name.clone()).collect();
+    check("secret", &args.changes.secret_rm, names(&container.secrets));
+    check("config", &args.changes.config_rm, names(&container.configs));
+
+    let port = |port: &PortSpec| {
+        let mode = if port.mode == PublishMode::Host { ",mode=host" } else { "" };
+        format!("target={},protocol={}{mode}", port.target, port.protocol.name())
+    };
+    let removed = Vec::from_iter(args.publish_rm.iter().flat_map(|item| &item.0).map(port));
+    check("publish", &removed, spec.ports().iter().map(port).collect());
+    warnings
 }
 
 /// Removes and adds published ports. A port to remove is found by its target, protocol and mode, as

@@ -4,6 +4,7 @@
 
 use docker_api::Body;
 use http::{HeaderValue, Method, Response};
+use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 use swarm_import::json::{id_of, items, name_of};
 use swarm_import::{DOCKER_SOCKET, NodePair, NodeRequest, Side};
@@ -120,16 +121,20 @@ impl Clusters {
         }
     }
 
-    pub(super) async fn ask(
+    pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         node: &NodePair,
         request: &NodeRequest,
         login: Option<&HeaderValue>,
-    ) -> Result<Json, CliError> {
+    ) -> Result<T, CliError> {
         let path = format!("/shoal/nodes/{}/import", node.shoal);
         let response = self.open(Side::Shoal).await?.post_with_login(&path, request, login).await;
-        response.map_err(|error| about(&format!("node {}", node.hostname), error))
+        response.and_then(typed).map_err(|error| about(&format!("node {}", node.hostname), error))
     }
+}
+
+pub(super) fn typed<T: DeserializeOwned>(response: Json) -> Result<T, CliError> {
+    serde_json::from_value(response).map_err(|error| CliError::invalid_response(&error))
 }
 
 /// An outdated response could hide a running task, or a newer command that has taken over.

@@ -6,15 +6,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use docker_api::object::ClusterVolume;
 use futures::future::try_join_all;
 use serde_json::Value as Json;
 use swarm_import::json::{hostname_of, id_of, is_live, is_ready, is_running, items, text};
 use swarm_import::{
-    ImportedService, ImportedVolume, NodePair, NodeRequest, Side, SyncRequest, find_closed_node,
-    specs,
+    DockerContainer, ImportedService, ImportedVolume, NodePair, NodeRequest, Side, SyncRequest,
+    find_closed_node, specs,
 };
 use tokio::time::Instant;
 
+use super::clusters::typed;
 use super::migration::{Migration, report};
 use crate::error::CliError;
 use crate::output::printable;
@@ -150,14 +152,12 @@ impl Migration<'_> {
 
         // After a failover, the old node may still have an outdated directory.
         if side == Side::Shoal {
-            for shown in self.clusters.list(side, "/shoal/volumes").await? {
-                let name = text(&shown["Name"]);
+            let volumes: Vec<ClusterVolume> =
+                typed(self.clusters.get(side, "/shoal/volumes").await?)?;
+            for ClusterVolume { name, node, followed, .. } in volumes {
                 let copies = || record.volumes.iter().filter(|it| it.is_copied && it.name == name);
-                let node = text(&shown["Node"]);
                 let has_moved = !node.is_empty() && copies().all(|it| it.node.hostname != node);
-                if let Some(copy) =
-                    copies().next().filter(|_| has_moved && shown["Followed"] == true)
-                {
+                if let Some(copy) = copies().next().filter(|_| has_moved && followed) {
                     return Err(CliError::failed(format!("volume {name} is on another node now"))
                         .hint(format!("run `shoal volume move {name} {}`", copy.node.hostname)));
                 }
@@ -208,7 +208,8 @@ impl Migration<'_> {
         volume: &ImportedVolume,
         request: NodeRequest,
     ) -> Result<(), CliError> {
-        if let Json::String(kept) = self.clusters.ask(&volume.node, &request, None).await? {
+        let kept: Option<String> = self.clusters.ask(&volume.node, &request, None).await?;
+        if let Some(kept) = kept {
             report(&format!("An older copy is kept on {} as {kept}", volume.node.hostname));
         }
         Ok(())
@@ -302,9 +303,10 @@ impl Migration<'_> {
         let grace = services.iter().map(ImportedService::stop_grace_period).max();
         let deadline = self.deadline().extended_by(grace.unwrap_or_default());
         loop {
-            let containers = self.clusters.ask(node, &NodeRequest::Containers, None).await?;
-            let found = items(&containers).iter().find(|it| has_data(text(&it["Service"])));
-            let Some(name) = found.map(|it| text(&it["Name"])) else { return Ok(()) };
+            let containers: Vec<DockerContainer> =
+                self.clusters.ask(node, &NodeRequest::Containers, None).await?;
+            let found = containers.iter().find(|it| has_data(&it.service));
+            let Some(DockerContainer { name, .. }) = found else { return Ok(()) };
 
             let problem = format!("Docker's container {name} has not stopped on {}", node.hostname);
             self.pause(&deadline, &problem).await?;

@@ -189,7 +189,7 @@ impl<'a> Migration<'a> {
     ) -> Result<(), CliError> {
         for volume in self.journal.record.volumes.iter().filter(|volume| volume.is_copied) {
             let request = NodeRequest::CheckVolume(self.volume_request(volume), side);
-            if let Err(error) = self.clusters.ask(&volume.node, &request, None).await
+            if let Err(error) = self.clusters.ask::<()>(&volume.node, &request, None).await
                 && is_fatal(&error)
             {
                 return Err(error);

@@ -146,8 +146,7 @@ async fn observe_node(
     node: NodePair,
 ) -> (String, Result<NodeInventory, String>) {
     let inventory = match clusters.ask(&node, &NodeRequest::Inventory, None).await {
-        Ok(response) => serde_json::from_value(response)
-            .map_err(|error| format!("node {}: {error}", node.hostname)),
+        Ok(inventory) => Ok(inventory),
         Err(error) if error.hint.is_empty() => Err(error.message),
         Err(error) => Err(format!("{}: {}", error.message, error.hint)),
     };

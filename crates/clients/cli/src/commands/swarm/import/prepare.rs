@@ -29,7 +29,7 @@ impl Migration<'_> {
         }
         for volume in record.volumes.iter().filter(|volume| !volume.is_copied) {
             let request = NodeRequest::DefineVolume(volume.name.clone());
-            self.clusters.ask(&volume.node, &request, None).await?;
+            self.clusters.ask::<()>(&volume.node, &request, None).await?;
         }
 
         report("Fetching the images");
@@ -52,12 +52,12 @@ impl Migration<'_> {
             ImageSource::Registry => {
                 let login = self.args.login(&name).await?;
                 let request = NodeRequest::PullImage(name);
-                let pulled = self.clusters.ask(&image.node, &request, login.as_ref()).await;
+                let pulled = self.clusters.ask::<()>(&image.node, &request, login.as_ref()).await;
                 let hint = "for a private image, run `shoal login` and add --with-registry-auth";
-                return pulled.map(drop).map_err(|error| error.hint(hint));
+                return pulled.map_err(|error| error.hint(hint));
             }
         };
-        self.clusters.ask(&image.node, &request, None).await.map(drop)
+        self.clusters.ask::<()>(&image.node, &request, None).await
     }
 
     async fn copy_node_labels(&self) -> Result<(), CliError> {
@@ -125,7 +125,7 @@ impl Migration<'_> {
             return match &secret.source {
                 Some(node) => {
                     let request = NodeRequest::CopySecret { id: secret.swarm_id.clone(), spec };
-                    self.clusters.ask(node, &request, None).await.map(drop)
+                    self.clusters.ask::<()>(node, &request, None).await
                 }
                 None if existing.is_some() => Ok(()),
                 None => Err(CliError::usage("--secret", format!("{name}=FILE is required"))),

@@ -1,6 +1,6 @@
 //! Checks that a move back loses nothing that was added in Shoal, before anything is changed.
 
-use swarm_import::json::{hostname_of, id_of, is_live, is_ready, items, text};
+use swarm_import::json::{hostname_of, id_of, is_live, is_ready};
 use swarm_import::{NodePair, NodeRequest, Side, find_changed_mounts, find_left_behind};
 
 use super::migration::{Migration, report};
@@ -22,7 +22,7 @@ impl Migration<'_> {
         for volume in record.volumes.iter().filter(|volume| !volume.is_copied) {
             if record.services.iter().any(|service| service.data_nodes.contains(&volume.node)) {
                 let request = NodeRequest::DefineVolume(volume.name.clone());
-                self.clusters.ask(&volume.node, &request, None).await?;
+                self.clusters.ask::<()>(&volume.node, &request, None).await?;
             }
         }
         self.check_reachable_volumes(Side::Shoal).await?;
@@ -51,9 +51,9 @@ impl Migration<'_> {
                 shoal: id_of(&node).to_owned(),
                 ..NodePair::default()
             };
-            let found = self.clusters.ask(&pair, &NodeRequest::FindAnonymousData, None).await?;
-            let mut ids = items(&found).iter().map(text);
-            if let Some(id) = ids.find(|id| tasks.iter().any(|task| id_of(task) == *id)) {
+            let found: Vec<String> =
+                self.clusters.ask(&pair, &NodeRequest::FindAnonymousData, None).await?;
+            if let Some(id) = found.iter().find(|id| tasks.iter().any(|task| id_of(task) == *id)) {
                 let host = printable(&pair.hostname);
                 return Err(CliError::failed(format!(
                     "task {id} on {host} has an anonymous volume, which would be deleted"
