@@ -5,6 +5,7 @@
 //! time. Each size runs on a new cluster.
 
 mod agent;
+mod agent_threads;
 mod fleet;
 mod overlay_echo;
 mod real_worker;
@@ -25,9 +26,9 @@ use crate::cpu::{exact_cpu_time, percent_of_a_core};
 use crate::figure::{Figure, median, p99};
 use crate::memory::memory_mib;
 
-/// The agents and tasks of each run. Every size is also measured at a tenth.
+/// The agents and tasks of each run.
 pub const SIZES: [(usize, usize); 4] =
-    [(100, 10_000), (1_000, 100_000), (500, 100_000), (5_000, 1_000_000)];
+    [(100, 10_000), (1_000, 100_000), (5_000, 5_000), (10_000, 1_000_000)];
 const REPLICAS_PER_SERVICE: usize = 1_000;
 /// Long enough for the leader to finish one trial before the next.
 const TRIAL_PAUSE: Duration = Duration::from_millis(40);
@@ -49,7 +50,7 @@ pub fn measure(
     effort: Effort,
     show: &mut dyn FnMut(Figure) -> Result<()>,
 ) -> Result<()> {
-    let mut fleet = Fleet::start(0, Startup::Instant)?;
+    let mut fleet = Fleet::start(0, agents, Startup::Instant)?;
     let mut show = |what: &str, unit, ours| {
         let name = format!("{agents} simulated agents: {what}");
         show(Figure { name, unit, ours, peer: None, rounds: 1 })

@@ -2,6 +2,9 @@
 //!
 //! It dials, backs off and times its heartbeats with the real agent's code. It decodes each network
 //! map as a real agent does, and reports it as applied. It stores nothing on disk.
+//!
+//! Hundreds of agents share a thread, so they decode on another one. Each would otherwise miss its
+//! heartbeats because of the others' work, which can't happen to a real node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +15,16 @@ use agent::{GrpcDialer, HeartbeatSchedule, ManagerChoice};
 use base::{IdGenerator, Millis};
 use bytes::Bytes;
 use interfaces::{DialledSession, SessionDialer as _, SessionLink};
-use slices::SliceUpdate;
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::limits::{BEAT_PERIOD_MAX, FORMAT_LEVEL, HEARTBEAT_DEFAULT};
-use types::{NetworkMapUpdate, NodeDescription, ServiceId, TaskState};
+use types::{NodeDescription, ServiceId, TaskState};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use super::slice_store::{SharedSlices, SliceStore};
+use super::slice_store::{MapPiece, SharedSlices, SliceStore};
 
 /// What all agents have seen, together.
 #[derive(Debug, Default)]
@@ -83,8 +86,16 @@ struct Session {
     schedule: HeartbeatSchedule,
     has_assignments: bool,
     /// The messages so far of an update that was split.
-    slices: Option<SliceUpdate>,
+    pieces: Vec<MapPiece>,
+    /// Like a real agent, this one reads no further message until it has applied an update.
+    decoding: Option<JoinHandle<Decoded>>,
     next_step: Instant,
+}
+
+/// The agent's slices after an update, and its confirmation.
+struct Decoded {
+    slices: SliceStore,
+    done: v1::Programmed,
 }
 
 impl SimulatedAgent {
@@ -104,10 +115,14 @@ impl SimulatedAgent {
                     opened,
                     schedule,
                     has_assignments: false,
-                    slices: None,
+                    pieces: Vec::new(),
+                    decoding: None,
                     next_step: opened,
                 };
                 self.serve(&mut session).await;
+                if let Some(decoding) = session.decoding.take() {
+                    self.slices = decoding.await.map(|it| it.slices).unwrap_or_default();
+                }
                 self.counters.connected.fetch_sub(session.has_assignments.into(), Ordering::SeqCst);
                 self.managers.lost(address);
             }
@@ -129,8 +144,11 @@ impl SimulatedAgent {
         session.send(Out::Report(v1::StatusReport { tasks, complete: true }))?;
         session.send(Out::Volumes(v1::NodeVolumes::default()))?;
         let mut last_received = Instant::now();
-        while last_received.elapsed() < HEARTBEAT_DEFAULT.as_duration() * 3 {
+        let silence_max = HEARTBEAT_DEFAULT.as_duration() * 3;
+        while session.decoding.is_some() || last_received.elapsed() < silence_max {
             let due = session.next_heartbeat();
+            let is_decoding = session.decoding.is_some();
+            let decoded = async { Some(session.decoding.as_mut()?.await) };
             let reply = async { session.heartbeats.as_mut()?.rx.recv().await };
             tokio::select! {
                 biased;
@@ -139,7 +157,14 @@ impl SimulatedAgent {
                     last_received = Instant::now();
                     self.handle(session, reply.message?)?;
                 }
-                message = session.link.rx.recv() => {
+                Some(decoded) = decoded => {
+                    last_received = Instant::now();
+                    session.decoding = None;
+                    let Decoded { slices, done } = decoded.ok()?;
+                    self.slices = slices;
+                    session.send(Out::Programmed(done))?;
+                }
+                message = session.link.rx.recv(), if !is_decoding => {
                     last_received = Instant::now();
                     self.handle(session, message?.message?)?;
                 }
@@ -169,29 +194,30 @@ impl SimulatedAgent {
                 self.managers.learn(directive.managers);
             }
             In::Assignments(assignments) => self.assign(session, assignments)?,
-            In::NetworkMap(map) => {
-                let done =
-                    (!map.more).then_some(v1::Programmed { epoch: map.epoch, index: map.index });
-                let is_invalid = std::hint::black_box(NetworkMapUpdate::try_from(map)).is_err();
-                self.counters.invalid_maps.fetch_add(is_invalid.into(), Ordering::Relaxed);
-                if let Some(done) = done {
-                    session.send(Out::Programmed(done))?;
-                }
-            }
-            In::Slices(piece) => {
-                let v1::SliceUpdate { epoch, index, more, .. } = piece;
-                let read = self.slices.receive(piece, &mut session.slices, &self.counters.slices);
-                self.counters.invalid_maps.fetch_add(read.is_err().into(), Ordering::Relaxed);
-                if !more {
-                    session.send(Out::Programmed(v1::Programmed { epoch, index }))?;
-                }
-            }
+            In::NetworkMap(map) => self.gather(session, MapPiece::Parts(Box::new(map))),
+            In::Slices(slices) => self.gather(session, MapPiece::Slices(Box::new(slices))),
             In::Heartbeat(ack) => session.schedule.follow(Millis(ack.next_ms)),
             In::HeartbeatRequest(_) => session.send_heartbeat(&self.used_services)?,
             In::Probe(probe) => session.send(Out::Probe(probe))?,
             _ => {}
         }
         Some(())
+    }
+
+    /// Starts to decode an update once its last message has arrived.
+    fn gather(&mut self, session: &mut Session, piece: MapPiece) {
+        let done = piece.confirmation();
+        session.pieces.push(piece);
+        let Some(done) = done else { return };
+
+        let pieces = std::mem::take(&mut session.pieces);
+        let mut slices = std::mem::take(&mut self.slices);
+        let counters = Arc::clone(&self.counters);
+        session.decoding = Some(tokio::task::spawn_blocking(move || {
+            let is_invalid = slices.receive(pieces, &counters.slices).is_err();
+            counters.invalid_maps.fetch_add(is_invalid.into(), Ordering::Relaxed);
+            Decoded { slices, done }
+        }));
     }
 
     fn assign(&mut self, session: &mut Session, assignments: v1::Assignments) -> Option<()> {

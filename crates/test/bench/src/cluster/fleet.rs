@@ -10,7 +10,7 @@ use agent::{GrpcDialer, ManagerChoice};
 use anyhow::{Context, Result, ensure};
 use base::IdGenerator;
 use futures::{StreamExt as _, TryStreamExt as _};
-use integration::{Host, IMAGE, Lab, in_namespace};
+use integration::{Host, IMAGE, Lab};
 use pki::{JoinToken, NodeKey, NodeTls, PinnedConnector};
 use tokio::runtime::Runtime;
 use tokio::sync::Notify;
@@ -20,6 +20,7 @@ use wire::v1;
 use wire::v1::bootstrap_client::BootstrapClient;
 
 use super::agent::{FleetCounters, SimulatedAgent, Startup};
+use super::agent_threads::AgentThreads;
 use super::overlay_echo::OverlayEcho;
 use crate::production::{cluster_of, leader_of};
 
@@ -36,8 +37,9 @@ const LAB_SUBNET: &str = "10.254.0.0/16";
 pub(super) const MANAGERS: usize = 3;
 
 pub(super) struct Fleet {
-    /// Runs the agents, on threads in the network namespace of a host without a daemon. It is
-    /// dropped before the lab.
+    /// They are in the network namespace of a host without a daemon, and end before the lab does.
+    threads: AgentThreads,
+    /// Runs the API clients.
     pub runtime: Runtime,
     pub counters: Arc<FleetCounters>,
     pub lab: Lab,
@@ -62,8 +64,9 @@ impl AgentHandle {
 }
 
 impl Fleet {
-    /// Starts the real nodes. The managers are drained, so that they run no tasks.
-    pub(super) fn start(real_workers: usize, startup: Startup) -> Result<Self> {
+    /// Starts the real nodes, and threads for this many agents. The managers are drained, so that
+    /// they run no tasks.
+    pub(super) fn start(real_workers: usize, agents: usize, startup: Startup) -> Result<Self> {
         shim::open_files::raise().context("cannot raise the limit on open files")?;
         let mut lab = cluster_of(MANAGERS, real_workers)?;
         lab.add_client()?;
@@ -77,8 +80,9 @@ impl Fleet {
             host.inside("ip", &["route", "add", AGENT_SUBNET, "via", client.address()])?.ok()?;
         }
 
-        let runtime = in_namespace(&lab.client().netns(), || Ok(Runtime::new()?))?;
-        Ok(Self { runtime, counters: Arc::default(), lab, agents: Vec::new(), startup })
+        let runtime = Runtime::new()?;
+        let threads = AgentThreads::start(&lab.client().netns(), agents)?;
+        Ok(Self { threads, runtime, counters: Arc::default(), lab, agents: Vec::new(), startup })
     }
 
     pub(super) fn size(&self) -> usize {
@@ -102,14 +106,12 @@ impl Fleet {
     /// Joins `count` more agents, and waits until all are connected.
     pub(super) fn add_agents(&mut self, enrolment: Enrolment, count: usize) -> Result<()> {
         let numbers = futures::stream::iter(self.size()..self.size() + count);
-        let joining = async move {
-            numbers
-                .map(|it| enrolment.join(it))
-                .buffer_unordered(CONCURRENT_JOINS)
-                .try_collect()
-                .await
+        let join = async |number: usize| {
+            let enrolment = enrolment.clone();
+            self.threads.spawn(number, async move { enrolment.join(number).await }).await?
         };
-        let joined: Vec<AgentHandle> = self.runtime.block_on(self.runtime.spawn(joining))??;
+        let joining = numbers.map(&join).buffer_unordered(CONCURRENT_JOINS);
+        let joined: Vec<AgentHandle> = self.runtime.block_on(joining.try_collect())?;
         self.agents.extend(joined);
         self.wait_until("all agents to connect", |it| {
             it.connected.load(Ordering::SeqCst) == self.size()

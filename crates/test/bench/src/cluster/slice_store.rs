@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use slices::{Slice, SliceContent, SliceSet, SliceUpdate};
-use types::Fault;
+use types::{Fault, NetworkMapUpdate};
 use wire::v1;
 
 /// The slices that any agent has, by hash.
@@ -16,6 +16,27 @@ pub(super) struct SharedSlices(Mutex<HashMap<u64, Weak<Slice>>>);
 
 #[derive(Debug, Default)]
 pub(super) struct SliceStore(SliceSet);
+
+/// One message of an update.
+pub(super) enum MapPiece {
+    Slices(Box<v1::SliceUpdate>),
+    /// From a leader that is too old for slices.
+    Parts(Box<v1::NetworkMap>),
+}
+
+impl MapPiece {
+    /// Returns the reply to the update, if this is its last message.
+    pub(super) fn confirmation(&self) -> Option<v1::Programmed> {
+        match self {
+            Self::Slices(it) => {
+                (!it.more).then_some(v1::Programmed { epoch: it.epoch, index: it.index })
+            }
+            Self::Parts(it) => {
+                (!it.more).then_some(v1::Programmed { epoch: it.epoch, index: it.index })
+            }
+        }
+    }
+}
 
 impl SharedSlices {
     fn deduplicate(&self, slices: &mut [Arc<Slice>]) {
@@ -35,25 +56,33 @@ impl SliceStore {
         (&self.0.inventory()).into()
     }
 
-    /// Decodes one message. The slices are stored with the last message of their update.
+    /// Decodes the messages of one update, and stores its slices.
     pub(super) fn receive(
         &mut self,
-        message: v1::SliceUpdate,
-        gathered: &mut Option<SliceUpdate>,
+        pieces: Vec<MapPiece>,
         shared: &SharedSlices,
     ) -> Result<(), Fault> {
-        let more = message.more;
-        let mut piece = SliceUpdate::try_from(message)?;
-        let mut content = SliceContent::default();
-        piece.slices.iter().try_for_each(|slice| slice.read_into(&mut content))?;
-        std::hint::black_box(content);
+        let mut gathered: Option<SliceUpdate> = None;
+        for piece in pieces {
+            let mut piece = match piece {
+                MapPiece::Slices(slices) => SliceUpdate::try_from(*slices)?,
+                MapPiece::Parts(map) => {
+                    std::hint::black_box(NetworkMapUpdate::try_from(*map)?);
+                    continue;
+                }
+            };
+            let mut content = SliceContent::default();
+            piece.slices.iter().try_for_each(|slice| slice.read_into(&mut content))?;
+            std::hint::black_box(content);
 
-        shared.deduplicate(&mut piece.slices);
-        match gathered {
-            Some(gathered) => gathered.join(piece),
-            None => *gathered = Some(piece),
+            shared.deduplicate(&mut piece.slices);
+            match &mut gathered {
+                Some(gathered) => gathered.join(piece),
+                None => gathered = Some(piece),
+            }
         }
-        if let Some(update) = gathered.take_if(|_| !more) {
+
+        if let Some(update) = gathered {
             self.0.apply(&update);
         }
         Ok(())

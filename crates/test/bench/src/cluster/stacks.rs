@@ -40,8 +40,9 @@ pub fn measure(
     let mut show = |what: &str, unit, ours| {
         show(Figure { name: format!("{stacks} stacks: {what}"), unit, ours, peer: None, rounds: 1 })
     };
-    let mut fleet = Fleet::start(1, Startup::Stepwise)?;
-    fleet.add_agents(fleet.enrolment()?, stacks.div_ceil(STACKS_PER_AGENT))?;
+    let agents = stacks.div_ceil(STACKS_PER_AGENT);
+    let mut fleet = Fleet::start(1, agents, Startup::Stepwise)?;
+    fleet.add_agents(fleet.enrolment()?, agents)?;
     let worker = RealWorker::prepare(&fleet)?;
 
     measure_deploy(&fleet, stacks, &mut show)?;
