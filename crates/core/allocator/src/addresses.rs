@@ -85,9 +85,7 @@ impl<'a> Allocations<'a> {
 
     /// Reads the owners in order, which is many times faster than looking up each address.
     fn is_fully_owned(&self, network: NetworkId, subnet: &Subnet) -> bool {
-        let first = subnet.address_at(0);
-        let owned = self.view.addresses_on_network(network);
-        let mut owned = owned.skip_while(|address| *address < first).peekable();
+        let mut owned = self.view.addresses_from(network, subnet.address_at(0)).peekable();
 
         let mut addresses = (0..subnet.size()).map(|offset| subnet.address_at(offset));
         addresses.all(|it| owned.next_if_eq(&it).is_some() || !subnet.is_assignable(it))

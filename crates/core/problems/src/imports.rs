@@ -1,12 +1,12 @@
 //! Reports imports from Swarm that have been neither finished nor undone.
 
 use state::Snapshot;
-use types::{SecretOrConfigKind, labels};
+use types::labels;
 
 use crate::{Problem, ProblemKind, Subject};
 
 pub(crate) fn add(view: &Snapshot, found: &mut Vec<Problem>) {
-    for config in view.secrets_and_configs().filter(|it| it.kind == SecretOrConfigKind::Config) {
+    for config in view.import_records() {
         let Some((name, phase)) = labels::import_progress(&config.spec.labels) else { continue };
         let next = match phase {
             "moved" | "finishing" => "--finish",

@@ -122,8 +122,16 @@ impl Snapshot {
 
     /// The addresses that tasks, services and external endpoints hold on a network.
     pub fn addresses_on_network(&self, network: NetworkId) -> impl Iterator<Item = IpAddr> {
-        let from = (network, IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        let keys = self.net.owners.range(from..).map(|(key, _)| *key);
+        self.addresses_from(network, Ipv4Addr::UNSPECIFIED.into())
+    }
+
+    /// Like [`Self::addresses_on_network`], without the addresses before `first`.
+    pub fn addresses_from(
+        &self,
+        network: NetworkId,
+        first: IpAddr,
+    ) -> impl Iterator<Item = IpAddr> {
+        let keys = self.net.owners.range((network, first)..).map(|(key, _)| *key);
         keys.take_while(move |(id, _)| *id == network).map(|(_, address)| address)
     }
 

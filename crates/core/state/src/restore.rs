@@ -101,7 +101,7 @@ impl SnapshotBuilder {
     }
 
     pub fn secret_or_config(&mut self, object: SecretOrConfig) {
-        self.state.data.insert(object.id, Arc::new(object));
+        self.state.store_secret_or_config(object);
     }
 
     pub fn old_content(&mut self, object: SecretOrConfig) {

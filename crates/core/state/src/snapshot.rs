@@ -45,6 +45,8 @@ pub struct Snapshot {
     pub(crate) net: NetworkTables,
     pub(crate) data: OrdMap<SecretOrConfigId, Arc<SecretOrConfig>>,
     pub(crate) data_names: OrdMap<(SecretOrConfigKind, Arc<str>), SecretOrConfigId>,
+    /// The configs that record an import from Swarm.
+    pub(crate) imports: OrdSet<SecretOrConfigId>,
     pub(crate) images: crate::ImageTable,
     pub(crate) volumes: OrdMap<String, Arc<types::Volume>>,
     pub(crate) history: crate::history::HistoryTables,
@@ -91,6 +93,11 @@ impl Snapshot {
 
     pub fn secrets_and_configs(&self) -> impl Iterator<Item = &Arc<SecretOrConfig>> {
         counted(self.data.values())
+    }
+
+    /// The configs that record an import from Swarm.
+    pub fn import_records(&self) -> impl Iterator<Item = &Arc<SecretOrConfig>> {
+        counted(self.imports.iter().filter_map(|id| self.data.get(id)))
     }
 
     #[must_use]

@@ -38,6 +38,7 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
         ("network_keys", fresh.network_keys == view.network_keys),
         ("networks", fresh.net == view.net),
         ("data_names", fresh.data_names == view.data_names),
+        ("imports", fresh.imports == view.imports),
     ];
     match same.iter().find(|(_, same)| !same) {
         Some((index, _)) => Err(format!("index {index} differs from a fresh derivation")),

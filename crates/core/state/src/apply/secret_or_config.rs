@@ -40,9 +40,19 @@ impl Snapshot {
         let meta = new_meta(stamp);
         let spec = (**spec).clone();
         let object = SecretOrConfig { id, kind, meta, spec, content_version, content_changes: 0 };
-        self.data.insert(id, Arc::new(object));
+        self.store_secret_or_config(object);
         events.push(StateEvent::SecretOrConfig(id));
         Ok(())
+    }
+
+    pub(crate) fn store_secret_or_config(&mut self, object: SecretOrConfig) {
+        let is_import = object.kind == SecretOrConfigKind::Config
+            && types::labels::import_progress(&object.spec.labels).is_some();
+        match is_import {
+            true => self.imports.insert(object.id),
+            false => self.imports.remove(&object.id),
+        };
+        self.data.insert(object.id, Arc::new(object));
     }
 
     fn check_total_size(&self, bytes: usize) -> Result<(), ApplyError> {
@@ -103,7 +113,7 @@ impl Snapshot {
         let object =
             SecretOrConfig { spec: (**spec).clone(), content_version, content_changes, ..object };
         let revision = object.revision();
-        self.data.insert(id, Arc::new(object));
+        self.store_secret_or_config(object);
         self.check_readers(&old, spec).map_err(ApplyError::Invalid)?;
         events.push(StateEvent::SecretOrConfig(id));
         let is_resent = old.spec == **spec;
@@ -185,6 +195,7 @@ impl Snapshot {
             return Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message)));
         }
         self.data.remove(&id);
+        self.imports.remove(&id);
         self.history.forget_all(id);
         self.data_names.remove(&(object.kind, name.as_str().into()));
         events.push(StateEvent::SecretOrConfig(id));

@@ -82,7 +82,7 @@ pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiRes
 /// Returns the phase of the unfinished import that the service belongs to.
 pub(crate) fn phase_of(view: &state::Snapshot, spec: &ServiceSpec) -> Option<Phase> {
     let mark = spec.labels.get(labels::IMPORT)?;
-    let config = view.secrets_and_configs().find(|it| mark.starts_with(&it.id.to_string()))?;
+    let config = view.import_records().find(|it| mark.starts_with(&it.id.to_string()))?;
     let (_, phase) = labels::import_progress(&config.spec.labels)?;
     Phase::from_name(phase)
 }
@@ -91,8 +91,7 @@ pub(crate) fn phase_of(view: &state::Snapshot, spec: &ServiceSpec) -> Option<Pha
 pub(crate) fn check_create(view: &state::Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
     let name = &spec.name;
     let is_reserved = view
-        .secrets_and_configs()
-        .filter(|it| it.kind == types::SecretOrConfigKind::Config)
+        .import_records()
         .filter(|it| {
             labels::import_progress(&it.spec.labels)
                 .is_some_and(|(_, phase)| phase != Phase::Finishing.name())
