@@ -167,6 +167,9 @@ impl<'a> ReachabilityProblems<'a> {
     }
 
     fn ports(&self, service: &Service) -> Option<ServiceReason> {
+        if self.taken.is_empty() {
+            return None;
+        }
         let given = service.endpoint.as_deref();
         let ports = given.map_or_else(|| service.spec.ports(), |given| &given.ports);
         let mut texts = Vec::new();

@@ -14,6 +14,8 @@ mod table;
 mod tasks;
 
 pub use decide::{Decided, decide};
-pub use progress::{Progress, ProgressCause, Wait, hold_failure, progress, superseding_warning};
+pub use progress::{
+    Progress, ProgressCause, Wait, hold_failure, progress, progress_by_census, superseding_warning,
+};
 pub use restrictions::rollback_warning;
 pub use tasks::{crash_loop, is_up_to_date, last_exit};

@@ -6,7 +6,7 @@ mod held;
 mod tally;
 
 use base::{Millis, Timestamp};
-use state::{Snapshot, TaskClass};
+use state::{Census, Snapshot, TaskClass};
 use types::delivery::{ProgressState, Verdict, WaitIntent};
 use types::{
     RestartCondition, Service, ServiceReason, Slot, Task, TaskCause, TaskId, TaskState,
@@ -105,23 +105,23 @@ pub fn progress(
     wait: Wait,
     now: Timestamp,
 ) -> Progress {
-    let tally = Tally::of(view, service, wait.intent);
-    let judge = Judge { view, service, live, wait, now: now.max(view.time()), tally };
-    let mut progress = judge
-        .withdrawn()
-        .or_else(|| judge.paused())
-        .or_else(|| judge.set_aside())
-        .or_else(|| judge.held())
-        .unwrap_or_else(|| judge.by_tasks());
+    let tally = Tally::of(view, service, wait.intent, false);
+    Judge { view, service, live, wait, now: now.max(view.time()), tally }.progress()
+}
 
-    if progress.state != ProgressState::Done {
-        let newest = judge.newest_failure(|task| {
-            task.revision == service.revision || task.meta.updated >= judge.since()
-        });
-        progress.is_login_missing =
-            newest.is_some_and(|task| task.status.cause() == TaskCause::RegistryDenied);
-    }
-    progress
+/// Returns the same as [`progress`] without a waiting command. The census saves looking up each
+/// task's node, which matters to a caller that judges all services.
+#[must_use]
+pub fn progress_by_census(
+    census: &Census<'_>,
+    service: &Service,
+    live: &[ServiceReason],
+    now: Timestamp,
+) -> Progress {
+    let view = census.view();
+    let wait = Wait::default();
+    let tally = Tally::of(view, service, wait.intent, census.is_complete(service));
+    Judge { view, service, live, wait, now: now.max(view.time()), tally }.progress()
 }
 
 /// The verdict that has paused or rolled back the service's last update, if that was held.
@@ -144,6 +144,24 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
+    fn progress(&self) -> Progress {
+        let mut progress = self
+            .withdrawn()
+            .or_else(|| self.paused())
+            .or_else(|| self.set_aside())
+            .or_else(|| self.held())
+            .unwrap_or_else(|| self.by_tasks());
+
+        if progress.state != ProgressState::Done {
+            let newest = self.newest_failure(|task| {
+                task.revision == self.service.revision || task.meta.updated >= self.since()
+            });
+            progress.is_login_missing =
+                newest.is_some_and(|task| task.status.cause() == TaskCause::RegistryDenied);
+        }
+        progress
+    }
+
     /// A request takes time to arrive, so the command's change may be a little older than it says.
     fn since(&self) -> Timestamp {
         self.wait.since - DECISION_MAX

@@ -48,6 +48,11 @@ impl<'a> Census<'a> {
         Self { view, disturbed: tasks.map(|task| task.service).collect() }
     }
 
+    #[must_use]
+    pub fn view(&self) -> &'a Snapshot {
+        self.view
+    }
+
     /// `true` if a replicated service has exactly its replicas, and all of them are ready.
     #[must_use]
     pub fn is_complete(&self, service: &Service) -> bool {

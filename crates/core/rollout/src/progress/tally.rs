@@ -3,9 +3,9 @@
 use base::Timestamp;
 use state::Snapshot;
 use types::delivery::WaitIntent;
-use types::{RestartCondition, Service, ServiceMode, Task, TaskState};
+use types::{Node, RestartCondition, Service, ServiceMode, Task, TaskState};
 
-use crate::tasks::runs_version;
+use crate::tasks::is_up_to_date;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
@@ -24,12 +24,19 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub(super) fn of(view: &Snapshot, service: &Service, intent: WaitIntent) -> Self {
+    /// `is_complete` means that every active task is known to be ready, and to get traffic.
+    pub(super) fn of(
+        view: &Snapshot,
+        service: &Service,
+        intent: WaitIntent,
+        is_complete: bool,
+    ) -> Self {
         let mut tally = Self::default();
         let mut finished = 0;
+        let newest = view.revision(service.id, service.revision);
         for task in view.tasks_of_service(service.id) {
-            let is_ready = view.is_ready(task);
-            tally.serving += u64::from(is_ready && view.takes_traffic(task));
+            let is_ready = if is_complete { task.is_active() } else { view.is_ready(task) };
+            tally.serving += u64::from(is_ready && (is_complete || view.takes_traffic(task)));
             let is_finished = has_finished(service, task);
             if !(task.is_active() || is_finished) || !view.is_replica(service, task) {
                 continue;
@@ -37,7 +44,7 @@ impl Tally {
 
             let is_current = match &service.run {
                 Some(run) => run.revision == task.revision,
-                None => runs_version(view, task, service),
+                None => newest.is_some_and(|newest| is_up_to_date(view, task, newest)),
             };
             if is_finished {
                 finished += u64::from(is_current);
@@ -95,6 +102,6 @@ fn has_finished(service: &Service, task: &Task) -> bool {
 
 /// No update waits for a global task on a node that is down, or that accepts no replacement.
 fn is_stranded(view: &Snapshot, service: &Service, task: &Task, is_current: bool) -> bool {
-    let node = view.node_of(task).filter(|_| service.spec.mode.is_global());
-    node.is_some_and(|node| node.is_lost() || !is_current && !node.is_schedulable())
+    let is_absent = |node: &Node| node.is_lost() || !is_current && !node.is_schedulable();
+    service.spec.mode.is_global() && view.node_of(task).is_some_and(|node| is_absent(node))
 }

@@ -299,10 +299,20 @@ impl Scene {
         }
     }
 
+    /// The dashboard's shortcut must not change the verdict.
+    fn check_census_verdict(&self) {
+        let view = &self.board.view;
+        let now = self.board.now;
+        let by_census =
+            rollout::progress_by_census(&state::Census::new(view), &self.web(), &[], now);
+        assert_eq!(by_census, rollout::progress(view, &self.web(), &[], <_>::default(), now));
+    }
+
     /// Plays the command that waits for the last deploy.
     fn poll(&mut self) -> Result<(), String> {
         let Some((mut wait, image)) = self.waiting.take() else { return Ok(()) };
         let progress = rollout::progress(&self.board.view, &self.web(), &[], wait, self.board.now);
+        self.check_census_verdict();
         wait.version = wait.version.or(progress.version);
         if matches!(progress.state, ProgressState::Working | ProgressState::Blocked) {
             self.waiting = Some((wait, image));

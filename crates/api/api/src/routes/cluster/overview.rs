@@ -97,7 +97,7 @@ fn service(
     };
     let schedule = spec.schedule().filter(|_| !spec.is_stopped());
     let next_run = schedule.and_then(|schedule| schedule.next_after(cluster.api.now()));
-    let progress = rollout::progress(view, service, more, <_>::default(), cluster.api.now());
+    let progress = rollout::progress_by_census(census, service, more, cluster.api.now());
     OverviewService {
         id: service.id.to_string(),
         name: spec.name.clone(),
