@@ -43,11 +43,19 @@ impl Id {
     }
 
     fn text(self) -> [u8; Self::TEXT_LEN] {
+        // Dividing 128 bits is slow, so it is done once for as many digits as fit into 64 bits.
+        const GROUP_DIGITS: usize = 12;
+        const GROUP: u128 = 36_u128.pow(GROUP_DIGITS as u32);
+
         let mut text = [b'0'; Self::TEXT_LEN];
         let mut rest = self.0.get();
-        for slot in text.iter_mut().rev() {
-            *slot = DIGITS[(rest % 36) as usize];
-            rest /= 36;
+        for slots in text.rchunks_mut(GROUP_DIGITS) {
+            let mut group = (rest % GROUP) as u64;
+            rest /= GROUP;
+            for slot in slots.iter_mut().rev() {
+                *slot = DIGITS[(group % 36) as usize];
+                group /= 36;
+            }
         }
         text
     }

@@ -12,6 +12,12 @@ pub fn container_id(task: TaskId) -> String {
     format!("{0:032x}{0:032x}", task.0.as_u128())
 }
 
+/// The first 12 characters of [`container_id`].
+#[must_use]
+pub fn short_container_id(task: TaskId) -> String {
+    hex::encode(&task.0.to_bytes()[..6])
+}
+
 /// Like [`container_id`], from the node's internal name for the container. That is the task ID if
 /// there is a task.
 #[must_use]

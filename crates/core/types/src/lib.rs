@@ -93,7 +93,9 @@ pub use container::{
     ImageOptions, Mount, MountKind, Privileges, RedactedString, Selinux, TmpfsOptions, Ulimit,
     VolumeDriver, VolumeOptions,
 };
-pub use container_id::{container_id, container_id_for_name, endpoint_id, task_of_container};
+pub use container_id::{
+    container_id, container_id_for_name, endpoint_id, short_container_id, task_of_container,
+};
 pub use device::DeviceRequest;
 pub use duration::{format_go_duration, parse_decimal, parse_duration, parse_go_duration};
 pub use encryption::{

@@ -27,7 +27,8 @@ pub(crate) struct DesiredState {
 
 impl DesiredState {
     pub(crate) fn has_routes(&self) -> bool {
-        self.parts.values().any(|part| matches!(**part, WebPart::Route(_)))
+        // The routes' keys come last.
+        self.parts.values().rev().any(|part| matches!(**part, WebPart::Route(_)))
     }
 
     pub(crate) fn key_ids(&self) -> BTreeMap<String, String> {

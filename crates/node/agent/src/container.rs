@@ -143,7 +143,7 @@ fn names(task: &TaskIdentity, spec: &TaskSpec) -> Vec<String> {
     let id = task.id.to_string();
     let name = task.name();
     let short = id[..HOSTNAME_CHARS].to_owned();
-    let container = types::container_id(task.id)[..HOSTNAME_CHARS].to_owned();
+    let container = types::short_container_id(task.id);
 
     let mut names = vec![format!("{name}.{id}"), name, container, short];
     if types::is_valid_endpoint_name(&spec.container.hostname) {

@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Matcher, Middleware, RouteOptions};
 use crate::RedactedString;
+use crate::json::is_default;
 
 /// The host of the routes for names that have neither their own routes nor a wildcard's.
 pub const ANY_HOST: &str = "*";
@@ -90,14 +91,18 @@ pub enum EntryPoints {
 }
 
 /// A route with its secrets and middlewares filled in.
+///
+/// Every node is sent every route as JSON, which leaves out the settings that most routes lack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ProxyRoute {
     pub host: String,
     pub path: String,
     /// A request must match this as well as the host and the path.
+    #[serde(skip_serializing_if = "is_default")]
     pub rule: Option<Matcher>,
     /// A host's routes are tried from the highest rank down, and then from the longest path down.
+    #[serde(skip_serializing_if = "is_default")]
     pub rank: usize,
     /// Part of the route's key. Release 0.2.0 tries a host's routes from the last key to the first.
     pub sort_key: String,
@@ -107,8 +112,11 @@ pub struct ProxyRoute {
     pub owner: String,
     pub target: RouteTarget,
     /// If this is set, clients need a certificate from one of these CAs, in PEM format.
+    #[serde(skip_serializing_if = "is_default")]
     pub client_ca: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
     pub middlewares: Vec<Middleware>,
+    #[serde(skip_serializing_if = "is_default")]
     pub options: RouteOptions,
 }
 
