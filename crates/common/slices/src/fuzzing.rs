@@ -44,8 +44,7 @@ pub fn slice_update_seeds() -> Vec<Vec<u8>> {
     let key =
         SliceKey { scope: Scope::Network(part.network), item: Item::tasks(ServiceId::MAX, 1) };
     let name = TaskName { service: "web".into(), slot: Slot::Replica(1), is_pre_deploy: false };
-    let part =
-        EncodedPart::endpoint(&Endpoint { part, is_suspected: false, version: 0 }, Some(name));
+    let part = EncodedPart::endpoint(&Endpoint { part, version: 0 }, Some(name));
 
     let seed = |copies: usize| {
         let slices = vec![Slice::new(key, std::iter::repeat_n(&part, copies)).into()];

@@ -23,6 +23,8 @@ pub enum Scope {
     Local(NetworkId),
     /// The HTTP proxy's routes and certificates.
     Web,
+    /// The nodes that the leader suspects, in slices of [`Item::Peers`].
+    Suspects,
 }
 
 /// Names a slice within its scope.
@@ -47,7 +49,7 @@ impl Scope {
     pub fn network(self) -> Option<NetworkId> {
         match self {
             Self::Network(id) | Self::IdlePeers(id) | Self::Local(id) => Some(id),
-            Self::Web => None,
+            Self::Web | Self::Suspects => None,
         }
     }
 }
@@ -101,6 +103,7 @@ impl From<Scope> for v1::SliceScope {
             Scope::IdlePeers(_) => 2,
             Scope::Local(_) => 3,
             Scope::Web => 4,
+            Scope::Suspects => 5,
         };
         Self { kind, network: scope.network().map_or_else(Bytes::new, |id| id_bytes(id.0)) }
     }
@@ -117,6 +120,7 @@ impl TryFrom<Option<&v1::SliceScope>> for Scope {
             2 => network().map(Self::IdlePeers),
             3 => network().map(Self::Local),
             4 => Ok(Self::Web),
+            5 => Ok(Self::Suspects),
             other => Err(Fault::invalid("scope.kind", format!("{other} is unknown"))),
         }
     }

@@ -20,7 +20,6 @@ const SHORT_ID_CHARS: usize = 12;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     pub part: EndpointPart,
-    pub is_suspected: bool,
     /// Zero for a task. It makes each version of a standalone container's record change its slice.
     pub version: u64,
 }
@@ -38,7 +37,8 @@ pub struct TaskName {
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncodedPart {
     pub(crate) bytes: Box<[u8]>,
-    pub(crate) is_responsive_endpoint: bool,
+    /// The number of its node, if it is a serving endpoint.
+    pub(crate) serving_node: Option<u32>,
 }
 
 /// The decoded parts of one or more slices.
@@ -49,11 +49,12 @@ pub struct SliceContent {
     pub services: Vec<ServicePart>,
     pub endpoints: Vec<Endpoint>,
     pub web: WebChanges,
+    pub suspected_nodes: Vec<u32>,
 }
 
 impl EncodedPart {
     fn new(body: &v1::SliceBody) -> Self {
-        Self { bytes: body.encode_to_vec().into(), is_responsive_endpoint: false }
+        Self { bytes: body.encode_to_vec().into(), serving_node: None }
     }
 
     #[must_use]
@@ -77,12 +78,11 @@ impl EncodedPart {
     /// With `name`, the receiver puts the task's DNS names before those of the endpoint.
     #[must_use]
     pub fn endpoint(endpoint: &Endpoint, name: Option<TaskName>) -> Self {
-        let Endpoint { part, is_suspected, version } = endpoint;
+        let Endpoint { part, version } = endpoint;
         let compact =
             v1::EndpointPart { network: Bytes::new(), service: Bytes::new(), ..part.into() };
         let endpoint = v1::SliceEndpoint {
             part: Some(compact),
-            is_suspected: *is_suspected,
             version: *version,
             has_no_service: part.service.is_none(),
             name: name.map(|name| v1::TaskName {
@@ -93,7 +93,12 @@ impl EncodedPart {
         };
 
         let body = v1::SliceBody { endpoints: vec![endpoint], ..Default::default() };
-        Self { is_responsive_endpoint: part.serving && !is_suspected, ..Self::new(&body) }
+        Self { serving_node: part.serving.then_some(part.number), ..Self::new(&body) }
+    }
+
+    #[must_use]
+    pub fn suspect(number: u32) -> Self {
+        Self::new(&v1::SliceBody { suspected_nodes: vec![number], ..Default::default() })
     }
 
     #[must_use]
@@ -137,13 +142,14 @@ impl SliceContent {
 
             let mut part = EndpointPart::try_from(part)?;
             if let Some(name) = &endpoint.name {
-                let derived = dns_names(name, &part);
-                part.names.splice(..0, derived);
+                let aliases = std::mem::take(&mut part.names);
+                part.names = dns_names(name, &part);
+                part.names.extend(aliases);
             }
-            let v1::SliceEndpoint { is_suspected, version, .. } = endpoint;
-            self.endpoints.push(Endpoint { part, is_suspected, version });
+            self.endpoints.push(Endpoint { part, version: endpoint.version });
         }
         self.web.extend(wire::web_changes_from_wire(body.web));
+        self.suspected_nodes.extend(body.suspected_nodes);
         Ok(())
     }
 }
@@ -156,14 +162,17 @@ fn dns_names(name: &v1::TaskName, endpoint: &EndpointPart) -> Vec<String> {
         return vec![short];
     }
 
+    // Every node does this for every endpoint of its networks, and `format!` would grow each name.
     let slot = match Slot::from_number(name.slot) {
-        Slot::Node => format!("{}.{}", name.service, endpoint.node),
-        Slot::Replica(number) => format!("{}.{number}", name.service),
+        Slot::Node => endpoint.node.to_string(),
+        Slot::Replica(number) => number.to_string(),
     };
-    let container = types::container_id(endpoint.task)[..SHORT_ID_CHARS].to_owned();
+    let slot = [&name.service, ".", &slot].concat();
+    let task = [&slot, ".", &id].concat();
+    let container = types::short_container_id(endpoint.task);
     if name.is_pre_deploy {
         // The slot's name belongs to its replica.
-        return vec![format!("{slot}.{id}"), container, short];
+        return vec![task, container, short];
     }
-    vec![format!("{slot}.{id}"), slot, container, short]
+    vec![task, slot, container, short]
 }

@@ -1,9 +1,9 @@
 //! Turns a node's slices into the updates that its data path applies.
 //!
-//! This is also where suspicion is applied, so that all nodes can be sent the same slices. A task
-//! on a suspected node gets no new connections, with two exceptions. Its own node still uses it,
-//! because the problem lies between that node and the leader. And if all of a service's tasks are
-//! suspected, they all keep serving.
+//! This is also where suspicion is applied, so that a silent node changes one small slice instead of
+//! all that have its tasks. A task on a suspected node gets no new connections, with two
+//! exceptions. Its own node still uses it, because the problem lies between that node and the
+//! leader. And if all of a service's tasks are suspected, they all keep serving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,9 +25,14 @@ pub struct SliceReader {
     slices: SliceSet,
     own: Option<LocalNodePart>,
     far: FarMap,
+    suspects: Suspects,
     /// The data path has had a full update, and all updates since.
     has_started: bool,
 }
+
+/// The numbers of the nodes that the leader suspects.
+#[derive(Debug, Default)]
+struct Suspects(BTreeSet<u32>);
 
 /// The endpoints of one service on one network, which can span several slices.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +46,20 @@ struct Pool {
 struct Responsive {
     before: bool,
     after: bool,
+}
+
+impl Suspects {
+    fn read(set: &SliceSet) -> Result<Self, Fault> {
+        let mut content = SliceContent::default();
+        let mut slices = set.range(Scope::Suspects, Item::Peers(0)..=Item::Peers(u32::MAX));
+        slices.try_for_each(|slice| slice.read_into(&mut content))?;
+        Ok(Self(content.suspected_nodes.into_iter().collect()))
+    }
+
+    /// Returns `true` if the slice has a serving endpoint that isn't suspected.
+    fn spare(&self, slice: &Slice) -> bool {
+        slice.serving_nodes.iter().any(|node| !self.0.contains(node))
+    }
 }
 
 impl Pool {
@@ -76,6 +95,10 @@ impl SliceReader {
 
     fn try_apply(&mut self, update: SliceUpdate) -> Result<NetworkMapUpdate, Fault> {
         let mut replaced = self.slices.apply(&update);
+        let earlier = match replaced.keys().any(|key| key.scope == Scope::Suspects) {
+            true => Some(std::mem::replace(&mut self.suspects, Suspects::read(&self.slices)?)),
+            false => None,
+        };
         let own = update.own.filter(|own| self.own.as_ref() != Some(own));
         let far = update.far.filter(|far| *far != self.far);
 
@@ -90,7 +113,7 @@ impl SliceReader {
             replaced = self.slices.iter().map(|slice| (*slice.key(), None)).collect();
         }
 
-        let mut result = self.changes(replaced)?;
+        let mut result = self.changes(replaced, earlier.as_ref())?;
         result.full = full;
         result.index = update.index;
         result.own = if full { self.own.clone() } else { own };
@@ -104,11 +127,25 @@ impl SliceReader {
         Ok(result)
     }
 
-    fn changes(&self, mut replaced: Replaced) -> Result<NetworkMapUpdate, Fault> {
+    /// `earlier` are the suspects before the update, if it has touched them.
+    fn changes(
+        &self,
+        mut replaced: Replaced,
+        earlier: Option<&Suspects>,
+    ) -> Result<NetworkMapUpdate, Fault> {
         replaced.retain(|key, old| old.as_ref() != self.slices.get(key));
+        if let Some(earlier) = earlier {
+            let changed = &earlier.0 ^ &self.suspects.0;
+            for slice in self.slices.iter() {
+                if slice.serving_nodes.iter().any(|node| changed.contains(node)) {
+                    replaced.entry(*slice.key()).or_insert_with(|| Some(Arc::clone(slice)));
+                }
+            }
+        }
+        let earlier = earlier.unwrap_or(&self.suspects);
 
         // If suspicion starts or stops to apply to a pool, its other slices are affected too.
-        let pools = self.responsiveness(&replaced);
+        let pools = self.responsiveness(&replaced, earlier);
         for (pool, _) in pools.iter().filter(|(_, it)| it.before != it.after) {
             for slice in pool.slices(&self.slices) {
                 replaced.entry(*slice.key()).or_insert_with(|| Some(Arc::clone(slice)));
@@ -121,10 +158,10 @@ impl SliceReader {
             let responsive = Pool::of(key).and_then(|pool| pools.get(&pool).copied());
             let responsive = responsive.unwrap_or_default();
             if let Some(old) = old {
-                self.read(old, responsive.before, &mut before)?;
+                self.read(old, responsive.before.then_some(earlier), &mut before)?;
             }
             if let Some(new) = self.slices.get(key) {
-                self.read(new, responsive.after, &mut after)?;
+                self.read(new, responsive.after.then_some(&self.suspects), &mut after)?;
             }
         }
 
@@ -136,35 +173,41 @@ impl SliceReader {
     }
 
     /// Looks at each pool of which a slice was replaced.
-    fn responsiveness(&self, replaced: &Replaced) -> BTreeMap<Pool, Responsive> {
+    fn responsiveness(
+        &self,
+        replaced: &Replaced,
+        earlier: &Suspects,
+    ) -> BTreeMap<Pool, Responsive> {
         let mut pools = BTreeMap::<Pool, Responsive>::new();
         for pool in BTreeSet::from_iter(replaced.keys().filter_map(Pool::of)) {
             let responsive = pools.entry(pool).or_default();
-            for slice in pool.slices(&self.slices).filter(|it| it.has_responsive_endpoint) {
+            for slice in pool.slices(&self.slices).filter(|it| self.suspects.spare(it)) {
                 responsive.after = true;
                 responsive.before |= !replaced.contains_key(slice.key());
             }
         }
 
-        let old = replaced.values().flatten().filter(|old| old.has_responsive_endpoint);
+        let old = replaced.values().flatten().filter(|old| earlier.spare(old));
         for pool in old.filter_map(|old| Pool::of(old.key())) {
             pools.entry(pool).or_default().before = true;
         }
         pools
     }
 
+    /// Decodes a slice. The tasks on the `avoided` nodes don't serve, except for this node's own.
     fn read(
         &self,
         slice: &Slice,
-        has_alternative: bool,
+        avoided: Option<&Suspects>,
         content: &mut SliceContent,
     ) -> Result<(), Fault> {
         let first = content.endpoints.len();
         slice.read_into(content)?;
+        let Some(avoided) = avoided else { return Ok(()) };
 
         let own = self.own.as_ref().map(|own| own.node);
         for endpoint in &mut content.endpoints[first..] {
-            if endpoint.is_suspected && has_alternative && Some(endpoint.part.node) != own {
+            if avoided.0.contains(&endpoint.part.number) && Some(endpoint.part.node) != own {
                 endpoint.part.serving = false;
             }
         }

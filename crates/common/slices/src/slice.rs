@@ -27,7 +27,8 @@ pub struct Slice {
     key: SliceKey,
     hash: u64,
     is_removal: bool,
-    pub(crate) has_responsive_endpoint: bool,
+    /// The numbers of the nodes that have its serving endpoints.
+    pub(crate) serving_nodes: Box<[u32]>,
     /// An encoded [`v1::Slice`].
     pub(crate) encoded: Bytes,
 }
@@ -39,8 +40,10 @@ impl Slice {
         let mut body = Vec::new();
         for part in parts {
             body.extend_from_slice(&part.bytes);
-            message.has_responsive_endpoint |= part.is_responsive_endpoint;
+            message.serving_nodes.extend(part.serving_node);
         }
+        message.serving_nodes.sort_unstable();
+        message.serving_nodes.dedup();
 
         if body.len() >= COMPRESSED_BYTES_MIN
             && let Ok(compressed) = zstd::bulk::compress(&body, COMPRESSION_LEVEL)
@@ -69,7 +72,7 @@ impl Slice {
             key,
             hash: XxHash3_64::oneshot(&encoded),
             is_removal: message.body.is_empty(),
-            has_responsive_endpoint: message.has_responsive_endpoint,
+            serving_nodes: message.serving_nodes.as_slice().into(),
             encoded,
         }
     }

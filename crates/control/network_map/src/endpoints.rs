@@ -17,11 +17,15 @@ pub(crate) struct PublishedTask {
 }
 
 impl NetworkMap {
-    pub(crate) fn refresh_endpoints_on(&mut self, view: &Snapshot, node: NodeId) {
+    /// Returns the node's tasks and standalone containers that have endpoints.
+    pub(crate) fn published_on(&self, view: &Snapshot, node: NodeId) -> Vec<TaskId> {
         let external = view.external_endpoints_on_node(node).map(|endpoint| endpoint.id);
         let all = view.task_ids_on_node(node).chain(external);
-        let known: Vec<TaskId> = all.filter(|task| self.tasks.contains_key(task)).collect();
-        known.into_iter().for_each(|task| self.refresh_task(view, task));
+        all.filter(|task| self.tasks.contains_key(task)).collect()
+    }
+
+    pub(crate) fn refresh_endpoints_on(&mut self, view: &Snapshot, node: NodeId) {
+        self.published_on(view, node).into_iter().for_each(|task| self.refresh_task(view, task));
     }
 
     pub(crate) fn refresh_task(&mut self, view: &Snapshot, id: TaskId) {
@@ -109,8 +113,7 @@ impl NetworkMap {
             name = parts::task_name(view, id);
         }
 
-        let is_suspected = part.serving && self.suspected.contains(&part.node);
         let version = view.external_endpoint(id).map_or(0, |endpoint| endpoint.version);
-        Some(EncodedPart::endpoint(&Endpoint { part, is_suspected, version }, name))
+        Some(EncodedPart::endpoint(&Endpoint { part, version }, name))
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct Journal {
     live: usize,
     /// Sessions before this position have missed removals.
     floor: u64,
+    /// Its key in the table's list of changed feeds. Zero until a slice has been encoded.
+    pub(crate) changed_at: u64,
     /// Computed once for all the nodes that resume their sessions.
     hashes: OnceCell<BucketHashes>,
 }

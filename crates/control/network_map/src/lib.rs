@@ -12,6 +12,7 @@ mod parts;
 mod shared_plan;
 mod site_table;
 mod slice_table;
+mod suspects;
 mod updates;
 mod web_table;
 
@@ -51,14 +52,18 @@ pub struct NetworkMap {
     numbers: BTreeMap<NodeId, u32>,
     /// Nodes whose silence counts: their tasks get no new connections while others can.
     suspected: BTreeSet<NodeId>,
+    /// The networks of the nodes whose suspicion has begun or ended since `take_dirty`.
+    suspects_networks: BTreeSet<NetworkId>,
     /// Nodes that are down, whose unwanted tasks are abandoned.
     lost: BTreeSet<NodeId>,
     /// Services whose ports in the routing mesh may have changed since `take_changed_ports`.
     changed_ports: BTreeSet<ServiceId>,
     /// The spec version of each service in the routing mesh when its tasks were last refreshed.
     mesh_specs: BTreeMap<ServiceId, u64>,
-    /// Nodes whose own part or memberships have changed.
+    /// Nodes whose own part or feeds may have changed.
     dirty_nodes: BTreeSet<NodeId>,
+    /// The table's position when that was last so for each node.
+    feeds_changed_at: BTreeMap<NodeId, u64>,
     web: WebTable,
     sites: SiteTable,
     /// Which labels were read when the services' parts were built.
@@ -84,7 +89,9 @@ impl NetworkMap {
         table.clear_all();
         let sites = self.sites.emptied();
         let plans = self.web.plans.clone();
-        *self = Self { index: view.index(), table, suspected, sites, ..Self::default() };
+        let suspects_networks = std::mem::take(&mut self.suspects_networks);
+        let index = view.index();
+        *self = Self { index, table, suspected, suspects_networks, sites, ..Self::default() };
         self.hostnames.expander = expander;
         self.web.plans = plans;
         self.dialect = view.label_dialect();
@@ -148,10 +155,20 @@ impl NetworkMap {
             self.dirty_nodes.extend(view.nodes().map(|node| node.id));
         }
 
-        for feed in self.table.encode() {
-            self.mark_followers(view, feed);
+        let mut dirty = std::mem::take(&mut self.dirty_nodes);
+        let position = self.table.advance();
+        for &node in &dirty {
+            match view.node(node) {
+                Some(_) => self.feeds_changed_at.insert(node, position),
+                None => self.feeds_changed_at.remove(&node),
+            };
         }
-        std::mem::take(&mut self.dirty_nodes)
+
+        let of_suspects = std::mem::take(&mut self.suspects_networks).into_iter();
+        for feed in of_suspects.map(Feed::Network).chain(self.table.encode()) {
+            self.add_followers(view, feed, &mut dirty);
+        }
+        dirty
     }
 
     /// Returns the services whose slices have been encoded with changes since the last call.
@@ -163,6 +180,12 @@ impl NetworkMap {
     #[must_use]
     pub fn encodings(&self) -> u64 {
         self.table.encodings()
+    }
+
+    /// Returns how often an update has read a journal so far.
+    #[must_use]
+    pub fn journal_reads(&self) -> u64 {
+        self.table.journal_reads()
     }
 
     /// Returns the services whose tasks may have to listen on other ports since the last call.
@@ -188,33 +211,10 @@ impl NetworkMap {
         self.tasks.get(&task).map_or(&[], |task| &task.networks)
     }
 
-    /// Nodes whose silence counts.
-    #[must_use]
-    pub fn suspected(&self) -> BTreeSet<NodeId> {
-        self.suspected.clone()
-    }
-
-    #[must_use]
-    pub fn is_suspected(&self, node: NodeId) -> bool {
-        self.suspected.contains(&node)
-    }
-
     /// Raft index of the state that it was derived from.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.index
-    }
-
-    /// Marks a node as unresponsive, or as responsive again.
-    pub fn set_suspected(&mut self, view: &Snapshot, node: NodeId, suspected: bool) {
-        let changed = match suspected {
-            true => self.suspected.insert(node),
-            false => self.suspected.remove(&node),
-        };
-        if !changed {
-            return;
-        }
-        self.refresh_endpoints_on(view, node);
     }
 
     fn refresh_network(&mut self, view: &Snapshot, id: NetworkId) {
@@ -304,6 +304,9 @@ impl NetworkMap {
         if before.unwrap_or_default() == number {
             return;
         }
+
+        self.publish_suspect(id, before.unwrap_or_default(), false);
+        self.publish_suspect(id, number, self.is_suspected(id));
         self.refresh_endpoints_on(view, id);
     }
 

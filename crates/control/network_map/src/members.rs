@@ -81,6 +81,8 @@ impl NetworkMap {
         let count = network.endpoints_on.entry(node).or_default();
         *count += 1;
         if *count == 1 {
+            // It may already be a member, and only now need the idle peers.
+            self.dirty_nodes.insert(node);
             self.join(view, id, node);
         }
     }
@@ -95,6 +97,7 @@ impl NetworkMap {
         }
 
         network.endpoints_on.remove(&node);
+        self.dirty_nodes.insert(node);
         match self.ingress == Some(id) && self.numbers.contains_key(&node) {
             true => self.refresh_peer(view, id, node),
             false => self.leave(id, node),

@@ -2,6 +2,7 @@
 //!
 //! Parts are put in as events arrive. Their slices are encoded once for a whole batch of events.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Id;
@@ -18,6 +19,7 @@ pub(crate) enum Feed {
     IdlePeers(NetworkId),
     Local(NetworkId, NodeId),
     Web(WebAudience),
+    Suspects,
 }
 
 impl Feed {
@@ -27,6 +29,7 @@ impl Feed {
             Self::IdlePeers(id) => Scope::IdlePeers(id),
             Self::Local(id, _) => Scope::Local(id),
             Self::Web(_) => Scope::Web,
+            Self::Suspects => Scope::Suspects,
         }
     }
 }
@@ -43,10 +46,16 @@ pub(crate) struct SliceTable {
     journals: BTreeMap<Feed, Journal>,
     /// The slices whose parts have changed since they were encoded.
     stale: BTreeMap<Feed, BTreeSet<Item>>,
+    /// Each feed that has a journal, by the position of its last change.
+    by_change: BTreeMap<u64, Feed>,
+    /// When a journal last began or ended. A network's doesn't count, because it lasts as long as
+    /// any node is on the network.
+    feeds_changed_at: u64,
     changed_services: BTreeSet<ServiceId>,
     /// The last position that was given out. All journals share these numbers.
     position: u64,
     encodings: u64,
+    journal_reads: Cell<u64>,
 }
 
 impl SliceTable {
@@ -54,8 +63,33 @@ impl SliceTable {
         self.position
     }
 
+    /// Returns a position that is after that of every session.
+    pub(crate) fn advance(&mut self) -> u64 {
+        self.position += 1;
+        self.position
+    }
+
+    pub(crate) fn feeds_changed_at(&self) -> u64 {
+        self.feeds_changed_at
+    }
+
+    pub(crate) fn changed_since(&self, position: u64) -> impl Iterator<Item = Feed> {
+        self.by_change.range(position + 1..).map(|(_, feed)| *feed)
+    }
+
+    pub(crate) fn journal_reads(&self) -> u64 {
+        self.journal_reads.get()
+    }
+
     pub(crate) fn encodings(&self) -> u64 {
         self.encodings
+    }
+
+    /// Counts the slice's service as changed, if it has one.
+    pub(crate) fn note_service(&mut self, item: Item) {
+        if let Item::Service(id) | Item::Endpoints(Some(id), _) = item {
+            self.changed_services.insert(id);
+        }
     }
 
     pub(crate) fn take_changed_services(&mut self) -> BTreeSet<ServiceId> {
@@ -67,6 +101,7 @@ impl SliceTable {
     }
 
     pub(crate) fn journal(&self, feed: Feed) -> Option<&Journal> {
+        self.journal_reads.set(self.journal_reads.get() + 1);
         self.journals.get(&feed)
     }
 
@@ -77,6 +112,7 @@ impl SliceTable {
             // A session may still have the slices of an earlier journal for this feed.
             self.position += 1;
             self.journals.insert(feed, Journal::starting_at(self.position));
+            self.note_existence(feed);
         }
 
         let has_changed = self.journals.get_mut(&feed).is_some_and(|it| it.put(item, id, part));
@@ -110,26 +146,36 @@ impl SliceTable {
     pub(crate) fn encode(&mut self) -> Vec<Feed> {
         let mut changed = Vec::new();
         for (feed, items) in std::mem::take(&mut self.stale) {
-            let Some(journal) = self.journals.get_mut(&feed) else { continue };
+            let Some(mut journal) = self.journals.remove(&feed) else { continue };
             let mut has_changed = false;
             for item in items {
-                self.position += 1;
                 self.encodings += 1;
-                if !journal.encode(SliceKey { scope: feed.scope(), item }, self.position) {
-                    continue;
-                }
-                has_changed = true;
-                if let Item::Service(id) | Item::Endpoints(Some(id), _) = item {
-                    self.changed_services.insert(id);
+                if journal.encode(SliceKey { scope: feed.scope(), item }, self.advance()) {
+                    has_changed = true;
+                    self.note_service(item);
                 }
             }
+            changed.extend(has_changed.then_some(feed));
 
             journal.trim();
             if journal.is_empty() {
-                self.journals.remove(&feed);
+                self.by_change.remove(&journal.changed_at);
+                self.note_existence(feed);
+                continue;
             }
-            changed.extend(has_changed.then_some(feed));
+            if has_changed {
+                self.by_change.remove(&journal.changed_at);
+                journal.changed_at = self.position;
+                self.by_change.insert(self.position, feed);
+            }
+            self.journals.insert(feed, journal);
         }
         changed
+    }
+
+    fn note_existence(&mut self, feed: Feed) {
+        if !matches!(feed, Feed::Network(_)) {
+            self.feeds_changed_at = self.advance();
+        }
     }
 }

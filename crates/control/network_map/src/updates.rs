@@ -3,7 +3,7 @@
 //! The cluster's state alone decides what a node may have. Its inventory can only make an update
 //! smaller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use slices::{Buckets, Inventory, Scope, SliceUpdate};
 use state::Snapshot;
@@ -119,10 +119,51 @@ impl NetworkMap {
             update.own = own;
         }
 
+        match self.changed_feeds(node, &sent.progress) {
+            Some(changed) => self.follow_feeds(&changed, sent, &mut update),
+            None => self.compare_feeds(view, node, sent, &mut update),
+        }
+        Some(update).filter(|update| !update.is_empty())
+    }
+
+    /// Returns those of a session's feeds that have changed. Returns `None` if the node may now have
+    /// other feeds, or if reading all of its feeds is less work.
+    fn changed_feeds(&self, node: NodeId, progress: &Progress) -> Option<Vec<Feed>> {
+        let Progress::Following { feeds, position } = progress else { return None };
+        let changed_at = self.table.feeds_changed_at().max(*self.feeds_changed_at.get(&node)?);
+        if changed_at > *position || self.dirty_nodes.contains(&node) {
+            return None;
+        }
+
+        let mut changed = self.table.changed_since(*position);
+        let is_followed = |feed: &Feed| feeds.get(&feed.scope()) == Some(feed);
+        let followed = changed.by_ref().take(feeds.len()).filter(is_followed).collect();
+        changed.next().is_none().then_some(followed)
+    }
+
+    fn follow_feeds(&self, changed: &[Feed], sent: &mut SentNetworkMap, update: &mut SliceUpdate) {
+        for &feed in changed {
+            if let Some(journal) = self.table.journal(feed) {
+                sent.progress.catch_up(feed, journal, update);
+            }
+        }
+        if let Progress::Following { position, .. } = &mut sent.progress {
+            *position = self.table.position();
+        }
+    }
+
+    /// Reads every feed that the node may have, and clears those that it has left.
+    fn compare_feeds(
+        &self,
+        view: &Snapshot,
+        node: NodeId,
+        sent: &mut SentNetworkMap,
+        update: &mut SliceUpdate,
+    ) {
         let mut feeds = BTreeMap::new();
         for feed in self.feeds_for(view, node, sent.declines_web) {
             if let Some(journal) = self.table.journal(feed) {
-                sent.progress.catch_up(feed, journal, &mut update);
+                sent.progress.catch_up(feed, journal, update);
                 feeds.insert(feed.scope(), feed);
             }
         }
@@ -130,14 +171,13 @@ impl NetworkMap {
         update.cleared.extend(left.map(|scope| (scope, Buckets::ALL)));
 
         sent.progress = Progress::Following { feeds, position: self.table.position() };
-        Some(update).filter(|update| !update.is_empty())
     }
 
     /// Returns the feeds that a node may have.
     fn feeds_for(&self, view: &Snapshot, node: NodeId, declines_web: bool) -> Vec<Feed> {
         let serving = view.node(node).filter(|_| !declines_web);
-        let mut feeds =
-            vec![Feed::Web(serving.map_or(WebAudience::Others, |it| WebAudience::of(it)))];
+        let audience = serving.map_or(WebAudience::Others, |it| WebAudience::of(it));
+        let mut feeds = vec![Feed::Web(audience), Feed::Suspects];
 
         for &id in self.memberships.get(&node).into_iter().flatten() {
             let Some(network) = self.networks.get(&id) else { continue };
@@ -151,17 +191,17 @@ impl NetworkMap {
         feeds
     }
 
-    /// Marks the nodes that may follow a feed as dirty.
-    pub(crate) fn mark_followers(&mut self, view: &Snapshot, feed: Feed) {
+    /// Adds the nodes that should be told at once about a change of this feed.
+    pub(crate) fn add_followers(&self, view: &Snapshot, feed: Feed, nodes: &mut BTreeSet<NodeId>) {
         let network = feed.scope().network().and_then(|id| self.networks.get(&id));
         match (feed, network) {
-            (Feed::Web(_), _) => self.dirty_nodes.extend(view.nodes().map(|node| node.id)),
-            (Feed::Local(_, node), _) => _ = self.dirty_nodes.insert(node),
+            (Feed::Web(_), _) => nodes.extend(view.nodes().map(|node| node.id)),
+            (Feed::Local(_, node), _) => _ = nodes.insert(node),
             (Feed::IdlePeers(_), Some(network)) if !network.is_full_mesh() => {
-                self.dirty_nodes.extend(network.endpoints_on.keys());
+                nodes.extend(network.endpoints_on.keys());
             }
-            (_, Some(network)) => self.dirty_nodes.extend(network.members.keys()),
-            // The members were marked when the network was removed.
+            (_, Some(network)) => nodes.extend(network.members.keys()),
+            // Removing a network marks its members, and a suspicion marks its node's networks.
             (_, None) => {}
         }
     }

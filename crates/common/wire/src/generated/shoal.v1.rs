@@ -5464,7 +5464,8 @@ pub struct EndpointPart {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SliceScope {
     /// 1 a network, 2 the ingress network's peers that have no tasks on it, 3 the node's own
-    /// standalone containers on a per-node network, 4 the HTTP proxy's routes and certificates.
+    /// standalone containers on a per-node network, 4 the HTTP proxy's routes and certificates,
+    /// 5 the nodes that the leader suspects.
     #[prost(uint32, tag = "1")]
     pub kind: u32,
     #[prost(bytes = "bytes", tag = "2")]
@@ -5543,9 +5544,10 @@ pub struct Slice {
     /// if set, `body` is compressed with Zstandard, and this is its real size
     #[prost(uint32, tag = "6")]
     pub body_bytes: u32,
-    /// One of its endpoints is serving, and isn't on a suspected node.
-    #[prost(bool, tag = "7")]
-    pub has_responsive_endpoint: bool,
+    /// The numbers of the nodes that have its serving endpoints. They tell a node which slices a
+    /// suspicion affects, without decoding any.
+    #[prost(uint32, repeated, tag = "7")]
+    pub serving_nodes: ::prost::alloc::vec::Vec<u32>,
 }
 /// The parts leave out the network, and endpoints also the service, because the slice names them.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5560,6 +5562,9 @@ pub struct SliceBody {
     pub endpoints: ::prost::alloc::vec::Vec<SliceEndpoint>,
     #[prost(message, repeated, tag = "5")]
     pub web: ::prost::alloc::vec::Vec<WebChange>,
+    /// node numbers
+    #[prost(uint32, repeated, tag = "6")]
+    pub suspected_nodes: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SliceEndpoint {
@@ -5567,14 +5572,12 @@ pub struct SliceEndpoint {
     #[prost(message, optional, tag = "1")]
     pub part: ::core::option::Option<EndpointPart>,
     #[prost(bool, tag = "2")]
-    pub is_suspected: bool,
-    #[prost(bool, tag = "3")]
     pub has_no_service: bool,
     /// the node derives DNS names from it, which come before those in `part`
-    #[prost(message, optional, tag = "4")]
+    #[prost(message, optional, tag = "3")]
     pub name: ::core::option::Option<TaskName>,
     /// Set for a standalone container, whose node waits for an update with each version.
-    #[prost(uint64, tag = "5")]
+    #[prost(uint64, tag = "4")]
     pub version: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

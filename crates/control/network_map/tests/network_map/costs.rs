@@ -80,11 +80,50 @@ fn deriving_the_map_again_sends_nothing() {
 #[test]
 fn a_node_that_has_missed_many_changes_gets_each_slice_once() {
     let (mut world, _) = cluster(SIZES[0]);
-    for round in 0..200 {
-        world.network_map.set_suspected(&world.view, node_id("b"), round % 2 == 1);
+    // The node keeps one task, so that it stays a peer.
+    for task in Vec::from_iter(world.view.task_ids_on_node(node_id("b")).skip(1)) {
+        world.report(task, TaskState::Failed);
         world.dirty.extend(world.network_map.take_dirty(&world.view));
     }
 
     world.send_updates();
     assert_eq!(world.sessions[&node_id("a")].message.slices.len(), 2 * 2);
+}
+
+#[test]
+fn a_suspicion_costs_one_small_slice_however_many_tasks_the_node_has() {
+    for size in SIZES {
+        let (mut world, _) = cluster(size);
+        let before = world.network_map.encodings();
+        world.network_map.set_suspected(&world.view, node_id("b"), true);
+
+        let concerned = world.network_map.take_dirty(&world.view);
+        assert_eq!(concerned, NODES.map(node_id).into(), "{size}");
+        assert_eq!(world.network_map.encodings() - before, 1, "{size}");
+
+        world.dirty = concerned;
+        world.send_updates();
+        assert!(sent_bytes(&world.sessions[&node_id("a")]) < 50, "{size}");
+        assert_eq!(world.serving("a"), 2 * size as usize * 3 / 4);
+    }
+}
+
+#[test]
+fn an_update_reads_only_the_networks_that_have_changed() {
+    for networks in [2, 12] {
+        let mut world = World::new();
+        for (service, number) in std::iter::repeat_n("web", networks).chain(["db"]).zip(1..) {
+            let network = world.make_network(number, false);
+            world.attach(service, network);
+        }
+        world.start("web", "a", 1);
+        let task = world.start("db", "a", 2);
+        world.send_updates();
+
+        world.report(task, TaskState::Running);
+        let before = world.network_map.journal_reads();
+        let mut session = world.sessions.remove(&node_id("a")).unwrap();
+        assert_eq!(world.update(node_id("a"), &mut session).unwrap().endpoints.len(), 1);
+        assert_eq!(world.network_map.journal_reads() - before, 1, "{networks}");
+    }
 }
