@@ -13,16 +13,12 @@ use types::{NodeId, TaskState};
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::networks::UpdateParts;
 use super::session::Inventory;
-use super::update_queue::Priority;
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 use crate::proposals::{dry_run, propose_in_parts};
 
 /// Without this delay, an update that keeps panicking would make the loop spin.
 const RESEND_DELAY: Millis = Millis::from_secs(1);
 const CONGESTION_DELAY: Millis = Millis(100);
-/// A node's tasks wait this long for it to confirm a network update. After that they are sent with
-/// another update, so that a stuck data path can't keep tasks from stopping.
-const CONFIRMATION_WAIT_MAX: Millis = Millis::from_secs(1);
 const STORE_RETRY_DELAY: Millis = Millis(250);
 
 /// When the next flush is due.
@@ -98,6 +94,7 @@ impl Dispatcher {
         self.queue_outdated_nodes();
 
         let now = self.clock.monotonic();
+        self.networks.queue.resume_due(now);
         let held_stops = self.networks.draining.held_count();
         let mut reached = 0;
         while let Some(turn) = self.networks.queue.pop(now) {
@@ -110,6 +107,9 @@ impl Dispatcher {
 
         if !self.networks.queue.is_empty() {
             self.flush.retry_at(Millis(now.0 + self.timing.coalesce_period.0));
+        }
+        if let Some(at) = self.networks.queue.next_resumption() {
+            self.flush.retry_at(at);
         }
         // If the stop was put off, all nodes may already have confirmed that the task is draining.
         if self.networks.draining.held_count() > held_stops {
@@ -125,15 +125,16 @@ impl Dispatcher {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             session.network_map.has_changes = true;
             session.network_map.is_urgent |= users.contains(&node);
-            self.networks.queue.push(node, session.network_map.priority());
+            // A node that has an update outstanding is queued when it confirms that.
+            if session.network_map.overtaken_at().is_none() {
+                self.networks.queue.push(node, session.network_map.priority());
+            }
         }
 
         for node in std::mem::take(&mut self.dirty) {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             session.has_changes = true;
-            let priority =
-                if session.is_starting() { Priority::Requested } else { Priority::Urgent };
-            self.networks.queue.push(node, priority);
+            self.networks.queue.push(node, session.priority());
         }
     }
 
@@ -143,20 +144,17 @@ impl Dispatcher {
             return false;
         };
         if session.is_congested() {
-            self.dirty.insert(node);
-            self.flush.retry_at(Millis(now.0 + CONGESTION_DELAY.0));
+            self.networks.queue.defer(node, Millis(now.0 + CONGESTION_DELAY.0));
             return false;
         }
 
         // Tasks refer to networks, so they never overtake the network map.
-        let deadline =
-            session.network_map.unconfirmed_since().map(|it| it.0 + CONFIRMATION_WAIT_MAX.0);
+        let deadline = session.network_map.overtaken_at();
         let tasks_need_map = session.has_changes && session.network_map.has_changes;
-        let network_map = deadline.is_none_or(|deadline| tasks_need_map && deadline <= now.0);
+        let network_map = deadline.is_none_or(|deadline| tasks_need_map && deadline <= now);
         let parts = UpdateParts { network_map, tasks: network_map || !tasks_need_map };
         if let Some(deadline) = deadline.filter(|_| !parts.tasks) {
-            self.dirty.insert(node);
-            self.flush.retry_at(Millis(deadline));
+            self.networks.queue.defer(node, deadline);
         }
 
         let before = session.sent_messages;

@@ -7,6 +7,7 @@ use base::Millis;
 use network_map::{NetworkMap, SentNetworkMap};
 use slices::{Inventory, SliceReader};
 use state::Snapshot;
+use supervision::Backoff;
 use types::limits::BEHIND_AFTER;
 use types::{Fault, NodeId};
 use wire::v1;
@@ -14,6 +15,11 @@ use wire::v1::manager_message::Message as Out;
 
 use super::messages;
 use super::update_queue::Priority;
+
+/// A node's tasks wait this long for it to confirm an update. After that they are sent with another
+/// update, so that a stuck data path can't keep tasks from stopping. The wait grows with each, or a
+/// node that is only slow would get more updates than it can apply.
+const CONFIRMATION_WAIT: Backoff = Backoff::from_millis(Millis::from_secs(1), Millis::from_secs(8));
 
 #[derive(Default)]
 pub(super) struct MapSender {
@@ -37,6 +43,8 @@ struct Outstanding {
     oldest_since: Millis,
     last_index: u64,
     last_sent: Millis,
+    /// How many updates have followed the first since the node last caught up.
+    further: u32,
 }
 
 impl MapSender {
@@ -99,9 +107,14 @@ impl MapSender {
             oldest_since: now,
             last_index: index,
             last_sent: now,
+            further: 0,
         };
-        let earlier = self.outstanding.unwrap_or(first);
-        self.outstanding = Some(Outstanding { last_index: index, last_sent: now, ..earlier });
+        self.outstanding = Some(self.outstanding.map_or(first, |earlier| Outstanding {
+            last_index: index,
+            last_sent: now,
+            further: earlier.further.saturating_add(1),
+            ..earlier
+        }));
     }
 
     /// Records that the node has applied its updates up to `index`.
@@ -116,9 +129,10 @@ impl MapSender {
         }
     }
 
-    /// Returns when the last update was sent, unless the node has confirmed it.
-    pub(super) fn unconfirmed_since(&self) -> Option<Millis> {
-        self.outstanding.map(|outstanding| outstanding.last_sent)
+    /// Returns when the node's tasks stop waiting for its confirmation, if it owes one.
+    pub(super) fn overtaken_at(&self) -> Option<Millis> {
+        let wait = |it: &Outstanding| CONFIRMATION_WAIT.millis_after(it.further);
+        self.outstanding.map(|it| Millis(it.last_sent.0 + wait(&it).0))
     }
 
     /// Returns the index up to which the node has applied the map. A node gets no update for a
@@ -153,5 +167,22 @@ mod tests {
         assert_eq!(sender.is_behind(Millis(late.0 + BEHIND_AFTER.0)), Some(true));
         sender.confirm(9, late);
         assert_eq!(sender.is_behind(Millis::MAX), Some(false));
+    }
+
+    #[test]
+    fn a_node_that_stays_behind_gets_ever_fewer_updates() {
+        let mut sender = MapSender::default();
+        let mut times = vec![0];
+        for index in 1..=5 {
+            sender.record_sent(index, Millis(times[times.len() - 1]));
+            sender.confirm(index - 1, Millis(times[times.len() - 1]));
+            times.push(sender.overtaken_at().unwrap().0);
+        }
+        assert_eq!(times, [0, 1_000, 3_000, 7_000, 15_000, 23_000]);
+
+        sender.confirm(5, Millis(20_000));
+        assert_eq!(sender.overtaken_at(), None);
+        sender.record_sent(6, Millis(20_000));
+        assert_eq!(sender.overtaken_at(), Some(Millis(21_000)));
     }
 }

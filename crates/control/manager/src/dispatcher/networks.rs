@@ -200,7 +200,7 @@ impl Dispatcher {
             let queue = &mut self.networks.queue;
             queue.record_arrival(node);
             if session.network_map.has_changes {
-                queue.push(node, session.network_map.priority());
+                queue.push(node, session.priority());
             }
             if !queue.is_empty() || self.networks.draining.next_deadline().is_some() {
                 self.flush_soon();

@@ -17,6 +17,7 @@ use wire::v1::{Directive, ManagerMessage, manager_message::Message as Out};
 use super::map_sender::MapSender;
 use super::messages;
 use super::secret_values::WaitingTasks;
+use super::update_queue::Priority;
 
 /// Progress in learning which tasks the node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,9 +112,12 @@ impl Session {
         self.idle_until = (extra > 0).then_some(Millis(now.0 + extra));
     }
 
-    /// `true` until the node has been sent its first assignments.
-    pub(crate) fn is_starting(&self) -> bool {
-        !self.has_sent_assignments
+    pub(super) fn priority(&self) -> Priority {
+        match (self.has_changes, self.has_sent_assignments) {
+            (true, false) => Priority::Requested,
+            (true, true) => Priority::Urgent,
+            (false, _) => self.network_map.priority(),
+        }
     }
 
     /// `true` if updates should wait, so that they can be merged with later ones.

@@ -44,6 +44,8 @@ pub(super) struct UpdateQueue {
     order: BTreeSet<Turn>,
     turns: BTreeMap<NodeId, Turn>,
     last_number: u64,
+    /// The nodes that weren't ready for their turn, and when they get another.
+    deferred: BTreeSet<(Millis, NodeId)>,
     /// When the pushes so far would have ended at the average rate.
     paid_until: Millis,
     in_flight: BTreeMap<NodeId, InFlight>,
@@ -77,6 +79,22 @@ impl UpdateQueue {
             self.order.remove(&old);
         }
         self.order.insert(turn);
+    }
+
+    pub(super) fn defer(&mut self, node: NodeId, until: Millis) {
+        self.deferred.insert((until, node));
+    }
+
+    pub(super) fn next_resumption(&self) -> Option<Millis> {
+        self.deferred.first().map(|(at, _)| *at)
+    }
+
+    /// Queues the deferred nodes whose time has come.
+    pub(super) fn resume_due(&mut self, now: Millis) {
+        while let Some(&(_, node)) = self.deferred.first().filter(|(at, _)| *at <= now) {
+            self.deferred.pop_first();
+            self.push(node, Priority::Urgent);
+        }
     }
 
     /// Returns the next node, unless too much is in flight or too many updates were pushed.
