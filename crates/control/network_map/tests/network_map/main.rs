@@ -116,8 +116,12 @@ impl World {
             next_address: 10,
         };
         world.network_map.rebuild(&world.view);
-        for name in NODES {
-            let number = world.view.node(node_id(name)).unwrap().number;
+        // The fixture gives every node the number 1.
+        for (name, number) in NODES.into_iter().zip(2..) {
+            world.apply(
+                ChangeAuthor::Allocator,
+                Change::SetNodeNumber { id: node_id(name), number },
+            );
             let mut node = (**world.view.node(node_id(name)).unwrap()).clone();
             node.status.address = format!("192.0.2.{number}");
             let id = node.id;
