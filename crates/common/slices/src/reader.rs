@@ -1,6 +1,6 @@
 //! Turns a node's slices into the updates that its data path applies.
 //!
-//! This is also where suspicion is applied, so that a silent node changes one small slice instead of
+//! This is also where suspicion is applied, so that a silent node changes one small slice, and not
 //! all that have its tasks. A task on a suspected node gets no new connections, with two
 //! exceptions. Its own node still uses it, because the problem lies between that node and the
 //! leader. And if all of a service's tasks are suspected, they all keep serving.

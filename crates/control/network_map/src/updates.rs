@@ -126,8 +126,8 @@ impl NetworkMap {
         Some(update).filter(|update| !update.is_empty())
     }
 
-    /// Returns those of a session's feeds that have changed. Returns `None` if the node may now have
-    /// other feeds, or if reading all of its feeds is less work.
+    /// Returns those of a session's feeds that have changed. Returns `None` if the node may now
+    /// have other feeds, or if reading all of its feeds is less work.
     fn changed_feeds(&self, node: NodeId, progress: &Progress) -> Option<Vec<Feed>> {
         let Progress::Following { feeds, position } = progress else { return None };
         let changed_at = self.table.feeds_changed_at().max(*self.feeds_changed_at.get(&node)?);

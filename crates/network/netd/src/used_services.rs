@@ -1,7 +1,7 @@
 //! Remembers which services containers have lately looked up.
 //!
 //! In a large cluster, the managers send a service's changes first to the nodes that use it. Each
-//! change of the list causes a heartbeat, so a service only gives way once it has been idle a while.
+//! change of the list causes a heartbeat, so a service only gives way once it has been idle.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
