@@ -15,6 +15,15 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use shim::view::in_private_mount_namespace;
 
+/// Without this function, `Command::current_dir` makes the standard library fork the whole daemon
+/// for each shim. The library refers to it only weakly, so a static binary would leave it out.
+#[cfg(target_feature = "crt-static")]
+#[used]
+static SPAWN_WITHOUT_FORK: unsafe extern "C" fn(
+    *mut nix::libc::posix_spawn_file_actions_t,
+    *const std::ffi::c_char,
+) -> std::ffi::c_int = nix::libc::posix_spawn_file_actions_addchdir_np;
+
 /// An immutable copy of the binary, on a file system that isn't mounted anywhere.
 #[derive(Debug)]
 pub(crate) struct ShimBinary(File);
