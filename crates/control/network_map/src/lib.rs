@@ -62,8 +62,8 @@ pub struct NetworkMap {
     mesh_specs: BTreeMap<ServiceId, u64>,
     /// Nodes whose own part or feeds may have changed.
     dirty_nodes: BTreeSet<NodeId>,
-    /// The table's position when that was last so for each node.
-    feeds_changed_at: BTreeMap<NodeId, u64>,
+    /// The table's position when each node was last among `dirty_nodes`.
+    dirtied_at: BTreeMap<NodeId, u64>,
     web: WebTable,
     sites: SiteTable,
     /// Which labels were read when the services' parts were built.
@@ -159,8 +159,8 @@ impl NetworkMap {
         let position = self.table.advance();
         for &node in &dirty {
             match view.node(node) {
-                Some(_) => self.feeds_changed_at.insert(node, position),
-                None => self.feeds_changed_at.remove(&node),
+                Some(_) => self.dirtied_at.insert(node, position),
+                None => self.dirtied_at.remove(&node),
             };
         }
 

@@ -110,8 +110,8 @@ impl SliceTable {
         let Place { feed, item } = place;
         if part.is_some() && !self.journals.contains_key(&feed) {
             // A session may still have the slices of an earlier journal for this feed.
-            self.position += 1;
-            self.journals.insert(feed, Journal::starting_at(self.position));
+            let journal = Journal::starting_at(self.advance());
+            self.journals.insert(feed, journal);
             self.note_existence(feed);
         }
 
@@ -123,9 +123,9 @@ impl SliceTable {
     }
 
     pub(crate) fn log_closed(&mut self, feed: Feed, task: TaskId) {
+        let position = self.advance();
         if let Some(journal) = self.journals.get_mut(&feed) {
-            self.position += 1;
-            journal.log_closed(task, self.position);
+            journal.log_closed(task, position);
         }
     }
 

@@ -130,7 +130,7 @@ impl NetworkMap {
     /// have other feeds, or if reading all of its feeds is less work.
     fn changed_feeds(&self, node: NodeId, progress: &Progress) -> Option<Vec<Feed>> {
         let Progress::Following { feeds, position } = progress else { return None };
-        let changed_at = self.table.feeds_changed_at().max(*self.feeds_changed_at.get(&node)?);
+        let changed_at = self.table.feeds_changed_at().max(*self.dirtied_at.get(&node)?);
         if changed_at > *position || self.dirty_nodes.contains(&node) {
             return None;
         }

@@ -87,7 +87,7 @@ struct Session {
     has_assignments: bool,
     /// The messages so far of an update that was split.
     pieces: Vec<MapPiece>,
-    /// Like a real agent, this one reads no further message until it has applied an update.
+    /// A real agent decodes in its main loop, so this one also reads no message meanwhile.
     decoding: Option<JoinHandle<Decoded>>,
     next_step: Instant,
 }
