@@ -24,8 +24,9 @@ use crate::instance::{Instance, id_source};
 
 /// The most tokio worker threads. The Raft log has a thread of its own.
 const WORKERS_MAX: usize = 4;
-/// If one worker waits for a disk, another has to serve the heartbeats.
-const WORKERS_MIN: usize = 2;
+/// A worker may wait for a disk, and the deciders and the dispatcher can each keep one busy for
+/// seconds after an election. Another has to serve the heartbeats meanwhile.
+const WORKERS_MIN: usize = 3;
 const NUDGE_PERIOD: std::time::Duration = std::time::Duration::from_secs(1);
 const THREADS_BLOCKING_MAX: usize = 64;
 /// A backup on a share that hangs must not keep the daemon from exiting.

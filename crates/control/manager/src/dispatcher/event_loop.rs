@@ -427,12 +427,18 @@ impl Dispatcher {
 
     pub(super) fn send(&mut self, node: NodeId, out: Out) {
         if self.sessions.get_mut(&node).is_some_and(|session| !session.send(out)) {
-            self.disconnect_slow_node(node);
+            self.end_failed_session(node);
         }
     }
 
-    pub(super) fn disconnect_slow_node(&mut self, node: NodeId) {
-        tracing::warn!(node.id = %node, "disconnecting a node that is not reading its messages");
+    /// Ends a session whose queue has rejected a message. Usually, its node has just disconnected.
+    pub(super) fn end_failed_session(&mut self, node: NodeId) {
+        if self.sessions.get(&node).is_some_and(|session| !session.is_closed()) {
+            tracing::warn!(
+                node.id = %node,
+                "disconnecting a node that is not reading its messages"
+            );
+        }
         self.end_session(node);
     }
 

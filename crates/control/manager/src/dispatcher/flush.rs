@@ -12,6 +12,7 @@ use types::{NodeId, TaskState};
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::networks::UpdateParts;
+use super::pacing::is_idle;
 use super::session::Inventory;
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 use crate::proposals::{dry_run, propose_in_parts};
@@ -20,6 +21,9 @@ use crate::proposals::{dry_run, propose_in_parts};
 const RESEND_DELAY: Millis = Millis::from_secs(1);
 const CONGESTION_DELAY: Millis = Millis(100);
 const STORE_RETRY_DELAY: Millis = Millis(250);
+/// After an election, every node needs all of its tasks. Nodes whose greetings wait in the inbox
+/// would give up if the loop sent those all at once.
+const UPDATES_PER_FLUSH_MAX: usize = 256;
 
 /// When the next flush is due.
 #[derive(Debug, Default)]
@@ -97,7 +101,9 @@ impl Dispatcher {
         self.networks.queue.resume_due(now);
         let held_stops = self.networks.draining.held_count();
         let mut reached = 0;
-        while let Some(turn) = self.networks.queue.pop(now) {
+        while reached < UPDATES_PER_FLUSH_MAX
+            && let Some(turn) = self.networks.queue.pop(now)
+        {
             self.wake_if_needed(turn.node);
             if self.update_node(turn.node, now) {
                 self.networks.queue.record_turn(turn, now);
@@ -125,9 +131,12 @@ impl Dispatcher {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             session.network_map.has_changes = true;
             session.network_map.is_urgent |= users.contains(&node);
+
             // A node that has an update outstanding is queued when it confirms that.
-            if session.network_map.overtaken_at().is_none() {
+            if !session.network_map.owes_confirmation() {
                 self.networks.queue.push(node, session.network_map.priority());
+            } else if is_idle(&self.view, session) {
+                self.wake_if_needed(node);
             }
         }
 
@@ -158,14 +167,19 @@ impl Dispatcher {
         }
 
         let before = session.sent_messages;
+        let was_current = session.network_map.is_current();
         let keeps_up = self.networks.send_updates(node, session, parts, now);
         let is_reached = session.sent_messages > before;
+
+        // If the update was empty, no confirmation will release the stops that wait for this node.
+        let has_caught_up = !was_current && session.network_map.is_current();
+        self.flush.is_requested |= has_caught_up && self.networks.draining.held_count() > 0;
         if std::mem::take(&mut session.must_resend) {
             self.dirty.insert(node);
             self.flush.retry_at(Millis(now.0 + RESEND_DELAY.0));
         }
         if !keeps_up {
-            self.disconnect_slow_node(node);
+            self.end_failed_session(node);
         }
         is_reached
     }

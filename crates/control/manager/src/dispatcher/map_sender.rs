@@ -129,6 +129,15 @@ impl MapSender {
         }
     }
 
+    pub(super) fn owes_confirmation(&self) -> bool {
+        self.outstanding.is_some()
+    }
+
+    /// `true` if the node has applied every change that affects it.
+    pub(super) fn is_current(&self) -> bool {
+        self.programmed > 0 && !self.owes_confirmation() && !self.has_changes
+    }
+
     /// Returns when the node's tasks stop waiting for its confirmation, if it owes one.
     pub(super) fn overtaken_at(&self) -> Option<Millis> {
         let wait = |it: &Outstanding| CONFIRMATION_WAIT.millis_after(it.further);
@@ -138,8 +147,7 @@ impl MapSender {
     /// Returns the index up to which the node has applied the map. A node gets no update for a
     /// change that doesn't affect it, so it may have reached `published` without confirming that.
     pub(super) fn applied_index(&self, published: u64) -> u64 {
-        let is_current = self.programmed > 0 && self.outstanding.is_none() && !self.has_changes;
-        if is_current { self.programmed.max(published) } else { self.programmed }
+        if self.is_current() { self.programmed.max(published) } else { self.programmed }
     }
 
     /// `true` if the node takes too long to apply updates. `None` until it has applied the first.

@@ -8,6 +8,7 @@
 
 use base::Millis;
 use interfaces::Clock;
+use state::Snapshot;
 use types::NodeId;
 use types::limits::{BEAT_PERIOD_MAX, HEARTBEAT_DEFAULT, IDLE_BEAT_PERIOD_MAX};
 use wire::v1;
@@ -15,11 +16,25 @@ use wire::v1::manager_message::Message as Out;
 
 use super::event_loop::Dispatcher;
 use super::liveness::down_grace;
+use super::session::Session;
 
 /// A cluster with more nodes is large.
 const FREQUENT_NODES_MAX: usize = 500;
 /// With this period, a node that has failed is suspected after four seconds at the latest.
 const LARGE_CLUSTER_PERIOD: Millis = Millis::from_secs(2);
+
+fn is_large(view: &Snapshot) -> bool {
+    view.node_count() > FREQUENT_NODES_MAX
+}
+
+fn period_in_use(view: &Snapshot) -> Millis {
+    if is_large(view) { LARGE_CLUSTER_PERIOD } else { BEAT_PERIOD_MAX }
+}
+
+/// `true` if the node was told to wait longer than a node that is in use.
+pub(super) fn is_idle(view: &Snapshot, session: &Session) -> bool {
+    session.heartbeat_period > period_in_use(view)
+}
 
 impl Dispatcher {
     /// Works out how long the node may wait between heartbeats, for the replies from now on.
@@ -33,19 +48,18 @@ impl Dispatcher {
     }
 
     fn longest_period(&self, node: NodeId) -> Millis {
-        let is_large = self.view.node_count() > FREQUENT_NODES_MAX;
         // Any node may be needed as a volume's standby.
         let is_in_use = self.volumes.is_in_use
             || self.networks.has_endpoints_for(node)
-            || !is_large && self.view.usage(node).tasks > 0;
+            || !is_large(&self.view) && self.view.usage(node).tasks > 0;
         let orders = self.sessions.get(&node).and_then(|session| session.sent_volumes.as_ref());
         let has_volumes = orders.is_some_and(|sent| !sent.orders.is_empty());
         let has_address =
             self.view.cluster().is_some_and(|it| !it.floating_orders(node).is_empty());
-        if self.managers.contains(&node) || has_volumes || has_address || is_in_use && !is_large {
+        if self.managers.contains(&node) || has_volumes || has_address {
             BEAT_PERIOD_MAX
         } else if is_in_use {
-            LARGE_CLUSTER_PERIOD
+            period_in_use(&self.view)
         } else {
             IDLE_BEAT_PERIOD_MAX
         }

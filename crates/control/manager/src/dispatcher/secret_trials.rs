@@ -67,7 +67,8 @@ impl Dispatcher {
         self.secret_trials.clear();
         self.secret_call_limits.requests.clear();
         let view = self.view.clone();
-        view.tasks().for_each(|task| self.follow_secret_trial(task.id));
+        let waiting = view.tasks().filter(|task| dispatch::secrets_to_try(&view, task).is_some());
+        waiting.for_each(|task| self.follow_secret_trial(task.id));
     }
 
     pub(super) fn record_trial(&mut self, target: FetchTarget, error: Option<String>) {

@@ -125,6 +125,10 @@ impl Session {
         self.tx.capacity() < self.tx.max_capacity() / 4 * 3
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.tx.is_closed()
+    }
+
     /// Queues a message; `false` when the node does not keep up or is gone.
     #[must_use]
     pub(crate) fn send(&mut self, out: Out) -> bool {

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use interfaces::Clock;
-use state::{FailedStep, PanicGuard, Snapshot, StoredObject};
+use state::{Change, ChangeAuthor, FailedStep, PanicGuard, Snapshot, StateEvent, StoredObject};
 use testkit::fake::SimClock;
-use testkit::{fixture, node_id};
+use testkit::{fixture, node_id, service_id};
 use tokio::sync::mpsc;
+use types::limits::IDLE_BEAT_PERIOD_MAX;
+use types::{NetworkId, NetworkSpec, Subnet, TaskId};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::{self, Assignments, ManagerMessage};
 
@@ -50,20 +52,38 @@ impl Scene {
             task web.1 @a running
             task web.2 @a running";
         let guard = FailsOnce(step, AtomicBool::new(false));
-        let store = ReadOnlyStore::new(fixture(text).view.with_guard(Some(Arc::new(guard))));
+        Self::of(fixture(text).view.with_guard(Some(Arc::new(guard))))
+    }
+
+    /// Like [`Self::failing_once`], but the node is on the ingress network, and has its first map.
+    fn on_ingress() -> Self {
+        let mut view = Self::failing_once("no step").dispatcher.view.clone();
+        let id = NetworkId::MAX;
+        let name = "ingress".into();
+        let spec = Arc::new(NetworkSpec { name, ingress: true, ipv4: true, ..<_>::default() });
+        testkit::apply(&mut view, ChangeAuthor::Api, Change::CreateNetwork { id, spec });
+
+        let net = "10.0.0.0/24".parse().unwrap();
+        let gateway = "10.0.0.1".parse().unwrap();
+        let subnets = vec![Subnet { net, range: None, gateway, cursor: 0 }];
+        let allocation = Change::AllocateNetwork { id, vni: 4_096, mtu: 1_450, subnets };
+        testkit::apply(&mut view, ChangeAuthor::Allocator, allocation);
+
+        let mut scene = Self::of(view);
+        scene.dispatcher.flush();
+        scene.take_sent();
+        scene
+    }
+
+    fn of(view: Snapshot) -> Self {
+        let store = ReadOnlyStore::new(view);
         let clock = interfaces::AnyClock::new(SimClock::default());
         let (mut dispatcher, _) =
             Dispatcher::new(interfaces::AnyStore::new(store), clock, ManagerTiming::default());
         dispatcher.rescan();
         dispatcher.rebuild_network_map();
 
-        let (tx, sent) = mpsc::channel(64);
-        let mut session = Session::new(1, String::new(), tx);
-        session.has_hello = true;
-        session.network_map = MapSender::new(Some(v1::SliceInventory::default()), false);
-        session.inventory = Inventory::Settled;
-        dispatcher.sessions.insert(node_id("a"), session);
-        dispatcher.dirty.insert(node_id("a"));
+        let sent = connect(&mut dispatcher, "a");
         Self { dispatcher, sent }
     }
 
@@ -100,6 +120,23 @@ impl Scene {
         self.dispatcher.networks.queue.push(node_id("a"), Priority::Routine);
         self.dispatcher.flush();
     }
+
+    /// Makes the node's network map count as outdated, although none of its slices has changed.
+    fn mark_node(&mut self) {
+        self.dispatcher.networks.mark(&StateEvent::Node(node_id("a")));
+    }
+}
+
+/// Opens a session whose node has reported its tasks, and returns the node's end of it.
+fn connect(dispatcher: &mut Dispatcher, node: &str) -> mpsc::Receiver<ManagerMessage> {
+    let (tx, sent) = mpsc::channel(64);
+    let mut session = Session::new(1, String::new(), tx);
+    session.has_hello = true;
+    session.network_map = MapSender::new(Some(v1::SliceInventory::default()), false);
+    session.inventory = Inventory::Settled;
+    dispatcher.sessions.insert(node_id(node), session);
+    dispatcher.dirty.insert(node_id(node));
+    sent
 }
 
 fn count_maps(sent: &[Out]) -> usize {
@@ -211,4 +248,53 @@ async fn a_node_that_stops_reading_keeps_its_session_and_catches_up() {
     while scene.sent.try_recv().is_ok() {}
     assert!(scene.dispatcher.flush.due_at().is_some());
     assert_eq!(scene.flush().unwrap().tasks.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_ends_when_its_last_node_turns_out_to_need_no_update() {
+    let mut scene = Scene::on_ingress();
+    let confirmed = scene.dispatcher.view.index();
+    let networks = &mut scene.dispatcher.networks;
+    testkit::apply(&mut networks.view, ChangeAuthor::Api, Change::RemoveService(service_id("web")));
+    let task = TaskId(NetworkId::MAX.0);
+    let now = scene.dispatcher.clock.monotonic();
+    networks.draining.should_delay_stop(task, &[NetworkId::MAX], confirmed + 1, now);
+
+    scene.mark_node();
+    scene.dispatcher.flush();
+    assert_eq!(scene.dispatcher.networks.draining.held_count(), 1);
+
+    scene.confirm();
+    for _ in 0..2 {
+        assert!(scene.dispatcher.flush.due_at().is_some(), "nothing would release the stop");
+        scene.dispatcher.flush();
+    }
+    assert_eq!(scene.dispatcher.networks.draining.held_count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_owes_a_confirmation_gets_no_turn_but_is_woken() {
+    let mut scene = Scene::on_ingress();
+    let now = scene.dispatcher.clock.monotonic();
+    scene.session().record_heartbeat(Some(IDLE_BEAT_PERIOD_MAX), now);
+
+    scene.mark_node();
+    scene.dispatcher.queue_outdated_nodes();
+    assert!(scene.dispatcher.networks.queue.is_empty());
+    assert!(matches!(scene.take_sent()[..], [Out::HeartbeatRequest(_)]), "it has tasks");
+}
+
+#[tokio::test]
+async fn a_new_leader_reads_its_inbox_between_batches_of_reconnected_nodes() {
+    for size in [300, 500] {
+        let names = Vec::from_iter((0..size).map(|number| format!("n{number}")));
+        let text = String::from_iter(names.iter().map(|name| format!("node {name} ready\n")));
+        let mut dispatcher = Scene::of(fixture(&format!("{text}node a ready")).view).dispatcher;
+        dispatcher.sessions.clear();
+        let _links = Vec::from_iter(names.iter().map(|name| connect(&mut dispatcher, name)));
+
+        assert_eq!(dispatcher.flush_sessions(), 256);
+        assert!(dispatcher.flush.due_at().is_some());
+        assert_eq!(dispatcher.flush_sessions(), size - 256);
+    }
 }
