@@ -46,6 +46,7 @@ pub(super) struct UpdateQueue {
     last_number: u64,
     /// The nodes that weren't ready for their turn, and when they get another.
     deferred: BTreeSet<(Millis, NodeId)>,
+    deferred_until: BTreeMap<NodeId, Millis>,
     /// When the pushes so far would have ended at the average rate.
     paid_until: Millis,
     in_flight: BTreeMap<NodeId, InFlight>,
@@ -81,7 +82,15 @@ impl UpdateQueue {
         self.order.insert(turn);
     }
 
+    /// Only a node's earliest time counts. If it isn't ready by then, that turn defers it again.
     pub(super) fn defer(&mut self, node: NodeId, until: Millis) {
+        if self.deferred_until.get(&node).is_some_and(|earlier| *earlier <= until) {
+            return;
+        }
+
+        if let Some(later) = self.deferred_until.insert(node, until) {
+            self.deferred.remove(&(later, node));
+        }
         self.deferred.insert((until, node));
     }
 
@@ -93,6 +102,7 @@ impl UpdateQueue {
     pub(super) fn resume_due(&mut self, now: Millis) {
         while let Some(&(_, node)) = self.deferred.first().filter(|(at, _)| *at <= now) {
             self.deferred.pop_first();
+            self.deferred_until.remove(&node);
             self.push(node, Priority::Urgent);
         }
     }
@@ -183,6 +193,23 @@ mod tests {
             assert_eq!(pushes(0), PUSH_BURST as usize);
             assert_eq!((1..=10).map(|step| pushes(100 * step)).sum::<usize>(), 1_000, "{size}");
         }
+    }
+
+    #[test]
+    fn a_node_that_is_deferred_many_times_gets_one_turn_at_the_earliest_time() {
+        let node = node_id("congested");
+        let mut queue = UpdateQueue::default();
+        for until in [150, 100, 101, 199] {
+            queue.defer(node, Millis(until));
+        }
+        assert_eq!(queue.next_resumption(), Some(Millis(100)));
+
+        queue.resume_due(Millis(100));
+        assert_eq!(serve(&mut queue, Millis(100)), [node]);
+        assert_eq!(queue.next_resumption(), None);
+
+        queue.defer(node, Millis(200));
+        assert_eq!(queue.next_resumption(), Some(Millis(200)));
     }
 
     #[test]
