@@ -66,6 +66,10 @@ impl Dispatcher {
     pub(super) fn restart_secret_trials(&mut self) {
         self.secret_trials.clear();
         self.secret_call_limits.requests.clear();
+        if self.led_term.is_none() {
+            return;
+        }
+
         let view = self.view.clone();
         let waiting = view.tasks().filter(|task| dispatch::secrets_to_try(&view, task).is_some());
         waiting.for_each(|task| self.follow_secret_trial(task.id));
