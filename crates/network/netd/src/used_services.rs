@@ -75,6 +75,8 @@ mod tests {
         };
 
         assert!((0..SERVICES_MAX).all(&mut is_reported));
+        assert!(!is_reported(0));
+
         tokio::time::advance(Duration::from_secs(10)).await;
         assert!(!(1..SERVICES_MAX).any(&mut is_reported));
         assert!(is_reported(SERVICES_MAX));
