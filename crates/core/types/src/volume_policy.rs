@@ -128,7 +128,7 @@ impl VolumePolicy {
         }
     }
 
-    /// The time between two syncs.
+    /// The longest time between two syncs. A volume that is being written is synced more often.
     #[must_use]
     pub fn sync_period(&self) -> Millis {
         Millis(self.max_loss.0 / 3).min(SYNC_PERIOD_MAX)

@@ -7,6 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use interfaces::volumes::volume_data::{Participation, SyncReadiness, decide_participation};
 use replication::frame::SyncHeader;
@@ -51,6 +52,7 @@ pub(crate) struct SyncResult {
     /// The member's record when the sync began.
     pub(crate) volume: Volume,
     pub(crate) began: Instant,
+    pub(crate) duration: Duration,
     /// `None` without a directory, and if the sync could only read ahead.
     pub(crate) stats: Result<Option<SyncStats>, Arc<io::Error>>,
 }
@@ -288,8 +290,12 @@ impl SyncParticipant {
     }
 
     fn publish(&self, began: Instant, stats: io::Result<Option<SyncStats>>) {
-        let synced =
-            SyncResult { volume: self.volume.clone(), began, stats: stats.map_err(Arc::new) };
+        let synced = SyncResult {
+            volume: self.volume.clone(),
+            began,
+            duration: began.elapsed(),
+            stats: stats.map_err(Arc::new),
+        };
         self.member.results.send_replace(Some(synced));
     }
 }

@@ -21,6 +21,7 @@ mod service;
 mod shared_state;
 mod shutdown;
 mod standby;
+mod sync_period;
 mod sync_schedule;
 mod worker;
 mod writer_state;

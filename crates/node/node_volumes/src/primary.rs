@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use types::{NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::blocking_stream::with_timeout;
+use crate::sync_period::{LARGE_BYTES, LARGE_FILES, min_sync_interval};
 use crate::worker::VolumeWorker;
 use crate::{TICK, blocking, now, writer_state};
 
@@ -123,13 +124,6 @@ pub(crate) fn is_catching_up(volume: &Volume) -> bool {
         || volume.phase == VolumePhase::Stopping && volume.target.is_some()
 }
 
-/// If every pause is going to be long, syncs are spaced so that pauses take at most 1 % of the
-/// time.
-pub(crate) fn min_sync_interval(stats: &SyncStats) -> Duration {
-    let is_large = stats.whole_bytes > LARGE_BYTES || stats.listed > LARGE_FILES;
-    stats.pause.as_duration() * if is_large { 100 } else { 0 }
-}
-
 pub(crate) fn sync_remark(
     sender: &ReplicationSender,
     writers: &VolumeWriters,
@@ -160,7 +154,3 @@ pub(crate) fn sync_remark(
 
 /// Leaves time for a new stream before the lease ends.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// This and the next limit each add about 50 ms to a pause.
-const LARGE_BYTES: u64 = 128 * 1024 * 1024;
-const LARGE_FILES: usize = 20_000;

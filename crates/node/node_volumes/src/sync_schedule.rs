@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use interfaces::volumes::VolumeOrder;
-use replication::{ReplicationSender, SyncStats, VerifyOutcome};
+use replication::{ReplicationSender, VerifyOutcome};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use types::{NodeId, ReplicaState, Volume, VolumePhase};
@@ -17,7 +17,8 @@ use types::{NodeId, ReplicaState, Volume, VolumePhase};
 use crate::TICK;
 use crate::blocking_stream::{BlockingStream, aborted};
 use crate::group_sync::{GroupMember, SyncResult};
-use crate::primary::{SyncSource, is_catching_up, min_sync_interval};
+use crate::primary::{SyncSource, is_catching_up};
+use crate::sync_period::{CheckTimer, SyncActivity, decide_period, longest_period};
 use crate::worker::VolumeWorker;
 
 struct SyncSchedule {
@@ -28,6 +29,11 @@ struct SyncSchedule {
     sync_now: watch::Receiver<()>,
     /// A sync that began before this does not satisfy the last request for one.
     not_before: Instant,
+    /// The start of the last sync that found changes.
+    changed_at: Instant,
+    checks: CheckTimer,
+    /// The earliest time for the next batch of a copy that hasn't been verified yet.
+    next_batch_at: Instant,
     /// `None` until it has been set on the sender, which outlives the worker.
     is_proving: Option<bool>,
     /// Consecutive syncs of a move that took longer than a second.
@@ -49,6 +55,9 @@ impl VolumeWorker {
             results: member.results.subscribe(),
             sync_now: self.shared.sync_now.subscribe(),
             not_before: Instant::now(),
+            changed_at: Instant::now(),
+            checks: CheckTimer::due_at(Instant::now()),
+            next_batch_at: Instant::now(),
             is_proving: None,
             slow_syncs: 0,
             is_proof_slow: false,
@@ -71,20 +80,28 @@ impl VolumeWorker {
 impl SyncSchedule {
     /// Runs one sync, and waits until the next is due.
     async fn sync_and_wait(&mut self) -> io::Result<()> {
-        let SyncResult { volume, began, stats } = self.sync().await?;
+        let SyncResult { volume, began, duration, stats } = self.sync().await?;
         let stats = stats.map_err(|error| io::Error::new(error.kind(), error.to_string()))?;
-        let period = stats.map_or(TICK, |stats| period(&volume, &stats));
+        if stats.is_some_and(|stats| stats.has_changes) {
+            self.changed_at = began;
+        }
+        let longest = stats.map_or(TICK, |stats| longest_period(&volume, &stats));
+
         let (step, next) = if volume.phase == VolumePhase::Sealing && stats.is_some() {
             self.seal(&volume).await?
         } else if is_catching_up(&volume) {
-            self.catch_up(&volume, began, stats.map(|_| period)).await?
+            self.catch_up(&volume, began, stats.map(|_| longest)).await?
         } else {
             self.slow_syncs = 0;
             self.is_proof_slow = false;
             self.report(None);
-            let needs_repair = stats.is_some() && self.scrub(&volume, began, period).await?;
-            (None, if needs_repair { Instant::now() } else { began + period })
+            let frozen = stats.unwrap_or_default().total_pause.as_duration();
+            let activity = SyncActivity { frozen, duration, idle: began - self.changed_at };
+            let next = began + decide_period(longest, activity);
+            let needs_repair = stats.is_some() && self.scrub(&volume, longest, next).await?;
+            (None, if needs_repair { Instant::now() } else { next })
         };
+
         self.report(step);
         self.wait(&volume, next).await;
         Ok(())
@@ -140,41 +157,56 @@ impl SyncSchedule {
         )
     }
 
-    /// Checks some of the primary's files, and has the standby check some of its copy. Returns
-    /// `true` if the standby needs a repair.
+    /// Once per `period`, checks some of the primary's files, and has the standby check some of its
+    /// copy. Returns `true` if the standby needs a repair.
     async fn scrub(
         &mut self,
         volume: &Volume,
-        began: Instant,
         period: Duration,
+        next_sync: Instant,
     ) -> io::Result<bool> {
         self.set_proving(false).await?;
         if volume.phase != VolumePhase::Open {
             return Ok(false);
         }
+
+        let is_due = self.checks.take(Instant::now(), period);
         let worker = self.member.worker.clone();
-        let check = move |sender: &mut ReplicationSender, _: &mut BlockingStream| {
-            Ok(sender
-                .scanner
-                .audit_next_blocks()
-                .inspect_err(|error| worker.note_read_error(error)))
+        let audit = move |sender: &mut ReplicationSender, _: &mut BlockingStream| {
+            let audited = if is_due { sender.scanner.audit_next_blocks() } else { Ok(()) };
+            let audited = audited.inspect_err(|error| worker.note_read_error(error));
+            Ok(audited.map(|()| sender.was_verified()))
         };
-        self.with_stream(check).await??;
+        let was_verified = self.with_stream(audit).await??;
+        if !was_verified {
+            return self.verify_new_copy(volume, next_sync).await;
+        }
+        if !is_due {
+            return Ok(false);
+        }
+
+        let verify = move |sender: &mut ReplicationSender, link: &mut BlockingStream| {
+            sender.verify(link, scrub_bytes(sender, period))
+        };
+        let verdict = self.with_stream(verify).await?;
+        Ok(self.needs_repair(verdict))
+    }
+
+    /// Verifies a new copy as soon as possible, using half of the disk's time. Returns `true` if
+    /// the standby needs a repair.
+    async fn verify_new_copy(&mut self, volume: &Volume, next_sync: Instant) -> io::Result<bool> {
         loop {
-            let batch_began = Instant::now();
-            let verify = move |sender: &mut ReplicationSender, link: &mut BlockingStream| {
-                let was_verified = sender.was_verified();
-                let bytes = if was_verified { scrub_bytes(sender, period) } else { BATCH_BYTES };
-                Ok((sender.verify(link, bytes)?, was_verified))
-            };
-            let (verdict, was_verified) = self.with_stream(verify).await?;
-            if verdict != VerifyOutcome::Unfinished || was_verified {
-                return Ok(self.needs_repair(verdict));
-            }
-            // A new copy is verified as soon as possible, using half of the disk's time.
-            let resume = Instant::now() + batch_began.elapsed();
-            if resume > began + period || self.wait(volume, resume).await {
+            // Even syncs that follow each other without a gap leave room for one batch.
+            let resume = self.next_batch_at;
+            if resume > Instant::now() && (resume > next_sync || self.wait(volume, resume).await) {
                 return Ok(false);
+            }
+
+            let batch_began = Instant::now();
+            let verdict = self.with_stream(|sender, link| sender.verify(link, BATCH_BYTES)).await?;
+            self.next_batch_at = Instant::now() + batch_began.elapsed();
+            if verdict != VerifyOutcome::Unfinished || self.next_batch_at > next_sync {
+                return Ok(self.needs_repair(verdict));
             }
         }
     }
@@ -268,6 +300,8 @@ impl SyncSchedule {
         let volume = &self.member.worker.shared.name;
         tracing::warn!(volume, standby = %self.standby, blocks, "repairing the standby's copy");
         self.not_before = Instant::now();
+        // The check after the repair shows whether the disk keeps the blocks.
+        self.checks = CheckTimer::due_at(Instant::now());
         true
     }
 
@@ -288,10 +322,6 @@ impl SyncSchedule {
         };
         worker.blocking(work).await
     }
-}
-
-fn period(volume: &Volume, stats: &SyncStats) -> Duration {
-    volume.policy().sync_period().as_duration().max(min_sync_interval(stats))
 }
 
 /// The standby's share of scrubbing for one period.

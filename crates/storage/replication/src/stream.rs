@@ -169,7 +169,7 @@ pub fn sync_together<L: Read + Write>(
     let were_confirmed: Vec<bool> =
         senders.iter_mut().map(|sender| std::mem::take(&mut sender.is_confirmed)).collect();
     let mut scanners: Vec<_> = senders.iter_mut().map(|sender| &mut sender.scanner).collect();
-    let stats = capture_together(&mut scanners, writers, &mut |member, id, at, bytes| {
+    let mut stats = capture_together(&mut scanners, writers, &mut |member, id, at, bytes| {
         send_blocks(links[member], id, at, bytes)
     })?;
     let Some(&SyncStats { frozen_at, moment, .. }) = stats.first() else { return Ok(stats) };
@@ -182,7 +182,9 @@ pub fn sync_together<L: Read + Write>(
         let is_same_tree =
             sender.base.as_ref().is_some_and(|base| Arc::ptr_eq(base, &sender.scanner.tree));
         // Without a confirmed sync, a failed one may have sent the changes.
-        if stats[member].bytes > 0 || !is_same_tree || !were_confirmed[member] {
+        let own = &mut stats[member];
+        own.has_changes = own.bytes > 0 || !is_same_tree || !were_confirmed[member];
+        if own.has_changes {
             sender.count_sync();
         }
         let head = SyncHeader {

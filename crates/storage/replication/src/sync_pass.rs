@@ -24,9 +24,13 @@ pub struct SyncStats {
     pub moment: Timestamp,
     /// The longest time that the writers were frozen.
     pub pause: Millis,
+    /// The sum of all pauses.
+    pub total_pause: Millis,
     /// The longest time that they took to stop, which is part of the pause. A process that is
     /// waiting for the disk cannot be frozen.
     pub freeze_time: Millis,
+    /// `false` if the standby already had all data and metadata.
+    pub has_changes: bool,
     /// The number of bytes sent.
     pub bytes: u64,
     /// The size of the files that had to be read in full during the pause.
@@ -243,7 +247,10 @@ impl Pass<'_, '_> {
         let Some(since) = self.frozen_since.take() else { return Ok(false) };
         let was_frozen = self.writers.thaw();
         let pause = Millis(now().0 - since.0);
-        self.stats.iter_mut().for_each(|stats| stats.pause = stats.pause.max(pause));
+        for stats in &mut self.stats {
+            stats.pause = stats.pause.max(pause);
+            stats.total_pause.0 += pause.0;
+        }
         self.held_bytes = 0;
         for (member, id, offset, bytes) in self.held.drain(..) {
             (self.sink)(member, id, offset, &bytes)?;

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined,
@@ -97,6 +98,20 @@ fn the_volumes_of_a_task_are_copied_at_one_moment_and_at_the_shortest_period() {
         let [log, data] = [b'l', b'd'].map(length);
         anyhow::ensure!((data..=data + 1).contains(&log), "log {log}, data {data}");
         Ok(true)
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_volume_that_is_being_written_is_synced_long_before_its_period_ends() {
+    let lab = joined(1, 1).unwrap();
+    let primary = lab.host(2);
+    let began = Instant::now();
+    create(&lab, primary, &[("data", "1h")], "while :; do printf d >>/data/n; sleep 0.05; done");
+
+    // The policy's period alone allows one sync at the start, and one every ten seconds.
+    eventually("more syncs than the period explains", LONG, || {
+        Ok(sent_bytes(primary).len() as u64 > 2 + began.elapsed().as_secs() / 10)
     })
     .unwrap();
 }

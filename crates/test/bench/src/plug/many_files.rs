@@ -47,7 +47,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
 
     service::set_labels(&lab, &["shoal.max-loss=30s"])?;
     wait_for_copy(&lab, lab.host(3))?;
-    // The worst time is just before the next sync.
+    // By then the period has adapted to the new limit.
     std::thread::sleep(Duration::from_secs(7));
     primary.pull_plug()?;
     let plugged = Instant::now();
