@@ -109,6 +109,10 @@ impl VolumeWorker {
             self.shared.set_local_data(self.volume.generation, ReplicaState::Partial);
         }
         self.host.publish();
+        // The primary may be down, and a user has to know about damage before accepting a loss.
+        let opened = self.blocking(Self::report_stored_damage).await;
+        self.report_copy_error(opened).await;
+
         let mut checked_silence = None;
         loop {
             let wait = self.report_expired_promise();
@@ -126,6 +130,13 @@ impl VolumeWorker {
                 self.report_copy_error(checked).await;
             }
         }
+    }
+
+    /// Opens a complete copy, which checks its state and its journal.
+    fn report_stored_damage(&self) -> io::Result<()> {
+        let head = Replica::read_header(&self.host.copy_dir(self.shared.id))?;
+        let complete = head.filter(|head| head.round > 0);
+        complete.map_or(Ok(()), |head| self.with_copy(Replica::open, &head, |_| Ok(())))
     }
 
     /// Reports the end of the lease promise at once, because a failover waits for it. Returns the

@@ -8,7 +8,8 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::Replica;
-use crate::replica::{JOURNAL, PREPARED, read_header_file};
+use crate::replica::{JOURNAL, PREPARED};
+use crate::state_file::StateFile;
 
 /// Commits each prepared sync that another of these copies has committed. It must run before any
 /// of them is opened, because opening a copy discards its prepared sync. Returns the first error,
@@ -19,7 +20,7 @@ pub fn finish_group_commits(copies: &[PathBuf]) -> io::Result<()> {
     let mut result = Ok(());
     for dir in copies {
         // A state that was written only in part cannot belong to a decided sync.
-        let prepared = read_header_file(&dir.join(PREPARED)).ok().flatten();
+        let prepared = StateFile::read_header(&dir.join(PREPARED)).ok().flatten();
         if prepared.is_some_and(|head| decided.contains(&head.group_sync))
             && dir.join(JOURNAL).exists()
         {

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use base::Millis;
 
-use crate::Replica;
 use crate::frame::{Frame, Offer, SyncHeader};
 use crate::stream::{exchange_frames, send_frame, unexpected_frame};
 use crate::sync_pass::now;
+use crate::{Replica, invalid_data};
 
 /// Data on the standby's node that may save the primary from sending everything.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +43,7 @@ pub fn answer_greeting<L: Read + Write>(
     let can_resume = head.round > 0
         && own.seed == head.seed
         && own.round >= head.round
+        && copy.damage.blocks() == 0
         && (head.is_extended || copy.checksums.damaged_blocks() == 0);
     let wants_names = match own.round {
         0 => !reusable.directories.is_empty(),
@@ -111,5 +112,11 @@ pub fn commit_sync<L: Read + Write>(
     };
     accept(requested_at.0.checked_sub(age).map(Millis))?;
     let sent = send_frame(link, &Frame::Done(()));
-    copy.apply().and(sent)
+    copy.apply()?;
+
+    // Only a new stream compares the whole copy, so the next sync on this one wouldn't repair it.
+    match copy.damage.blocks() {
+        0 => sent,
+        _ => Err(invalid_data("its journal is damaged; check this node's disk")),
+    }
 }

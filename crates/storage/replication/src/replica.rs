@@ -4,10 +4,13 @@
 //! the tree. A sync in progress adds its `journal`, and its state as `prepared`, then `committed`.
 //! An object that the state names is written only from the journal of a committed sync, and doing
 //! that twice does no harm. New objects are written at once.
+//!
+//! A copy whose journal or state is damaged keeps what is intact, because it may be the last one.
+//! It reports damaged blocks, across restarts too, until the primary has repaired it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -16,9 +19,11 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use prost::Message;
 
 use crate::error::OtherDirectory;
-use crate::frame::{BlockData, CopyState, FRAME_BYTES_MAX, Frame, SyncHeader};
+use crate::frame::{BlockData, CopyState, FRAME_BYTES_MAX, SyncHeader};
+use crate::journal::{self, JournalWriter};
 use crate::probe::PromotionProbe;
 use crate::reuse::create_objects_dir;
+use crate::state_file::{StateFile, StoredDamage};
 use crate::tree::fsync_all;
 use crate::{BLOCK_BYTES, CopyChecksums, DIRECTORY_BYTES_MAX, FileTree, PIECE_BYTES, invalid_data};
 
@@ -30,9 +35,10 @@ pub struct Replica {
     /// The sizes of the objects that the state lists.
     pub(crate) sizes: BTreeMap<u64, u64>,
     pub(crate) checksums: CopyChecksums,
+    pub(crate) damage: StoredDamage,
     probe: PromotionProbe,
-    prepared: Option<CopyState>,
-    journal: Option<BufWriter<File>>,
+    prepared: Option<StateFile>,
+    journal: Option<JournalWriter>,
     journal_bytes: u64,
     /// The objects that the sync in progress has in its journal, and those it has written directly.
     journaled: BTreeSet<u64>,
@@ -46,11 +52,11 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Returns the header of the copy in `dir`, unless there is no copy or its state is damaged.
+    /// Returns the header of the copy in `dir`, unless there is no copy or its state is unusable.
     /// The copy is complete if its sync number is not zero.
     pub fn read_header(dir: &Path) -> io::Result<Option<SyncHeader>> {
-        let head = match read_header_file(&dir.join(COMMITTED)) {
-            Ok(None) => read_header_file(&dir.join(STATE)),
+        let head = match StateFile::read_header(&dir.join(COMMITTED)) {
+            Ok(None) => StateFile::read_header(&dir.join(STATE)),
             committed => committed,
         };
         head.or_else(|error| if is_damage(&error) { Ok(None) } else { Err(error) })
@@ -62,7 +68,7 @@ impl Replica {
         dir.join(STATE).exists() && dir.join(OBJECTS).exists()
     }
 
-    /// Like [`Self::open`], but a copy whose state or journal is damaged starts over as an
+    /// Like [`Self::open`], but a copy whose state or journal is unusable starts over as an
     /// incomplete one. Its objects stay, so that the primary sends only what differs.
     pub fn open_for_sync(
         dir: &Path,
@@ -85,32 +91,38 @@ impl Replica {
     /// out of date.
     pub fn open(dir: &Path, volume: &SyncHeader, checksums: CopyChecksums) -> io::Result<Self> {
         create_objects_dir(dir)?;
-        let state: CopyState = match read(&dir.join(STATE))? {
-            Some(state) => state,
+        let StateFile { mut state, damage, .. } = match read_applied_state(dir)? {
+            Some(file) => file,
             None => {
-                let state = CopyState {
+                let file = StateFile::new(CopyState {
                     head: SyncHeader { round: 0, ..volume.clone() },
                     tree: FileTree::default(),
-                };
-                safefs::write_atomic(&dir.join(STATE), &state.encode_to_vec())?;
+                });
+                safefs::write_atomic(&dir.join(STATE), &file.encode())?;
                 fsync_all(
                     &dir.ancestors().skip(1).take(3).map(Path::to_owned).collect::<Vec<_>>(),
                 )?;
-                state
+                file
             }
         };
         if state.head.round > 0 {
             state.tree.validate()?;
         }
+        if damage.is_tree_suspect {
+            take_sizes_from_objects(&mut state.tree, dir);
+        }
+
         let mut checksums =
             Some(checksums).filter(|checksums| checksums.head == state.head).unwrap_or_default();
         checksums.head = state.head.clone();
+        checksums.note_awaiting_repair(damage.blocks());
         checksums.use_seed(Self::read_header(dir)?.map_or(0, |head| head.seed));
         let mut copy = Self {
             dir: dir.to_owned(),
             sizes: state.tree.sizes(),
             state,
             checksums,
+            damage,
             probe: PromotionProbe::default(),
             prepared: None,
             journal: None,
@@ -232,15 +244,16 @@ impl Replica {
         }
         self.journaled.insert(data.object);
         self.journal_bytes += length;
-        Frame::Data(data).write(self.journal()?)
+        let journal = self.take_journal()?;
+        self.journal.insert(journal).append(data)
     }
 
     /// Writes everything of a sync to disk, so that a rename can commit it.
     pub(crate) fn prepare(&mut self, state: CopyState) -> io::Result<()> {
         state.tree.validate()?;
-        let encoded = state.encode_to_vec();
-        if encoded.len() > FRAME_BYTES_MAX {
-            return Err(invalid_data(format!("invalid tree of {} bytes", encoded.len())));
+        let tree_bytes = state.encoded_len();
+        if tree_bytes > FRAME_BYTES_MAX {
+            return Err(invalid_data(format!("invalid tree of {tree_bytes} bytes")));
         }
         // A sync that cannot be promoted must not replace one that can.
         self.probe.try_tree(&state.tree, &self.dir)?;
@@ -261,10 +274,12 @@ impl Replica {
                 Some(_) => {}
             }
         }
-        self.journal()?.flush()?;
-        fs::write(self.dir.join(PREPARED), encoded)?;
+
+        let journal = Some(self.take_journal()?.finish()?);
+        let file = StateFile { journal, ..StateFile::new(state) };
+        fs::write(self.dir.join(PREPARED), file.encode())?;
         written.extend([self.dir.join(OBJECTS), self.dir.clone()]);
-        self.prepared = Some(state);
+        self.prepared = Some(file);
         fsync_all(&written)
     }
 
@@ -275,41 +290,54 @@ impl Replica {
         self.journaled.clear();
         // The file may have been deleted or replaced since it was opened.
         self.current = None;
-        let path = self.dir.join(JOURNAL);
         let committed = self.dir.join(COMMITTED);
-        let state = match self.prepared.take() {
-            Some(state) if committed.try_exists()? => Some(state),
-            _ => read(&committed)?,
+        let file = match self.prepared.take() {
+            Some(file) if committed.try_exists()? => Some(file),
+            _ => StateFile::read(&committed)?,
         };
-        if let Some(state) = state {
-            let mut journal = BufReader::with_capacity(BUFFER_BYTES, File::open(&path)?);
-            let mut touched = BTreeSet::new();
-            while !journal.fill_buf()?.is_empty() {
-                let Frame::Data(data) = Frame::read(&mut journal)? else {
-                    return Err(invalid_data("the journal is damaged"));
-                };
-                touched.insert(data.object);
-                self.write(&data)?;
-            }
-            let sizes = state.tree.sizes();
-            let mut written = Vec::new();
-            for (object, size) in &sizes {
-                if touched.contains(object) || self.sizes.get(object).is_some_and(|old| old != size)
-                {
-                    self.resize(*object, *size)?;
-                    written.push(self.path(*object));
-                }
-            }
-            fsync_all(&written)?;
-            rename(&self.dir, COMMITTED, STATE)?;
-            self.checksums.note_committed(&state.head);
-            self.state = state;
-            let former = std::mem::replace(&mut self.sizes, sizes);
-            self.remove_strays(&former)?;
+        if let Some(file) = file {
+            self.apply_committed(file)?;
         }
+
         // In this order, so that no prepared state is ever committed without its journal.
         remove_file(&self.dir.join(PREPARED))?;
-        remove_file(&path)
+        remove_file(&self.dir.join(JOURNAL))
+    }
+
+    /// An earlier attempt may have applied a part, so there is no way back to the previous sync,
+    /// even if the journal is damaged.
+    fn apply_committed(&mut self, mut file: StateFile) -> io::Result<()> {
+        let mut touched = BTreeSet::new();
+        let path = self.dir.join(JOURNAL);
+        let skipped_blocks = journal::replay(&path, file.journal.as_ref(), &mut |data| {
+            touched.insert(data.object);
+            self.write(&data)
+        })?;
+        if skipped_blocks > file.damage.skipped_blocks {
+            file.damage.skipped_blocks = skipped_blocks;
+            safefs::write_atomic(&self.dir.join(COMMITTED), &file.encode())?;
+        }
+
+        let StateFile { mut state, damage, .. } = file;
+        if damage.is_tree_suspect {
+            take_sizes_from_objects(&mut state.tree, &self.dir);
+        }
+        let sizes = state.tree.sizes();
+        for (object, size) in &sizes {
+            if touched.contains(object) || self.sizes.get(object).is_some_and(|old| old != size) {
+                self.resize(*object, *size)?;
+                touched.insert(*object);
+            }
+        }
+        fsync_all(&Vec::from_iter(touched.into_iter().map(|object| self.path(object))))?;
+        rename(&self.dir, COMMITTED, STATE)?;
+
+        self.checksums.note_committed(&state.head);
+        self.checksums.note_awaiting_repair(damage.blocks());
+        self.state = state;
+        self.damage = damage;
+        let former = std::mem::replace(&mut self.sizes, sizes);
+        self.remove_strays(&former)
     }
 
     fn resize(&mut self, object: u64, size: u64) -> io::Result<()> {
@@ -319,6 +347,11 @@ impl Replica {
 
     fn remove_strays(&mut self, former: &BTreeMap<u64, u64>) -> io::Result<()> {
         self.current = None;
+        if self.damage.is_tree_suspect {
+            self.has_unknown_strays = true;
+            return Ok(());
+        }
+
         let mut candidates = Vec::from_iter(std::mem::take(&mut self.created));
         candidates.extend(former.keys());
         if std::mem::take(&mut self.has_unknown_strays) {
@@ -361,18 +394,12 @@ impl Replica {
         Ok(&self.current.insert((object, file)).1)
     }
 
-    fn journal(&mut self) -> io::Result<&mut BufWriter<File>> {
-        let journal = match self.journal.take() {
-            Some(journal) => journal,
-            None => {
-                BufWriter::with_capacity(BUFFER_BYTES, File::create_new(self.dir.join(JOURNAL))?)
-            }
-        };
-        Ok(self.journal.insert(journal))
+    fn take_journal(&mut self) -> io::Result<JournalWriter> {
+        self.journal.take().map_or_else(|| JournalWriter::create(&self.dir.join(JOURNAL)), Ok)
     }
 
     pub(crate) fn path(&self, object: u64) -> PathBuf {
-        self.dir.join(OBJECTS).join(object.to_string())
+        object_path(&self.dir, object)
     }
 }
 
@@ -384,21 +411,28 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     Ok(bytes(disk.blocks_available()).saturating_sub(bytes(disk.blocks() / 20).min(256 << 20)))
 }
 
-fn read<M: Message + Default>(path: &Path) -> io::Result<Option<M>> {
-    match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        bytes => Ok(Some(M::decode(&bytes?[..])?)),
+/// If `state` is unusable, a committed sync stands in for it, because that is about to replace it.
+fn read_applied_state(dir: &Path) -> io::Result<Option<StateFile>> {
+    match StateFile::read(&dir.join(STATE)) {
+        Err(error) if is_damage(&error) => {
+            let mut file = StateFile::read(&dir.join(COMMITTED))?.ok_or(error)?;
+            file.damage.is_tree_suspect = true;
+            Ok(Some(file))
+        }
+        found => found,
     }
 }
 
-pub(crate) fn read_header_file(path: &Path) -> io::Result<Option<SyncHeader>> {
-    /// A [`CopyState`] whose tree is skipped.
-    #[derive(Message)]
-    struct HeadOnly {
-        #[prost(message, required, tag = "1")]
-        head: SyncHeader,
+/// A damaged size would otherwise cut off the end of a good object.
+fn take_sizes_from_objects(tree: &mut FileTree, dir: &Path) {
+    for entry in tree.entries.iter_mut().filter(|entry| entry.is_file()) {
+        let found = object_path(dir, entry.object).metadata();
+        entry.size = found.map_or(entry.size, |metadata| metadata.len());
     }
-    Ok(read::<HeadOnly>(path)?.map(|state| state.head))
+}
+
+fn object_path(dir: &Path, object: u64) -> PathBuf {
+    dir.join(OBJECTS).join(object.to_string())
 }
 
 fn is_damage(error: &io::Error) -> bool {
@@ -422,5 +456,3 @@ pub(crate) const STATE: &str = "state";
 pub(crate) const JOURNAL: &str = "journal";
 pub(crate) const PREPARED: &str = "prepared";
 const COMMITTED: &str = "committed";
-
-const BUFFER_BYTES: usize = 256 * 1024;

@@ -11,13 +11,13 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, RenameFlags, renameat2};
-use prost::Message;
 use safefs::Root;
 
 use crate::blocks::BlockFile;
 use crate::frame::{CopyState, SyncHeader};
 use crate::receive::ReusableData;
 use crate::replica::{OBJECTS, STATE};
+use crate::state_file::StateFile;
 use crate::tree::fsync_all;
 use crate::{FileTree, PIECE_BYTES, Replica, free_bytes};
 
@@ -120,14 +120,15 @@ impl Replica {
         for entry in state.tree.entries.iter_mut().filter(|entry| entry.is_file()) {
             entry.object = numbers.get(&entry.object).copied().unwrap_or(entry.object);
         }
-        safefs::write_atomic(&scratch.join(STATE), &state.encode_to_vec())?;
+        let file = StateFile { damage: self.damage, ..StateFile::new(state) };
+        safefs::write_atomic(&scratch.join(STATE), &file.encode())?;
         fsync_all(&[objects])?;
         match renameat2(AT_FDCWD, scratch, AT_FDCWD, &self.dir, RenameFlags::RENAME_EXCHANGE) {
             // The file system cannot swap directories, so the primary sends everything.
             Err(Errno::EINVAL) => return Ok(()),
             swapped => swapped?,
         }
-        self.set_renumbered(state);
+        self.set_renumbered(file.state);
         fsync_all(&[self.dir.with_file_name(""), scratch.with_file_name("")])
     }
 }
@@ -164,7 +165,7 @@ fn new_numbers(old: &FileTree, new: &FileTree) -> BTreeMap<u64, u64> {
 }
 
 /// Creates a copy in `dest` whose objects are hard links to the files of `source`.
-pub(crate) fn adopt(state: &CopyState, source: &Path, dest: &Path) -> io::Result<()> {
+pub(crate) fn adopt(state: CopyState, source: &Path, dest: &Path) -> io::Result<()> {
     let root = Root::open(source)?;
     let objects = create_objects_dir(dest)?;
     let mut linked = BTreeSet::new();
@@ -182,7 +183,7 @@ pub(crate) fn adopt(state: &CopyState, source: &Path, dest: &Path) -> io::Result
         }
     }
     fsync_all(&written)?;
-    safefs::write_atomic(&dest.join(STATE), &state.encode_to_vec())
+    safefs::write_atomic(&dest.join(STATE), &StateFile::new(state).encode())
 }
 
 pub(crate) fn create_objects_dir(copy: &Path) -> io::Result<std::path::PathBuf> {

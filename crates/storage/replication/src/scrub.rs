@@ -31,7 +31,7 @@ pub struct CopyChecksums {
     /// The primary has compared every expected hash with its own.
     is_complete: bool,
     damaged: BTreeMap<u64, Vec<Range<usize>>>,
-    /// Damaged blocks that the primary has learned about from a greeting.
+    /// Damaged blocks that a greeting reveals to the primary, so that the next sync repairs them.
     awaiting_repair: u64,
     /// The first damaged run of the last check, and how many checks in a row began with it.
     recurring: Option<(BlockRun, u32)>,
@@ -96,6 +96,10 @@ impl CopyChecksums {
         self.head = head.clone();
         self.awaiting_repair = 0;
         self.is_built = false;
+    }
+
+    pub(crate) fn note_awaiting_repair(&mut self, blocks: u64) {
+        self.awaiting_repair = self.awaiting_repair.max(blocks);
     }
 
     pub(crate) fn note_damaged(&mut self, object: u64, mut found: Vec<Range<usize>>) {

@@ -125,7 +125,7 @@ impl ReplicationSender {
     pub fn into_copy(self, source: &Path, dest: &Path) -> io::Result<()> {
         let head = SyncHeader { seed: 0, group_sync: 0, group: Vec::new(), ..self.head };
         crate::reuse::adopt(
-            &CopyState { head, tree: FileTree::clone(&self.scanner.tree) },
+            CopyState { head, tree: FileTree::clone(&self.scanner.tree) },
             source,
             dest,
         )

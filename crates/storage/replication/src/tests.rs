@@ -1,6 +1,7 @@
 //! Property tests with generated changes and crashes. A copy must always equal the directory at its
 //! last committed sync.
 
+mod checksums;
 mod listing;
 mod local_copy;
 mod standby;

@@ -115,3 +115,27 @@ fn a_volume_that_is_being_written_is_synced_long_before_its_period_ends() {
     })
     .unwrap();
 }
+
+#[test]
+fn a_restarted_standby_reports_its_damaged_state_until_the_primary_repairs_it() {
+    let lab = joined(1, 2).unwrap();
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    manager.shoal(&["node", "update", "--availability", "drain", "h1"]).unwrap().ok().unwrap();
+    create(&lab, primary, &[("data", "1h")], "trap exit TERM; sleep 999 & wait");
+    fs::write(directory(primary, "data").join("table"), "rows").unwrap();
+    let state = wait_for_object(standby, b"rows").parent().unwrap().with_file_name("state");
+    let find_name = || Ok(fs::read(&state)?.windows(5).position(|name| name == b"table"));
+    eventually("the committed sync", LONG, find_name).unwrap();
+
+    primary.freeze().and_then(|()| standby.kill()).unwrap();
+    let at = find_name().unwrap().unwrap() as u64;
+    File::options().write(true).open(&state).unwrap().write_all_at(b"c", at).unwrap();
+    standby.start().unwrap();
+    let is_reported = || Ok(standby.log().contains("the copy is damaged"));
+    eventually("the report", LONG, is_reported).unwrap();
+
+    primary.thaw().unwrap();
+    eventually("the repair", LONG, find_name).unwrap();
+    let is_sound = || Ok(!manager.volume_column("data", "Status")?.concat().contains("damaged"));
+    eventually("the end of the report", LONG, is_sound).unwrap();
+}

@@ -7,7 +7,7 @@ use super::*;
 use crate::frame::{CopyState, PatchStep, TreePatch};
 
 /// A standby that serves one stream, and returns its checksums and the error that ended it.
-struct Stream {
+pub(super) struct Stream {
     link: UnixStream,
     standby: JoinHandle<(CopyChecksums, io::Error)>,
 }
@@ -37,18 +37,18 @@ impl Stream {
         Self { link, standby }
     }
 
-    fn close(self) -> (CopyChecksums, io::Error) {
+    pub(super) fn close(self) -> (CopyChecksums, io::Error) {
         drop(self.link);
         self.standby.join().unwrap()
     }
 }
 
 impl Pair {
-    fn copy_dir(&self) -> PathBuf {
+    pub(super) fn copy_dir(&self) -> PathBuf {
         self.dir.path().join("copy")
     }
 
-    fn connect(&mut self, generation: u64, directories: &[&Path]) -> Stream {
+    pub(super) fn connect(&mut self, generation: u64, directories: &[&Path]) -> Stream {
         let directories = directories.iter().map(|path| path.to_path_buf()).collect();
         let mut stream = Stream::open(self.copy_dir(), CopyChecksums::default(), directories);
         self.sender
@@ -57,7 +57,7 @@ impl Pair {
         stream
     }
 
-    fn sync_over(&mut self, stream: &mut Stream) -> SyncStats {
+    pub(super) fn sync_over(&mut self, stream: &mut Stream) -> SyncStats {
         self.sender.sync(&mut stream.link, &mut self.writers).unwrap()
     }
 
@@ -72,7 +72,7 @@ impl Pair {
     }
 
     /// Writes four files of ten blocks.
-    fn filled() -> Self {
+    pub(super) fn filled() -> Self {
         let mut pair = Self::new(true);
         (0..4).for_each(|name| pair.change((1 + name as u8 % 3, name, 0, 80_000)).unwrap());
         let_files_age();
@@ -80,7 +80,7 @@ impl Pair {
     }
 
     /// Puts an equal directory with other inodes in the place of the primary's.
-    fn fail_over(&mut self) -> PathBuf {
+    pub(super) fn fail_over(&mut self) -> PathBuf {
         let former = self.dir.path().join("former");
         fs::rename(&self.primary, &former).unwrap();
         let copied =
@@ -91,7 +91,7 @@ impl Pair {
     }
 }
 
-fn overwrite(path: &Path, offset: u64) {
+pub(super) fn overwrite(path: &Path, offset: u64) {
     File::options().write(true).open(path).unwrap().write_all_at(b"rot", offset).unwrap();
 }
 
