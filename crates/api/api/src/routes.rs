@@ -53,6 +53,7 @@ fn node_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/events", Here, View, events::follow)
         .on(GET, "/shoal/node/usage", Node, View, node_queries::node_usage)
         .on(GET, "/shoal/node/volumes", Node, View, node_queries::node_volumes)
+        .on(GET, "/shoal/node/followed-volumes", Node, View, node_queries::followed_volumes)
         .on(POST, "/auth", Here, View, system::auth)
         .on(GET, "/system/df", Here, View, disk_usage::disk_usage)
         .on(POST, "/build/prune", Here, Admin, builds::prune)

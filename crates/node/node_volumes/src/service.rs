@@ -100,7 +100,15 @@ impl VolumeService {
     /// `true` if a service follows this node's volume of that name, even without a task.
     #[must_use]
     pub fn is_volume_followed(&self, name: &str) -> bool {
-        self.volume_order(|volume| volume.name == name && !volume.services.is_empty()).is_some()
+        self.volume_order(|volume| volume.name == name && is_followed(volume)).is_some()
+    }
+
+    /// The records of the followed volumes for which this node has a role or data.
+    #[must_use]
+    pub fn followed_volumes(&self) -> Vec<types::Volume> {
+        let Some(channels) = self.channels.borrow().clone() else { return Vec::new() };
+        let orders = channels.orders.borrow();
+        orders.iter().map(|order| &order.volume).filter(|it| is_followed(it)).cloned().collect()
     }
 
     fn volume_order(&self, is_meant: impl Fn(&types::Volume) -> bool) -> Option<VolumeOrder> {
@@ -134,4 +142,8 @@ impl VolumeService {
         let order = self.volume_order(is_meant).ok_or_else(missing)?;
         crate::list_backups(order.volume, order.backup_keys).await
     }
+}
+
+fn is_followed(volume: &types::Volume) -> bool {
+    !volume.services.is_empty()
 }

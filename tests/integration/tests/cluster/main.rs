@@ -17,6 +17,7 @@ mod ca_rotation;
 mod certificates;
 mod command_line;
 mod compose;
+mod compose_stacks;
 mod conditions;
 mod daemon_guards;
 mod damaged_files;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use docker_api::object::{NodeVolume, VolumesByNode};
+use docker_api::object::{FollowedVolume, NodeVolume, VolumesByNode};
 use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use futures::{Stream, StreamExt};
 use http::{Request, StatusCode};
@@ -78,6 +78,12 @@ pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> ApiRes
         let in_use = node.runtime.is_volume_used(&volume.name);
         NodeVolume { name: volume.name, created: volume.created_at_ms, in_use }
     })))
+}
+
+pub(crate) async fn followed_volumes(node: Arc<node::Node>, _: ApiRequest) -> ApiResult {
+    let shown =
+        |volume: types::Volume| FollowedVolume { name: volume.name, services: volume.owners };
+    Ok(docker_api::list(node.volumes.followed_volumes().into_iter().map(shown)))
 }
 
 pub(crate) async fn volumes(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -31,6 +31,7 @@ fn response_of(route: &str) -> fn(Json) -> Json {
         "node/paths" => rewrite::<Vec<types::site::PeerPath>>,
         "node/stop" => rewrite::<object::StoppedNode>,
         "node/usage" => rewrite::<usage::NodeReport>,
+        "node/followed-volumes" => rewrite::<Vec<object::FollowedVolume>>,
         "node/volumes" => rewrite::<Vec<object::NodeVolume>>,
         "node/web" => rewrite::<Vec<node_network::NameStats>>,
         "node/web/logs" => rewrite::<types::request_log::NodeRequests>,

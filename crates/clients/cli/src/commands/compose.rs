@@ -15,6 +15,7 @@ mod logs;
 mod resources;
 mod shortcuts;
 mod show;
+mod stacks;
 mod start;
 mod up;
 mod watch;

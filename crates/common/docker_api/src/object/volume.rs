@@ -50,6 +50,15 @@ pub struct NodeVolume {
     pub in_use: bool,
 }
 
+/// A volume that services follow, and of which a node has the data or a copy.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FollowedVolume {
+    pub name: String,
+    /// The names of its latest services.
+    pub services: Vec<String>,
+}
+
 /// What a command such as a move or a backup has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

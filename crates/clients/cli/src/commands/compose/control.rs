@@ -1,6 +1,7 @@
 //! The Compose commands that start, stop and remove containers.
 //!
-//! Volumes are only removed with `--volumes`, and never external ones or another project's.
+//! Volumes are only removed with `--volumes`, and never external ones, another project's or a
+//! stack's.
 
 use compose::YamlNode;
 use docker_api::percent_encode;
@@ -76,12 +77,14 @@ pub(super) async fn start(at: ProjectLoader<'_>, services: &Services) -> Result<
             .hint("run `shoal compose up` to create the containers"));
     }
     context.add_dependencies()?;
+    context.check_stacks_for_start().await?;
     context.start().await
 }
 
 pub(super) async fn restart(at: ProjectLoader<'_>, args: &Restart) -> Result<(), CliError> {
     let mut context = at.open(&args.stop.services.names).await?;
     context.add_dependents(|need| !args.no_deps && need["restart"].is_set());
+    context.check_stacks_for_start().await?;
     let service = async |name: &str| {
         let replicas = context.replicas(name).await?;
         context.wait_for_dependencies(name, &replicas).await?;
@@ -148,19 +151,29 @@ pub(super) async fn down(at: ProjectLoader<'_>, args: &Down) -> Result<(), CliEr
     used.drop_unused();
     // Without files, only the labels say what belongs to the project.
     let takes_all = used.files.is_empty() && args.stop.services.names.is_empty();
+    let stacks = context.deployed_stacks().await?;
     for kind in ["networks"].into_iter().chain(args.volumes.then_some("volumes")) {
         let listed: Json = context.get(&context.filters().append_to(&format!("/{kind}"))).await?;
         let listed = listed.get("Volumes").unwrap_or(&listed).as_array().into_iter().flatten();
-        for name in listed.filter_map(|item| item["Name"].as_str()) {
+        for found in listed {
+            let Some(name) = found["Name"].as_str() else { continue };
             let mut own = used.root[kind].entries().filter(|(_, item)| !item["external"].is_set());
-            if takes_all || own.any(|(_, item)| item["name"].text() == name) {
-                context.remove_unused(kind, name).await?;
+            if !takes_all && !own.any(|(_, item)| item["name"].text() == name) {
+                continue;
+            }
+            match stacks.user_of(&used.name, kind, found) {
+                Some(user) => context.report(kind, name, &format!("Kept: used by {user}")),
+                // By name, a stack's network would be found before the project's local network.
+                None => {
+                    context.remove_unused(kind, name, found["Id"].as_str().unwrap_or(name)).await?
+                }
             }
         }
     }
     for (name, service) in used.services() {
         if args.rmi.as_deref().is_some_and(|which| which == "all" || !service["image"].is_set()) {
-            context.remove_unused("images", &used.image(name)).await?;
+            let image = used.image(name);
+            context.remove_unused("images", &image, &image).await?;
         }
     }
     Ok(())
@@ -192,15 +205,19 @@ impl ComposeContext<'_> {
         self.in_order(Order::DependentsFirst, service).await
     }
 
-    async fn remove_unused(&self, kind: &str, name: &str) -> Result<(), CliError> {
-        let word = match self.delete(&format!("/{kind}/{}", percent_encode(name))).await {
+    async fn remove_unused(&self, kind: &str, name: &str, id: &str) -> Result<(), CliError> {
+        let word = match self.delete(&format!("/{kind}/{}", percent_encode(id))).await {
             Err(CliError {
                 code: Some(ErrorCode::Conflict | ErrorCode::PermissionDenied), ..
             }) => "Kept: still in use",
             result => result.map(|()| "Removed")?,
         };
-        self.board.done(&format!("{} {name}", kind.trim_end_matches('s')), word);
+        self.report(kind, name, word);
         Ok(())
+    }
+
+    fn report(&self, kind: &str, name: &str, outcome: &str) {
+        self.board.done(&format!("{} {name}", kind.trim_end_matches('s')), outcome);
     }
 
     pub(super) async fn signal(&self, signal: &str) -> Result<(), CliError> {

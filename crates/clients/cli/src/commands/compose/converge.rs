@@ -76,6 +76,9 @@ impl ComposeContext<'_> {
             DeployTarget::Containers,
             used.services().filter_map(fault).chain(unknown).collect(),
         )?;
+        self.check_stacks().await?;
+        self.check_external(&used).await?;
+
         self.ensure_images(&policy.images).await?;
         self.ensure_resources(&used).await?;
         let orphans = self.orphans().await?;

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use compose::container::{self, label};
 use compose::{Project, YamlNode};
 use docker_api::percent_encode;
+use serde_json::Value as Json;
 
 use super::build::Selection;
 use super::context::{ComposeContext, ProjectLoader, for_each_concurrent};
@@ -134,10 +135,42 @@ impl ComposeContext<'_> {
         result.map_err(|error| if service["build"].is_present() { error.hint(hint) } else { error })
     }
 
+    /// Fails if an external network or volume of `used`, a part of the project, doesn't exist.
+    pub(super) async fn check_external(&self, used: &Project) -> Result<(), CliError> {
+        // A worker knows an overlay only while it has a container there.
+        let is_in_swarm = async || {
+            let info: Json = self.get("/info").await.unwrap_or_default();
+            info["Swarm"]["LocalNodeState"] == "active"
+        };
+        for kind in ["networks", "volumes"] {
+            for (_, node) in used.root[kind].entries().filter(|it| it.1["external"].is_set()) {
+                let name = node["name"].text();
+                let exists = self.find_resource(kind, name).await?.is_some();
+                if !(exists || kind == "networks" && is_in_swarm().await) {
+                    let kind = kind.trim_end_matches('s');
+                    let problem =
+                        format!("{kind} {name} is declared as external but does not exist");
+                    return Err(node.error(problem).into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn find_resource(
+        &self,
+        kind: &str,
+        name: &str,
+    ) -> Result<Option<Json>, CliError> {
+        let found = self.find(&format!("/{kind}/{}", percent_encode(name))).await?;
+        // A network is also found by the beginning of its id.
+        Ok(found.filter(|found| found["Name"] == name || found["Id"] == name))
+    }
+
     /// Makes the networks and volumes of `used`, a part of the project.
     pub(super) async fn ensure_resources(&self, used: &Project) -> Result<(), CliError> {
         for kind in ["networks", "volumes"] {
-            for key in used.root[kind].keys() {
+            for (key, _) in used.root[kind].entries().filter(|it| !it.1["external"].is_set()) {
                 self.ensure_resource(kind, key).await?;
             }
         }
@@ -150,21 +183,7 @@ impl ComposeContext<'_> {
         let name = node["name"].text();
         let line = format!("{} {name}", kind.trim_end_matches('s'));
         let path = format!("/{kind}/{}", percent_encode(name));
-        // A network is also found by the beginning of its id.
-        let old = self.find(&path).await?.filter(|old| old["Name"] == name || old["Id"] == name);
-        if node["external"].is_set() {
-            // A worker knows an overlay only while it has a container there.
-            let is_in_swarm = async || {
-                let info: serde_json::Value = self.get("/info").await.unwrap_or_default();
-                info["Swarm"]["LocalNodeState"] == "active"
-            };
-            return match old.is_some() || (kind == "networks" && is_in_swarm().await) {
-                true => Ok(()),
-                false => Err(node
-                    .error(format!("{line} is declared as external but does not exist"))
-                    .into()),
-            };
-        }
+        let old = self.find_resource(kind, name).await?;
         if let Some(labels) = old.as_ref().map(|old| &old["Labels"]) {
             let warn = |text: &str| self.board.warn(&format!("{line} {text}"));
             if labels[label::PROJECT] != self.project.name.as_str() {

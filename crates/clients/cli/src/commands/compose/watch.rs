@@ -42,7 +42,10 @@ pub(super) async fn run(at: ProjectLoader<'_>, args: &Watch) -> Result<(), CliEr
     check(&context)?;
     // Files may have changed while nobody watched.
     create.policy.images.build = true;
-    if !args.no_up {
+    if args.no_up {
+        // A rebuild creates containers too.
+        context.check_stacks().await?;
+    } else {
         create.perform(&context).await?;
         context.start().await?;
     }
