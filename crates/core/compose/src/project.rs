@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use types::labels::PREFIX;
 use types::web::{HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS};
 
 use crate::error::suggestion;
@@ -239,7 +240,22 @@ impl Project {
             all.extend(value.is_set().then(|| value.error(text)));
         });
         all.extend(crate::csi::unused_specs(self));
+        if target == DeployTarget::Containers {
+            all.extend(self.ignored_service_labels());
+        }
         all
+    }
+
+    /// Shoal's labels in `deploy` configure a service, and a standalone container has none.
+    fn ignored_service_labels(&self) -> impl Iterator<Item = ComposeError> {
+        self.services().flat_map(|(name, service)| {
+            let labels = service["deploy"]["labels"].entries();
+            labels.filter(|(label, _)| label.starts_with(PREFIX)).map(move |(label, value)| {
+                value.error(format!(
+                    "the label {label} of service {name} is ignored: it needs `shoal stack deploy`"
+                ))
+            })
+        })
     }
 }
 

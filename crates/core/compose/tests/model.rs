@@ -402,6 +402,17 @@ fn container_names_and_links_become_aliases_in_a_stack() {
 }
 
 #[test]
+fn only_containers_warn_of_shoals_service_labels() {
+    let text = "services: {web: {image: web, deploy: {labels: [shoal.http=shop.test, team=a]}}}";
+    let project = stack_of(text).unwrap();
+    assert!(project.field_warnings(DeployTarget::Stack).is_empty());
+
+    let warnings = project.field_warnings(DeployTarget::Containers);
+    let expected = "the label shoal.http of service web is ignored: it needs `shoal stack deploy`";
+    assert_eq!(Vec::from_iter(warnings.iter().map(|it| &it.message)), [expected]);
+}
+
+#[test]
 fn a_link_never_takes_the_name_of_another_service() {
     let text = "services:
       db: {image: db}
