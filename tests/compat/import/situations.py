@@ -41,7 +41,7 @@ def a_private_image(clusters: Clusters) -> None:
     clusters.manager.check(f"docker {LOGIN}")
     clusters.create("private", f"--with-registry-auth {clusters.data_mount('private')}", image)
     clusters.manager.check(f"docker logout {PRIVATE}")
-    clusters.check_is_refused("private", "--with-registry-auth")
+    clusters.check_is_blocked("private", "--with-registry-auth")
 
     clusters.manager.check(f"shoal {LOGIN}")
     clusters.check_moves("private", "--with-registry-auth")
@@ -94,6 +94,31 @@ def a_paused_update(clusters: Clusters) -> None:
     shell.check("docker service rollback -d paused")
     wait_until("it is rolled back", lambda: shell.run(state)[1] == ["rollback_completed"])
     clusters.check_moves("paused")
+
+
+def services_that_no_node_of_shoal_can_run(clusters: Clusters) -> None:
+    manager = clusters.manager
+    manager.check(f"docker node update --label-add disk=ssd {clusters.node}")
+    clusters.create("placed", "--constraint node.labels.disk==ssd")
+    plan = clusters.plan("placed", "")
+    assert plan["State"] == "ready", f"the import copies the label: {plan}"
+
+    manager.check(f"shoal node update --label-add disk=hdd {clusters.node}")
+    clusters.check_is_blocked("placed", "scheduling constraints not satisfied")
+    manager.check(f"shoal node update --label-rm disk {clusters.node}")
+
+    manager.check(f"shoal node update --availability pause {clusters.node}")
+    clusters.check_is_blocked("placed", "no suitable node")
+    manager.check(f"shoal node update --availability active {clusters.node}")
+    manager.check(f"docker node update --label-rm disk {clusters.node}")
+
+    port = "--publish mode=host,published=8099,target=80"
+    clusters.create("listener", port)
+    other = "shoal service create -d --no-resolve-image --replicas 0 --name other"
+    manager.check(f"{other} --publish 8099:80 {clusters.push('other')}")
+    plan = clusters.plan("listener", "")
+    assert plan["State"] == "blocked" and "8099" in "\n".join(plan["Blockers"]), plan
+    manager.check("shoal service rm other")
 
 
 def volume_options_that_docker_ignores(clusters: Clusters) -> None:
@@ -152,6 +177,7 @@ SITUATIONS = [
     a_directory_that_a_bind_volume_shares,
     a_bind_volume_outside_docker,
     a_paused_update,
+    services_that_no_node_of_shoal_can_run,
     volume_options_that_docker_ignores,
     a_sparse_file_above_the_size_limit,
     a_path_above_the_length_limit,

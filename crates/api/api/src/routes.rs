@@ -236,6 +236,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/shoal/node/df", Node, View, node_disks::local_usage)
         .on(POST, "/shoal/node/prune", Node, Admin, node_disks::prune_locally)
         .on(POST, "/shoal/nodes/{}/import", Leader, Admin, cluster::imports::forward)
+        .on(POST, "/shoal/placement/check", Leader, Admin, cluster::imports::check_placement)
         .on(POST, "/shoal/node/import", Node, Admin, cluster::imports::handle)
         .on(POST, "/shoal/maintenance", Write, Admin, cluster::maintenance::handle)
         .on(POST, "/shoal/maintenance/unlock", Here, Admin, node::host_maintenance::unlock)

@@ -15,6 +15,7 @@ mod reason;
 mod replacements;
 mod secret_drivers;
 mod succession;
+mod trial;
 mod volumes;
 
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub use place::spread_path;
 use ports::HostPorts;
 use prefetch::Prefetcher;
 pub use succession::{Succession, deadlocked_tasks, places_after_exit};
+pub use trial::{PlacementError, try_placement};
 
 /// Tasks that one plan places at most: a log entry of some 600 KB.
 pub const PLACEMENTS_PER_PLAN_MAX: usize = 20_000;

@@ -45,6 +45,6 @@ pub(crate) fn has_reason(service: &Service) -> bool {
     current(service).is_some()
 }
 
-fn current(service: &Service) -> Option<&ServiceReason> {
+pub(crate) fn current(service: &Service) -> Option<&ServiceReason> {
     service.reasons.iter().find(|reason| reason.decider == ChangeAuthor::Scheduler.name())
 }

@@ -19,7 +19,9 @@ pub use node_request::{
 };
 pub use obstacles::{find_changed_mounts, find_closed_node, find_left_behind};
 pub use phase::{Goal, Phase, Side, Step, decide_fallback, decide_step};
-pub use plan::{ClusterObjects, GroupPlan, PlanInput, decide_plan, find_group, pair_nodes};
+pub use plan::{
+    ClusterObjects, GroupPlan, PlanInput, Trial, TrialService, decide_plan, find_group, pair_nodes,
+};
 pub use record::{
     ImageSource, ImportRecord, ImportedImage, ImportedObject, ImportedService, ImportedVolume,
     NodePair, ObjectKind,

@@ -5,15 +5,16 @@ mod images;
 mod mounts;
 mod objects;
 mod placement;
-mod resources;
+mod trial;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
-use types::{Fault, labels};
+use types::labels;
 
 pub use self::placement::pair_nodes;
+pub use self::trial::{Trial, TrialService};
 use crate::json::{id_of, is_live, is_running, items, name_of, networks_of, text, volumes_of};
 use crate::{
     ImportRecord, ImportedService, NodeInventory, NodePair, Side, find_closed_node, specs,
@@ -40,6 +41,8 @@ pub struct PlanInput {
     pub supplied_secrets: BTreeSet<String>,
     /// The images that their registries no longer have, as the services name them.
     pub deleted_images: BTreeSet<String>,
+    /// The images whose registries deny access with the credentials that the nodes would get.
+    pub denied_images: BTreeSet<String>,
     /// The user accepts losing the files in anonymous volumes.
     pub drops_anonymous_volumes: bool,
 }
@@ -51,11 +54,14 @@ pub struct GroupPlan {
     pub notes: BTreeSet<String>,
     /// The reasons why the group can't move, each with its fix.
     pub blockers: BTreeSet<String>,
+    /// The requests that the managers have yet to try. `None` if they would only repeat a blocker.
+    pub trial: Option<Trial>,
 }
 
-/// Plans every service of the Swarm. `validate` checks a spec as Shoal's API would.
+/// Plans every service of the Swarm. A group is only ready once the managers have accepted its
+/// [`Trial`] too.
 #[must_use]
-pub fn decide_plan(input: &PlanInput, validate: fn(Json) -> Result<(), Fault>) -> Vec<GroupPlan> {
+pub fn decide_plan(input: &PlanInput) -> Vec<GroupPlan> {
     let nodes = pair_nodes(&input.swarm.nodes, &input.shoal.nodes);
     let with_inventory = |node: &NodePair| {
         let inventory = input.inventories.get(&node.hostname)?.as_ref().ok()?;
@@ -65,24 +71,25 @@ pub fn decide_plan(input: &PlanInput, validate: fn(Json) -> Result<(), Fault>) -
 
     let mut plans = Vec::new();
     for services in groups(&input.swarm) {
-        let mut planner = Planner { input, hosts: &hosts, plan: GroupPlan::default() };
+        let mut planner =
+            Planner { input, hosts: &hosts, plan: GroupPlan::default(), can_try: true };
         planner.plan.record.nodes.clone_from(&nodes);
         if let Some(manager) = hosts.iter().find(|host| host.node.is_manager) {
             planner.plan.record.shoal_socket.clone_from(&manager.inventory.shoal_socket);
         }
 
         for service in services {
-            planner.add_service(service, validate);
+            planner.add_service(service);
         }
         planner.check_nodes_are_up();
         planner.check_other_containers();
         planner.check_mounts_into_volumes();
-        planner.check_resources();
         planner.check_disk_space();
 
         // A move that fails must be able to start the tasks in Swarm again.
         let closed = find_closed_node(&planner.plan.record, Side::Swarm, &input.swarm.nodes);
         planner.plan.blockers.extend(closed);
+        planner.plan.trial = planner.can_try.then(|| trial::describe(input, &planner.plan.record));
         plans.push(planner.plan);
     }
     plans
@@ -109,6 +116,7 @@ struct Planner<'a> {
     /// Managers come first.
     hosts: &'a [Host<'a>],
     plan: GroupPlan,
+    can_try: bool,
 }
 
 impl Planner<'_> {
@@ -120,12 +128,18 @@ impl Planner<'_> {
         self.plan.blockers.insert(message);
     }
 
+    /// For an obstacle that the managers would report again, but without its fix.
+    fn block_before_trial(&mut self, message: String) {
+        self.can_try = false;
+        self.block(message);
+    }
+
     fn block_on_release(&mut self, host: &Host<'_>, action: &str) {
         let node = &host.node.hostname;
         self.block(format!("Shoal on {node} is too old to {action}: upgrade that node"));
     }
 
-    fn add_service(&mut self, object: &Json, validate: fn(Json) -> Result<(), Fault>) {
+    fn add_service(&mut self, object: &Json) {
         let input = self.input;
         let name = name_of(object);
         let spec = &object["Spec"];
@@ -159,18 +173,17 @@ impl Planner<'_> {
             self.block(format!("an earlier import has changed {name}: deploy it on Swarm again"));
         }
 
-        let replicas = self.locate(&service, &tasks);
+        let replicas = self.locate(&tasks);
         self.add_mounts(&mut service, &replicas);
         self.check_data_nodes(&service);
         self.check_bind_sources(&service);
         self.add_networks(&mut service);
         self.add_files(&service);
         self.add_image(&mut service, &replicas);
-        self.check_conflicts(&service);
 
-        let ids = placeholder_ids(&self.plan.record);
-        if let Err(fault) = validate(specs::translate(&self.plan.record, &service, &ids)) {
-            self.block(format!("{name}: {fault}"));
+        // The managers' check would take this for an update.
+        if input.shoal.services.iter().any(|other| name_of(other) == name) {
+            self.block_before_trial(format!("Shoal already has a service named {name}: remove it"));
         }
         self.plan.record.services.push(service);
     }
@@ -207,39 +220,6 @@ impl Planner<'_> {
             self.block(format!("{name} has no running task: wait until it runs, or scale it to 0"));
         }
     }
-
-    fn check_conflicts(&mut self, service: &ImportedService) {
-        let input = self.input;
-        let name = service.name.as_str();
-        for other in &input.shoal.services {
-            let other_name = name_of(other);
-            if other_name == name {
-                self.block(format!("Shoal already has a service named {name}: remove it"));
-            }
-
-            for port in items(&service.ports).iter().filter(|it| it["PublishedPort"].is_u64()) {
-                let number = &port["PublishedPort"];
-                let collides = |taken: &Json| {
-                    (&taken["PublishedPort"], &taken["Protocol"]) == (number, &port["Protocol"])
-                        && (taken["PublishMode"] != "host" || port["PublishMode"] != "host")
-                };
-                if items(&other["Endpoint"]["Ports"]).iter().any(collides) {
-                    self.block(format!("{other_name} publishes port {number} in Shoal: free it"));
-                }
-            }
-        }
-    }
-}
-
-/// Swarm's IDs aren't always valid in Shoal, and the objects don't have their own yet.
-fn placeholder_ids(record: &ImportRecord) -> BTreeMap<String, String> {
-    let mut ids = BTreeMap::new();
-    for (number, object) in record.objects.iter().enumerate() {
-        let id =
-            if object.is_predefined() { object.name.clone() } else { format!("1{number:024}") };
-        ids.insert(object.swarm_id.clone(), id);
-    }
-    ids
 }
 
 /// Services move together if they share a stack, an overlay network or a volume.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 use types::volume_policy::FOLLOW;
-use types::{Fault, ServiceMode, ServiceSpec, labels};
+use types::{ServiceMode, ServiceSpec, labels};
 
 use super::*;
 
@@ -64,7 +64,7 @@ fn shop() -> PlanInput {
 }
 
 fn plan(input: &PlanInput) -> GroupPlan {
-    decide_plan(input, |_| Ok(())).remove(0)
+    decide_plan(input).remove(0)
 }
 
 fn worker(input: &mut PlanInput) -> &mut NodeInventory {
@@ -91,7 +91,7 @@ fn services_that_share_a_network_or_a_volume_move_together() {
         service["Spec"]["TaskTemplate"]["Networks"] = json!([]);
     }
 
-    let plans = decide_plan(&input, |_| Ok(()));
+    let plans = decide_plan(&input);
     let groups: Vec<_> =
         plans.iter().map(|it| (it.record.services.len(), it.record.may_overlap())).collect();
     assert_eq!(groups, [(3, false), (1, true)]);
@@ -154,9 +154,6 @@ fn anything_that_endangers_data_blocks_the_group() {
     blocks("has no volume data", |it| worker(it).volumes.clear());
     blocks("several nodes have volume data", |it| it.swarm.tasks.clear());
     blocks("--secret pw=FILE", |it| it.swarm.secrets[0]["Spec"]["Templating"] = json!({}));
-
-    let rejected = decide_plan(&shop(), |_| Err(Fault::invalid("--log-driver", "unknown")));
-    assert!(rejected[0].blockers.contains("db: --log-driver: unknown"));
 }
 
 #[test]

@@ -72,6 +72,7 @@ mod node_commands;
 mod one_off;
 mod own_ca;
 mod page;
+mod placement_check;
 mod plugins;
 mod power_loss;
 mod push;

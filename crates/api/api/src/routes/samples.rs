@@ -41,6 +41,7 @@ fn response_of(route: &str) -> fn(Json) -> Json {
         "overview" => rewrite::<object::Overview>,
         "overview/tasks" => rewrite::<Vec<object::OverviewTask>>,
         "overview/volumes" => rewrite::<object::VolumesByNode>,
+        "placement/check" => rewrite::<object::PlacementCheck>,
         "plugins" => rewrite::<Vec<object::plugin::ClusterPluginStatus>>,
         "plugins/resolve" => rewrite::<object::plugin::ResolvedPlugin>,
         "problems" => rewrite::<Vec<object::Problem>>,

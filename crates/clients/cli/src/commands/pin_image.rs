@@ -77,6 +77,8 @@ async fn is_loaded(daemon: &mut Daemon, image: &str) -> bool {
 pub(super) enum LookupError {
     /// The registry says that it doesn't have the image.
     TagMissing,
+    /// The registry wants other credentials, and doesn't reveal whether it has the image.
+    Denied,
     NoAnswer,
 }
 
@@ -101,6 +103,7 @@ pub(super) async fn look_up(
     match tokio::time::timeout(REGISTRY_TIMEOUT, responded).await {
         Ok(Ok(digest)) if !digest.is_empty() => Ok(digest),
         Ok(Err(error)) if error.cause == FaultCause::TagMissing => Err(LookupError::TagMissing),
+        Ok(Err(error)) if error.cause == FaultCause::ImageMissing => Err(LookupError::Denied),
         _ => Err(LookupError::NoAnswer),
     }
 }

@@ -20,6 +20,7 @@ mod network_options;
 mod node;
 mod node_operation;
 mod overview;
+mod placement;
 pub mod plugin;
 mod progress;
 mod resource;
@@ -66,6 +67,7 @@ pub use overview::{
     Overview, OverviewCaller, OverviewCondition, OverviewFile, OverviewNetwork, OverviewNode,
     OverviewReason, OverviewService, OverviewTask,
 };
+pub use placement::{PlacementCheck, PlacementRequest, ServiceToPlace};
 pub use progress::{Rebalance, ServiceProgress, SlotProgress, TaskExit};
 pub use resource::{GenericResource, NodeResources, generic};
 pub use secret_or_config::{

@@ -29,6 +29,7 @@ mod node_calls;
 mod nodes;
 mod one_off;
 mod one_off_spec;
+mod placement;
 mod plugins;
 mod problems;
 mod progress;

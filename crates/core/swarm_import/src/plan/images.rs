@@ -74,6 +74,13 @@ impl Planner<'_> {
             self.note(format!("image {name} is loaded on worker {node}"));
         }
 
+        if id.is_none() && self.input.denied_images.contains(name) {
+            self.block(format!(
+                "the registry denies access to image {name}: run `shoal login`, and add \
+                 --with-registry-auth"
+            ));
+        }
+
         let image = ImportedImage {
             name: service.renamed_image.as_ref().or(key).map_or(name, String::as_str).to_owned(),
             node: host.node.clone(),

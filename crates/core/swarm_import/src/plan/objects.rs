@@ -12,7 +12,8 @@ impl Planner<'_> {
         for attachment in networks_of(&service.spec) {
             let id = text(&attachment["Target"]);
             let Some(network) = input.swarm.networks.iter().find(|it| id_of(it) == id) else {
-                self.block(format!("{} uses the missing network {id}: update it", service.name));
+                let name = &service.name;
+                self.block_before_trial(format!("{name} uses the missing network {id}: update it"));
                 continue;
             };
 
@@ -23,11 +24,15 @@ impl Planner<'_> {
             match existing {
                 _ if object.is_predefined() => {}
                 Some(own) if own["Driver"] != driver || own["Scope"] != "swarm" => {
-                    self.block(format!("Shoal has a different network named {name}: remove it"));
+                    self.block_before_trial(format!(
+                        "Shoal has a different network named {name}: remove it"
+                    ));
                 }
                 Some(_) => self.note(format!("Shoal's existing network {name} is used")),
                 None if driver == "overlay" => {}
-                None => self.block(format!("create the {driver} network {name} in Shoal first")),
+                None => self.block_before_trial(format!(
+                    "create the {driver} network {name} in Shoal first"
+                )),
             }
 
             service.uses_host |= driver != "overlay";

@@ -1,10 +1,10 @@
-//! Matches the nodes of both clusters, and checks that each task can stay on its host.
+//! Matches the nodes of both clusters, and finds the host of each task.
 
 use serde_json::Value as Json;
 
 use super::{Planner, Replica};
+use crate::NodePair;
 use crate::json::{hostname_of, id_of, is_ready, is_running, text};
-use crate::{ImportedService, NodePair, specs};
 
 /// Pairs the nodes that are up and have the same host name. Shoal's managers come first.
 #[must_use]
@@ -34,20 +34,13 @@ pub fn pair_nodes(swarm: &[Json], shoal: &[Json]) -> Vec<NodePair> {
 
 impl<'a> Planner<'a> {
     /// Returns the running tasks in the order of their slots.
-    pub(super) fn locate(
-        &mut self,
-        service: &ImportedService,
-        tasks: &[&Json],
-    ) -> Vec<Replica<'a>> {
+    pub(super) fn locate(&mut self, tasks: &[&Json]) -> Vec<Replica<'a>> {
         let hosts = self.hosts;
         let mut replicas = Vec::new();
         for task in tasks.iter().filter(|task| is_running(task)) {
             let node = text(&task["NodeID"]);
             match hosts.iter().find(|host| host.node.swarm == node) {
-                Some(host) => {
-                    self.check_constraints(service, &host.node);
-                    replicas.push((task["Slot"].as_u64().unwrap_or(0), host));
-                }
+                Some(host) => replicas.push((task["Slot"].as_u64().unwrap_or(0), host)),
                 None => self.block_on_node(node),
             }
         }
@@ -85,38 +78,4 @@ impl<'a> Planner<'a> {
             }
         }
     }
-
-    fn check_constraints(&mut self, service: &ImportedService, pair: &NodePair) {
-        let input = self.input;
-        let old = input.swarm.nodes.iter().find(|node| id_of(node) == pair.swarm);
-        let new = input.shoal.nodes.iter().find(|node| id_of(node) == pair.shoal);
-        let (Some(old), Some(new)) = (old, new) else { return };
-        let host = &pair.hostname;
-
-        if new["Spec"]["Availability"] != "active" {
-            self.block(format!("node {host} accepts no tasks in Shoal: make it active"));
-        }
-        for constraint in specs::constraints(&service.spec) {
-            let key = text(constraint).split(['=', '!']).next().unwrap_or_default().trim();
-            let label = key.strip_prefix("node.labels.");
-            let is_copied = label.is_some_and(|label| pair.new_labels.contains_key(label));
-            if !is_copied && attribute(old, key) != attribute(new, key) {
-                let name = &service.name;
-                self.block(format!(
-                    "{name} is placed by {key}: give {host} the same value in Shoal"
-                ));
-            }
-        }
-    }
-}
-
-/// Returns the value that a constraint compares, if it can differ between the clusters.
-fn attribute<'a>(node: &'a Json, key: &str) -> Option<&'a str> {
-    if let Some(label) = key.strip_prefix("node.labels.") {
-        return node["Spec"]["Labels"][label].as_str();
-    }
-    if let Some(label) = key.strip_prefix("engine.labels.") {
-        return node["Description"]["Engine"]["Labels"][label].as_str();
-    }
-    node["Spec"]["Role"].as_str().filter(|_| key == "node.role")
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 fn assert_blocked(input: &PlanInput, expected: &str) {
-    let blockers = decide_plan(input, |_| Ok(())).into_iter().flat_map(|plan| plan.blockers);
+    let blockers = decide_plan(input).into_iter().flat_map(|plan| plan.blockers);
     let blockers: Vec<_> = blockers.collect();
     assert!(blockers.iter().any(|it| it.contains(expected)), "{expected}: {blockers:?}");
 }
@@ -56,7 +56,7 @@ fn a_mount_that_leads_into_a_copied_volume_blocks_the_group() {
         add_service(&mut input, "report", &json!({ "Mounts": [mount] }), &[]);
         input.swarm.services[2]["Spec"]["TaskTemplate"]["Networks"] = json!([]);
         let expected = "report mounts the directory of volume data: mount the volume by name";
-        let plans = decide_plan(&input, |_| Ok(()));
+        let plans = decide_plan(&input);
         assert_eq!(plans.iter().filter(|it| it.blockers.contains(expected)).count(), 2);
     }
 
@@ -97,24 +97,33 @@ fn shifted_owners_block_only_the_services_with_data() {
 }
 
 #[test]
-fn a_task_needs_its_reservations_on_the_node_with_its_data() {
-    let gpu = json!([{ "DiscreteResourceSpec": { "Kind": "gpu", "Value": 1 } }]);
-    let wanted = json!({ "MemoryBytes": 6, "GenericResources": gpu });
+fn the_managers_try_each_service_as_the_import_would_start_it() {
+    let wanted = json!({ "MemoryBytes": 6 });
     let mut input = with_template(|it| it["Resources"]["Reservations"] = wanted.clone());
-    input.shoal.nodes[0]["Description"]["Resources"] = wanted.clone();
-    input.shoal.nodes[1]["Description"]["Resources"]["MemoryBytes"] = json!(10);
-    assert_blocked(&input, "db reserves more gpu than b has left");
+    input.swarm.services[1]["Endpoint"]["Ports"] = json!([{ "PublishedPort": 30_000 }]);
+    let trial = plan(&input).trial.unwrap();
 
-    let gpu = json!([{ "NamedResourceSpec": { "Kind": "gpu", "Value": "UUID1" } }]);
-    input.shoal.nodes[1]["Description"]["Resources"]["GenericResources"] = gpu;
+    let created = trial.resources.iter().map(|(kind, body)| format!("{kind} {}", body["Name"]));
+    assert_eq!(Vec::from_iter(created), [r#"networks "back""#, r#"secrets "pw""#]);
+    assert_eq!(Vec::from_iter(trial.services.iter().map(|it| it.tasks)), [1, 1]);
+    let [db, web] = [0, 1].map(|at| &trial.services[at].spec);
+    assert_eq!(db["TaskTemplate"]["Resources"]["Reservations"], wanted);
+    assert_eq!(db["TaskTemplate"]["Networks"][0]["Target"], "back");
+    assert_eq!(specs::constraints(db), [json!("node.id==shoal-b || node.id==pinned-by-import")]);
+    assert!(specs::constraints(web).is_empty());
+    assert_eq!(web["EndpointSpec"]["Ports"][0]["PublishedPort"], 30_000);
+
+    input.swarm.networks[0]["Driver"] = json!("macvlan");
+    assert_blocked(&input, "create the macvlan network back in Shoal first");
+    assert!(plan(&input).trial.is_none());
+}
+
+#[test]
+fn a_private_image_needs_credentials_if_it_is_pulled() {
+    let mut input = with_template(|it| it["ContainerSpec"]["Image"] = json!("db:1@sha256:ab"));
     assert_ready(&input);
-
-    let spec = json!({ "Resources": { "Reservations": { "MemoryBytes": 5 } } });
-    input.shoal.tasks.push(json!({ "NodeID": "shoal-b", "Spec": spec }));
-    assert_blocked(&input, "db reserves more memory than b has left");
-
-    input.swarm.tasks[1]["Spec"]["Resources"]["Reservations"]["NanoCPUs"] = json!(1);
-    assert_blocked(&input, "no node in Shoal has the resources that web reserves");
+    input.denied_images.insert("db:1@sha256:ab".into());
+    assert_blocked(&input, "--with-registry-auth");
 }
 
 #[test]
@@ -314,6 +323,6 @@ fn a_reader_of_another_groups_volume_cannot_move_first() {
     add_container(&mut input, "reader", "data");
     worker(&mut input).containers[0].reached_volumes.insert("data".into());
 
-    let plans = decide_plan(&input, |_| Ok(()));
+    let plans = decide_plan(&input);
     assert_eq!(Vec::from_iter(plans.iter().map(|it| it.blockers.is_empty())), [false, false]);
 }

@@ -1,5 +1,5 @@
 //! The requests that `shoal swarm import` sends to a node: the leader's route, which passes them
-//! on, and that node's handler.
+//! on, and that node's handler. The plan's request to the scheduler is here too.
 //!
 //! A secret goes from its node to the leader, and never reaches the client.
 
@@ -34,6 +34,10 @@ pub(crate) async fn forward(cluster: ClusterRequest, mut request: ApiRequest) ->
         return Ok(docker_api::json(&Json::Null));
     }
     Ok(docker_api::json(&response))
+}
+
+pub(crate) async fn check_placement(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&cluster.check_placement(request.json().await?).await?))
 }
 
 pub(crate) async fn handle(server: ApiServer, mut request: ApiRequest) -> ApiResult {

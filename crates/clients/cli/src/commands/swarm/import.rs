@@ -10,6 +10,7 @@ mod migration;
 mod plan;
 mod prepare;
 mod resume;
+mod trial;
 mod way_back;
 
 use std::collections::BTreeMap;

@@ -9,12 +9,10 @@ use swarm_import::{
     ClusterObjects, GroupPlan, ImportRecord, NodeInventory, NodePair, NodeRequest, Phase,
     PlanInput, Side, decide_plan, find_group, pair_nodes,
 };
-use types::limits::FORMAT_LEVEL;
-use types::{Fault, ServiceSpec};
 
 use super::clusters::Clusters;
 use super::journal::Journal;
-use super::{Import, SuppliedSecrets};
+use super::{Import, SuppliedSecrets, trial};
 use crate::commands::pin_image::{LookupError, look_up};
 use crate::commands::{print, print_line};
 use crate::error::CliError;
@@ -30,10 +28,13 @@ pub(super) async fn show(
 ) -> Result<(), CliError> {
     let journals = Journal::list(clusters).await?;
     let mut input = observe(clusters, args, secrets, &journals).await?;
-    let services = Vec::from_iter(&input.swarm.services);
-    input.deleted_images = find_deleted_images(clusters, args, &services).await?;
+    let images = pinned_images(&input.swarm.services);
+    ask_registries(clusters, args, images, &mut input).await?;
     let mut rows: Vec<Row> = journals.into_iter().map(|it| in_progress(it, &input)).collect();
-    rows.extend(decide_plan(&input, validate).into_iter().map(planned));
+    for mut plan in decide_plan(&input) {
+        trial::check(clusters, &mut plan).await?;
+        rows.push(planned(plan));
+    }
 
     let nodes = pair_nodes(&input.swarm.nodes, &input.shoal.nodes);
     if args.format.is_some() {
@@ -56,14 +57,15 @@ pub(super) async fn select(
 ) -> Result<ImportRecord, CliError> {
     let mut input = observe(clusters, args, secrets, &Journal::list(clusters).await?).await?;
     // Another group's registry may be slow, or may limit the number of requests.
-    let services = find_group(&input.swarm, name);
-    input.deleted_images = find_deleted_images(clusters, args, &services).await?;
-    let found = decide_plan(&input, validate).into_iter().find(|it| it.record.contains(name));
-    let plan = found.ok_or_else(|| {
+    let images = pinned_images(find_group(&input.swarm, name));
+    ask_registries(clusters, args, images, &mut input).await?;
+    let found = decide_plan(&input).into_iter().find(|it| it.record.contains(name));
+    let mut plan = found.ok_or_else(|| {
         CliError::failed(format!("Swarm has no stack or service named {name}"))
             .hint("run `shoal swarm import` to see the plan")
     })?;
 
+    trial::check(clusters, &mut plan).await?;
     print_table(&[planned(plan.clone())])?;
     match plan.blockers.first() {
         Some(reason) => Err(CliError::failed(printable(&format!("cannot move {name}: {reason}")))),
@@ -102,6 +104,7 @@ async fn observe(
         nodes.map(|node| observe_node(clusters, node)).buffer_unordered(NODES_AT_ONCE);
     Ok(PlanInput {
         deleted_images: BTreeSet::new(),
+        denied_images: BTreeSet::new(),
         swarm,
         shoal,
         inventories: inventories.collect().await,
@@ -110,24 +113,34 @@ async fn observe(
     })
 }
 
-/// Asks the registries about the images with a digest. Any other failure is left to the pull.
-async fn find_deleted_images(
+/// Returns the images with a digest. The others are loaded from Docker.
+fn pinned_images<'a>(services: impl IntoIterator<Item = &'a Json>) -> BTreeSet<String> {
+    let images = services.into_iter().map(|service| image_of(&service["Spec"]));
+    images.filter(|image| image.contains('@')).map(str::to_owned).collect()
+}
+
+/// Finds the images that are deleted or private. Any other failure is left to the pull.
+async fn ask_registries(
     clusters: &Clusters,
     args: &Import,
-    services: &[&Json],
-) -> Result<BTreeSet<String>, CliError> {
-    let images = services.iter().map(|service| image_of(&service["Spec"]));
-    let pinned: BTreeSet<String> =
-        images.filter(|image| image.contains('@')).map(str::to_owned).collect();
-    let checks = futures::stream::iter(pinned).map(|image: String| async move {
+    images: BTreeSet<String>,
+    input: &mut PlanInput,
+) -> Result<(), CliError> {
+    let checks = futures::stream::iter(images).map(|image: String| async move {
         let login = args.login(&image).await.unwrap_or_default();
         let found = look_up(&mut clusters.open(Side::Shoal).await?, &image, login.as_ref()).await;
-        Ok::<_, CliError>((found == Err(LookupError::TagMissing)).then_some(image))
+        Ok::<_, CliError>((image, found))
     });
 
-    let deleted: Vec<Option<String>> =
-        checks.buffer_unordered(IMAGES_AT_ONCE).try_collect().await?;
-    Ok(deleted.into_iter().flatten().collect())
+    let results: Vec<_> = checks.buffer_unordered(IMAGES_AT_ONCE).try_collect().await?;
+    for (image, found) in results {
+        match found {
+            Err(LookupError::TagMissing) => _ = input.deleted_images.insert(image),
+            Err(LookupError::Denied) => _ = input.denied_images.insert(image),
+            Ok(_) | Err(LookupError::NoAnswer) => {}
+        }
+    }
+    Ok(())
 }
 
 async fn observe_cluster(clusters: &Clusters, side: Side) -> Result<ClusterObjects, CliError> {
@@ -151,13 +164,6 @@ async fn observe_node(
         Err(error) => Err(format!("{}: {}", error.message, error.hint)),
     };
     (node.hostname, inventory)
-}
-
-fn validate(spec: Json) -> Result<(), Fault> {
-    let mut spec: ServiceSpec = docker_api::decode_value(spec)?;
-    let _warnings = spec.adapt_swarm_settings();
-    spec.validate(FORMAT_LEVEL)?;
-    spec.validate_volumes(FORMAT_LEVEL)
 }
 
 fn planned(plan: GroupPlan) -> Row {
