@@ -54,7 +54,8 @@ fn flip_bit_in(bytes: &mut [u8], text: &[u8]) {
 
 #[test]
 fn a_damaged_journal_is_not_applied_and_stays_reported_until_it_is_repaired() {
-    let damages: [(fn(&mut Vec<u8>), u64); 4] = [
+    type Damage = fn(&mut Vec<u8>);
+    let damages: [(Damage, u64); 4] = [
         (|journal| journal[5_000] ^= 0x40, 1),
         (|journal| journal[0] ^= 1, 1),
         (|journal| journal.truncate(journal.len() / 2 + 20), 1),

@@ -1,8 +1,8 @@
 //! Keeps a Compose project away from the volumes and networks of deployed stacks. Both commands
 //! derive the same names from one file.
 //!
-//! A label alone doesn't decide: a volume keeps it after `stack rm`, and has none if Compose created
-//! it before the stack was deployed.
+//! A label alone doesn't decide: a volume keeps it after `stack rm`, and has none if Compose
+//! created it before the stack was deployed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
