@@ -131,7 +131,7 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "Volume {{ $labels.object }} has no recent copy"
+          summary: "Volume {{ $labels.object }} could not fail over now"
       - alert: ShoalBackupFailed
         expr: max by (job, object) (shoal_problem{kind="backup-failed"}) > 0
         for: 30s
@@ -144,6 +144,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.object }} is overdue"
+      - alert: ShoalBackupAtRisk
+        expr: max by (job, object) (shoal_problem{kind="backup-at-risk"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The backups of {{ $labels.object }} are on the same disk as its data"
       - alert: ShoalRehearsal
         expr: max by (job, object) (shoal_problem{kind="rehearsal"}) > 0
         for: 30s

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -44,9 +45,22 @@ impl Host {
     /// # Errors
     /// Fails if the machine has no loop devices or no `mkfs.ext4`.
     pub fn mount_data_disk(&self) -> Result<()> {
-        let script = "truncate -s 4G disk && mkfs.ext4 -q -J size=16 disk && mkdir -p data && \
-            mount -o loop,noinit_itable disk data";
-        run(Command::new("sh").args(["-c", script]).current_dir(self.folder()), SHORT)?
+        self.mount_disk("data")
+    }
+
+    /// Like [`Self::mount_data_disk`], for the volumes and their copies only.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn mount_volumes_disk(&self) -> Result<()> {
+        self.mount_disk("data/volumes")
+    }
+
+    fn mount_disk(&self, directory: &str) -> Result<()> {
+        let script = "truncate -s 4G disk && mkfs.ext4 -q -J size=16 disk && mkdir -p $0 && \
+            mount -o loop,noinit_itable disk $0 && rmdir $0/lost+found";
+        let mut command = Command::new("sh");
+        run(command.args(["-c", script, directory]).current_dir(self.folder()), SHORT)?
             .ok()
             .map(drop)
     }
@@ -57,9 +71,23 @@ impl Host {
     /// Fails unless the host has a disk of its own.
     pub fn stall_disk(&self) -> Result<StalledDisk> {
         ensure!(self.has_own_disk()?, "{} uses this machine's disk", self.name());
+        self.stall(&self.data_dir())
+    }
 
+    /// Makes every write to a volume or a copy hang.
+    ///
+    /// # Errors
+    /// Fails unless the volumes have a disk of their own.
+    pub fn stall_volumes_disk(&self) -> Result<StalledDisk> {
+        let volumes = self.data_dir().join("volumes");
+        let has_own_disk = fs::metadata(&volumes)?.dev() != fs::metadata(self.data_dir())?.dev();
+        ensure!(has_own_disk, "the volumes of {} have no disk of their own", self.name());
+        self.stall(&volumes)
+    }
+
+    fn stall(&self, directory: &Path) -> Result<StalledDisk> {
         let stalled = StalledDisk { link: self.folder().with_extension(LINK_EXTENSION) };
-        std::os::unix::fs::symlink(self.data_dir(), &stalled.link)?;
+        std::os::unix::fs::symlink(directory, &stalled.link)?;
         fsfreeze("--freeze", &stalled.link)?;
         Ok(stalled)
     }

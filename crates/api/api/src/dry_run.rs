@@ -3,7 +3,7 @@
 
 use docker_api::decode_value;
 use docker_api::object::{DeploySteps, NetworkRequest, SecretOrConfigRequest};
-use manager::api::{find, runs_pre_deploy};
+use manager::api::{ServiceEdit, find, runs_pre_deploy};
 use manager::{ClusterApi, ClusterRequest};
 use serde_json::Value;
 use state::Snapshot;
@@ -12,12 +12,14 @@ use types::{Caller, Fault, Permission, Service, ServiceSpec};
 
 use crate::routes::cluster::imports;
 
+/// Returns the warnings about the services' data.
 pub(crate) async fn check(
     cluster: &ClusterApi,
     caller: Caller,
     plan: &DeploySteps,
-) -> Result<(), Fault> {
-    let mut request = cluster.request(cluster.snapshot(), caller);
+) -> Result<Vec<String>, Fault> {
+    let before = cluster.snapshot();
+    let mut request = cluster.request(before.clone(), caller);
     request.deploy = cluster.new_id().to_string();
 
     remove_services(&mut request, &plan.pruned).await?;
@@ -36,7 +38,11 @@ pub(crate) async fn check(
             tokio::task::yield_now().await;
         }
     }
-    remove_services(&mut request, &plan.pruned_last).await
+    remove_services(&mut request, &plan.pruned_last).await?;
+
+    let services = Vec::from_iter(plan.services.iter().map(|(spec, _)| spec.name.clone()));
+    let edit = ServiceEdit { before: &before, services: &services, orphans: &plan.orphans };
+    cluster.check_data(&request.next_dry_step().view, edit)
 }
 
 /// Says what a deploy would cut off if it replaced or removed the service now.

@@ -25,6 +25,6 @@ export const syncButton = (stack) =>
 /** @type {(stack: string, git: GitStatus) => VNode} */
 export const gitPanel = (stack, git) => panel('Git', command(['stack', 'status', stack]), warning(git.Error), pairs([
   ['State', state(git)], ['Repository', git.Settings.Url], ['Commit', commit(git.Commit) || 'none yet'], ['Rejected commit', commit(git.RejectedCommit)],
-  ['Waiting', git.Waiting?.join('\n')],
+  ['Waiting', git.Waiting?.join('\n')], ['Warnings', git.Warnings?.join('\n')],
   ['Drift', Object.entries(git.Drift).map(([service, how]) => `${service} was ${how}`).join('\n') || 'none'],
 ]));

@@ -38,7 +38,7 @@ interface VolumeDetails {
 interface Stack { Name: string; Version: number; HasSource: boolean; Expires: string; RemovesVolumes: boolean; Git?: GitStatus }
 interface GitStatus {
   Settings: { Url: string }; State: 'syncing' | 'synced' | 'failed' | 'paused';
-  Commit: string; RejectedCommit: string; Error: string; Drift: Record<string, string>; Waiting?: string[];
+  Commit: string; RejectedCommit: string; Error: string; Drift: Record<string, string>; Waiting?: string[]; Warnings?: string[];
 }
 interface StackFiles {
   Version: number; DeployedBy: string; IsFinished: boolean; IsModified: boolean;

@@ -106,11 +106,9 @@ impl PeerRelay {
             }
             // This node's own volume worker checks for itself, since a follower's copy of the state
             // may be stale.
-            let is_standby = self
-                .api
-                .snapshot()
-                .volumes()
-                .any(|item| (item.primary, item.standby) == (Some(from), Some(to)));
+            let view = self.api.snapshot();
+            let mut own = view.volumes().filter(|it| it.primary == Some(from));
+            let is_standby = own.any(|it| [it.standby, it.successor].contains(&Some(to)));
             return match to == self.node || is_standby {
                 true => self.connect(stream, from, to, String::new()).await,
                 false => {

@@ -23,14 +23,22 @@ pub struct DrainProgress<'a> {
     pub warnings: Vec<String>,
 }
 
+/// What the nodes' reports say about a volume whose primary is another node.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyFacts {
+    /// The drained node has a copy.
+    pub has_data: bool,
+    /// Some node that isn't drained is the standby, or could be.
+    pub has_other_standby: bool,
+}
+
 impl<'a> DrainProgress<'a> {
-    /// `has_data` says whether the node has reported a copy of a volume.
     #[must_use]
     pub fn of(
         view: &'a Snapshot,
         node: &Node,
         members: &[RaftMember],
-        has_data: impl Fn(&Volume) -> bool,
+        facts_of: impl Fn(&Volume) -> CopyFacts,
     ) -> Self {
         // A node that is down never reports that a task has stopped.
         let is_left = |task: &&Task| task.is_active() || task.holds_resources() && !node.is_lost();
@@ -42,7 +50,7 @@ impl<'a> DrainProgress<'a> {
             if volume.primary == Some(node.id) {
                 progress.check_primary(view, node, volume, &set_aside);
             } else {
-                progress.check_copy(view, node, volume, has_data(volume));
+                progress.check_copy(view, node, volume, facts_of(volume));
             }
         }
         for image in view.images() {
@@ -57,7 +65,7 @@ impl<'a> DrainProgress<'a> {
         staying.retain(|name| {
             let mut records = view.volumes_named(name).peekable();
             records.peek().is_none()
-                || records.any(|it| it.primary == Some(node.id) && it.services.is_empty())
+                || records.any(|it| it.primary == Some(node.id) && !view.moves_with_tasks(it))
         });
         if !staying.is_empty() {
             let names = staying.join(", ");
@@ -88,7 +96,7 @@ impl<'a> DrainProgress<'a> {
         volume: &Volume,
         set_aside: &SetAsideReasons<'_>,
     ) {
-        if volume.services.is_empty() {
+        if !view.moves_with_tasks(volume) {
             return;
         }
 
@@ -116,11 +124,12 @@ impl<'a> DrainProgress<'a> {
         }
     }
 
-    fn check_copy(&mut self, view: &Snapshot, node: &Node, volume: &Volume, has_data: bool) {
+    fn check_copy(&mut self, view: &Snapshot, node: &Node, volume: &Volume, facts: CopyFacts) {
         let name = &volume.name;
         let was_primary = volume.handover.is_some_and(|handover| handover.from == node.id);
         let is_standby = volume.standby == Some(node.id);
-        let is_last_copy = is_standby || (was_primary || has_data) && !volume.standby_is_complete;
+        let is_last_copy =
+            is_standby || (was_primary || facts.has_data) && !volume.standby_is_complete;
         let primary = volume.primary.and_then(|id| view.node(id));
 
         if volume.target == Some(node.id) {
@@ -131,9 +140,9 @@ impl<'a> DrainProgress<'a> {
         } else if is_last_copy && volume.policy().is_replicated {
             if primary.is_none_or(|it| it.is_lost()) || volume.phase == VolumePhase::Missing {
                 self.blocked.push(format!("it has the only available copy of volume {name}"));
-            } else if !has_other_standby(view, volume) {
+            } else if !facts.has_other_standby {
                 self.warnings.push(format!("no other node can be the standby of volume {name}"));
-            } else if is_standby || volume.standby.is_none() {
+            } else if is_standby && volume.successor.is_none() || volume.standby.is_none() {
                 self.blocked.push(format!("no other node has become the standby of volume {name}"));
             } else {
                 self.waiting.push(format!("volume {name} is being copied to a new standby"));
@@ -213,18 +222,6 @@ impl<'a> DrainProgress<'a> {
     }
 }
 
-/// `true` if a node other than the primary accepts the volume's tasks.
-fn has_other_standby(view: &Snapshot, volume: &Volume) -> bool {
-    let services = || volume.services.iter().filter_map(|id| view.service(*id));
-    let revisions = || services().filter_map(|service| view.revision(service.id, service.revision));
-    view.nodes().any(|node| {
-        Some(node.id) != volume.primary
-            && node.is_peer()
-            && node.is_schedulable()
-            && revisions().all(|revision| revision.allows(node))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use state::{Change, ChangeAuthor};
@@ -240,8 +237,9 @@ mod tests {
     /// The numbers of tasks, steps under way, blocked steps and warnings for node `a`.
     fn counts(view: &Snapshot, members: &[RaftMember]) -> [usize; 4] {
         let node = view.node(node_id("a")).unwrap();
+        let facts = CopyFacts { has_data: true, has_other_standby: view.nodes().count() > 2 };
         let DrainProgress { tasks, waiting, blocked, warnings } =
-            DrainProgress::of(view, node, members, |_| true);
+            DrainProgress::of(view, node, members, |_| facts);
         [tasks.len(), waiting.len(), blocked.len(), warnings.len()]
     }
 

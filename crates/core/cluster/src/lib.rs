@@ -16,7 +16,7 @@ use types::{ConditionCode, ErrorCode, Fault, Node, NodeId, NodeRole, limits};
 pub use down_nodes::{
     decide_node_removal, removal_time, sole_copies, sole_images, sole_volumes, why_node_is_kept,
 };
-pub use drain::DrainProgress;
+pub use drain::{CopyFacts, DrainProgress};
 
 /// One membership change. Decide again after it.
 #[derive(Clone, Debug, PartialEq)]

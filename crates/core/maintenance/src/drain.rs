@@ -112,12 +112,13 @@ fn stays(view: &Snapshot, task: &Task) -> bool {
 /// A task's volumes only move together, so each of them needs a standby.
 fn can_move(view: &Snapshot, volume: &Volume) -> bool {
     let Some(standby) = volume.standby.and_then(|id| view.node(id)) else { return false };
+    let is_own = |id| view.placing_services(volume).any(|service| service.id == id);
     let mut group = view.volumes().filter(|other| {
-        other.primary == volume.primary
-            && other.services.iter().any(|service| volume.services.contains(service))
+        other.primary == volume.primary && view.placing_services(other).any(|it| is_own(it.id))
     });
     !volume.services.is_empty()
-        && volume.services.iter().all(|service| accepts(view, standby, *service))
+        && standby.is_schedulable()
+        && view.volume_allows(volume, standby)
         && group.all(|other| other.is_leased())
 }
 

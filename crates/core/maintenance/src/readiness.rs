@@ -17,7 +17,7 @@ pub struct ClusterFacts {
     pub leader: u64,
     pub connected: BTreeSet<NodeId>,
     pub copy_ages: BTreeMap<VolumeId, Millis>,
-    /// The volumes whose standby couldn't take over now.
+    /// The volumes whose standby has no current copy.
     pub unready_standbys: BTreeSet<VolumeId>,
     /// The messages of `shoal status`, by a key that stays the same while a problem lasts.
     pub problems: BTreeMap<String, String>,
@@ -84,8 +84,8 @@ impl ClusterFacts {
         found
     }
 
-    /// Returns the standbys that are far enough behind for `shoal status` to report them. A run may
-    /// accept those, but not one that only happens to be late or unreported when the run starts.
+    /// Returns the standbys that are behind by more than a failover and a sync would take. A run
+    /// may accept those, but not one that only happens to be late or unreported at its start.
     pub(crate) fn overdue_standbys(&self) -> BTreeMap<String, String> {
         let overdue = self.view.volumes().filter(|volume| self.is_overdue(volume));
         overdue.map(|volume| (standby_key(volume), describe_stale(volume))).collect()
@@ -114,10 +114,8 @@ impl ClusterFacts {
             id.and_then(|id| self.view.node(id)).is_some_and(|it| !it.is_lost())
         };
         let stale = self.view.volumes().find(|volume| {
-            let age = self.copy_ages.get(&volume.id);
-            let is_current = volume.phase == VolumePhase::Open
-                && !self.unready_standbys.contains(&volume.id)
-                && age.is_some_and(|age| *age <= volume.policy().max_loss);
+            let is_current =
+                volume.phase == VolumePhase::Open && !self.unready_standbys.contains(&volume.id);
             volume.is_leased()
                 && is_alive(volume.primary)
                 && is_alive(volume.standby)

@@ -99,9 +99,6 @@ fn a_standby_must_be_current_and_never_restarts_with_its_primary() {
     let mut facts =
         cluster(1, "service db mount=data\nvolume data @b for=db standby=c shoal.copies=1");
     let (run, _) = plan_as(&facts, reboot(), "one").unwrap();
-    assert!(batches(&facts, run.clone()).is_empty());
-
-    facts.copy_ages = facts.view.volumes().map(|it| (it.id, Millis(1))).collect();
     assert_eq!(batches(&facts, run.clone()), ["a", "bd", "c"]);
 
     facts.unready_standbys = facts.view.volumes().map(|it| it.id).collect();

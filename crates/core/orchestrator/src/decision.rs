@@ -2,7 +2,9 @@
 //!
 //! A plan has a size limit. When it is reached, the plan asks to be continued at once.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use base::{IdGenerator, Timestamp};
 use rollout::{SlotOutcome, SlotRules, SlotView, slots_of};
@@ -33,6 +35,8 @@ pub(crate) struct ServiceDecision<'a> {
     pub paused: Option<PausedUpdate<'a>>,
     /// The replacements that can't be placed until their predecessors have exited.
     pub needs_old_place: BTreeSet<TaskId>,
+    /// Listed once, and only if a slot has to know whether one of them writes to its volume.
+    pub removed_tasks: OnceCell<Vec<Arc<Task>>>,
     budget: usize,
     /// The desired state of the new task in each slot.
     create: BTreeMap<SlotKey, TaskState>,
@@ -114,6 +118,7 @@ impl<'a> ServiceDecision<'a> {
             history_limit: ctx.view.cluster().map_or(0, |c| c.spec.task_history_limit),
             paused: None,
             needs_old_place: BTreeSet::new(),
+            removed_tasks: OnceCell::new(),
             budget: TASKS_PER_PLAN_MAX,
             create: BTreeMap::new(),
             desire: BTreeMap::new(),

@@ -28,7 +28,7 @@ use std::net::IpAddr;
 use base::{Millis, Timestamp};
 use state::{Census, Snapshot, StoredObject};
 use types::floating_ip::FloatingOutage;
-use types::{NodeId, ServiceId, ServiceReason, Volume, VolumeCondition, VolumeId};
+use types::{FailoverRisk, NodeId, ServiceId, ServiceReason, Volume, VolumeCondition, VolumeId};
 
 pub use delivery::paused_hold_hint;
 pub use notify::ProblemTimeline;
@@ -66,6 +66,7 @@ pub enum ProblemKind {
     StandbyStale,
     BackupFailed,
     BackupOverdue,
+    BackupAtRisk,
     CertificateExpiring,
     CertificateFailed,
     TagCheckFailed,
@@ -78,7 +79,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::ReplacementDelayed,
@@ -105,6 +106,7 @@ impl ProblemKind {
         Self::StandbyStale,
         Self::BackupFailed,
         Self::BackupOverdue,
+        Self::BackupAtRisk,
         Self::CertificateExpiring,
         Self::CertificateFailed,
         Self::TagCheckFailed,
@@ -146,6 +148,7 @@ impl ProblemKind {
             Self::StandbyStale => "standby-stale",
             Self::BackupFailed => "backup-failed",
             Self::BackupOverdue => "backup-overdue",
+            Self::BackupAtRisk => "backup-at-risk",
             Self::CertificateExpiring => "certificate-expiring",
             Self::CertificateFailed => "certificate-failed",
             Self::TagCheckFailed => "tag-check-failed",
@@ -210,11 +213,14 @@ impl Problem {
         self.kind == ProblemKind::NodeDown && self.own_cause.ends_with(nodes::SESSION_TOPIC)
     }
 
-    /// `true` for a volume whose labels only took effect with an upgrade. That is no reason to hold
-    /// up the rest of the upgrade.
+    /// `true` for a weakness in how a volume is set up. It may only come to light with an upgrade,
+    /// and is no reason to hold up the rest of that.
     #[must_use]
-    pub fn is_late_protection(&self) -> bool {
-        self.own_cause.ends_with(volumes::LATE_PROTECTION_TOPIC)
+    pub fn is_volume_setup(&self) -> bool {
+        let topics = [volumes::LATE_PROTECTION_TOPIC, volumes::SETUP_TOPIC];
+        self.kind == ProblemKind::BackupAtRisk
+            || self.subject.kind == "volume" && self.kind == ProblemKind::DrainBlocked
+            || topics.iter().any(|topic| self.own_cause.ends_with(topic))
     }
 
     /// Groups the problem with the others of the same subject and topic.
@@ -247,8 +253,8 @@ pub struct LiveFacts {
     pub disconnected_nodes: BTreeSet<NodeId>,
     /// Nodes whose grace period has passed, but which the leader doesn't mark as down yet.
     pub overdue_nodes: BTreeSet<NodeId>,
-    /// The age of each standby's copy.
-    pub copy_ages: BTreeMap<VolumeId, Millis>,
+    /// The first reason why a replicated volume could not fail over now.
+    pub failover_risks: BTreeMap<VolumeId, FailoverRisk>,
     pub volume_conditions: BTreeMap<VolumeId, VolumeCondition>,
     /// Port conflicts, broken paths between nodes and failing HTTP requests.
     pub unreachable_services: BTreeMap<ServiceId, Vec<ServiceReason>>,

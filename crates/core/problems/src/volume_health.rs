@@ -48,7 +48,11 @@ fn writes_lost(view: &Snapshot, volume: &Volume, loss: &WriteLoss) -> Problem {
         None => format!("; if {node} still has them, it will retain them as {name}.kept-TIME"),
     };
 
-    let message = format!("volume {name} {event}{place}");
+    let doubt = match loss.is_unverified {
+        true => "; the copy was unverified, because it was new or its daemon had restarted",
+        false => "",
+    };
+    let message = format!("volume {name} {event}{place}{doubt}");
     let argument = view.volume_argument(volume);
     let hint =
         format!("recover any data that you need, then run `shoal volume dismiss-loss {argument}`");
@@ -93,6 +97,14 @@ fn add_condition(
             let hint = format!("check the network between {node} and the managers");
             explain_services(view, volume, &reason, &hint, found);
         }
+        VolumeCondition::CannotLeave => {
+            let argument = view.volume_argument(volume);
+            let message =
+                format!("node {node} is drained, but no other node can take volume {name}");
+            let hint =
+                format!("add a node; `shoal volume move {argument} NODE` says why one can't");
+            found.push(Problem::new(ProblemKind::DrainBlocked, subject, message, hint));
+        }
         VolumeCondition::DiskFull { target } => {
             let argument = view.volume_argument(volume);
             let way_out = target.map(|to| {
@@ -117,7 +129,7 @@ fn explain_services(
     hint: &str,
     found: &mut [Problem],
 ) {
-    for service in volume.services.iter().filter_map(|id| view.service(*id)) {
+    for service in view.placing_services(volume) {
         let id = service.id.to_string();
         let lacks_tasks = |problem: &&mut Problem| {
             matches!(problem.kind, ProblemKind::BelowReplicas | ProblemKind::CrashLoop)

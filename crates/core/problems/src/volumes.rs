@@ -2,7 +2,8 @@
 
 use base::{Millis, Timestamp};
 use state::{Snapshot, StoredObject};
-use types::{NodeId, Schedule, Volume, VolumePhase, WriteLoss};
+use types::volume_policy::ON_OWN_FILE_SYSTEM;
+use types::{FailoverRisk, NodeId, Schedule, Volume, WriteLoss};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
@@ -12,6 +13,8 @@ const RUNNING_BACKUP_GRACE: Millis = Millis::from_secs(86_400);
 /// A backup that is overdue because it fails is one alert.
 const BACKUP: &str = "backup";
 pub(crate) const LATE_PROTECTION_TOPIC: &str = "late-protection";
+/// A failover would fail for a reason that no sync puts right.
+pub(crate) const SETUP_TOPIC: &str = "failover";
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
     let mut found = Vec::from_iter(cluster_backup(view, now));
@@ -19,6 +22,7 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
         view.isolate("problems", StoredObject::Volume(volume.key()), || {
             found.extend(standby(view, facts, volume));
             found.extend(volume_backup(view, volume, now));
+            found.extend(backup_on_own_disk(view, volume));
             found.extend(late_protection(view, volume, now));
         });
     }
@@ -49,36 +53,60 @@ fn if_lost(view: &Snapshot, node: Option<NodeId>) -> Option<NodeId> {
 }
 
 fn standby(view: &Snapshot, facts: &LiveFacts, volume: &Volume) -> Option<Problem> {
-    let policy = volume.policy();
-    if !policy.is_replicated || volume.phase != VolumePhase::Open {
-        return None;
-    }
+    let risk = facts.failover_risks.get(&volume.id)?;
     let name = match volume.primary.filter(|_| view.namesakes_of(volume).next().is_some()) {
         Some(node) => format!("{} on {}", volume.name, view.node_name(node)),
         None => volume.name.clone(),
     };
+    let standby = volume.standby.map(|node| view.node_name(node)).unwrap_or_default();
     let mut down = if_lost(view, volume.primary).or_else(|| if_lost(view, volume.standby));
-    let limit = Millis(policy.max_loss.0 + policy.sync_period().0);
-    let message = match volume.standby {
-        Some(standby) if down == Some(standby) => {
-            format!("the standby of volume {name}, {}, is down", view.node_name(standby))
-        }
-        Some(_) if volume.standby_is_complete => {
-            let age = facts.copy_ages.get(&volume.id).filter(|age| **age > limit)?;
+
+    let message = match risk {
+        FailoverRisk::StandbyDown => format!("the standby of volume {name}, {standby}, is down"),
+        FailoverRisk::Stale { age, .. } => {
             format!("the standby's copy of volume {name} is {} s old", age.0 / 1_000)
         }
-        // The first copy of a new volume takes as long as it takes.
-        Some(_) if !volume.was_replicated => return None,
-        _ => {
+        FailoverRisk::NoStandby | FailoverRisk::Incomplete => {
             let lost = view.nodes().filter(|node| node.is_lost());
             let lost = lost.max_by_key(|node| node.status.since).map(|node| node.id);
             down = down.or(lost.filter(|_| volume.was_replicated));
             format!("volume {name} has no complete copy on another node")
         }
+        _ => format!("volume {name} is not ready to fail over: {}", risk.reason(&standby)),
     };
-    let subject = Subject::volume(volume);
-    let hint = "run `shoal volume ls --cluster`".to_owned();
-    Some(Problem::new(ProblemKind::StandbyStale, subject, message, hint).caused_by(down))
+    let hint = match risk {
+        FailoverRisk::Unreplicated(other) => {
+            format!("add the label shoal.copies=1 to volume {other}, or use a tmpfs mount for it")
+        }
+        FailoverRisk::MissingImage(_) => {
+            "if the image is private, deploy the service with --with-registry-auth".to_owned()
+        }
+        FailoverRisk::Unfit(_) => "add or activate a node that can run its task".to_owned(),
+        _ => "run `shoal volume ls --cluster`".to_owned(),
+    };
+
+    let problem = Problem::new(ProblemKind::StandbyStale, Subject::volume(volume), message, hint);
+    let problem = if risk.concerns_copy() { problem } else { problem.about(SETUP_TOPIC) };
+    Some(problem.caused_by(down))
+}
+
+/// A volume with a standby has a copy that survives the disk anyway.
+fn backup_on_own_disk(view: &Snapshot, volume: &Volume) -> Option<Problem> {
+    let policy = volume.policy();
+    let warning = volume.backups.warning.as_ref()?;
+    let is_exposed = warning.contains(ON_OWN_FILE_SYSTEM) && !policy.is_replicated;
+    let target = policy.backup.filter(|_| is_exposed)?.target;
+    let message = format!(
+        "the backups of volume {} in {target} are on the same disk of {} as its data",
+        volume.name,
+        view.node_name(volume.primary?)
+    );
+    let hint = format!(
+        "mount a share on {target} or switch to S3, and run `shoal volume backup \
+         --new-repository {}`",
+        view.volume_argument(volume)
+    );
+    Some(Problem::new(ProblemKind::BackupAtRisk, Subject::volume(volume), message, hint))
 }
 
 /// Returns when the backup after `last` was due, if that is more than `grace` ago.

@@ -3,16 +3,17 @@
 //! A task is only placed once each of its volumes has a record that lists its service.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use state::Snapshot;
-use types::{NodeId, Slot, Task, TaskId, Volume, VolumePhase};
+use state::{ServiceClass, Snapshot};
+use types::{Feature, Mount, NodeId, Service, Slot, Task, TaskId, Volume, VolumePhase};
 
 use crate::filter::{AllowedNodes, FilterCache, FilterMisses};
 use crate::nodes::NodeTable;
 use crate::{ScarceResources, TaskGroup, place};
 
 enum VolumePlacement {
-    /// On any node but these, which have other data under the name of one of the task's volumes.
+    /// On any node but these, where one of the task's volumes can't be created.
     AnywhereExcept(Vec<NodeId>),
     /// On the primary of the named volume.
     Primary(NodeId, String),
@@ -30,6 +31,12 @@ pub(crate) fn place(
     (ports, amounts): ScarceResources<'_>,
     pairs: &mut Vec<(TaskId, NodeId)>,
 ) -> Option<(usize, FilterMisses)> {
+    let spec = &group.service.spec;
+    let mut volumes = spec.followed_volumes(Slot::Replica(1));
+    if spec.mode.is_job() && volumes.any(|(name, mount)| is_record_coming(view, &name, mount)) {
+        return None;
+    }
+
     let mut unplaced = Vec::new();
     for task in group.tasks.iter().filter_map(|id| view.task(*id)) {
         let narrowed = match place_of(view, group, task, pairs) {
@@ -105,19 +112,28 @@ fn place_of(
 ) -> VolumePlacement {
     let mut place = VolumePlacement::AnywhereExcept(Vec::new());
     for (name, _) in group.service.spec.followed_volumes(task.slot) {
-        let Some(volume) = view.volume_for(&group.service.spec, &name) else {
+        let is_job = group.service.spec.mode.is_job();
+        let record = match is_job {
+            true => view.volume_for_job(group.service, &name),
+            false => view.volume_for(&group.service.spec, &name),
+        };
+        let Some(volume) = record else {
+            if is_job {
+                continue;
+            }
             return VolumePlacement::Later;
         };
+
         // A node prepares the task while the volume opens.
         let is_usable = volume.phase.admits_tasks() || volume.phase == VolumePhase::Opening;
-        let node = if volume.unrelated_services.contains(&task.service) {
+        let node = if !is_job && volume.unrelated_services.contains(&task.service) {
             let Some(node) = node_with_own_data(view, group, volume) else { continue };
             Some(node)
         } else if !volume.services.contains(&task.service) {
             return VolumePlacement::Later;
         } else if volume.phase == VolumePhase::Missing {
             return VolumePlacement::Nowhere(format!("the data of its volume {name} is missing"));
-        } else if !is_usable {
+        } else if !is_usable || is_leaving_drained_node(view, volume) {
             return VolumePlacement::Later;
         } else {
             volume.primary.or_else(|| first_node(view, volume, pairs))
@@ -132,11 +148,32 @@ fn place_of(
             (Some(primary), _) => place = VolumePlacement::Primary(primary, name),
             (None, VolumePlacement::AnywhereExcept(taken)) => {
                 taken.extend(view.namesakes_of(volume).filter_map(|other| other.primary));
+                // A job that runs first decides where its service's data will be.
+                let nodes = view.nodes().take_while(|_| is_job);
+                taken.extend(nodes.filter(|it| !view.volume_allows(volume, it)).map(|it| it.id));
             }
             (None, _) => {}
         }
     }
     place
+}
+
+fn is_leaving_drained_node(view: &Snapshot, volume: &Volume) -> bool {
+    let primary = volume.primary.and_then(|id| view.node(id));
+    volume.target.is_some() && primary.is_some_and(|node| node.is_drained())
+}
+
+/// `true` if a job's volume is about to get its first record, because a service has just been
+/// created with it, or because its labels ask for one.
+fn is_record_coming(view: &Snapshot, name: &str, mount: &Mount) -> bool {
+    let is_follower = |service: &Arc<Service>| {
+        let mut names = service.spec.followed_volumes(Slot::Replica(1));
+        !service.spec.mode.is_job() && names.any(|(other, _)| other == name)
+    };
+    view.supports(Feature::JobVolumes)
+        && view.volumes_named(name).next().is_none()
+        && (mount.asks_for_protection()
+            || view.services_in(ServiceClass::HasMounts).any(is_follower))
 }
 
 /// Keeps a service with its own data until that can have a record, which needs all managers to be

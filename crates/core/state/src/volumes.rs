@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use types::{Fault, Feature, NodeId, Service, ServiceId, ServiceSpec, Task, Volume, VolumePhase};
+use types::{
+    Fault, Feature, Node, NodeId, Service, ServiceId, ServiceSpec, Task, Volume, VolumePhase,
+};
 
 use crate::ApplyError;
 use crate::{Snapshot, StateEvent};
@@ -53,6 +55,58 @@ impl Snapshot {
             let is_owner = volume.owners.contains(&spec.name);
             (lacks(&volume.services), lacks(&volume.unrelated_services), !is_owner)
         })
+    }
+
+    /// The record whose data a job gets under this name: one that it may run next to, or else the
+    /// one that belongs to its stack. `None` if each node's own volume will do.
+    #[must_use]
+    pub fn volume_for_job(&self, job: &Service, name: &str) -> Option<&Arc<Volume>> {
+        let revision = self.revision(job.id, job.revision)?;
+        let is_allowed = |volume: &Volume| {
+            volume.primary.is_none_or(|id| self.node(id).is_some_and(|node| revision.allows(node)))
+        };
+        let is_bound = |volume: &Volume| volume.services.contains(&job.id);
+        let is_in_stack = |volume: &Volume| {
+            let mut services = self.placing_services(volume).filter(|it| it.id != job.id);
+            job.spec.stack().is_some() && services.any(|it| it.spec.stack() == job.spec.stack())
+        };
+        // Otherwise the volume is a share, or following is turned off.
+        let is_followable = |volume: &Volume| {
+            volume.policy().follows
+                && (!volume.services.is_empty() || volume.unrelated_services.is_empty())
+        };
+
+        let records = self.volumes_named(name).filter(|_| self.supports(Feature::JobVolumes));
+        records
+            .filter(|it| is_followable(it) && (is_allowed(it) || is_bound(it) || is_in_stack(it)))
+            .min_by_key(|it| {
+                (!is_in_stack(it), !is_allowed(it), !is_bound(it), it.services.is_empty())
+            })
+    }
+
+    /// The services whose tasks decide where the volume may be. A job only goes to a service's
+    /// data, so it counts only if no service has ever used the volume.
+    pub fn placing_services<'a, 'v>(
+        &'a self,
+        volume: &'v Volume,
+    ) -> impl Iterator<Item = &'a Service> + use<'a, 'v> {
+        let all = || volume.services.iter().filter_map(|id| self.service(*id));
+        let has_only_jobs =
+            volume.owners.is_empty() && all().all(|service| service.spec.mode.is_job());
+        all().filter(move |it| has_only_jobs || !it.spec.mode.is_job()).map(|it| &**it)
+    }
+
+    /// `true` if the volume moves when its node no longer suits its tasks, as for a drain.
+    #[must_use]
+    pub fn moves_with_tasks(&self, volume: &Volume) -> bool {
+        self.placing_services(volume).next().is_some()
+    }
+
+    /// `true` if the placement rules of the volume's services allow the node.
+    #[must_use]
+    pub fn volume_allows(&self, volume: &Volume, node: &Node) -> bool {
+        let services = self.placing_services(volume);
+        services.filter_map(|it| self.revision(it.id, it.revision)).all(|it| it.allows(node))
     }
 
     /// The words that select the volume in a `shoal volume` command.

@@ -152,6 +152,12 @@ features! {
         VersionOutcomes,
         /// A spec records whether the user gave its update order.
         GivenOrder,
+        /// A job is listed among the services of the volumes that it mounts.
+        JobVolumes,
+        /// A volume's record names the node that is being filled to replace its standby.
+        StandbySuccessor,
+        /// A loss says whether its copy was verified, and a deploy from Git keeps its warnings.
+        DataWarnings,
     }
 }
 

@@ -63,6 +63,8 @@ pub struct GitDeploy {
     pub started: Timestamp,
     pub is_running: bool,
     pub error: String,
+    /// What the check of the commit has said about the services' data.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

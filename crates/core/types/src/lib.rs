@@ -164,7 +164,7 @@ pub use volume::{
     HandoverKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus,
     Volume, VolumeHandover, VolumePhase, WriterState,
 };
-pub use volume_health::{LossCause, VolumeCondition, WriteLoss};
+pub use volume_health::{FailoverRisk, LossCause, VolumeCondition, WriteLoss};
 pub use volume_job::{
     AttemptHistory, BackupState, EmptyStart, JobFindings, JobOutcome, PruneResult, RepositoryId,
     VerifyContainer, VerifyMount, VolumeAction, VolumeJob,

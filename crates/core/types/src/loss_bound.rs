@@ -7,6 +7,7 @@
 
 use base::Millis;
 
+use crate::VolumePolicy;
 use crate::volume_policy::LEASE_PROMISE;
 
 /// When a primary must pause its tasks, by its own monotonic clock. `synced` is the moment of the
@@ -53,6 +54,29 @@ impl Outage {
     }
 }
 
+/// `true` if a primary that failed now would fail over automatically. `lag` is the age that the
+/// copy had when the standby last answered the primary, according to its latest report.
+#[must_use]
+pub fn allows_failover(policy: &VolumePolicy, lag: Millis, is_enforced: bool) -> bool {
+    // The lag may have grown since that report. A small limit leaves little room to allow for that.
+    let limit = policy.max_loss;
+    let slack = limit.0.saturating_sub(ack_grace(limit).0 + policy.sync_period().0);
+    let lag = lag.0.saturating_add((slack / 3).min(REPORT_AGE_MAX.0));
+
+    // The primary may be the leader too, and its successor can't tell when it last renewed a lease.
+    let outage = Outage {
+        copy_age: Millis(lag.saturating_add(ELECTION_ALLOWANCE.0)),
+        standby_silence: ELECTION_ALLOWANCE,
+        manager_silence: Millis::ZERO,
+        enforced: is_enforced.then_some(limit),
+    };
+    outage.loss() <= limit
+}
+
+const REPORT_AGE_MAX: Millis = Millis::from_secs(2);
+/// An election, and the time for which the old leader may have kept renewing leases.
+const ELECTION_ALLOWANCE: Millis = Millis::from_secs(5);
+
 /// Requests are a second apart, so a shorter grace would pause tasks between two acknowledgements.
 fn ack_grace(max_loss: Millis) -> Millis {
     Millis((max_loss.0 / 6).max(1_700))
@@ -93,7 +117,11 @@ mod tests {
     #[test]
     fn syncs_on_schedule_always_allow_a_failover() {
         for max_loss in [3, 5, 15, 30, 600].map(Millis::from_secs) {
-            let period = crate::VolumePolicy { max_loss, ..Default::default() }.sync_period();
+            let policy = VolumePolicy { max_loss, ..Default::default() };
+            let period = policy.sync_period();
+            assert!(allows_failover(&policy, Millis(period.0 + 200), true));
+            assert!(!allows_failover(&policy, Millis(max_loss.0 - 1_000), true));
+
             let outage = Outage {
                 copy_age: Millis(60_000 + period.0 + 250),
                 standby_silence: Millis(60_000),

@@ -35,12 +35,15 @@ pub struct Volume {
     /// The previous standby, while its copy could still take over and its replacement's can't. The
     /// primary takes no lease from the replacement meanwhile, so that the managers can go back.
     pub former_standby: Option<NodeId>,
+    /// The node that becomes the standby once it has a complete copy. Until then, the primary syncs
+    /// to both.
+    pub successor: Option<NodeId>,
     /// Some standby has received a complete sync, of any generation.
     pub was_replicated: bool,
     pub phase: VolumePhase,
     /// The labels that [`VolumePolicy`] reads. A mount's labels override the volume's own.
     pub labels: Labels,
-    /// Services whose tasks follow it.
+    /// Services and jobs whose tasks follow it.
     pub services: Vec<ServiceId>,
     /// Services that mount this name without following it: it is a share, following is turned off,
     /// or their own data has no record yet.
@@ -188,6 +191,8 @@ pub struct ReplicaReport {
     pub lineage: Lineage,
     /// On a primary: the file system of its directory has next to no free space.
     pub is_disk_full: bool,
+    /// On a standby: an image of the volume's services that it doesn't have, with the reason.
+    pub missing_image: Option<String>,
 }
 
 /// Whether the primary's containers can have written anything since the last sync.
@@ -241,6 +246,7 @@ impl Volume {
             standby: None,
             standby_is_complete: false,
             former_standby: None,
+            successor: None,
             was_replicated: false,
             phase: VolumePhase::Open,
             labels: Labels::new(),
@@ -298,6 +304,18 @@ impl Volume {
         self.standby.is_some() && self.policy().is_replicated
     }
 
+    /// The record as its successor gets it. That node acts as a standby, whatever its release.
+    #[must_use]
+    pub fn for_successor(&self) -> Self {
+        Self {
+            standby: self.successor,
+            standby_is_complete: false,
+            former_standby: None,
+            successor: None,
+            ..self.clone()
+        }
+    }
+
     /// `true` if a copy or a backup was made, so that an empty start would be a needless loss.
     #[must_use]
     pub fn expects_data(&self) -> bool {
@@ -353,6 +371,12 @@ impl ScrubStatus {
 }
 
 impl ReplicaReport {
+    /// `true` if the whole copy has been compared with the primary since its daemon started.
+    #[must_use]
+    pub fn is_verified(&self) -> bool {
+        self.scrub.is_some_and(|scrub| scrub.verified_age.is_some())
+    }
+
     /// A report without figures.
     #[must_use]
     pub fn new(id: VolumeId, name: String, generation: u64, state: ReplicaState) -> Self {
@@ -375,6 +399,7 @@ impl ReplicaReport {
             writers: WriterState::Active,
             lineage: Lineage::default(),
             is_disk_full: false,
+            missing_image: None,
         }
     }
 }

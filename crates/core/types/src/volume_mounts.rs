@@ -1,6 +1,7 @@
 //! Works out which volumes the tasks of a service follow, and validates the labels of those mounts.
 //!
-//! Tasks in different slots never follow the same volume.
+//! Two replicas never follow the same volume. The tasks of a job may, since they go to data that
+//! exists already.
 
 use crate::volume_policy::{COPIES, FOLLOW, parse_follow};
 use crate::{
@@ -13,6 +14,17 @@ impl Mount {
     pub fn volume_labels(&self) -> &Labels {
         static NONE: Labels = Labels::new();
         self.volume.as_ref().map_or(&NONE, |options| &options.labels)
+    }
+
+    /// `true` if the mount's labels ask for a copy or for backups.
+    #[must_use]
+    pub fn asks_for_protection(&self) -> bool {
+        VolumePolicy::parse(self.volume_labels()).is_ok_and(|it| it.protection().is_some())
+    }
+
+    #[must_use]
+    pub fn is_named_volume(&self) -> bool {
+        self.kind == MountKind::Volume && !self.source.is_empty()
     }
 
     /// Returns the volume plugin that the mount names, if any.
@@ -79,7 +91,8 @@ impl ServiceSpec {
         for mount in &self.task.container.mounts {
             let policy = VolumePolicy::parse(mount.volume_labels())?;
             let Some(label) = policy.protection() else { continue };
-            if !Feature::Peers.is_in(level) {
+            let feature = if self.mode.is_job() { Feature::JobVolumes } else { Feature::Peers };
+            if !feature.is_in(level) {
                 return Err(Fault::invalid(label, "requires all managers to be upgraded first"));
             }
             self.validate_followed_mount(mount).map_err(|reason| Fault::invalid(label, reason))?;
@@ -105,7 +118,7 @@ impl ServiceSpec {
         mount: &Mount,
         replicas_max: u64,
     ) -> Result<(), &'static str> {
-        if mount.kind != MountKind::Volume || mount.source.is_empty() {
+        if !mount.is_named_volume() {
             return Err("requires a named volume");
         }
         if mount.plugin().is_some() {
@@ -117,11 +130,15 @@ impl ServiceSpec {
                 "requires a volume on the node's own disk, not tmpfs, nfs, cifs or a device",
             );
         }
-        let ServiceMode::Replicated(replicas) = self.mode else {
-            return Err(
-                "requires a replicated service: global services and jobs have a separate volume on \
-                 each node",
-            );
+        let replicas = match self.mode {
+            ServiceMode::Replicated(replicas) => replicas,
+            ServiceMode::ReplicatedJob(_) if !self.is_one_off() => 1,
+            _ => {
+                return Err(
+                    "requires a replicated service: global services and global jobs have a \
+                     separate volume on each node",
+                );
+            }
         };
         let labels = mount.volume_labels();
         let output = labels.get(FOLLOW).or(self.labels.get(FOLLOW));
@@ -145,7 +162,8 @@ impl ServiceSpec {
     }
 
     /// `None` with a placeholder that differs from task to task, or from node to node.
-    fn volume_name(&self, mount: &Mount, slot: u32) -> Option<String> {
+    #[must_use]
+    pub fn volume_name(&self, mount: &Mount, slot: u32) -> Option<String> {
         expand_source(&mount.source, &self.name, slot)
     }
 }

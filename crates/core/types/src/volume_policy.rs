@@ -21,6 +21,10 @@ pub(crate) const BACKUP_LABELS: [&str; 7] = [
     TIME_ZONE,
 ];
 
+/// Part of the warning about a backup that would be lost with its volume. Nodes of every release
+/// send this text, and the volume's record keeps it.
+pub const ON_OWN_FILE_SYSTEM: &str = "is on the volume's own file system";
+
 pub const KEEP_DEFAULT: &str = "7d 4w 12m";
 /// The shortest and the longest pause before a failed backup is tried again.
 pub const RETRY_FIRST: Millis = Millis::from_secs(10);

@@ -1,17 +1,17 @@
 //! Decides which of the records with one name has each service's data.
 //!
 //! A service stays with its record. A new service shares a record if it may run on that record's
-//! node, as it would share the directory in Docker. Otherwise it gets a record of its own.
+//! node, as it would share the directory in Docker. Otherwise it gets a record of its own. A job
+//! joins a record without owning it.
 
 use std::cmp::Reverse;
 
 use base::IdGenerator;
-use state::Snapshot;
 use types::{
-    Feature, Labels, LossGuard, NodeId, Service, ServiceId, Volume, VolumeId, VolumePolicy,
+    Feature, Labels, LossGuard, NodeId, Service, ServiceId, Task, Volume, VolumeId, VolumePolicy,
 };
 
-use crate::records::{MountingService, allows, is_spread, running_on};
+use crate::records::{MountingService, allowed_nodes, allows, is_spread, running_on, tasks};
 use crate::{VolumeInput, discovery, namesakes};
 
 /// A record keeps this many names of services, unless more follow it at once.
@@ -28,6 +28,7 @@ struct Record<'a> {
     volume: Volume,
     /// The services whose data this is.
     users: Vec<MountingService<'a>>,
+    jobs: Vec<MountingService<'a>>,
 }
 
 /// Returns the records with this name, given all services that mount it, the oldest first.
@@ -45,9 +46,11 @@ pub(crate) fn update<'a>(
         bindings.create(ids, "");
     }
 
+    let (jobs, services): (Vec<&MountingService<'a>>, Vec<_>) =
+        users.iter().partition(|it| it.0.spec.mode.is_job());
     let mut unbound = Vec::new();
-    for user in users {
-        match bindings.followed_by(user.0) {
+    for user in services {
+        match bindings.followed_by(user.0).or_else(|| bindings.owned_by(user.0)) {
             Some(at) => bindings.records[at].users.push(*user),
             None if is_spread(view, user.0, name) || bindings.stays_unfollowed(user) => {}
             None => unbound.push(*user),
@@ -59,6 +62,9 @@ pub(crate) fn update<'a>(
     unbound.sort_by_key(|(service, _)| running_on(view, service, name).is_none());
     for user in unbound {
         bindings.bind(ids, user);
+    }
+    for job in jobs {
+        bindings.bind_job(ids, *job);
     }
     bindings.finish(users)
 }
@@ -82,6 +88,36 @@ impl<'a> Bindings<'a> {
             None => allowed_nodes(view, service).collect(),
         };
         (nodes.is_empty() || !nodes.into_iter().all(is_taken)).then_some(at)
+    }
+
+    /// The position of the record that the service has followed before. One that is scaled back to
+    /// a single replica returns to that data, wherever its replicas have run in between.
+    fn owned_by(&self, service: &Service) -> Option<usize> {
+        let view = self.input.view;
+        let is_own = |Record { volume, .. }: &Record<'_>| {
+            volume.owners.contains(&service.spec.name)
+                && volume.primary.is_some_and(|primary| allows(view, service, primary))
+        };
+        self.position(is_own).filter(|_| self.unfollowed_by(service).next().is_none())
+    }
+
+    fn bind_job(&mut self, ids: &mut IdGenerator, user: MountingService<'a>) {
+        let (job, _) = user;
+        let view = self.input.view;
+        let chosen = match view.volume_for_job(job, self.name) {
+            Some(stored) => self.position(|record| record.volume.qualifier == stored.qualifier),
+            None if self.records.is_empty() => self.create(ids, &job.spec.name),
+            None => None,
+        };
+        let Some(at) = chosen else { return };
+
+        // Tasks that have already started elsewhere may finish there. The next ones wait for that.
+        let volume = &self.records[at].volume;
+        let is_elsewhere = |task: &Task| task.is_active() && task.node != volume.primary;
+        if volume.services.contains(&job.id) || !tasks(view, job, self.name).any(is_elsewhere) {
+            self.records[at].jobs.push(user);
+            self.find_primary(at);
+        }
     }
 
     /// `true` if the service mounts a share or a volume that opts out of being followed, and so
@@ -177,7 +213,7 @@ impl<'a> Bindings<'a> {
                 && (record.users.is_empty() || nodes().any(|node| record.allows(input, node)))
         };
         // Data that no service is known to own moves to the first one that needs it.
-        let is_unowned = |Record { volume, users }: &Record<'_>| {
+        let is_unowned = |Record { volume, users, .. }: &Record<'_>| {
             let has_node = volume.primary.is_some_and(|primary| view.node(primary).is_some());
             users.is_empty()
                 && (volume.owners.is_empty() || !has_node)
@@ -227,7 +263,7 @@ impl<'a> Bindings<'a> {
             };
             let mut qualifiers = [String::new(), service.to_owned()].into_iter().chain(numbered);
             volume.qualifier = qualifiers.find(is_free)?;
-        } else if let Some(Record { volume: only, users }) = self.records.first() {
+        } else if let Some(Record { volume: only, users, .. }) = self.records.first() {
             // Some managers can store only one record for each name.
             let is_unused = users.is_empty() && only.standby.is_none() && only.job.is_none();
             volume.version = is_unused.then_some(only.version)?;
@@ -238,7 +274,7 @@ impl<'a> Bindings<'a> {
     }
 
     fn find_primary(&mut self, at: usize) {
-        let Record { volume, users } = &self.records[at];
+        let Record { volume, users, jobs } = &self.records[at];
         if volume.primary.is_some() {
             return;
         }
@@ -252,7 +288,7 @@ impl<'a> Bindings<'a> {
             })
         };
         let mut found = volume.clone();
-        discovery::find_primary(self.input, &mut found, users, is_free);
+        discovery::find_primary(self.input, &mut found, &[&users[..], jobs].concat(), is_free);
         self.records[at].volume = found;
     }
 
@@ -263,9 +299,11 @@ impl<'a> Bindings<'a> {
             records.iter().flat_map(|record| &record.users).map(|(service, _)| *service).collect();
 
         let mut volumes = Vec::new();
-        for Record { mut volume, users } in records {
-            discovery::adopt_newer_data(input, &mut volume, &users);
-            update_labels(input, &mut volume, &users);
+        for Record { mut volume, users, jobs } in records {
+            let is_for_jobs = users.is_empty() && volume.owners.is_empty();
+            let placing = if is_for_jobs { &jobs } else { &users };
+            discovery::adopt_newer_data(input, &mut volume, placing);
+            update_labels(input, &mut volume, placing);
 
             // Only this entry keeps a stopped service from sharing the volume, so it stays until
             // the service's own record is stored.
@@ -276,7 +314,7 @@ impl<'a> Bindings<'a> {
             let is_mounting = |id: &ServiceId| all.iter().any(|(service, _)| service.id == *id);
             volume.unrelated_services.retain(|id| is_mounting(id) && !has_moved_on(id));
 
-            update_services(input, &mut volume, &users);
+            update_services(input, &mut volume, &[&users[..], &jobs].concat());
             update_owners(input, &mut volume, &users, &bound);
             volumes.push(volume);
         }
@@ -286,16 +324,12 @@ impl<'a> Bindings<'a> {
 
 impl Record<'_> {
     fn new(volume: Volume) -> Self {
-        Self { volume, users: Vec::new() }
+        Self { volume, users: Vec::new(), jobs: Vec::new() }
     }
 
     fn allows(&self, input: VolumeInput<'_>, node: NodeId) -> bool {
         self.users.iter().all(|(service, _)| allows(input.view, service, node))
     }
-}
-
-fn allowed_nodes(view: &Snapshot, service: &Service) -> impl Iterator<Item = NodeId> {
-    view.nodes().map(|node| node.id).filter(|id| allows(view, service, *id))
 }
 
 /// A new record has to look for its data on every node.
@@ -356,8 +390,12 @@ fn update_owners(
         return;
     }
     let is_user = |name: &String| users.iter().any(|(service, _)| service.spec.name == *name);
+    let has_left = |name: &String| {
+        bound.iter().any(|service| service.spec.name == *name)
+            || input.view.service_by_name(name).is_some_and(|it| has_opted_out(it, &volume.name))
+    };
     let owners = &mut volume.owners;
-    owners.retain(|name| is_user(name) || bound.iter().all(|service| service.spec.name != *name));
+    owners.retain(|name| is_user(name) || !has_left(name));
 
     for (service, _) in users {
         if !owners.contains(&service.spec.name) {
@@ -369,4 +407,11 @@ fn update_owners(
     {
         owners.remove(oldest);
     }
+}
+
+/// `true` if the service mounts the name, but wouldn't follow it even with a single replica.
+fn has_opted_out(service: &Service, name: &str) -> bool {
+    let spec = &service.spec;
+    spec.task.container.mounts.iter().any(|mount| mount.source == name)
+        && spec.unslotted_volumes().all(|followed| followed != name)
 }

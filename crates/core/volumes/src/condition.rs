@@ -29,8 +29,17 @@ pub fn condition(input: VolumeInput<'_>, volume: &Volume) -> Option<VolumeCondit
             target: roomy.min_by_key(|id| volume.standby != Some(*id)),
         })
     } else {
-        None
+        cannot_leave(input, volume).then_some(VolumeCondition::CannotLeave)
     }
+}
+
+fn cannot_leave(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let primary = volume.primary.and_then(|id| input.view.node(id));
+    let is_drained = primary.is_some_and(|node| node.is_drained() && !node.is_rebooting());
+    is_drained
+        && input.view.moves_with_tasks(volume)
+        && volume.target.is_none()
+        && !VolumeGroup::of(input.view, volume).has_candidate(input)
 }
 
 fn unavailable(input: VolumeInput<'_>, volume: &Volume) -> Option<VolumeCondition> {

@@ -27,9 +27,7 @@ pub(crate) fn replace_standby(input: VolumeInput<'_>, volume: &mut Volume, new: 
 
 /// A primary of an earlier release would take leases from the replacement.
 fn is_supported(input: VolumeInput<'_>, volume: &Volume) -> bool {
-    let primary = volume.primary.and_then(|id| input.view.node(id));
-    let level = primary.map_or(0, |node| node.description.format_level);
-    Feature::FormerStandby.is_in(level) && input.view.supports(Feature::FormerStandby)
+    input.primary_supports(volume, Feature::FormerStandby)
 }
 
 /// Goes back to the previous standby if the primary is in trouble, and forgets it once it is of no

@@ -5,15 +5,20 @@
 //! decide.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use base::Millis;
 use scheduler::FailedFilter;
 use state::Snapshot;
 use types::{
-    LocalVolume, Node, NodeId, NodeRole, Revision, Task, TaskId, Volume, VolumeId, retained,
+    LocalVolume, Node, NodeId, NodeRole, Revision, Task, TaskId, Volume, VolumeId, VolumePhase,
+    retained,
 };
 
 use crate::namesakes::is_occupied;
 use crate::{VolumeInput, VolumeTimers};
+
+const CHOICE_TIME_MAX: Millis = Millis::from_secs(10);
 
 pub(crate) struct VolumeGroup {
     pub volumes: Vec<Volume>,
@@ -38,6 +43,27 @@ pub fn group_of(view: &Snapshot, volume: &Volume) -> Vec<VolumeId> {
     if ids.len() > 1 { ids } else { Vec::new() }
 }
 
+/// `true` if some node is fit to keep a copy of a replicated volume, or may yet report that it is.
+#[must_use]
+pub fn can_have_standby(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    // The leader chooses at once, so it has found that every node that looks fit has failed.
+    let standby = volume.standby.and_then(|id| input.view.node(id));
+    let is_overdue = standby.is_some_and(|node| {
+        node.is_drained() && input.now.since(node.available_since) >= CHOICE_TIME_MAX
+    });
+    let could_choose = volume.phase == VolumePhase::Open
+        && volume.target.is_none()
+        && volume.primary.is_some_and(|primary| input.is_responsive(primary));
+    let has_given_up = is_overdue && could_choose && volume.successor.is_none();
+
+    let is_fit = || {
+        let group = VolumeGroup::of(input.view, volume);
+        let mut others = input.view.nodes().filter(|node| Some(node.id) != volume.primary);
+        others.any(|node| group.check_storage(input, node).is_ok())
+    };
+    volume.policy().is_replicated && (!input.has_all_reports() || !has_given_up && is_fit())
+}
+
 fn gather(
     view: &Snapshot,
     first: Volume,
@@ -47,13 +73,18 @@ fn gather(
     let mut next = 0;
     while let Some(volume) = volumes.get(next) {
         let mut tied = Vec::new();
-        for service in volume.services.iter().filter_map(|id| view.service(*id)) {
+        for service in view.placing_services(volume) {
+            // A job that reads the volumes of two services must not tie those together.
+            let is_placed =
+                |it: &&Arc<Volume>| view.placing_services(it).any(|it| it.id == service.id);
             for slot in crate::records::slots(view, service) {
                 let names: Vec<String> =
                     service.spec.followed_volumes(slot).map(|(name, _)| name).collect();
                 if names.contains(&volume.name) {
                     let followed = |name: &String| view.followed_volume(service.id, name);
-                    tied.extend(names.iter().filter_map(followed).map(|item| item.key()));
+                    tied.extend(
+                        names.iter().filter_map(followed).filter(is_placed).map(|item| item.key()),
+                    );
                 }
             }
         }
@@ -83,16 +114,25 @@ impl VolumeGroup {
     }
 
     pub(crate) fn revisions<'a>(&self, view: &'a Snapshot) -> Vec<&'a Revision> {
-        let mut ids: Vec<_> = self.volumes.iter().flat_map(|volume| &volume.services).collect();
-        ids.sort();
-        ids.dedup();
-        ids.into_iter()
-            .filter_map(|id| Some(&**view.revision(*id, view.service(*id)?.revision)?))
-            .collect()
+        let services = self.volumes.iter().flat_map(|volume| view.placing_services(volume));
+        let by_id: BTreeMap<_, _> = services.map(|it| (it.id, it.revision)).collect();
+        by_id.into_iter().filter_map(|(id, number)| Some(&**view.revision(id, number)?)).collect()
     }
 
     pub(crate) fn allows(&self, view: &Snapshot, node: &Node) -> bool {
-        self.revisions(view).iter().all(|revision| revision.allows(node))
+        self.volumes.iter().all(|volume| view.volume_allows(volume, node))
+    }
+
+    /// The tasks that wait for a node, of the services that decide where the group may be.
+    pub(crate) fn unplaced_tasks<'a>(
+        &'a self,
+        view: &'a Snapshot,
+    ) -> impl Iterator<Item = &'a Task> {
+        self.volumes.iter().flat_map(move |volume| {
+            let is_placing =
+                |task: &Task| view.placing_services(volume).any(|it| it.id == task.service);
+            tasks(view, volume).filter(move |task| task.node.is_none() && is_placing(task))
+        })
     }
 
     /// # Errors
@@ -152,14 +192,15 @@ impl VolumeGroup {
                 let mounts = revision.is_some_and(|item| {
                     item.spec.container.mounts.iter().any(|mount| mount.source == volume.name)
                 });
-                mounts && task.is_active() && !volume.services.contains(&task.service)
+                // That includes a replica that is exiting after a scale-down.
+                mounts && task.holds_resources()
             })
         };
         if new().any(|volume| is_used(volume) || is_occupied(input, volume, node.id)) {
             return Err("another service has a volume with that name there");
         }
         let sizes = new()
-            .filter(|volume| volume.standby != Some(node.id))
+            .filter(|volume| ![volume.standby, volume.successor].contains(&Some(node.id)))
             .filter_map(|volume| input.local(&volume.name, volume.primary)?.size_bytes);
         if sizes.fold(0, u64::saturating_add) > report.volumes.free_bytes {
             return Err("it does not have enough disk space");
@@ -177,6 +218,15 @@ impl VolumeGroup {
         let mut nodes = self.storage_candidates(input, memory, primary);
         nodes.retain(|node| self.check_node(input, node).is_ok());
         nodes
+    }
+
+    /// `true` if some node other than the primary could take the group and run its tasks.
+    pub(crate) fn has_candidate(&self, input: VolumeInput<'_>) -> bool {
+        let primary = self.volumes.iter().find_map(|volume| volume.primary);
+        let others = input.view.nodes().filter(|node| Some(node.id) != primary);
+        // A new group needs one of the nodes as its primary.
+        let spare = usize::from(primary.is_none());
+        others.filter(|node| self.check_node(input, node).is_ok()).nth(spare).is_some()
     }
 
     /// The nodes other than the primary that could store the group's data.
@@ -224,6 +274,7 @@ impl VolumeGroup {
             (
                 self.drawbacks(input.view, node),
                 !holds,
+                !self.volumes.iter().any(|volume| volume.successor == Some(node.id)),
                 has_namesake,
                 node.spec.labels.get("zone") == zone,
                 !self.has_old_data(input, node.id),

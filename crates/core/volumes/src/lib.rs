@@ -8,6 +8,7 @@ mod binding;
 mod condition;
 pub mod csi;
 mod discovery;
+mod edits;
 mod failover;
 mod former_standby;
 mod group;
@@ -18,8 +19,10 @@ mod moves;
 mod namesakes;
 mod records;
 mod reports;
+mod risks;
 mod standby;
 mod status;
+mod successor;
 mod timers;
 
 use std::collections::BTreeMap;
@@ -29,10 +32,11 @@ use state::{Change, ChangeAuthor, ChangeSet, Snapshot, StoredObject};
 use types::{Feature, NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase};
 
 pub use condition::condition;
-pub use group::group_of;
+pub use edits::{ServiceEdit, check_edit};
+pub use group::{can_have_standby, group_of};
 pub use jobs::{JobRefusal, JobRequest, can_keep_backups_apart, cancel_job, request_job};
 pub use reports::{CONFIRMATION_MAX, NodeVolumeReport, VolumeReports};
-pub use standby::is_standby_ready;
+pub use risks::failover_risks;
 pub use status::{check_start, check_target, explain, start_warnings, status};
 
 /// Everything that a decision reads.
@@ -125,7 +129,8 @@ fn change(input: VolumeInput<'_>, volume: Volume) -> Option<Change> {
 #[must_use]
 pub fn should_send_record(input: VolumeInput<'_>, volume: &Volume, node: NodeId) -> bool {
     let has_job = volume.job.as_ref().is_some_and(|job| job.node == node);
-    let has_role = volume.primary == Some(node) || volume.standby == Some(node) || has_job;
+    let has_role =
+        [volume.primary, volume.standby, volume.successor].contains(&Some(node)) || has_job;
     match input.replica(volume, Some(node)) {
         // A record from a cluster backup may name a primary that the data has since left.
         None => {

@@ -36,7 +36,13 @@ pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
         volume.losses.retain(|loss| undone.as_ref().is_none_or(|undone| undone.at != loss.at));
         None
     } else {
-        handover_loss(volume)
+        let copy = input.replica(volume, volume.primary).filter(|it| it.state.is_copy());
+        let is_unverified = input.view.supports(Feature::DataWarnings)
+            && copy.is_some_and(|copy| !copy.is_verified());
+        handover_loss(volume).map(|loss| WriteLoss {
+            is_unverified: is_unverified && loss.cause == LossCause::Failover,
+            ..loss
+        })
     };
 
     // A rollback rests on one node's word, which must not push the other losses out of the record.

@@ -11,11 +11,11 @@ use types::{
     VolumeHandover, VolumePhase,
 };
 
-use crate::group::{VolumeGroup, is_in_use, tasks};
+use crate::group::{VolumeGroup, is_in_use};
 use crate::namesakes::is_occupied;
 use crate::standby::{is_restarting, set_standby};
 use crate::timers::Wait;
-use crate::{VolumeInput, VolumeTimers};
+use crate::{VolumeInput, VolumeTimers, successor};
 
 /// The tasks are down during this time, and the last sync is small.
 const SEALING_MAX: Millis = Millis::from_secs(120);
@@ -123,6 +123,7 @@ fn needs_move(volume: &Volume, target: NodeId) -> bool {
 
 fn step(input: VolumeInput<'_>, group: &mut VolumeGroup, target: NodeId) {
     let has_job = group.volumes.iter().any(|volume| volume.job.is_some());
+    let is_filling = successor::must_wait(input, group, target);
     group
         .volumes
         .iter_mut()
@@ -146,7 +147,7 @@ fn step(input: VolumeInput<'_>, group: &mut VolumeGroup, target: NodeId) {
         }
         _ => true,
     };
-    if has_job || !input.is_responsive(target) || !leaving.iter().all(is_done) {
+    if has_job || is_filling || !input.is_responsive(target) || !leaving.iter().all(is_done) {
         return;
     }
     for volume in leaving {
@@ -227,24 +228,15 @@ fn abort_move(
 
 /// `true` if the group's tasks cannot stay or start on this primary.
 pub(crate) fn must_leave(input: VolumeInput<'_>, group: &VolumeGroup, primary: NodeId) -> bool {
-    let waits = || {
-        group
-            .volumes
-            .iter()
-            .flat_map(|volume| tasks(input.view, volume))
-            .any(|task| task.node.is_none())
-    };
-    let is_followed = group.volumes.iter().any(|volume| !volume.services.is_empty());
+    let waits = || group.unplaced_tasks(input.view).next().is_some();
+    let is_followed = group.volumes.iter().any(|volume| input.view.moves_with_tasks(volume));
     is_followed
         && input.view.node(primary).is_some_and(|node| {
             let is_paused = node.spec.availability == types::Availability::Pause;
             let is_stuck = || {
-                let is_late = |task: &Task| {
-                    task.node.is_none() && input.now.since(task.meta.created) >= PENDING_MAX
-                };
-                let mut all = group.volumes.iter().flat_map(|volume| tasks(input.view, volume));
+                let is_late = |task: &Task| input.now.since(task.meta.created) >= PENDING_MAX;
                 node.is_schedulable()
-                    && all.any(is_late)
+                    && group.unplaced_tasks(input.view).any(is_late)
                     && group.check_fit(input.view, node).is_err()
             };
             node.is_drained() && !node.is_rebooting()
@@ -274,7 +266,7 @@ fn relieving_standby(
     group: &VolumeGroup,
     primary: NodeId,
 ) -> Option<NodeId> {
-    let first = group.volumes.first().filter(|volume| !volume.services.is_empty())?;
+    let first = group.volumes.first().filter(|volume| input.view.moves_with_tasks(volume))?;
     let standby = first.standby?;
     let is_copied = |volume: &Volume| {
         volume.is_leased() && volume.standby_is_complete && volume.standby == Some(standby)

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::IdGenerator;
 use state::{Snapshot, StoredObject};
 use types::{
-    Labels, LocalVolume, NodeId, Service, ServiceId, Slot, Task, TaskState, Volume, VolumePolicy,
-    limits,
+    Feature, Labels, LocalVolume, NodeId, Service, ServiceId, Slot, Task, TaskState, Volume,
+    VolumePolicy, limits,
 };
 
 use crate::{VolumeInput, binding};
@@ -18,13 +18,20 @@ pub(crate) type MountingService<'a> = (&'a Service, &'a Labels);
 /// Returns all records, brought up to date with the services and the nodes' reports. It leaves out
 /// those of services that are set aside, which then stay as they are stored.
 pub(crate) fn updated_records(input: VolumeInput<'_>) -> Vec<Volume> {
+    updated_records_named(input, |_| true)
+}
+
+pub(crate) fn updated_records_named(
+    input: VolumeInput<'_>,
+    is_meant: impl Fn(&str) -> bool,
+) -> Vec<Volume> {
     let view = input.view;
     let mut ids = IdGenerator::new(u128::from(input.now.0) << 64 | u128::from(view.index()));
 
     // Until a volume has a record, users only know it by its service. A service's new volumes share
     // one step, or the success of one would clear the failure of another.
     let mut by_object = BTreeMap::<StoredObject, Vec<_>>::new();
-    for (name, users) in mounting_services(input) {
+    for (name, users) in mounting_services(input).into_iter().filter(|(name, _)| is_meant(name)) {
         let object = match (view.volumes_named(&name).next(), users.first()) {
             (Some(stored), _) => StoredObject::Volume(stored.key()),
             (None, Some((service, _))) => StoredObject::Service(service.id),
@@ -63,7 +70,12 @@ fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<Mountin
                 .into_iter()
                 .flat_map(|slot| service.spec.followed_volumes(slot))
             {
-                users.entry(name).or_default().push((service, mount.volume_labels()));
+                // A job goes to data that exists, unless its labels ask for a record.
+                let may_bind = view.supports(Feature::JobVolumes)
+                    && (mount.asks_for_protection() || view.volumes_named(&name).next().is_some());
+                if may_bind || !service.spec.mode.is_job() {
+                    users.entry(name).or_default().push((service, mount.volume_labels()));
+                }
             }
         });
         set_aside.extend(added.is_none().then_some(service.id));
@@ -143,4 +155,8 @@ pub(crate) fn allows(view: &Snapshot, service: &Service, node: NodeId) -> bool {
     view.revision(service.id, service.revision)
         .zip(view.node(node))
         .is_some_and(|(revision, node)| revision.allows(node))
+}
+
+pub(crate) fn allowed_nodes(view: &Snapshot, service: &Service) -> impl Iterator<Item = NodeId> {
+    view.nodes().map(|node| node.id).filter(|id| allows(view, service, *id))
 }

@@ -5,13 +5,13 @@
 
 use base::Millis;
 use types::{
-    ConditionCode, Feature, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume,
-    VolumePhase, limits,
+    ConditionCode, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase, limits,
 };
 
 use crate::former_standby::replace_standby;
 use crate::group::VolumeGroup;
 use crate::namesakes::is_occupied;
+use crate::successor::must_wait;
 use crate::timers::Wait;
 use crate::{VolumeInput, VolumeTimers};
 
@@ -28,27 +28,49 @@ const RECONNECT_DELAY: Millis = Millis::from_secs(15);
 /// A host that was shut down in an orderly way gets this long to return. Its copy then catches up
 /// in seconds, whereas a new standby would need all of the data.
 const REBOOT_MAX: Millis = Millis::from_secs(300);
+/// A broken link gets at least this long to recover, because a new standby costs a full sync.
+const CUT_OFF_MIN: Millis = Millis::from_secs(60);
 const FIRST_STANDBY_DELAY: Millis = Millis::from_secs(3);
 
 pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &mut VolumeGroup) {
+    let mut successor = None;
     for at in 0..group.volumes.len() {
         // Promoting a copy from before a restore would undo that restore.
         group.volumes[at].standby_is_complete &= group.volumes[at].phase != VolumePhase::Replacing;
         let volume = &group.volumes[at];
-        // Without a working primary, a new standby could not get a copy.
-        let Some(primary) =
-            volume.primary.filter(|primary| input.is_responsive(*primary) && input.is_open(volume))
-        else {
+        // Without a working primary, a new standby could not get a copy. A new leader keeps the
+        // successor until that node has had time to report.
+        let Some(primary) = volume.primary.filter(|primary| {
+            input.is_responsive(*primary)
+                && input.is_open(volume)
+                && (volume.successor.is_none() || input.has_all_reports())
+        }) else {
+            successor = successor.or(volume.successor);
             continue;
         };
-        if volume.phase == VolumePhase::Open && volume.target.is_none() {
-            let standby = wanted_standby(input, memory, group, volume, primary);
-            replace_standby(input, &mut group.volumes[at], standby);
+
+        if let Some(target) = volume.target {
+            successor = successor.or(Some(target).filter(|it| must_wait(input, group, *it)));
+        } else if volume.phase == VolumePhase::Open {
+            let wanted = wanted_standby(input, memory, group, volume, primary);
+            let is_working =
+                volume.standby.is_some_and(|it| !is_cut_off(input, memory, volume, it));
+            match wanted.filter(|next| is_working && must_wait(input, group, *next)) {
+                Some(next) => successor = Some(next),
+                None => replace_standby(input, &mut group.volumes[at], wanted),
+            }
         }
+
         let volume = &mut group.volumes[at];
         volume.standby_is_complete |=
             volume.former_standby.is_none() && has_complete_copy(input, volume);
         volume.was_replicated |= volume.standby_is_complete;
+    }
+
+    for volume in &mut group.volumes {
+        let is_synced = volume.is_leased() && volume.phase == VolumePhase::Open;
+        let is_other = |node: &NodeId| ![volume.primary, volume.standby].contains(&Some(*node));
+        volume.successor = successor.filter(|node| is_synced && is_other(node));
     }
 }
 
@@ -78,11 +100,9 @@ fn wanted_standby(
     if let Some(former) = returned_standby(input, memory, group, primary, standby) {
         return Some(former);
     }
-    let has_failed = input.problem(volume, volume.standby).is_some();
-    if has_failed {
-        let is_full = !crate::moves::has_spare_space(input, standby.id);
-        let period = if is_full { FULL_AVOID_PERIOD } else { AVOID_PERIOD };
-        memory.avoided_nodes.insert((volume.id, standby.id), Millis(input.monotonic.0 + period.0));
+    let has_failed = avoid_if_failed(input, memory, volume, standby.id);
+    if let Some(successor) = volume.successor {
+        avoid_if_failed(input, memory, volume, successor);
     }
     let is_gone = is_gone(input, memory, volume, standby);
     let is_apart =
@@ -96,6 +116,36 @@ fn wanted_standby(
         || has_better_alternative(input, memory, group, volume, standby);
     // A copy in a bad place is better than none.
     is_unfit.then(|| group.choose_standby(input, memory, primary)).flatten().or(volume.standby)
+}
+
+/// Returns `true` if a node that should be receiving syncs makes no progress.
+fn avoid_if_failed(
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    volume: &Volume,
+    node: NodeId,
+) -> bool {
+    let has_failed =
+        is_cut_off(input, memory, volume, node) || input.problem(volume, Some(node)).is_some();
+    if has_failed {
+        let is_full = !crate::moves::has_spare_space(input, node);
+        let period = if is_full { FULL_AVOID_PERIOD } else { AVOID_PERIOD };
+        memory.avoided_nodes.insert((volume.id, node), Millis(input.monotonic.0 + period.0));
+    }
+    has_failed
+}
+
+/// `true` if the node and the primary have both been up for a while, without reaching each other.
+fn is_cut_off(
+    input: VolumeInput<'_>,
+    memory: &mut VolumeTimers,
+    volume: &Volume,
+    node: NodeId,
+) -> bool {
+    let copy = input.replica(volume, Some(node)).filter(|_| input.is_responsive(node));
+    copy.is_some_and(|it| it.primary_silence.is_none_or(|time| time > limits::SUSPICION_PERIOD))
+        && memory.timers.elapsed(input, volume.id, Wait::Unheard(node))
+            >= volume.policy().max_loss.max(CUT_OFF_MIN)
 }
 
 /// A former standby that is back with complete copies of the group, while its replacement is still
@@ -207,31 +257,8 @@ fn has_better_alternative(
         && input.is_responsive(standby.id)
         && has_better()
         && (memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= BETTER_STANDBY_DELAY
-            || is_due)
-}
-
-/// `true` once the standby could take over if the primary failed now. After either daemon has
-/// restarted, that takes a new sync, although the copy has been complete all along.
-#[must_use]
-pub fn is_standby_ready(input: VolumeInput<'_>, volume: &Volume) -> bool {
-    let Some((standby, copy)) = volume.standby.zip(input.replica(volume, volume.standby)) else {
-        return false;
-    };
-    let is_within = |reported: Option<Millis>, limit: Millis| {
-        input.age_now(standby, reported).is_some_and(|time| time <= limit)
-    };
-    let has_guard = match volume.loss_guard {
-        LossGuard::Off => !input.view.supports(Feature::VolumeSafety),
-        // A primary of an earlier release never confirms it.
-        LossGuard::Requested => input.is_known_to_primary(volume),
-        LossGuard::Enforced => true,
-    };
-
-    volume.standby_is_complete
-        && has_guard
-        && input.state(volume, volume.standby) == Some(ReplicaState::Complete)
-        && is_within(copy.copy_age, volume.policy().max_loss)
-        && is_within(copy.primary_silence, limits::SUSPICION_PERIOD)
+            || is_due
+            || volume.successor.is_some())
 }
 
 pub(crate) fn set_standby(volume: &mut Volume, standby: Option<NodeId>) {
@@ -239,6 +266,7 @@ pub(crate) fn set_standby(volume: &mut Volume, standby: Option<NodeId>) {
         volume.standby = standby;
         volume.standby_is_complete = false;
         volume.former_standby = None;
+        volume.successor = None;
         volume.loss_guard = LossGuard::Off;
     }
 }

@@ -3,16 +3,16 @@
 //!
 //! Each reason comes from the same function that makes the decision, so the two cannot disagree.
 
+use std::collections::BTreeSet;
+
 use base::Millis;
-use types::volume_policy::LEASE_PROMISE;
 use types::{
-    Feature, HandoverKind, LocalVolume, LossGuard, Node, NodeId, Volume, VolumePhase, VolumePolicy,
+    FailoverRisk, HandoverKind, LocalVolume, Node, NodeId, Volume, VolumePhase, VolumePolicy,
     retained,
 };
 
 use crate::group::{VolumeGroup, is_indispensable};
-use crate::namesakes::is_occupied;
-use crate::{VolumeInput, VolumeTimers, failover, jobs, losses, moves};
+use crate::{VolumeInput, failover, failover_risks, jobs, losses, moves};
 
 pub(crate) fn seconds(time: Millis) -> String {
     format!("{} s", time.0.div_ceil(1_000))
@@ -73,8 +73,7 @@ pub fn start_warnings(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
             let absent = absent_copy(input, member).filter(|_| !has_data_elsewhere(input, member));
             return Some(format!("{}: the volume starts empty{}", member.name, absent?));
         };
-        let is_verified = copy.scrub.is_some_and(|scrub| scrub.verified_age.is_some());
-        (!is_verified).then(|| {
+        (!copy.is_verified()).then(|| {
             format!(
                 "{}: the copy on {} could not be compared with the primary's data, because it is \
                  new or its daemon has restarted: check the data, or restore a backup",
@@ -83,7 +82,18 @@ pub fn start_warnings(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
             )
         })
     };
-    VolumeGroup::of(input.view, volume).volumes.iter().filter_map(warning).collect()
+    let group = VolumeGroup::of(input.view, volume);
+    let mut warnings = Vec::from_iter(group.volumes.iter().filter_map(warning));
+
+    let copies = group.volumes.iter().filter_map(|member| failover::best_copy(input, member));
+    if BTreeSet::from_iter(copies.map(|(_, copy)| copy.synced_at)).len() > 1 {
+        warnings.push(format!(
+            "{}: the copies of its task's volumes are not from the same point in time: check the \
+             data, or restore a backup",
+            volume.name
+        ));
+    }
+    warnings
 }
 
 /// Everything about the volume that is in progress or wrong. It is empty if all is well.
@@ -108,12 +118,18 @@ pub fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
             lines.push(format!(
                 "cannot leave {primary}, which is unreachable or runs an older release"
             ));
-        } else if group.candidates(input, &VolumeTimers::default(), id).is_empty() {
+        } else if !group.has_candidate(input) {
             lines.push(format!("must leave {primary}, but no other node can take it"));
         }
     }
     lines.extend(rollback(input, volume));
-    lines.extend(copy_status(input, volume, &group));
+    lines.extend(copy_status(input, volume));
+    let successor = volume.successor.filter(|_| volume.target.is_none());
+    lines.extend(
+        successor.map(|id| {
+            format!("{} becomes the standby once it has a copy", input.view.node_name(id))
+        }),
+    );
     lines.extend(
         [volume.primary, volume.standby].into_iter().filter_map(|node| input.problem(volume, node)),
     );
@@ -207,63 +223,32 @@ fn absent_copy(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
     Some(format!("; {node} is down, and may have a copy"))
 }
 
-fn copy_status(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> Option<String> {
-    let policy = Some(volume.policy())
-        .filter(|policy| policy.is_replicated && volume.phase == VolumePhase::Open)?;
+/// Why a replicated volume is less safe than it looks.
+fn copy_status(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
+    if !volume.policy().is_replicated || volume.phase != VolumePhase::Open {
+        return None;
+    }
     let standby = node_name(input, volume.standby);
-    // Allow for the time that the sync itself takes.
-    let late =
-        input.copy_age(volume).filter(|age| age.0 > policy.sync_period().0 + policy.max_loss.0 / 3);
-    Some(match (volume.standby, late) {
-        (None, _) => "no other node is available as a standby yet".to_owned(),
-        (Some(id), _) if is_occupied(input, volume, id) => {
-            format!("cannot fail over: the standby {standby} has another volume with that name")
-        }
-        (Some(id), _) if input.is_lost(id) => format!("{standby}, which has the copy, is down"),
-        _ if !volume.standby_is_complete => format!("sending the first copy to {standby}"),
-        (_, Some(age)) => {
-            format!("the copy is {} old; the limit is {}", seconds(age), seconds(policy.max_loss))
-        }
-        _ => return weakness(input, volume, group),
-    })
-}
-
-/// Why a volume with a fresh copy is less safe than it looks.
-fn weakness(input: VolumeInput<'_>, volume: &Volume, group: &VolumeGroup) -> Option<String> {
-    if let Some(bare) = group.volumes.iter().find(|other| !other.policy().is_replicated) {
-        let name = &bare.name;
+    // The standby's problem has a line of its own.
+    let mut risks = failover_risks(input, volume).into_iter();
+    let risk = risks.find(|risk| !matches!(risk, FailoverRisk::StandbyBlocked(_)));
+    let node = volume.standby.and_then(|id| input.view.node(id));
+    if matches!(risk, None | Some(FailoverRisk::Unconfirmed))
+        && node.is_some_and(|node| is_indispensable(input.view, node))
+    {
         return Some(format!(
-            "will not fail over automatically: its task also needs {name}, which has no copy"
-        ));
-    }
-    let policy = volume.policy();
-    let node = input.view.node(volume.standby?)?;
-    let standby = node_name(input, volume.standby);
-    let scrub = input.replica(volume, volume.standby).and_then(|copy| copy.scrub);
-    if let Some(blocks) = scrub.map(|scrub| scrub.damaged_blocks).filter(|blocks| *blocks > 0) {
-        return Some(format!("repairing {blocks} damaged blocks of the copy on {standby}"));
-    }
-    let is_unguarded = match volume.loss_guard {
-        LossGuard::Off => !input.view.supports(Feature::VolumeSafety),
-        LossGuard::Requested => input.is_known_to_primary(volume),
-        LossGuard::Enforced => false,
-    };
-    if is_unguarded && policy.max_loss.0 < policy.sync_period().0 + LEASE_PROMISE.0 + 1_000 {
-        return Some(
-            "automatic failover is not ready; if this lasts, finish upgrading the nodes and run \
-             `shoal service update --force`"
-                .to_owned(),
-        );
-    }
-    if let Err(reason) = group.check_fit(input.view, node) {
-        return Some(format!("its task could not start on the standby {standby}: {reason}"));
-    }
-    is_indispensable(input.view, node).then(|| {
-        format!(
             "its task stops if the standby {standby} goes down, because the cluster has no leader \
              without that manager: add a worker"
-        )
-    })
+        ));
+    }
+
+    let risk = risk?;
+    let verdict = match risk {
+        FailoverRisk::Unreplicated(_) => "will not fail over automatically: ",
+        FailoverRisk::NameTaken => "cannot fail over: ",
+        _ => "",
+    };
+    Some(format!("{verdict}{}", risk.reason(&standby)))
 }
 
 /// Lines for `explain`, each with the volume's name.

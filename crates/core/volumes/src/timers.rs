@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use base::Millis;
-use types::VolumeId;
+use types::{NodeId, VolumeId};
 
 use crate::VolumeInput;
 
@@ -20,6 +20,8 @@ pub(crate) enum Wait {
     FirstStandby,
     /// Another node would be a better standby.
     BetterStandby,
+    /// The node is up, but hears nothing from the primary.
+    Unheard(NodeId),
     /// The primary has been up and reporting.
     PrimaryPresent,
     /// The primary's disk is full.

@@ -15,6 +15,7 @@ mod network_check;
 mod network_map;
 mod obedience;
 mod options;
+mod standby_images;
 mod survivors;
 mod tasks;
 #[cfg(test)]

@@ -16,7 +16,9 @@ use base::{Millis, Timestamp, chain};
 use interfaces::Clock;
 use interfaces::images::{self, ImageLinks};
 use interfaces::network::{NetworkSandbox, NodeNetworking};
-use interfaces::runtime::{ContainerBackend, ContainerState, HealthCounts, RuntimeError};
+use interfaces::runtime::{
+    ContainerBackend, ContainerState, HealthCounts, RegistryAuth, RuntimeError,
+};
 use lifecycle::{DesiredTask, Health, TaskObservation, TaskStep, decide_failure, decide_step};
 use supervision::{Backoff, Restarts};
 use template::TemplateContext;
@@ -59,6 +61,21 @@ pub(crate) struct TaskContext<R, N, C> {
     pub images: Option<ImageLinks>,
     pub csi: Option<Arc<dyn interfaces::csi::CsiMounter>>,
     pub occupants: Occupants,
+}
+
+impl<R: ContainerBackend, N, C> TaskContext<R, N, C> {
+    /// Fetches the image unless this node has it, and returns its reference on this node.
+    pub(crate) async fn provide_image(
+        &self,
+        reference: String,
+        login: Option<RegistryAuth>,
+    ) -> Result<String, RuntimeError> {
+        match &self.images {
+            Some(links) => (links.provider)(reference, login).await,
+            None if self.runtime.find_image(&reference).await?.is_some() => Ok(reference),
+            None => images::pull(&self.runtime, &reference, login).await.map(|()| reference),
+        }
+    }
 }
 
 /// State of the loop that drives one task.
@@ -327,15 +344,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.node.network.attach(&self.network.container).await
     }
 
-    /// Fetches the image unless this node has it, and returns its reference on this node.
     async fn image(&self) -> Result<String, RuntimeError> {
         let reference = self.spec.container.image.clone();
         let login = secrets::login(self.identity.id, self.identity.service, &self.secrets.borrow());
-        match &self.node.images {
-            Some(links) => (links.provider)(reference, login).await,
-            None if self.node.runtime.find_image(&reference).await?.is_some() => Ok(reference),
-            None => images::pull(&self.node.runtime, &reference, login).await.map(|()| reference),
-        }
+        self.node.provide_image(reference, login).await
     }
 
     async fn start(&mut self) -> StepOutcome {

@@ -49,24 +49,30 @@ impl BlockingStream {
         Self { stream, worker: worker.clone(), breaks }
     }
 
-    /// Opens a stream to the standby.
-    pub(crate) fn open(worker: &VolumeWorker, standby: NodeId) -> io::Result<Self> {
+    /// Opens a stream to the standby. A change of `breaks` closes it.
+    pub(crate) fn open(
+        worker: &VolumeWorker,
+        standby: NodeId,
+        breaks: &watch::Sender<()>,
+    ) -> io::Result<Self> {
         let opened = Handle::current()
             .block_on(worker.unless_superseded(async { (worker.host.open_peer)(standby).await }));
-        Ok(Self::new(opened?.map_err(aborted)?, worker, worker.shared.close_stream.subscribe()))
+        Ok(Self::new(opened?.map_err(aborted)?, worker, breaks.subscribe()))
     }
 
     fn wait<T>(
         &mut self,
         work: impl AsyncFnOnce(&mut BufStream<PeerStream>) -> io::Result<T>,
     ) -> io::Result<T> {
-        Handle::current().block_on(self.worker.unless_superseded(async {
+        let done = Handle::current().block_on(self.worker.unless_superseded(async {
             tokio::select! {
                 biased;
                 _ = self.breaks.changed() => Err(aborted("the other node abandoned this stream")),
                 done = with_timeout(SILENCE_MAX, work(&mut self.stream)) => done,
             }
-        }))?
+        }))??;
+        self.worker.shared.status().stream_progress_at = crate::now();
+        Ok(done)
     }
 }
 

@@ -219,19 +219,16 @@ impl SyncParticipant {
         worker.host.runtime.check_no_standalone_user(&self.volume.name).map_err(aborted)?;
         if self.stream.link.is_none() || self.stream.created_at_ms != local.created_at_ms {
             self.stream.link = None;
-            self.greeting = Some(SyncHeader {
-                created_at_ms: local.created_at_ms,
-                labels: local.labels,
-                replaced_by: local.mark.and_then(|mark| mark.job).unwrap_or(0),
-                ..worker.header()
-            });
+            self.greeting = Some(worker.greeting(local));
         }
         Ok(SyncReadiness::Ready)
     }
 
     fn greet(&mut self, sender: &mut ReplicationSender) -> io::Result<()> {
         let Some(head) = self.greeting.take() else { return Ok(()) };
-        let mut link = BlockingStream::open(&self.member.worker, self.member.standby)?;
+        let worker = &self.member.worker;
+        let mut link =
+            BlockingStream::open(worker, self.member.standby, &worker.shared.close_stream)?;
         self.stream.created_at_ms = head.created_at_ms;
         sender.standby = Some(self.member.standby);
         sender.greet(&mut link, head)?;

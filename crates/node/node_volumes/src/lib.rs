@@ -10,6 +10,7 @@
 
 mod blocking_stream;
 mod directory;
+mod disk_probe;
 mod group_commit;
 mod group_sync;
 mod jobs;
@@ -21,6 +22,7 @@ mod service;
 mod shared_state;
 mod shutdown;
 mod standby;
+mod successor;
 mod sync_period;
 mod sync_schedule;
 mod worker;

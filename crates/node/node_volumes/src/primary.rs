@@ -55,7 +55,7 @@ impl VolumeWorker {
         if let Some(standby) = self.volume.standby {
             let _ = tokio::join!(
                 self.unless_superseded(self.renew_lease(standby)),
-                self.send_syncs(standby, source)
+                self.with_successors(source, self.send_syncs(standby, source))
             );
             return Ok(());
         }
@@ -75,6 +75,16 @@ impl VolumeWorker {
             name: name.clone(),
             generation: *generation,
             ..SyncHeader::default()
+        }
+    }
+
+    /// The first frame of a sync stream for this directory.
+    pub(crate) fn greeting(&self, local: runtime::Volume) -> SyncHeader {
+        SyncHeader {
+            created_at_ms: local.created_at_ms,
+            labels: local.labels,
+            replaced_by: local.mark.and_then(|mark| mark.job).unwrap_or(0),
+            ..self.header()
         }
     }
 
@@ -103,12 +113,7 @@ impl VolumeWorker {
             // The lease counts from before the request is sent, and the standby's promise from
             // after it has arrived. So the lease ends first, however long the network takes.
             let sent_at = now();
-            with_timeout(ANSWER_TIMEOUT, async {
-                stream.write_all(&std::mem::take(&mut bytes)).await?;
-                stream.flush().await?;
-                stream.read_u8().await
-            })
-            .await?;
+            send_request(&mut stream, &std::mem::take(&mut bytes)).await?;
             self.shared.status().writers.confirmed = writers;
             let synced = self.shared.status().synced_at;
             self.host.standby_answers.send_modify(|all| {
@@ -117,6 +122,16 @@ impl VolumeWorker {
             let _ = tokio::time::timeout(TICK, self.shared.renew_now.notified()).await;
         }
     }
+}
+
+/// Sends a request on a lease stream, and waits for the response.
+pub(crate) async fn send_request(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
+    with_timeout(ANSWER_TIMEOUT, async {
+        stream.write_all(bytes).await?;
+        stream.flush().await?;
+        stream.read_u8().await.map(drop)
+    })
+    .await
 }
 
 pub(crate) fn is_catching_up(volume: &Volume) -> bool {

@@ -177,7 +177,7 @@ impl VolumeHost {
             primary_silence: status.primary_heard_at.map(since),
             pause: status.last_sync.map(|round| round.pause),
             sync_bytes: status.last_sync.map_or(0, |round| round.bytes),
-            problem: problem.or_else(|| health.unreadable.clone()),
+            problem: problem.or_else(|| health.unreadable.clone()).or(status.hanging_disk()),
             remark: remark(health.nested.get(&slot.id), &status, generation),
             outcome: status.outcome.clone(),
             failure: status.failure.clone(),
@@ -192,7 +192,12 @@ impl VolumeHost {
 
 fn remark(nested: Option<&String>, status: &VolumeStatus, generation: u64) -> Option<String> {
     let warning = status.promotion_warning.as_ref().filter(|(of, _)| *of == generation);
-    let all = [nested, warning.map(|(_, warning)| warning), status.remark.as_ref()];
+    let all = [
+        nested,
+        warning.map(|(_, warning)| warning),
+        status.remark.as_ref(),
+        status.successor_error.as_ref(),
+    ];
     let remarks: Vec<&str> = all.into_iter().flatten().map(String::as_str).collect();
     (!remarks.is_empty()).then(|| remarks.join("; "))
 }

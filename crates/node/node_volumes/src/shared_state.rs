@@ -66,6 +66,10 @@ pub(crate) struct VolumeStatus {
     /// The time of that request. Unlike `primary_heard_at`, syncs don't count.
     pub(crate) lease_requested_at: Option<Millis>,
     pub(crate) has_sync_stream: bool,
+    /// When a sync stream last read or wrote anything.
+    pub(crate) stream_progress_at: Millis,
+    /// On the standby: the start of a test write that has yet to complete.
+    pub(crate) probe_began_at: Option<Millis>,
     pub(crate) writers: WriterHistory,
     pub(crate) last_sync: Option<SyncStats>,
     /// The last delay after a pause that was too long. A complete sync resets it.
@@ -74,6 +78,7 @@ pub(crate) struct VolumeStatus {
     pub(crate) move_step: Option<ReplicaState>,
     pub(crate) problem: Option<String>,
     pub(crate) remark: Option<String>,
+    pub(crate) successor_error: Option<String>,
     pub(crate) outcome: Option<JobOutcome>,
     /// Why the primary's directory cannot be used. It neither syncs nor asks the standby meanwhile.
     pub(crate) failure: Option<String>,
@@ -136,12 +141,15 @@ impl SharedVolume {
             primary_writers: WriterState::Active,
             lease_requested_at: None,
             has_sync_stream: false,
+            stream_progress_at: Millis::ZERO,
+            probe_began_at: None,
             writers: WriterHistory::default(),
             last_sync: None,
             backoff_ticks: 0,
             move_step: None,
             problem: None,
             remark: None,
+            successor_error: None,
             outcome: None,
             failure: None,
             read_failed_at: None,

@@ -101,7 +101,11 @@ async fn observe(
     Ok(found)
 }
 
-fn has_same_roles(a: &Volume, b: &Volume) -> bool {
+pub(crate) fn next_backoff_ticks(last: u32) -> u32 {
+    (3 * last).clamp(5, 1_000)
+}
+
+pub(crate) fn has_same_roles(a: &Volume, b: &Volume) -> bool {
     let roles = |volume: &Volume| {
         let phases =
             [VolumePhase::Opening, VolumePhase::Replacing].map(|item| item == volume.phase);
@@ -132,7 +136,12 @@ impl VolumeWorker {
                 // A host that is shutting down may not get to its next periodic report.
                 self.blocking(|worker| worker.host.publish_all()).await?;
             }
-            VolumeRole::Standby => self.run_standby(streams).await,
+            VolumeRole::Standby => {
+                let _ = tokio::join!(
+                    self.unless_superseded(self.watch_disk()),
+                    self.run_standby(streams)
+                );
+            }
             VolumeRole::DropCopy => self.drop_copy().await?,
         }
         let mut status = self.shared.status();
@@ -199,7 +208,7 @@ impl VolumeWorker {
             // The containers were frozen for ten seconds. That may recur, so back off steeply.
             io::ErrorKind::TimedOut => {
                 let mut status = self.shared.status();
-                status.backoff_ticks = (3 * status.backoff_ticks).clamp(5, 1_000);
+                status.backoff_ticks = next_backoff_ticks(status.backoff_ticks);
                 (status.problem.replace(error.to_string()), status.backoff_ticks)
             }
             _ => (self.shared.status().problem.replace(error.to_string()), 5),

@@ -30,6 +30,8 @@ pub struct ReplicationSender {
     pub scanner: Scanner,
     /// The node that the directory's lineage counts the syncs for.
     pub standby: Option<NodeId>,
+    /// Only one sender of a directory may advance its sync counter.
+    pub counts_syncs: bool,
     head: SyncHeader,
     /// The standby has exactly the scanner's tree and hashes.
     pub(crate) is_confirmed: bool,
@@ -46,6 +48,7 @@ impl ReplicationSender {
         Self {
             scanner: Scanner::new(dir),
             standby: None,
+            counts_syncs: true,
             head: SyncHeader::default(),
             is_confirmed: false,
             is_extended: false,
@@ -132,6 +135,9 @@ impl ReplicationSender {
     }
 
     fn count_sync(&mut self) {
+        if !self.counts_syncs {
+            return;
+        }
         let dir = &self.scanner.dir;
         self.head.progress = sync_counter::advance(dir, self.head.progress);
 

@@ -12,7 +12,7 @@ mod report;
 mod roles;
 mod sync;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
 use interfaces::volumes::{LeasePromise, VolumeChannels, VolumeDirState};
@@ -44,6 +44,8 @@ pub(crate) struct Disks {
     first_mounts: BTreeMap<(ServiceId, String), VolumeId>,
     /// Failovers and moves.
     pub openings: (u64, u64),
+    /// How long it takes to send a whole volume to a node that has no copy of it.
+    pub first_sync_time: Millis,
     daemon_starts: u64,
 }
 
@@ -51,6 +53,8 @@ struct SimNode {
     ends: VolumeChannels,
     clock: SimClock,
     parts: BTreeMap<VolumeId, VolumePart>,
+    /// The volumes that containers have created here, and that no record has claimed.
+    plain: BTreeSet<String>,
     reported: Millis,
     /// What is at the path of every volume, and until when.
     fault: Option<(VolumeDirState, Millis)>,
@@ -94,6 +98,10 @@ struct DaemonMemory {
     promise: Option<(u64, LeasePromise)>,
     heard: Option<Millis>,
     asked: Millis,
+    /// When a container last had the directory mounted.
+    used_at: Option<Millis>,
+    /// When this node began to receive its first sync.
+    filling_since: Option<Millis>,
     /// The standby that has accepted this primary's greeting.
     greeted: Option<NodeId>,
     /// The state in the last request that this node has answered, or had answered.
@@ -116,6 +124,7 @@ impl Disks {
             ends,
             clock,
             parts: BTreeMap::new(),
+            plain: BTreeSet::new(),
             reported: Millis::ZERO,
             fault: None,
             cannot_open_until: Millis::ZERO,
@@ -124,9 +133,11 @@ impl Disks {
             held_lease: None,
             daemon: self.daemon_starts,
         };
-        if let Some(SimNode { parts, fault, cannot_open_until, is_outdated, held_lease, .. }) = old
-        {
-            node = SimNode { parts, fault, cannot_open_until, is_outdated, held_lease, ..node };
+        if let Some(old) = old {
+            let SimNode { parts, plain, fault, cannot_open_until, is_outdated, held_lease, .. } =
+                old;
+            node =
+                SimNode { parts, plain, fault, cannot_open_until, is_outdated, held_lease, ..node };
         }
         node.parts.values_mut().for_each(|part| part.memory = DaemonMemory::default());
         self.nodes.insert(id, node);
@@ -229,7 +240,11 @@ impl Disks {
         let is_paused = node.stopping_since.is_some()
             || pause_at.is_some() && pause_at == node.held_lease
             || !node.is_outdated && pause_at.is_some_and(|at| at <= node.own_time());
-        let directory = node.parts.get_mut(&volume).and_then(|part| part.directory.as_mut());
+        let own = node.own_time();
+        let directory = node.parts.get_mut(&volume).and_then(|part| {
+            part.memory.used_at = Some(own);
+            part.directory.as_mut()
+        });
         match (node.fault, directory) {
             (Some((VolumeDirState::Failing, _)), _) => Ok(()),
             (Some(_), _) | (_, None) => Err(format!("a task runs on {id} without its volume")),

@@ -87,6 +87,10 @@ impl SimNetwork {
     }
 
     /// Registers a manager's dispatcher, or removes it (`None`) when its daemon dies.
+    pub(crate) fn dispatcher(&self, manager: usize) -> Option<DispatcherHandle> {
+        Some(self.lock().managers.get(&manager)?.dispatcher.clone())
+    }
+
     pub(crate) fn set_manager(&self, manager: usize, handle: Option<ManagerPort>) {
         let mut inner = self.lock();
         match handle {

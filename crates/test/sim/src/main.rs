@@ -34,6 +34,9 @@ struct Args {
     /// Simulate a leader that is paused, throttled or waiting for its disk
     #[arg(long, conflicts_with_all = ["volumes", "holds"])]
     overload: bool,
+    /// Simulate edits of a database's stack file, drains, and the loss of each node
+    #[arg(long, conflicts_with_all = ["volumes", "holds", "overload"])]
+    edits: bool,
     /// Start no more seeds once one has failed
     #[arg(long)]
     fail_fast: bool,
@@ -77,6 +80,7 @@ fn main() -> ExitCode {
                     let plan = if args.volumes { SimPlan::for_volumes(seed) } else { plan };
                     let plan = if args.holds { SimPlan::for_holds(seed) } else { plan };
                     let plan = if args.overload { SimPlan::for_overload(seed) } else { plan };
+                    let plan = if args.edits { SimPlan::for_edits(seed) } else { plan };
                     failed.fetch_add(u64::from(!run_seed(plan)), Ordering::Relaxed);
                 }
             });

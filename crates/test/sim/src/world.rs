@@ -60,6 +60,8 @@ pub enum Scenario {
     Maintenance,
     /// A database with replicated volumes, on hosts that fail and whose clocks differ by 5%.
     Volumes,
+    /// A database whose stack file is edited, while its nodes are drained and lost one at a time.
+    Edits,
     /// Held updates of good and bad versions, while every component fails occasionally.
     Holds,
     /// The leader, its disk and its admission of sessions are slow, while the tasks are healthy.
@@ -89,6 +91,11 @@ impl SimPlan {
     #[must_use]
     pub fn for_volumes(seed: u64) -> Self {
         Self { kind: Scenario::Volumes, chaos: Millis::from_secs(240), ..Self::new(seed) }
+    }
+
+    #[must_use]
+    pub fn for_edits(seed: u64) -> Self {
+        Self { kind: Scenario::Edits, ..Self::new(seed) }
     }
 }
 
@@ -127,6 +134,7 @@ pub fn run(plan: SimPlan) -> SimOutcome {
             Scenario::Holds => world.play_holds().await.err(),
             Scenario::Overload => world.play_overload().await.err(),
             Scenario::Volumes => world.play_volumes().await.err(),
+            Scenario::Edits => world.play_edits().await.err(),
         };
         SimOutcome {
             digest: world.group.digest(),
@@ -204,16 +212,14 @@ impl World {
         let clock = SimClock::default();
         let rate = |host: usize| match plan.kind {
             Scenario::Volumes => 1_000 + 50 * (plan.seed >> host & 1),
-            Scenario::Faults | Scenario::Maintenance | Scenario::Holds | Scenario::Overload => {
-                1_000
-            }
+            _ => 1_000,
         };
         let hosts = gates.iter().enumerate().map(|(number, gate)| HostState {
             host: match plan.kind {
                 Scenario::Faults | Scenario::Volumes | Scenario::Holds => {
                     FakeHost::flaky(split(), gate.clone()).with_rate(rate(number))
                 }
-                Scenario::Maintenance | Scenario::Overload => FakeHost::reliable(split()),
+                _ => FakeHost::reliable(split()),
             },
             db: Arc::new(TaskDb::in_memory().expect("memory does not fail")),
             node: NodeId(Id::from_u128(number as u128 + 1).expect("not zero")),
@@ -247,7 +253,10 @@ impl World {
             looks: 0,
             stop,
         };
-        (0..plan.hosts).for_each(|host| world.set_clock(host));
+        // `status` reports wrong clocks, and that scenario needs it to fall silent.
+        if plan.kind != Scenario::Edits {
+            (0..plan.hosts).for_each(|host| world.set_clock(host));
+        }
         (0..plan.managers).for_each(|seat| world.start_manager(seat));
         world.init_cluster().await;
         (0..plan.hosts).for_each(|host| world.start_agent(host));

@@ -66,6 +66,15 @@ fn volumes_never_have_two_writers() {
     assert!(failovers >= 12 && moves >= 6, "too little has happened");
 }
 
+#[test]
+fn edits_of_a_stack_file_endanger_no_database() {
+    // In seed 56, a volume is renamed before its node has reported it.
+    for seed in (1..=8).chain([56]) {
+        let outcome = run(SimPlan::for_edits(seed));
+        assert_eq!(outcome.violation, None, "sim --edits --seed {seed}\n{}", outcome.state);
+    }
+}
+
 /// A primary of an earlier release syncs one of its two volumes just before it loses its disk.
 #[test]
 fn a_group_does_not_fail_over_on_a_report_from_before_the_last_sync() {

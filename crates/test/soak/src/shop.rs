@@ -75,12 +75,19 @@ pub(crate) fn update_dns(world: &World) -> Result<()> {
 
 /// Deploys the world's current release.
 pub(crate) fn deploy(world: &World) -> Result<()> {
+    world.run(&deploy_command(world, |_| {})?).map(drop)
+}
+
+/// Writes the stack file of the current release, with an edit, and returns the command for it.
+pub(crate) fn deploy_command(world: &World, edit: impl FnOnce(&mut Json)) -> Result<String> {
     let release = world.release.lock().clone();
     let file = world.path("shop/compose.yaml");
     let servers = format!("{}:/servers:ro", integration::servers_dir()?);
     fs::write(world.path("shop/version"), release.version.to_string())?;
-    fs::write(&file, format!("{:#}", stack_file(world, &release, &servers)))?;
-    world.run(&format!("stack deploy -q --build --wait-timeout 150s -c {file} shop")).map(drop)
+    let mut project = stack_file(world, &release, &servers);
+    edit(&mut project);
+    fs::write(&file, format!("{project:#}"))?;
+    Ok(format!("stack deploy -q --build --wait-timeout 150s -c {file} shop"))
 }
 
 fn write_sources(world: &World) -> Result<()> {

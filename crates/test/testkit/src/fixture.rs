@@ -490,6 +490,7 @@ fn set_task(task: &mut TaskSpec, key: &str, value: &str) -> Option<()> {
             .host
             .device_requests
             .push(DeviceRequest { device_ids: vec![value.to_owned()], ..DeviceRequest::default() }),
+        "mount" if value.is_empty() => task.container.mounts.clear(),
         "mount" => task.container.mounts.push(types::Mount {
             kind: types::MountKind::Volume,
             source: value.trim_end_matches(":ro").to_owned(),

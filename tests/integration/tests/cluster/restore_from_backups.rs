@@ -77,7 +77,12 @@ fn a_cluster_that_has_lost_every_host_comes_back_with_its_images_and_newest_data
     assert_eq!(fs::read_to_string(orders(new)).unwrap(), "newest");
     assert!(shoal(new, "status").out.contains("was restored from a backup, and lost"));
     run(new, "volume dismiss-loss data");
-    eventually("no problems", LONG, || new.run("status").map(|_| true)).unwrap();
+    // All hosts of a lab have the same disk.
+    eventually("no other problem", LONG, || {
+        let status = new.attempt("status")?.out;
+        Ok(status.starts_with("1 problem:") && status.contains("are on the same disk"))
+    })
+    .unwrap();
 
     // If the first cluster is alive after all, neither restores the other's data.
     manager.start().unwrap();

@@ -19,7 +19,7 @@ const WRITER: &str = "cat /data/log | wc -c >>/data/found; \
 
 const PRECIOUS: &str = "the only record of something";
 
-fn directory(host: &Host) -> PathBuf {
+pub(crate) fn directory(host: &Host) -> PathBuf {
     host.data_dir().join("volumes/data/_data")
 }
 
@@ -33,7 +33,7 @@ fn is_writing(host: &Host) -> bool {
     written(host) > before
 }
 
-fn wait_for_column(manager: &Host, column: &str, is_met: impl Fn(&str) -> bool) {
+pub(crate) fn wait_for_column(manager: &Host, column: &str, is_met: impl Fn(&str) -> bool) {
     eventually(column, LONG, || {
         let output = manager.volume_column("data", column)?.concat();
         anyhow::ensure!(is_met(&output), "{output}");
@@ -42,11 +42,11 @@ fn wait_for_column(manager: &Host, column: &str, is_met: impl Fn(&str) -> bool) 
     .unwrap();
 }
 
-fn status(manager: &Host) -> String {
+pub(crate) fn status(manager: &Host) -> String {
     manager.attempt("status").unwrap().out
 }
 
-fn wait_for_status(manager: &Host, text: &str) {
+pub(crate) fn wait_for_status(manager: &Host, text: &str) {
     eventually(text, LONG, || {
         let output = status(manager);
         anyhow::ensure!(output.contains(text), "{output}");
@@ -55,14 +55,14 @@ fn wait_for_status(manager: &Host, text: &str) {
     .unwrap();
 }
 
-fn wait_for_copy(manager: &Host, standby: &Host) {
+pub(crate) fn wait_for_copy(manager: &Host, standby: &Host) {
     wait_for_column(manager, "Copy", |copy| {
         copy.starts_with(standby.name()) && copy.contains(" old")
     });
 }
 
 /// Starts the service `app` on `primary`, which must have the volume `data` already.
-fn create(lab: &Lab, primary: &Host, labels: &[&str], options: &[&str]) {
+pub(crate) fn create(lab: &Lab, primary: &Host, labels: &[&str], options: &[&str]) {
     import_machine(lab).unwrap();
     wait_for_column(lab.host(1), "Node", |node| node == primary.name());
     let mount = [&["--mount=source=data,target=/data"], labels].concat().join(",volume-label=");
@@ -237,7 +237,7 @@ fn a_primary_and_its_standby_reconnect_without_a_manager() {
 }
 
 /// Adds a file with this text to the volume, and waits until the standby has received it.
-fn wait_for_sync(primary: &Host, standby: &Host, text: &str) {
+pub(crate) fn wait_for_sync(primary: &Host, standby: &Host, text: &str) {
     fs::write(directory(primary).join(text), text).unwrap();
     eventually(text, LONG, || {
         let mut grep = Command::new("grep");

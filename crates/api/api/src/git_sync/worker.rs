@@ -13,7 +13,7 @@ use state::Snapshot;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use types::git_follow::{FollowSettings, GitDeploy, GitFollow};
-use types::{ErrorCode, Fault, RedactedString, ServiceSpec};
+use types::{ErrorCode, Fault, Feature, RedactedString, ServiceSpec};
 
 use super::secrets::FollowSecrets;
 use super::{drift, images, is_relevant};
@@ -26,6 +26,7 @@ const FETCH_LIMIT: Duration = Duration::from_secs(600);
 const CHECK_LIMIT: Duration = Duration::from_secs(60);
 /// Allows for builds, migrations and canaries. The CLI gives up much earlier on a stuck service.
 const DEPLOY_LIMIT: Duration = Duration::from_secs(6 * 3_600);
+const WARNINGS_MAX: usize = 20;
 const STORE_RETRY: Duration = Duration::from_secs(1);
 const WAITING_CHECK_PERIOD: Duration = Duration::from_secs(1);
 const ERROR_BYTES_MAX: usize = 2_048;
@@ -204,7 +205,7 @@ impl SyncWorker {
         }
 
         let caller = follow.caller(&checkout.files.commit);
-        dry_run::check(&self.cluster, caller.clone(), &plan).await?;
+        plan.warnings = dry_run::check(&self.cluster, caller.clone(), &plan).await?;
         images::check(&self.cluster.request(self.cluster.snapshot(), caller), &plan).await?;
         Ok(Some(plan))
     }
@@ -224,6 +225,7 @@ impl SyncWorker {
                 started: self.cluster.now(),
                 is_running: true,
                 error: String::new(),
+                warnings: self.storable_warnings(&plan),
             };
         }
         let begin = |stored: &mut GitFollow| {
@@ -260,6 +262,13 @@ impl SyncWorker {
         };
         self.store(follow, finish).await;
         None
+    }
+
+    /// Nobody watches a deploy from Git, so its warnings are logged and kept until the next one.
+    fn storable_warnings(&self, plan: &DeploySteps) -> Vec<String> {
+        plan.warnings.iter().for_each(|warning| tracing::warn!(stack = self.stack, "{warning}"));
+        let is_supported = self.cluster.snapshot().supports(Feature::DataWarnings);
+        plan.warnings.iter().take(WARNINGS_MAX).filter(|_| is_supported).cloned().collect()
     }
 
     /// Waits for migrations and blue-green switches that a deploy would interrupt.

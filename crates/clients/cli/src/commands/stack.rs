@@ -4,6 +4,7 @@
 mod bind_sources;
 mod check;
 mod csi_volumes;
+mod data_order;
 mod deploy;
 mod files;
 mod follow;

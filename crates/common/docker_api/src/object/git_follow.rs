@@ -20,6 +20,8 @@ pub struct FollowStatus {
     pub drift: BTreeMap<String, String>,
     /// What the commit still waits for, such as a promotion.
     pub waiting: Vec<String>,
+    /// What the last deploy did to the services' data.
+    pub warnings: Vec<String>,
     pub recipients: Vec<String>,
     pub requested: u64,
     pub completed: u64,
@@ -77,4 +79,10 @@ pub struct DeploySteps {
     /// The new images that their registries say they don't have.
     #[serde(default)]
     pub missing_images: Vec<String>,
+    /// The stack's services that the files no longer define, whether or not they are pruned.
+    #[serde(default)]
+    pub orphans: Vec<String>,
+    /// The result of the managers' check, which they keep with the plan.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
 }

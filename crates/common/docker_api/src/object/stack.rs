@@ -56,9 +56,11 @@ pub struct StackDeployRequest {
 }
 
 /// The response to a plan that the managers haven't rejected.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct StackCheck {
     /// The caller may not deploy, so the plan wasn't tried.
     pub skipped: bool,
+    /// What the deploy would do to the services' data.
+    pub warnings: Vec<String>,
 }

@@ -29,6 +29,7 @@ impl From<&Volume> for v1::Volume {
             holder: node(volume.standby),
             holder_is_whole: volume.standby_is_complete,
             former_standby: node(volume.former_standby),
+            successor: node(volume.successor),
             was_copied: volume.was_replicated,
             phase: volume.phase as i32,
             labels: volume.labels.clone(),
@@ -73,6 +74,7 @@ impl TryFrom<v1::Volume> for Volume {
             standby: optional_id(&form.holder, "holder")?,
             standby_is_complete: form.holder_is_whole,
             former_standby: optional_id(&form.former_standby, "former_standby")?,
+            successor: optional_id(&form.successor, "successor")?,
             was_replicated: form.was_copied,
             phase: phase.ok_or_else(|| unknown("phase", form.phase))?,
             labels: form.labels,
@@ -111,6 +113,7 @@ impl From<&WriteLoss> for v1::WriteLoss {
             span_ms: loss.span.map(|span| span.0),
             retained: loss.retained.clone(),
             dismissed: loss.is_dismissed,
+            unverified: loss.is_unverified,
         }
     }
 }
@@ -128,6 +131,7 @@ impl TryFrom<v1::WriteLoss> for WriteLoss {
             span: form.span_ms.map(Millis),
             retained: form.retained,
             is_dismissed: form.dismissed,
+            is_unverified: form.unverified,
         })
     }
 }
@@ -221,6 +225,7 @@ impl From<ReplicaReport> for v1::ReplicaReport {
             writers: report.writers as i32,
             lineage: report.lineage.to_bytes().into(),
             disk_full: report.is_disk_full,
+            missing_image: report.missing_image,
             enforced_loss_ms: report.enforced_loss.map(|time| time.0),
             scrub: report.scrub.map(|scrub| v1::Scrub {
                 verified_age_ms: scrub.verified_age.map(|time| time.0),
@@ -263,6 +268,7 @@ impl TryFrom<v1::ReplicaReport> for ReplicaReport {
             },
             lineage: Lineage::from_bytes(&form.lineage),
             is_disk_full: form.disk_full,
+            missing_image: form.missing_image,
             enforced_loss: form.enforced_loss_ms.map(Millis),
             scrub: form.scrub.map(|scrub| ScrubStatus {
                 verified_age: scrub.verified_age_ms.map(Millis),

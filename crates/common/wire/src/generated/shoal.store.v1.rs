@@ -1109,6 +1109,8 @@ pub struct GitDeployRecord {
     pub is_running: bool,
     #[prost(string, tag = "6")]
     pub error: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SyncedServiceRecord {

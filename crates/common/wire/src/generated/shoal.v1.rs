@@ -2417,6 +2417,8 @@ pub struct Volume {
     pub unprotected_until: ::core::option::Option<u64>,
     #[prost(bytes = "bytes", tag = "27")]
     pub former_standby: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "28")]
+    pub successor: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteLoss {
@@ -2435,6 +2437,8 @@ pub struct WriteLoss {
     pub retained: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(bool, tag = "7")]
     pub dismissed: bool,
+    #[prost(bool, tag = "8")]
+    pub unverified: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeArrival {
@@ -2492,6 +2496,9 @@ pub struct VolumeOrder {
     /// for a holder: those of the tasks that may come to it
     #[prost(string, repeated, tag = "5")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// secret, never stored: one for each image, or none
+    #[prost(bytes = "bytes", repeated, tag = "12")]
+    pub image_logins: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// volumes that share a task, this one included
     #[prost(bytes = "bytes", repeated, tag = "6")]
     pub group: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
@@ -2583,6 +2590,8 @@ pub struct ReplicaReport {
     pub lineage: ::prost::bytes::Bytes,
     #[prost(bool, tag = "20")]
     pub disk_full: bool,
+    #[prost(string, optional, tag = "21")]
+    pub missing_image: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Scrub {

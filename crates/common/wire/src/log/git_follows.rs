@@ -43,6 +43,7 @@ pub(super) fn to_wire(follow: GitFollow) -> form::GitFollowRecord {
             started: deploy.started.0,
             is_running: deploy.is_running,
             error: deploy.error,
+            warnings: deploy.warnings,
         }),
         services: services.collect(),
     }
@@ -85,6 +86,7 @@ pub(super) fn from_wire(follow: form::GitFollowRecord) -> GitFollow {
             started: Timestamp(deploy.started),
             is_running: deploy.is_running,
             error: deploy.error,
+            warnings: deploy.warnings,
         },
         services: services.collect(),
     }

@@ -139,6 +139,7 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetImageReplicas { key: image().key(), keepers: image().replicas },
         Change::RemoveImage(image().key()),
         Change::SetVolume(Box::new(volume())),
+        Change::SetRecord(Arc::new(types::Record::GitFollow(Box::new(warned_git_follow())))),
         Change::RemoveVolume { key: "data".into(), version: 4 },
         Change::SetBackupKey(types::RedactedString("word".into())),
         Change::SetClusterBackup {
@@ -260,6 +261,12 @@ fn stack_record() -> types::stack::StackRecord {
     }
 }
 
+fn warned_git_follow() -> types::git_follow::GitFollow {
+    let mut follow = git_follow();
+    follow.deploy.warnings = vec!["its data stays".into()];
+    follow
+}
+
 fn git_follow() -> types::git_follow::GitFollow {
     use types::git_follow::{FollowSettings, GitDeploy, GitFollow, SyncedService};
     let settings = FollowSettings {
@@ -282,6 +289,7 @@ fn git_follow() -> types::git_follow::GitFollow {
         started: Timestamp(3),
         is_running: true,
         error: "failed".into(),
+        warnings: Vec::new(),
     };
     let service = SyncedService { spec_version: 4, fingerprint: "print".into() };
     GitFollow {
@@ -553,6 +561,11 @@ pub(super) fn volume() -> types::Volume {
         primary: Some(types::NodeId::MIN),
         standby: Some(node),
         standby_is_complete: true,
+        successor: Some(node),
+        losses: vec![types::WriteLoss {
+            is_unverified: true,
+            ..types::WriteLoss::new(at, types::LossCause::Failover, node)
+        }],
         was_replicated: true,
         phase: types::VolumePhase::Sealing,
         labels: [("shoal.copies".into(), "1".into())].into(),

@@ -161,8 +161,14 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ProblemKind::Overloaded => overloaded(now),
         ProblemKind::DiskNearlyFull => healthy().with_condition(ConditionCode::DiskLow),
         ProblemKind::NodeUnhealthy => healthy().with_condition(ConditionCode::Cloned),
-        ProblemKind::StandbyStale => healthy()
-            .knowing(|facts| facts.copy_ages.extend([(VolumeId::MAX, Millis::from_secs(3_600))])),
+        ProblemKind::StandbyStale => healthy().knowing(|facts| {
+            let [age, limit] = [3_600, 30].map(Millis::from_secs);
+            facts.failover_risks.insert(VolumeId::MAX, types::FailoverRisk::Stale { age, limit });
+        }),
+        ProblemKind::BackupAtRisk => nodes_and("").with_volume(|volume| {
+            volume.labels.remove("shoal.copies");
+            volume.backups.warning = Some("/b is on the volume's own file system".into());
+        }),
         ProblemKind::BackupFailed => {
             nodes_and("").with_volume(|volume| volume.backups.backup.error = Some("denied".into()))
         }

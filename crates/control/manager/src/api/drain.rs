@@ -1,6 +1,6 @@
 //! Describes the progress of a drain, for `shoal node drain` and `shoal explain`.
 
-use cluster::DrainProgress;
+use cluster::{CopyFacts, DrainProgress};
 use docker_api::object::DrainStatus;
 use interfaces::store::Store;
 use state::{SetAsideReasons, Snapshot};
@@ -22,8 +22,10 @@ impl ClusterRequest {
 
         let members = self.api.store.members();
         let mut progress = self.api.with_volumes(|input| {
-            let has_data = |volume: &_| input.replica(volume, Some(node.id)).is_some();
-            DrainProgress::of(&self.view, node, &members, has_data)
+            DrainProgress::of(&self.view, node, &members, |volume| CopyFacts {
+                has_data: input.replica(volume, Some(node.id)).is_some(),
+                has_other_standby: volumes::can_have_standby(input, volume),
+            })
         });
 
         let set_aside = SetAsideReasons::blocking_moves(&self.view);

@@ -4,7 +4,7 @@ use interfaces::store::Store;
 use maintenance::{ClusterFacts, Run};
 use problems::{Problem, ProblemKind};
 use state::{ChangeAuthor, Snapshot};
-use types::Fault;
+use types::{FailoverRisk, Fault};
 
 use super::ClusterApi;
 use crate::leader::not_leader;
@@ -23,14 +23,16 @@ impl ClusterApi {
         let problems = found
             .into_iter()
             .filter(|it| it.kind != ProblemKind::MaintenanceUnfinished && !it.is_disconnection())
-            .filter(|it| !it.is_late_protection())
+            .filter(|it| !it.is_volume_setup())
             .map(|it| (problem_key(&it), it.message))
             .collect();
         let copy_ages = self.with_volumes(|input| {
             input.view.volumes().filter_map(|it| Some((it.id, input.copy_age(it)?))).collect()
         });
         let unready_standbys = self.with_volumes(|input| {
-            let unready = input.view.volumes().filter(|it| !volumes::is_standby_ready(input, it));
+            let unready = input.view.volumes().filter(|volume| {
+                volumes::failover_risks(input, volume).iter().any(FailoverRisk::concerns_copy)
+            });
             unready.map(|it| it.id).collect()
         });
         Ok(ClusterFacts {

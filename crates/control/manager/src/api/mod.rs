@@ -6,6 +6,7 @@ mod alerts;
 mod cluster_backup;
 pub mod containers;
 mod csi;
+mod data_check;
 mod drain;
 mod events;
 mod explain;
@@ -64,7 +65,7 @@ use crate::ca::CertificateSigner;
 use crate::dispatcher::DispatcherHandle;
 use crate::leader::{LeaderClient, not_leader};
 
-pub use self::problems::RecoveryAdvice;
+pub use self::problems::{RecoveryAdvice, add_volume_facts};
 pub use ::alerts::{DeliveryStatus, url_origin};
 pub use ::problems::{Problem, ProblemKind, runs_pre_deploy};
 pub use cluster::{sole_images, sole_volumes};
@@ -83,7 +84,7 @@ pub use state::{completed, task_counts};
 pub use tokens::TokenSpec;
 pub use unknown_tasks::fingerprint;
 
-pub use ::volumes::JobRequest;
+pub use ::volumes::{JobRequest, ServiceEdit};
 
 /// The cluster API of one manager. Clones share their state.
 #[derive(Clone)]

@@ -99,7 +99,8 @@ fn check_volumes(view: &Snapshot, service: &Service, spec: &ServiceSpec) -> Resu
             || mount.source.contains("{{")
             || container.isolation_stop().is_some()
             || view.exclusive_csi_mount(spec) == Some(*mount)
-            || spec.followed_volumes(Slot::Replica(1)).any(|(name, _)| name == mount.source)
+            || !spec.mode.is_job()
+                && spec.followed_volumes(Slot::Replica(1)).any(|(name, _)| name == mount.source)
     };
     let mut named = container.mounts.iter().filter(|mount| is_named_volume(mount));
     let Some(mount) = named.find(is_exclusive) else { return Ok(()) };

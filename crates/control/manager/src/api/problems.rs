@@ -9,6 +9,7 @@ use interfaces::store::Store;
 use problems::{LiveFacts, Problem, find_problems};
 use state::{Snapshot, StoredObject};
 use types::{NodeId, NodeState};
+use volumes::VolumeInput;
 
 use super::ClusterApi;
 use crate::ca::SigningCa;
@@ -97,18 +98,20 @@ impl ClusterApi {
             facts.stalled_leader = self.stalled_leader(view);
             facts.overdue_nodes = self.dispatcher.overdue_nodes.borrow().clone();
             facts.floating_outages = self.floating_outages();
-            self.with_volumes(|input| {
-                for volume in input.view.volumes() {
-                    let id = volume.id;
-                    view.isolate("volume-status", StoredObject::Volume(volume.key()), || {
-                        facts
-                            .volume_conditions
-                            .extend(volumes::condition(input, volume).map(|it| (id, it)));
-                        facts.copy_ages.extend(input.copy_age(volume).map(|age| (id, age)));
-                    });
-                }
-            });
+            self.dispatcher.with_volumes(view, &self.clock, |it| add_volume_facts(it, &mut facts));
         }
         find_problems(view, &facts, self.now())
+    }
+}
+
+/// Adds what the nodes' reports say about each volume.
+pub fn add_volume_facts(input: VolumeInput<'_>, facts: &mut LiveFacts) {
+    for volume in input.view.volumes() {
+        let id = volume.id;
+        input.view.isolate("volume-status", StoredObject::Volume(volume.key()), || {
+            facts.volume_conditions.extend(volumes::condition(input, volume).map(|it| (id, it)));
+            let risk = volumes::failover_risks(input, volume).into_iter().next();
+            facts.failover_risks.extend(risk.map(|risk| (id, risk)));
+        });
     }
 }

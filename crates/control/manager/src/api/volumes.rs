@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use base::Timestamp;
 use docker_api::object::ClusterVolume;
+use interfaces::Store;
 use interfaces::volumes::BackupKeys;
-use interfaces::{Clock, Store};
 use state::{Change, SetAsideReasons, Snapshot};
 use tokio::time::{Instant, timeout};
 use types::{
@@ -87,14 +87,7 @@ fn check_not_awaited(view: &Snapshot, volume: &Volume) -> Result<(), Fault> {
 
 impl ClusterApi {
     pub(super) fn with_volumes<T>(&self, read: impl FnOnce(VolumeInput<'_>) -> T) -> T {
-        let view = self.snapshot();
-        let facts = self.dispatcher.volumes.borrow();
-        read(VolumeInput {
-            view: &view,
-            facts: &facts,
-            now: self.now(),
-            monotonic: self.clock.monotonic(),
-        })
+        self.dispatcher.with_volumes(&self.snapshot(), &self.clock, read)
     }
 
     /// All named volumes of all nodes. Those with a record include the primary's report.
@@ -453,7 +446,8 @@ impl ClusterRequest {
     /// Waits until the volume is open, and its tasks run.
     async fn wait_until_in_use(&self, key: &str) -> Result<(), Fault> {
         let is_used = |view: &Snapshot, volume: &Volume| {
-            let tasks = volume.services.iter().flat_map(|id| view.tasks_of_service(*id));
+            let services = view.placing_services(volume).filter(|it| !it.spec.mode.is_job());
+            let tasks = services.flat_map(|service| view.tasks_of_service(service.id));
             let mut tasks =
                 tasks.filter(|task| task.is_active() && view.mounts_volume(task, &volume.name));
             volume.phase.admits_tasks()

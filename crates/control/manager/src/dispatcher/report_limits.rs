@@ -77,6 +77,7 @@ pub(super) fn volumes(mut form: v1::NodeVolumes) -> v1::NodeVolumes {
         replica.outcome.iter_mut().flat_map(|outcome| &mut outcome.findings).for_each(findings);
         let outcome = replica.outcome.iter_mut().map(|outcome| &mut outcome.text);
         let reasons = replica.problem.iter_mut().chain(&mut replica.failure);
+        let reasons = reasons.chain(&mut replica.missing_image);
         for text in reasons.chain(&mut replica.remark).chain(outcome) {
             shorten(text, limits::STATUS_TEXT_BYTES_MAX);
         }

@@ -26,7 +26,7 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
     }
     for volume in input.view.volumes() {
         let mut nodes = having.remove(&volume.id).unwrap_or_default();
-        nodes.extend(volume.primary.into_iter().chain(volume.standby));
+        nodes.extend(volume.primary.into_iter().chain(volume.standby).chain(volume.successor));
         nodes.extend(volume.job.as_ref().map(|job| job.node));
 
         let object = StoredObject::Volume(volume.key());
@@ -36,10 +36,14 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
                 .copied()
                 .filter(|node| volumes::should_send_record(input, volume, *node))
             {
+                let as_standby = (volume.successor == Some(node)).then(|| volume.for_successor());
+                let volume = as_standby.as_ref().unwrap_or(volume);
                 let mut order = order(input.view, volume, node);
                 order.is_removed = input.is_abandoned(volume);
                 // The backup's command needs a running task.
-                if services(input.view, volume)
+                if input
+                    .view
+                    .placing_services(volume)
                     .any(|it| input.view.backup_awaits_wake(it, input.now))
                 {
                     order.volume = Some((&Volume { job: None, ..Volume::clone(volume) }).into());
@@ -76,6 +80,10 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
     let (password, target_secret) =
         keys.flatten().map(|keys| (keys.password.0, keys.target_secret)).unzip();
     let verify = job.filter(|job| job.action == VolumeAction::Verify);
+    let containers = || {
+        let services = view.placing_services(volume).filter(|_| volume.standby == Some(node));
+        services.map(|service| &service.spec.task.container)
+    };
     v1::VolumeOrder {
         volume: Some(volume.into()),
         standby_host: volume
@@ -89,17 +97,11 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
         password,
         incarnations: view.lineage().to_vec(),
         target_secret: target_secret.flatten().map(|secret| secret.0),
-        images: services(view, volume)
-            .filter(|_| volume.standby == Some(node))
-            .map(|service| service.spec.task.container.image.clone())
-            .collect(),
+        images: containers().map(|container| container.image.clone()).collect(),
+        image_logins: containers().map(|it| it.registry_auth.0.clone().into()).collect(),
         group: volumes::group_of(view, volume).iter().map(|id| wire::id_bytes(id.0)).collect(),
         verify: verify.and_then(|_| verify_container(view, volume, node)).map(Into::into),
     }
-}
-
-fn services<'a>(view: &'a Snapshot, volume: &'a Volume) -> impl Iterator<Item = &'a Service> {
-    volume.services.iter().filter_map(|id| view.service(*id)).map(|service| &**service)
 }
 
 /// The service whose mount gives the label the value that it has in the record. Only such a label
@@ -111,7 +113,8 @@ fn service_with_label<'a>(
 ) -> Option<&'a Service> {
     let value = volume.labels.get(label)?;
     let sets_it = |mount: &Mount| mount.volume_labels().get(label) == Some(value);
-    services(view, volume).find(|service| service.spec.task.container.mounts.iter().any(sets_it))
+    view.placing_services(volume)
+        .find(|service| service.spec.task.container.mounts.iter().any(sets_it))
 }
 
 /// The keys with which `node`, or else this manager, opens the volume's repository.
@@ -151,7 +154,7 @@ fn verify_container(view: &Snapshot, volume: &Volume, node: NodeId) -> Option<Ve
     volume.labels.get(VERIFY_COMMAND)?;
     let is_own = volume.generation == 1 && volume.primary == Some(node);
     let service = service_with_label(view, volume, VERIFY_COMMAND)
-        .or_else(|| services(view, volume).find(|_| is_own))?;
+        .or_else(|| view.placing_services(volume).find(|_| is_own))?;
     let slots = view.tasks_of_service(service.id).map(|task| task.slot).chain([Slot::Replica(1)]);
     let mounts_of = |slot: Slot| -> Vec<VerifyMount> {
         let mount = |(volume, mount): (String, &Mount)| VerifyMount {

@@ -13,6 +13,7 @@ use volumes::{NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
+use super::DispatcherHandle;
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::flush::survives_dry_run;
 use super::volume_orders::orders;
@@ -34,6 +35,19 @@ pub(super) struct VolumeDriverState {
 impl VolumeDriverState {
     pub(super) fn is_due(&self, now: Millis) -> bool {
         self.next_poll.is_some_and(|at| at <= now)
+    }
+}
+
+impl DispatcherHandle {
+    /// Calls `read` with the nodes' latest reports of their volumes.
+    pub fn with_volumes<T>(
+        &self,
+        view: &Snapshot,
+        clock: &impl Clock,
+        read: impl FnOnce(VolumeInput<'_>) -> T,
+    ) -> T {
+        let facts = self.volumes.borrow();
+        read(VolumeInput { view, facts: &facts, now: clock.now(), monotonic: clock.monotonic() })
     }
 }
 

@@ -8,13 +8,13 @@ use base::IdGenerator;
 use scheduler::Succession;
 use state::TaskPhase;
 use types::delivery::{Hold, HoldCause, HoldPhase, HoldStep, PRE_DEPLOY_TASK, Verdict};
-use types::{Feature, Task, TaskId, TaskState};
+use types::{Feature, SlotKey, Task, TaskId, TaskState};
 
 use super::{is_overdue, missed_deadline};
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::drain_deadline;
 use crate::judgement::last_stop;
-use crate::{fence, preparation};
+use crate::{fence, preparation, single_writer};
 
 /// How many finished commands are kept for their logs.
 const FINISHED_KEPT: usize = 3;
@@ -84,8 +84,12 @@ fn start(
     Some(HoldStep::RunCommand(TaskId(ids.generate())))
 }
 
-/// `true` if no other task of the service keeps the command from running.
+/// `true` if no other task keeps the command from running.
 fn has_made_way(decision: &mut ServiceDecision<'_>, command: Option<TaskId>) -> bool {
+    if single_writer::waits_for_former_writer(decision, SlotKey::Replica(1)) {
+        return false;
+    }
+
     let tasks = decision.view.tasks_of_service(decision.service.id);
     let mut others = tasks.filter(|task| Some(task.id) != command);
     !is_exclusive(decision) || !others.any(|task| task.is_active() || may_write(decision, task))

@@ -56,6 +56,34 @@ fn a_task_waits_for_every_kind_of_predecessor_however_long_it_takes() {
 }
 
 #[test]
+fn a_renamed_service_waits_for_its_old_self_on_any_volume() {
+    for (options, slots) in [("", "web.1"), ("replicas=3", "web.1..3")] {
+        let plan = |state: &str| {
+            let old = format!("service old mount=data\ntask old.1 @a {state}\ngone old");
+            decided(&cluster(&format!("service web mount=data {options}\n{old}"), ""))
+        };
+        assert!(plan("running").contains(&format!("create {slots} ready")), "{options}");
+        assert!(plan("shutdown").contains(&format!("create {slots} running")), "{options}");
+    }
+}
+
+#[test]
+fn a_service_waits_for_one_that_has_given_the_volume_up_unless_they_have_shared_it() {
+    let old = "service old mount=data\nchange old mount=\ntask old.1 @a running rev=old";
+    let plan = decided(&cluster(&format!("service web mount=data\n{old}"), ""));
+    assert!(plan.contains("create web.1 ready") && plan.contains("still writes"), "{plan}");
+
+    let stopped = "service old mount=data replicas=0\ntask old.1 @a running desired=remove";
+    let plan = decided(&cluster(&format!("service web mount=data\n{stopped}"), ""));
+    assert!(plan.contains("create web.1 ready"), "{plan}");
+
+    let restarted = "task web.1 @a failed desired=shutdown ran=60s age=700s
+         task web.1 @a ready desired=ready age=600s";
+    let plan = decided(&cluster(&format!("service web mount=data\n{restarted}\n{old}"), ""));
+    assert!(plan.contains("running web.1"), "{plan}");
+}
+
+#[test]
 fn another_service_may_share_the_volume() {
     let lines = "service web mount=data\nservice cron mount=data\ntask cron.1 @a running";
     assert!(decided(&cluster(lines, "shoal.copies=1")).contains("create web.1 running"));

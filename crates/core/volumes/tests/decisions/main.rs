@@ -4,11 +4,14 @@
 #![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 
 mod csi;
+mod edits;
 mod health;
 mod jobs;
 mod namesakes;
+mod risks;
 mod safety;
 mod set_aside;
+mod successors;
 
 use std::sync::Arc;
 
@@ -342,7 +345,8 @@ fn labels_without_an_effect_are_refused() {
         ("replicas=1", "{{.Node.ID}}", "copies=1", "placeholders"),
         ("replicas=1", "", "backup=/mnt", "a named volume"),
         ("replicas=1 update.order=start-first", "data", "copies=1", "stop-first"),
-        ("job=1/1", "data", "copies=1", "replicated service"),
+        ("global", "data", "copies=1", "replicated service"),
+        ("job=1/1", "data", "copies=1", "upgraded first"),
         ("replicas=1", "data", "copies=2", "0 or 1"),
         ("replicas=1", "data", "max-loss=9s", "needs shoal.copies"),
         ("replicas=1", "data", "backup=/mnt,backup-keep=7é", "7d 4w 12m"),

@@ -22,7 +22,7 @@ impl Scene {
     }
 
     /// The primary reports a copy of that age, and that it enforces the default `max-loss`.
-    fn primary_reports(&mut self, age: u64) -> LossGuard {
+    pub(super) fn primary_reports(&mut self, age: u64) -> LossGuard {
         let primary = self.has("a", ReplicaState::Open);
         primary.copy_age = Some(Millis(age));
         primary.enforced_loss = Some(Millis(30_000));
@@ -168,7 +168,7 @@ fn a_standby_is_ready_only_after_a_sync_since_its_restart() {
         copy.copy_age = copy_age;
         copy.primary_silence = Some(Millis::ZERO);
         let volume = scene.settle();
-        assert_eq!(volumes::is_standby_ready(scene.input(), &volume), is_ready);
+        assert_eq!(volumes::failover_risks(scene.input(), &volume).is_empty(), is_ready);
     }
 }
 

@@ -21,6 +21,7 @@ use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::Agent;
+use super::standby_images::StandbyImages;
 use crate::db::{Batch, DbError};
 use crate::logs::LogUplink;
 use crate::volumes::{TaskVolumes, VolumeStatus, VolumeStatuses};
@@ -38,6 +39,8 @@ pub(super) struct Volumes {
     /// Newest acknowledged lease request, by volume and generation.
     asked: BTreeMap<(VolumeId, u64), Millis>,
     standings: watch::Sender<VolumeStatuses>,
+    images: StandbyImages,
+    missing_images: watch::Receiver<BTreeMap<String, String>>,
     sent: Option<v1::NodeVolumes>,
     may_differ: bool,
     unstored: Option<UnstoredOrders>,
@@ -60,6 +63,7 @@ impl Volumes {
             report: watch::Sender::default(),
             answers: watch::Sender::default(),
         };
+        let images = StandbyImages::default();
         let volumes = Self {
             orders,
             report: ends.report.subscribe(),
@@ -67,6 +71,8 @@ impl Volumes {
             answers: ends.answers.subscribe(),
             asked: BTreeMap::new(),
             standings: watch::Sender::default(),
+            missing_images: images.subscribe(),
+            images,
             sent: None,
             may_differ: false,
             unstored: None,
@@ -84,7 +90,7 @@ impl Volumes {
                 self.may_differ = true;
             }
             Ok(()) = self.answers.changed() => {}
-            else => std::future::pending().await,
+            Ok(()) = self.missing_images.changed() => self.may_differ = true,
         }
     }
 
@@ -161,7 +167,11 @@ impl Volumes {
     }
 
     /// Returns the volume report, unless this session already has it.
-    fn unsent_report(&mut self, now: Millis) -> Option<v1::NodeVolumes> {
+    fn unsent_report(
+        &mut self,
+        orders: &[v1::VolumeOrder],
+        now: Millis,
+    ) -> Option<v1::NodeVolumes> {
         // A newer report has its own timestamp, which the next iteration records.
         if self.report.has_changed().unwrap_or(false) || !std::mem::take(&mut self.may_differ) {
             return None;
@@ -173,6 +183,11 @@ impl Volumes {
         form.local
             .iter_mut()
             .for_each(|local| local.labels.retain(|label, _| VolumePolicy::is_known_label(label)));
+        for replica in &mut form.replicas {
+            let order =
+                orders.iter().find(|it| it.volume.as_ref().is_some_and(|it| it.id == replica.id));
+            replica.missing_image = order.and_then(|it| self.images.first_missing(&it.images));
+        }
         let seen = |order: &VolumeOrder| v1::VolumeNumber {
             id: wire::id_bytes(order.volume.id.0),
             number: order.volume.version,
@@ -226,13 +241,15 @@ where
         mut forms: Vec<v1::VolumeOrder>,
     ) -> Result<(), DbError> {
         let orders = read(&forms);
+        self.volumes.images.follow(&forms, &self.node);
+
         for form in &mut forms {
+            form.image_logins.clear();
             form.password = None;
             form.target_secret = None;
             form.verify = None;
         }
         if forms != self.stored.volumes {
-            self.prefetch_images(&forms);
             let previous = std::mem::replace(&mut self.stored.volumes, forms);
             self.db.write(&Batch { node: Some(self.stored.clone()), ..Batch::default() })?;
             if self.db.is_behind() && self.volumes.unstored.is_none() {
@@ -266,25 +283,6 @@ where
         Ok(())
     }
 
-    /// Prefetches images that need no login, so that a move or failover does not wait for them.
-    fn prefetch_images(&mut self, orders: &[v1::VolumeOrder]) {
-        let Some(links) = &self.node.images else { return };
-        let is_new =
-            |image: &&String| self.stored.volumes.iter().all(|known| !known.images.contains(image));
-        for image in orders.iter().flat_map(|order| &order.images).filter(is_new) {
-            let fetching = (links.provider)(image.clone(), None);
-            self.loops.spawn(async move {
-                if let Err(error) = fetching.await {
-                    tracing::debug!(
-                        %error,
-                        "cannot prefetch the image for a replicated volume; it will be pulled when \
-                         the task starts"
-                    );
-                }
-            });
-        }
-    }
-
     /// Brings the task loops and the session up to date.
     pub(super) fn follow_volumes(&mut self) {
         let survivors = self.survivors().filter_map(|id| self.tasks.get(&id));
@@ -297,7 +295,8 @@ where
             self.volumes.standings.send_replace(new);
         }
         if !self.is_congested()
-            && let Some(report) = self.volumes.unsent_report(self.node.clock.monotonic())
+            && let Some(report) =
+                self.volumes.unsent_report(&self.stored.volumes, self.node.clock.monotonic())
         {
             self.send(Out::Volumes(report));
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use backup::{BackupSource, Repository, SavedBackup};
 use base::{Millis, Timestamp};
 use runtime::VolumeWriters;
+use types::volume_policy::ON_OWN_FILE_SYSTEM;
 use types::volume_policy::{BACKUP, BACKUP_BEFORE, EMPTY_START_PERIOD};
 use types::{BackupRetention, PruneResult, RepositoryId};
 
@@ -177,8 +178,8 @@ impl PreparedBackup<'_> {
         let directory = self.member.worker.host.runtime.volumes().path(self.member.name());
         self.repository.is_beside(&directory).then(|| {
             format!(
-                "{} is on the volume's own file system, so the backups would be lost with it: \
-                 mount a share there, or use S3",
+                "{} {ON_OWN_FILE_SYSTEM}, so the backups would be lost with it: mount a share \
+                 there, or use S3",
                 self.target
             )
         })

@@ -27,6 +27,9 @@ impl SimNode {
             }
             report.replicas.push(replica);
         }
+        let plain = self.plain.iter().cloned();
+        report.local.extend(plain.map(|name| LocalVolume { name, ..Default::default() }));
+
         let gist = |report: &NodeVolumes| -> Vec<_> {
             let replicas = report.replicas.iter();
             replicas.map(|item| (item.generation, item.state, item.failure.clone())).collect()

@@ -14,6 +14,8 @@ pub(crate) struct SyncMessage {
     pub from: NodeId,
     pub to: NodeId,
     is_answer: bool,
+    /// The primary takes nothing from the answer to such a request.
+    is_for_successor: bool,
     daemon: u64,
     /// By the primary's clock, and by the true one.
     asked: Millis,
@@ -30,6 +32,12 @@ struct Item {
     version: DataVersion,
     writers: WriterState,
     sync: Option<(Data, ReplicaState)>,
+}
+
+impl SyncMessage {
+    pub(crate) fn is_on_stream_of(&self, other: &Self) -> bool {
+        (self.from, self.is_for_successor) == (other.from, other.is_for_successor)
+    }
 }
 
 impl SimNode {
@@ -51,7 +59,10 @@ impl SimNode {
                     && other.volume.standby == first.volume.standby
             });
             group.extend(together.map(|order| &order.volume));
-            messages.extend(self.request_for(&group, now));
+            if let Some(request) = self.request_for(&group, now) {
+                messages.extend(group.iter().filter_map(|it| self.sync_successor(it, &request)));
+                messages.push(request);
+            }
         }
         messages
     }
@@ -104,12 +115,28 @@ impl SimNode {
             from,
             to,
             is_answer: false,
+            is_for_successor: false,
             daemon: self.daemon,
             asked: own,
             sent: now,
             volumes,
             is_verified: false,
         })
+    }
+
+    /// Each volume is synced to the successor on its own, as often as the standby is asked.
+    fn sync_successor(&self, volume: &Volume, request: &SyncMessage) -> Option<SyncMessage> {
+        let part = self.parts.get(&volume.id)?;
+        let data = part.directory?;
+        let item = Item {
+            id: volume.id,
+            generation: volume.generation,
+            version: data.version(&part.lineage),
+            writers: WriterState::Active,
+            sync: Some((data, ReplicaState::Open)),
+        };
+        let to = volume.successor?;
+        Some(SyncMessage { to, is_for_successor: true, volumes: vec![item], ..request.clone() })
     }
 
     /// `sync` is the state that a sync leads to, or `None` for a mere lease request.
@@ -123,6 +150,10 @@ impl SimNode {
             part.lineage.advance(data.version(&part.lineage).tenure, volume.standby?);
         }
 
+        // The last sync of a move counts only if no container runs.
+        let is_used = part.memory.used_at == Some(own);
+        let sync = sync.filter(|state| !is_used || !matches!(state, ReplicaState::Sealed { .. }));
+
         let last_sync = self.stopping_since.zip(part.memory.synced);
         let is_held = last_sync.is_some_and(|(since, (_, at))| at > since);
         Some(Item {
@@ -134,9 +165,18 @@ impl SimNode {
         })
     }
 
+    /// `true` while the first sync of one of the message's volumes is on its way.
+    fn is_still_filling(&mut self, message: &SyncMessage, time: Millis) -> bool {
+        let own = self.own_time();
+        let is_synced = |id: &VolumeId| message.volumes.iter().any(|item| item.id == *id);
+        let empty = self.parts.iter_mut().filter(|(id, part)| is_synced(id) && part.copy.is_none());
+        let began = empty.map(|(_, part)| *part.memory.filling_since.get_or_insert(own)).max();
+        began.is_some_and(|began| own.0 < began.0 + time.0)
+    }
+
     fn take_answer(&mut self, message: &SyncMessage) {
         let SyncMessage { from: standby, asked: sent_at, .. } = *message;
-        if message.daemon != self.daemon {
+        if message.daemon != self.daemon || message.is_for_successor {
             return;
         }
 
@@ -161,7 +201,7 @@ impl SimNode {
 
 impl Disks {
     /// Returns the answer, if the message is a request that gets one.
-    pub(crate) fn deliver(&mut self, message: SyncMessage, now: Millis) -> Option<SyncMessage> {
+    pub(crate) fn deliver(&mut self, mut message: SyncMessage, now: Millis) -> Option<SyncMessage> {
         let SyncMessage { from, to, .. } = message;
         let node = self.nodes.get_mut(&to).filter(|node| node.fault.is_none())?;
         if message.is_answer {
@@ -191,6 +231,9 @@ impl Disks {
                 is_older || matches!(disposal, Disposal::Retain(_))
             };
             part.retained.extend(part.copy.take_if(is_retained).map(|copy| copy.data));
+        }
+        if node.is_still_filling(&message, self.first_sync_time) {
+            message.volumes.iter_mut().for_each(|item| item.sync = None);
         }
         for item in &message.volumes {
             let Some((data, state)) = item.sync else { continue };

@@ -1,6 +1,7 @@
 //! A scenario with a database on replicated volumes. Its faults target the primary, the standby,
 //! the leader and the links between them, and every write of every container is checked.
 
+mod edits;
 mod host_events;
 mod namesake;
 mod operator;
@@ -99,15 +100,7 @@ impl World {
 
     pub(super) async fn pass(&mut self, lines: &mut PeerLinks, steps: u64) -> Result<(), String> {
         for _ in 0..steps {
-            sleep(STEP.as_duration()).await;
-            let now = self.clock.monotonic();
-            let faults = self
-                .hosts
-                .iter()
-                .flat_map(|host| [host.cut_until, host.down_until, host.stopped_until]);
-            if faults.flatten().any(|until| until <= now) {
-                self.heal_due(now);
-            }
+            let now = self.tick().await;
             self.check_writers()?;
             for host in 0..self.plan.hosts {
                 if self.hosts[host].agent.is_some() && self.disks.may_stop(self.hosts[host].node) {
@@ -119,6 +112,20 @@ impl World {
             self.step_volume_workers(lines, now)?;
         }
         Ok(())
+    }
+
+    /// Lets one step of time pass, and ends the faults that are due. Returns the new time.
+    async fn tick(&mut self) -> Millis {
+        sleep(STEP.as_duration()).await;
+        let now = self.clock.monotonic();
+        let faults = self
+            .hosts
+            .iter()
+            .flat_map(|host| [host.cut_until, host.down_until, host.stopped_until]);
+        if faults.flatten().any(|until| until <= now) {
+            self.heal_due(now);
+        }
+        now
     }
 
     fn step_volume_workers(&mut self, lines: &mut PeerLinks, now: Millis) -> Result<(), String> {
@@ -148,7 +155,7 @@ impl World {
             let earlier = lines
                 .under_way
                 .iter()
-                .filter(|(_, other)| other.from == message.from)
+                .filter(|(_, other)| other.is_on_stream_of(&message))
                 .map(|(at, _)| *at);
             lines.under_way.push((earlier.fold(Millis(now.0 + delay), Millis::max), message));
         }

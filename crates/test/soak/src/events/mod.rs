@@ -8,6 +8,7 @@ mod bugs;
 mod csi;
 mod delivery;
 mod disasters;
+mod edits;
 mod failures;
 pub(crate) mod floating_ip;
 mod maintenance;
@@ -79,6 +80,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Event> {
         floating_ip::EVENTS,
         bugs::EVENTS,
         stacks::EVENTS,
+        edits::EVENTS,
         csi::EVENTS,
         delivery::EVENTS,
         secret_drivers::EVENTS,

@@ -61,6 +61,7 @@ pub(super) fn status(cluster: &ClusterRequest, follow: &GitFollow) -> FollowStat
         error,
         drift: drift::find(view, follow),
         waiting: rollout::git::pending_steps(view, follow, cluster.api.now()),
+        warnings: follow.deploy.warnings.clone(),
         recipients: secrets::recipients(view, &follow.settings).unwrap_or_default(),
         requested: follow.requested,
         completed: follow.completed,

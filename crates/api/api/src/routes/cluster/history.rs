@@ -70,7 +70,10 @@ pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> Api
     let number = number.ok_or_else(|| Fault::invalid("to", "specify a version number"))?;
     let expect = request.query.number("version")?.unwrap_or(service.meta.spec_version);
     super::imports::check_rollback(&cluster.view, &service.spec)?;
-    let warnings = cluster.rollback_warnings(service, RollbackTarget::Version(number));
+    let mut warnings = cluster.rollback_warnings(service, RollbackTarget::Version(number));
+    if let Ok((spec, _)) = cluster.view.resolve_rollback(service, RollbackTarget::Version(number)) {
+        warnings.extend(cluster.data_warnings(&spec).await);
+    }
     cluster.restore_version(service, expect, number).await?;
     Ok(with_warnings(docker_api::no_content(), &warnings))
 }
@@ -82,9 +85,11 @@ pub(crate) async fn roll_back_stack(mut cluster: ClusterRequest, request: ApiReq
         }
     }
 
+    let mut warnings = cluster.check_stack_rollback(&request.parameter).await?;
+
     // The request's view stays as it was before the rollback.
     let steps = cluster.roll_back_stack(&request.parameter).await?;
-    let mut warnings = Vec::from_iter(cluster.unfinished_deploy_warning(&request.parameter));
+    warnings.extend(cluster.unfinished_deploy_warning(&request.parameter));
     for (id, _, step) in &steps {
         if let (Some(service), StackRollbackStep::Restore { version }) =
             (cluster.view.service(*id), step)

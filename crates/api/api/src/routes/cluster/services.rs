@@ -94,7 +94,8 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let adapted = spec.adapt_swarm_settings();
     let kept = store_credentials(&cluster, &mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
-    let writers = manager::api::writer_warnings(&cluster.view, &spec);
+    let mut writers = manager::api::writer_warnings(&cluster.view, &spec);
+    writers.extend(cluster.data_warnings(&spec).await);
     let secrets = secret_env_warning(&cluster.view, &spec);
 
     let (id, routes) = cluster.create_service_with_warnings(spec.clone()).await?;
@@ -159,6 +160,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     notes.extend(spec.adapt_swarm_settings());
     notes.extend(route_warnings(&cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
+    notes.extend(cluster.data_warnings(&spec).await);
     notes.extend(secret_env_warning(&cluster.view, &spec));
     notes.extend(monitor_warning(&spec, Some(&service.spec)));
     notes.extend(delivery::scale_warning(&service, &spec));
@@ -176,6 +178,9 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
 async fn roll_back(cluster: &ClusterRequest, service: &Service, version: u64) -> ApiResult {
     let mut warnings = Vec::from_iter(cluster.preview_rollback(service).and_then(|it| it.warning));
     warnings.extend(cluster.rollback_warnings(service, state::RollbackTarget::Previous));
+    if let Some(previous) = &service.previous {
+        warnings.extend(cluster.data_warnings(previous).await);
+    }
 
     cluster.roll_back_service(service.id, version).await?;
     Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))

@@ -47,15 +47,14 @@ pub(crate) async fn begin(cluster: ClusterRequest, mut request: ApiRequest) -> A
 pub(crate) async fn check(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let plan: DeploySteps = request.json().await?;
     let skipped = cluster.caller.role.permission < Permission::Deploy;
-    if !skipped {
-        check_plan(&cluster, &plan).await?;
-    }
-    Ok(docker_api::json(&StackCheck { skipped }))
+    let warnings = if skipped { Vec::new() } else { check_plan(&cluster, &plan).await? };
+    Ok(docker_api::json(&StackCheck { skipped, warnings }))
 }
 
-async fn check_plan(cluster: &ClusterRequest, plan: &DeploySteps) -> Result<(), Fault> {
+async fn check_plan(cluster: &ClusterRequest, plan: &DeploySteps) -> Result<Vec<String>, Fault> {
     let checked = dry_run::check(&cluster.api, cluster.caller.clone(), plan).await;
-    checked.and_then(|()| check_pruned(&cluster.view, &plan.pruned)).map_err(|fault| {
+    let checked = checked.and_then(|it| check_pruned(&cluster.view, &plan.pruned).map(|()| it));
+    checked.map_err(|fault| {
         // To a client, these would look like a cluster that doesn't have the route.
         let absent = [ErrorCode::NotFound, ErrorCode::Unimplemented, ErrorCode::FailedPrecondition];
         let code = if absent.contains(&fault.code) { ErrorCode::Invalid } else { fault.code };

@@ -7,6 +7,7 @@ use types::{Fault, ServiceSpec, limits};
 use super::record;
 use crate::client::Daemon;
 use crate::error::CliError;
+use crate::output::printable;
 
 /// A larger plan would exceed the daemon's limit for a request.
 const PLAN_BYTES_MAX: usize = 7 << 20;
@@ -21,7 +22,8 @@ pub(super) enum Skipped {
     TooLarge,
 }
 
-/// Has the managers try the plan on a copy of their state. Returns the reason if they haven't.
+/// Has the managers try the plan on a copy of their state, and prints their warnings. Returns the
+/// reason if they haven't tried it.
 pub(super) async fn on_managers(
     daemon: &mut Daemon,
     stack: &str,
@@ -33,7 +35,10 @@ pub(super) async fn on_managers(
     }
 
     match daemon.post::<StackCheck>(&record::path(stack, "/check"), &plan).await {
-        Ok(check) => Ok(check.skipped.then_some(Skipped::Permission)),
+        Ok(check) => {
+            check.warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
+            Ok(check.skipped.then_some(Skipped::Permission))
+        }
         Err(error) if error.is_unknown_route() => Ok(Some(Skipped::OlderRelease)),
         Err(error) => Err(error),
     }

@@ -138,6 +138,6 @@ async fn wait(
         return Err(CliError::failed(format!("cannot sync {line}: {}", status.error)).hint(hint));
     }
     board.done(&line, &format!("Synced to {:.12}", status.commit));
-    status.waiting.iter().for_each(|step| board.warn(step));
+    status.warnings.iter().chain(&status.waiting).for_each(|text| board.warn(text));
     Ok(())
 }

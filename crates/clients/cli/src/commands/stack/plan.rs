@@ -193,7 +193,7 @@ impl DeployPlan {
                 plan.relabelled.push(id);
             }
         }
-        Ok(plan)
+        Ok(super::data_order::reordered(plan))
     }
 
     /// The plan in the form that the leader can try on a copy of its state.
@@ -207,6 +207,7 @@ impl DeployPlan {
                 .map(|it| (it.kind.to_owned(), it.body.clone()))
                 .collect(),
             services: self.services.iter().map(|it| (it.spec.clone(), is_changed(it))).collect(),
+            orphans: self.orphans.clone(),
             ..object::DeploySteps::default()
         }
     }

@@ -155,6 +155,7 @@ fn git_fields(git: FollowStatus) -> Vec<(&'static str, String)> {
         ("State:", git.state.name().to_owned()),
         ("Commit:", git.commit),
         ("Waiting:", git.waiting.join("; ")),
+        ("Warnings:", git.warnings.join("; ")),
         ("Drift:", drift.join(", ")),
         ("Recipient:", git.recipients.join(", ")),
         ("Rejected:", git.rejected_commit),

@@ -1,0 +1,262 @@
+//! What the managers say about an edit, and which data services and jobs get after it.
+
+use types::{Fault, MountKind, ReplicatedJob, ServiceId, ServiceMode};
+use volumes::{ServiceEdit, check_edit};
+
+use super::*;
+
+const DATABASE: &str = "service db image=postgres:17\ntask db.1 @a running ran=60s";
+
+impl Scene {
+    fn database(labels: &str) -> Self {
+        let mut scene = Self::new(DATABASE, labels);
+        scene.facts.reports.values_mut().for_each(|it| it.volumes.free_bytes = u64::MAX);
+        scene.settle();
+        scene
+    }
+
+    /// The spec of the service `db`, with an edit.
+    fn edited(&self, change: impl FnOnce(&mut ServiceSpec)) -> ServiceSpec {
+        let mut spec = ServiceSpec::clone(&self.view.service_by_name("db").unwrap().spec);
+        change(&mut spec);
+        spec
+    }
+
+    fn renamed(&self, change: impl FnOnce(&mut ServiceSpec)) -> ServiceSpec {
+        let mut spec = ServiceSpec { name: "postgres".into(), ..self.edited(|_| {}) };
+        change(&mut spec);
+        spec
+    }
+
+    fn job(&self, change: impl FnOnce(&mut ServiceSpec)) -> ServiceSpec {
+        let job = ReplicatedJob { max_concurrent: 1, total_completions: 1 };
+        let mode = ServiceMode::ReplicatedJob(job);
+        ServiceSpec { name: "dump".into(), mode, ..self.edited(change) }
+    }
+
+    /// Applies a file with these services, and returns what the managers said beforehand.
+    fn deploy(&mut self, specs: &[ServiceSpec], prunes: bool) -> Result<Vec<String>, Fault> {
+        let before = self.view.clone();
+        let services = Vec::from_iter(specs.iter().map(|spec| spec.name.clone()));
+        let left = || before.services().filter(|it| !services.contains(&it.spec.name));
+        for orphan in left().filter(|_| prunes) {
+            apply(&mut self.view, ChangeAuthor::Api, Change::RemoveService(orphan.id));
+        }
+
+        for spec in specs.iter().cloned().map(Arc::new) {
+            let change = match before.service_by_name(&spec.name) {
+                Some(old) => {
+                    Change::UpdateService { id: old.id, expect: old.meta.spec_version, spec }
+                }
+                None => Change::CreateService { id: service_id(&spec.name), spec },
+            };
+            apply(&mut self.view, ChangeAuthor::Api, change);
+        }
+
+        let orphans = Vec::from_iter(left().map(|it| it.spec.name.clone()));
+        let edit = ServiceEdit { before: &before, services: &services, orphans: &orphans };
+        check_edit(self.input(), edit)
+    }
+
+    fn followers(&mut self) -> Vec<ServiceId> {
+        self.pass(&mut VolumeTimers::default(), 3, &["a", "b", "c"]).services
+    }
+}
+
+fn mount(spec: &mut ServiceSpec) -> &mut Mount {
+    &mut spec.task.container.mounts[0]
+}
+
+fn pin_to_b(spec: &mut ServiceSpec) {
+    spec.task.placement.constraints = vec!["node.hostname==b".into()];
+}
+
+#[track_caller]
+fn assert_says(warnings: &[String], expected: Option<&str>) {
+    assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
+    assert!(warnings.concat().contains(expected.unwrap_or_default()), "{warnings:?}");
+}
+
+type Edit = fn(&mut ServiceSpec);
+
+#[test]
+fn a_renamed_service_is_rejected_unless_its_old_self_is_pruned() {
+    let edits: [Edit; 4] = [
+        |_| {},
+        |spec| spec.task.container.image = "docker.io/library/postgres:18".into(),
+        |spec| spec.task.container.args = vec!["-c".into(), "fsync=on".into()],
+        |spec| spec.mode = ServiceMode::Global,
+    ];
+    for edit in edits {
+        let mut scene = Scene::database("");
+        let fault = scene.deploy(&[scene.renamed(edit)], false).unwrap_err();
+        assert!(fault.message.contains("volume data beside db"), "{fault:?}");
+        assert!(fault.hint.contains("--prune"), "{fault:?}");
+    }
+
+    let mut scene = Scene::database("copies=1");
+    assert_says(&scene.deploy(&[scene.renamed(|_| {})], true).unwrap(), None);
+    assert_eq!(scene.followers(), [service_id("postgres")]);
+}
+
+#[test]
+fn a_new_service_that_may_be_meant_to_share_is_accepted() {
+    let cases: [(Edit, Option<&str>); 4] = [
+        (|spec| spec.task.container.image = "backup:1".into(), Some("at the same time")),
+        (|spec| mount(spec).read_only = true, None),
+        (|spec| mount(spec).source = "other".into(), Some("its data stays in volume data on a")),
+        (pin_to_b, Some("gets the new, empty volume data at /data")),
+    ];
+    for (edit, expected) in cases {
+        let mut scene = Scene::database("");
+        assert_says(&scene.deploy(&[scene.renamed(edit)], false).unwrap(), expected);
+    }
+
+    let mut scene = Scene::database("");
+    let both = [scene.edited(|_| {}), scene.renamed(|_| {})];
+    assert_says(&scene.deploy(&both, false).unwrap(), None);
+
+    let mut scene = Scene::database("");
+    let twin = scene.renamed(|_| {});
+    scene.deploy(&[scene.edited(|spec| spec.mode = ServiceMode::Replicated(0))], false).unwrap();
+    assert_says(&scene.deploy(&[twin], false).unwrap(), Some("at the same time"));
+    let restarted = scene.edited(|spec| spec.mode = ServiceMode::Replicated(1));
+    assert!(scene.deploy(&[restarted], false).is_err());
+}
+
+#[test]
+fn an_update_that_parts_a_service_from_its_data_says_where_that_stays() {
+    let cases: [(Edit, Option<&str>); 9] = [
+        (|spec| spec.task.container.image = "postgres:18".into(), None),
+        (|spec| mount(spec).target = "/data/".into(), None),
+        (pin_to_b, None),
+        (
+            |spec| mount(spec).source = "pgdata".into(),
+            Some("gets the new, empty volume pgdata at /data; its data stays in volume data on a"),
+        ),
+        (|spec| spec.task.container.mounts.clear(), Some("no longer has a volume at /data")),
+        (|spec| mount(spec).target = "/var".into(), Some("no longer finds its data at /data")),
+        (|spec| mount(spec).volume.as_mut().unwrap().subpath = "x".into(), Some("may be empty")),
+        (|spec| spec.mode = ServiceMode::Replicated(2), Some("until it has one replica again")),
+        (|spec| *spec = mounting(spec, "data", "follow-volume=off"), Some("gets an empty one")),
+    ];
+    for (edit, expected) in cases {
+        let mut scene = Scene::database("");
+        assert_says(&scene.deploy(&[scene.edited(edit)], false).unwrap(), expected);
+    }
+
+    let mut scene = Scene::database("");
+    let named = scene.edited(|spec| mount(spec).source = "new".into());
+    let bound = scene.edited(|spec| {
+        mount(spec).kind = MountKind::Bind;
+        mount(spec).source = "/srv/db".into();
+        mount(spec).volume = None;
+    });
+    scene.deploy(std::slice::from_ref(&bound), false).unwrap();
+    let twin = ServiceSpec { name: "twin".into(), ..bound };
+    assert_says(&scene.deploy(&[twin], false).unwrap(), Some("write to /srv/db at the same time"));
+    assert_says(&scene.deploy(&[named], false).unwrap(), Some("its data stays in /srv/db"));
+}
+
+#[test]
+fn a_deploy_warns_if_a_replicated_service_could_never_fail_over() {
+    let cache = || Mount { source: "cache".into(), target: "/cache".into(), ..Mount::default() };
+    let mut scene = Scene::database("copies=1");
+    let with_cache = scene.edited(|spec| spec.task.container.mounts.push(cache()));
+    assert_says(&scene.deploy(&[with_cache], false).unwrap(), Some("also needs volume cache"));
+
+    let mut scene = Scene::database("copies=1");
+    let pin =
+        |it: &mut ServiceSpec| it.task.placement.constraints = vec!["node.hostname==a".into()];
+    assert_says(&scene.deploy(&[scene.edited(pin)], false).unwrap(), Some("only one node"));
+}
+
+#[test]
+fn a_service_that_is_scaled_back_returns_to_its_data() {
+    let mut scene = Scene::new(
+        "service db replicas=2\ntask db.1 @b running ran=9s\ntask db.2 @c running ran=9s\n\
+         volume data @a",
+        "",
+    );
+    scene.edit(|volume| volume.owners = vec!["db".into()]);
+    scene.report("b").volumes.local = scene.report("a").volumes.local.clone();
+    assert_eq!(scene.followers(), []);
+
+    let single = scene.edited(|spec| spec.mode = ServiceMode::Replicated(1));
+    let warnings = scene.deploy(&[single], false).unwrap();
+    assert_says(
+        &warnings,
+        Some("returns to its data in volume data on a; what it has written on b"),
+    );
+    assert_eq!(scene.followers(), [service_id("db")]);
+    assert_eq!(scene.view.volumes().count(), 1);
+}
+
+#[test]
+fn a_job_joins_the_record_of_a_service_without_deciding_where_it_goes() {
+    let mut scene = Scene::database("copies=1");
+    let pin =
+        |it: &mut ServiceSpec| it.task.placement.constraints = vec!["node.hostname==a".into()];
+    let specs = [scene.edited(|_| {}), scene.job(pin)];
+    assert_says(&scene.deploy(&specs, false).unwrap(), None);
+    assert_eq!(scene.followers(), [service_id("db"), service_id("dump")]);
+
+    scene.has("a", ReplicaState::Open);
+    let volume = scene.settle();
+    assert_eq!((volume.standby, volume.owners), (Some(node_id("c")), vec!["db".to_owned()]));
+}
+
+#[test]
+fn a_job_never_changes_the_labels_or_the_node_of_a_services_volume() {
+    let mut scene = Scene::database("");
+    scene.edit(|volume| drop(volume.labels.insert("shoal.copies".into(), "1".into())));
+    let job = scene.job(|spec| *spec = mounting(spec, "data", "follow-volume=on"));
+    scene.deploy(&[scene.edited(|_| {}), job.clone()], false).unwrap();
+    assert_eq!(scene.followers().len(), 2);
+    assert!(scene.settle().policy().is_replicated);
+
+    scene.deploy(&[job], true).unwrap();
+    scene.has("a", ReplicaState::Open);
+    scene.drain("a");
+    assert_eq!(scene.followers(), [service_id("dump")]);
+    assert_eq!(scene.settle().target, None);
+}
+
+#[test]
+fn a_job_that_cannot_get_the_data_is_named() {
+    let mut scene = Scene::database("");
+    let specs = [scene.edited(|_| {}), scene.job(pin_to_b)];
+    assert_says(&scene.deploy(&specs, false).unwrap(), Some("so it gets another volume"));
+    assert_eq!(scene.followers(), [service_id("db")]);
+
+    // In one stack, the name can only mean that service's data.
+    let mut scene = Scene::database("");
+    let specs = [scene.edited(|_| {}), scene.job(pin_to_b)].map(|mut spec| {
+        spec.labels.insert(types::labels::STACK.into(), "shop".into());
+        spec
+    });
+    assert_says(&scene.deploy(&specs, false).unwrap(), Some("so it can't run"));
+    assert_eq!(scene.followers().len(), 2);
+}
+
+#[test]
+fn a_job_or_a_rename_that_may_miss_the_volumes_of_several_replicas_is_named() {
+    let spread = || Scene::new("service db replicas=2\ntask db.1 @a running ran=9s", "");
+    let mut scene = spread();
+    let warnings = scene.deploy(&[scene.edited(|_| {}), scene.job(|_| {})], false).unwrap();
+    assert_says(&warnings, Some("job dump may run on a node where the volume is empty"));
+
+    let mut scene = spread();
+    let warnings = scene.deploy(&[scene.renamed(|_| {})], true).unwrap();
+    assert_says(&warnings, Some("the data stays in volume data on a"));
+}
+
+#[test]
+fn global_jobs_and_jobs_that_opt_out_follow_nothing() {
+    let mut scene = Scene::database("");
+    let global =
+        ServiceSpec { name: "each".into(), mode: ServiceMode::GlobalJob, ..scene.job(|_| {}) };
+    let opted_out = scene.job(|spec| *spec = mounting(spec, "data", "follow-volume=off"));
+    assert_says(&scene.deploy(&[scene.edited(|_| {}), global, opted_out], false).unwrap(), None);
+    assert_eq!(scene.followers(), [service_id("db")]);
+}

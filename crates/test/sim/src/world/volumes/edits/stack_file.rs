@@ -1,0 +1,153 @@
+//! The stack file that the simulated user edits, and its deploys.
+
+use std::sync::Arc;
+
+use base::Millis;
+use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
+use types::{Mount, ReplicatedJob, ServiceId, ServiceMode, ServiceSpec, VolumeOptions};
+
+use super::Session;
+use crate::world::users;
+
+pub(super) const DATABASE_IMAGE: &str = "postgres:17";
+pub(super) const DATA_PATH: &str = "/data";
+
+#[derive(Clone)]
+pub(super) struct StackFile {
+    pub service: String,
+    pub volume: String,
+    /// `None` if the volume isn't replicated.
+    pub max_loss: Option<&'static str>,
+    pub replicas: u64,
+    /// The database has a second volume, without labels.
+    pub has_cache: bool,
+    /// A job mounts the database's volume, and runs until it is removed.
+    pub has_job: bool,
+}
+
+impl StackFile {
+    pub(super) fn new(max_loss: Option<&'static str>) -> Self {
+        Self {
+            service: "db".into(),
+            volume: "data".into(),
+            max_loss,
+            replicas: 1,
+            has_cache: false,
+            has_job: false,
+        }
+    }
+
+    pub(super) fn with_new_service_name(&self) -> Self {
+        Self { service: format!("{}x", self.service), ..self.clone() }
+    }
+
+    pub(super) fn with_new_volume_name(&self) -> Self {
+        Self { volume: format!("{}x", self.volume), ..self.clone() }
+    }
+
+    pub(super) fn with_replicas(&self, replicas: u64) -> Self {
+        Self { replicas, ..self.clone() }
+    }
+
+    pub(super) fn with_cache(&self, has_cache: bool) -> Self {
+        Self { has_cache, ..self.clone() }
+    }
+
+    pub(super) fn with_job(&self, has_job: bool) -> Self {
+        Self { has_job, ..self.clone() }
+    }
+
+    fn specs(&self) -> Vec<ServiceSpec> {
+        let labels =
+            self.max_loss.iter().flat_map(|it| [("shoal.copies", "1"), ("shoal.max-loss", it)]);
+        let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let data = Mount {
+            source: self.volume.clone(),
+            target: DATA_PATH.into(),
+            volume: Some(VolumeOptions { labels, ..VolumeOptions::default() }),
+            ..Mount::default()
+        };
+        let cache = Mount { source: "cache".into(), target: "/cache".into(), ..Mount::default() };
+
+        let mut database = users::spec(self.service.clone(), self.replicas, DATABASE_IMAGE);
+        database.task.container.mounts = vec![data.clone()];
+        database.task.container.mounts.extend(self.has_cache.then_some(cache));
+
+        let mut job = users::spec("dump".into(), 1, "dump:1");
+        job.mode =
+            ServiceMode::ReplicatedJob(ReplicatedJob { max_concurrent: 1, total_completions: 1 });
+        job.task.container.mounts = vec![data];
+        [database].into_iter().chain(self.has_job.then_some(job)).collect()
+    }
+}
+
+impl Session<'_> {
+    /// Runs `stack deploy`. If the managers reject the file, the user undoes the edit.
+    pub(super) async fn deploy(
+        &mut self,
+        edit: &str,
+        file: StackFile,
+        prunes: bool,
+    ) -> Result<(), String> {
+        self.history.push(format!("{edit}{}", if prunes { "" } else { " without --prune" }));
+        let id = ServiceId(self.world.random.generate());
+        let verdict = loop {
+            if let Some(verdict) = self.check(&file, prunes, id)? {
+                break verdict;
+            }
+            self.run_for(Millis::from_secs(1)).await?;
+        };
+        let warnings = match verdict {
+            Ok(warnings) => warnings,
+            Err(fault) if prunes => return Err(format!("a harmless edit was rejected: {fault}")),
+            Err(_) => return Ok(()),
+        };
+
+        self.observer.note_deploy(&self.file, &file, &warnings);
+        self.file = file;
+        while let Some(change) = next_change(&self.world.group.committed(), &self.file, prunes, id)
+        {
+            self.world.write(change).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the managers' answer, or `None` if they have no leader.
+    fn check(
+        &self,
+        file: &StackFile,
+        prunes: bool,
+        id: ServiceId,
+    ) -> Result<Option<Result<Vec<String>, types::Fault>>, String> {
+        let before = self.world.group.committed();
+        let mut after = before.clone();
+        while let Some(change) = next_change(&after, file, prunes, id) {
+            let stamp = EntryStamp { index: after.index() + 1, time: after.time() };
+            let change_set = ChangeSet::one(ChangeAuthor::Api, change);
+            after.apply(stamp, &change_set, &mut Vec::new()).map_err(|it| it.to_string())?;
+        }
+
+        let services = Vec::from_iter(file.specs().into_iter().map(|spec| spec.name));
+        let deployed = before.services().map(|service| service.spec.name.clone());
+        let orphans = Vec::from_iter(deployed.filter(|name| !services.contains(name)));
+        let edit = volumes::ServiceEdit { before: &before, services: &services, orphans: &orphans };
+        Ok(self.as_leader(&after, |input| volumes::check_edit(input, edit)))
+    }
+}
+
+/// The next request of a deploy, which prunes first. An edit adds one service at most, with `id`.
+fn next_change(view: &Snapshot, file: &StackFile, prunes: bool, id: ServiceId) -> Option<Change> {
+    let specs = file.specs();
+    let orphan = view.services().find(|it| specs.iter().all(|spec| spec.name != it.spec.name));
+    if let Some(orphan) = orphan.filter(|_| prunes) {
+        return Some(Change::RemoveService(orphan.id));
+    }
+
+    specs.into_iter().map(Arc::new).find_map(|spec| match view.service_by_name(&spec.name) {
+        None => Some(Change::CreateService { id, spec }),
+        Some(old) if old.spec == spec => None,
+        Some(old) => {
+            Some(Change::UpdateService { id: old.id, expect: old.meta.spec_version, spec })
+        }
+    })
+}
