@@ -191,6 +191,9 @@ fn place_group(
         return volumes::place(view, group, nodes, filters, allowed, taken, pairs);
     }
     if let Some(anchor) = view.node_with_data_of(group.service) {
+        if view.is_data_changing_nodes(group.service) {
+            return None;
+        }
         let scarce = (&mut *taken.0, &mut *taken.1);
         let narrowed = volumes::without_namesakes(view, group, nodes, allowed);
         let allowed = (narrowed.as_ref().unwrap_or(allowed), anchor);

@@ -132,14 +132,28 @@ impl Snapshot {
     /// while the service is scaled up, and that task is the one left when it is scaled down again.
     #[must_use]
     pub fn node_with_data_of(&self, service: &Service) -> Option<NodeId> {
-        if self.volumes.is_empty() {
-            return None;
-        }
-        let names = service.spec.unslotted_volumes();
-        names
-            .filter_map(|name| self.volume_for(&service.spec, &name))
-            .filter(|volume| !volume.unrelated_services.contains(&service.id))
-            .find_map(|volume| volume.primary)
+        self.unfollowed_data_of(service).find_map(|volume| volume.primary)
+    }
+
+    /// `true` in the last seconds of a move of that data. A replica that started on either node
+    /// would write to a directory that is about to be replaced.
+    #[must_use]
+    pub fn is_data_changing_nodes(&self, service: &Service) -> bool {
+        self.unfollowed_data_of(service).any(|volume| {
+            let primary = volume.primary.and_then(|id| self.node(id));
+            matches!(volume.phase, VolumePhase::Sealing | VolumePhase::Opening)
+                && primary.is_some_and(|node| !node.is_lost())
+        })
+    }
+
+    fn unfollowed_data_of<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> {
+        let names = (!self.volumes.is_empty()).then(|| service.spec.unslotted_volumes());
+        let records =
+            names.into_iter().flatten().filter_map(|name| self.volume_for(&service.spec, &name));
+        records.filter(|volume| !volume.unrelated_services.contains(&service.id))
     }
 
     /// Rejects an update that would give each replica its own empty volume in place of one that is

@@ -5,9 +5,11 @@
 //! be aborted, and the tasks start again where they were. If the new primary cannot open the
 //! volumes, they go back to the old one.
 
+use std::sync::Arc;
+
 use base::Millis;
 use types::{
-    Feature, HandoverKind, JobOutcome, NodeId, ReplicaState, ServiceId, Task, Volume,
+    Feature, HandoverKind, JobOutcome, NodeId, ReplicaState, Service, ServiceId, Task, Volume,
     VolumeHandover, VolumePhase,
 };
 
@@ -195,6 +197,9 @@ fn move_blocker(
         if volume.phase == VolumePhase::Missing {
             return Some(format!("the data of {} is missing", volume.name));
         }
+        if let Some(name) = scaled_up_user(input, volume) {
+            return Some(format!("service {name} has several replicas, and one of them uses it"));
+        }
         if is_shutting_down(input, target) {
             return Some(format!("{} is shutting down", input.view.node_name(target)));
         }
@@ -207,6 +212,19 @@ fn move_blocker(
             false => input.problem(volume, Some(node)),
         })
     })
+}
+
+/// A service that has stopped following its volume, and has a task on it that no move would stop.
+fn scaled_up_user<'a>(input: VolumeInput<'a>, volume: &Volume) -> Option<&'a str> {
+    let view = input.view;
+    let is_using = |service: &&Arc<Service>| {
+        let mut tasks = view.tasks_of_service(service.id);
+        !service.spec.follows_volumes()
+            && service.spec.unslotted_volumes().any(|name| name == volume.name)
+            && tasks.any(|task| task.is_active() && task.node == volume.primary)
+    };
+    let mut owners = volume.owners.iter().filter_map(|name| view.service_by_name(name));
+    owners.find(is_using).map(|service| service.spec.name.as_str())
 }
 
 fn abort_move(

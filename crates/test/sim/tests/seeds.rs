@@ -68,8 +68,9 @@ fn volumes_never_have_two_writers() {
 
 #[test]
 fn edits_of_a_stack_file_endanger_no_database() {
-    // In seed 56, a volume is renamed before its node has reported it.
-    for seed in (1..=8).chain([56]) {
+    // In seed 56, a volume is renamed before its node has reported it. In 93 and 138, a service is
+    // scaled up while its volume moves.
+    for seed in (1..=5).chain([56, 93, 138]) {
         let outcome = run(SimPlan::for_edits(seed));
         assert_eq!(outcome.violation, None, "sim --edits --seed {seed}\n{}", outcome.state);
     }

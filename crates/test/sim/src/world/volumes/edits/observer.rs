@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use types::{NodeId, Revision, ServiceId, TaskId, VolumeId};
+use types::{NodeId, Revision, ServiceId, TaskId, Volume, VolumeId, VolumePhase};
 
 use super::stack_file::{DATA_PATH, DATABASE_IMAGE, StackFile};
 use crate::world::World;
@@ -103,7 +103,13 @@ impl Observer {
                 let mount = spec.mounts.iter().find(|mount| mount.target == DATA_PATH);
                 let volume = mount.ok_or("a container has no volume")?.source.clone();
 
-                let data = world.disks.mount(host.node, &volume);
+                // A further replica may find what a finished move has left behind on its node.
+                let has_moved_on = |it: &Arc<Volume>| {
+                    it.phase == VolumePhase::Open && it.primary != Some(host.node)
+                };
+                let is_leftover =
+                    self.has_extra_replicas && view.volumes_named(&volume).all(has_moved_on);
+                let data = world.disks.mount(host.node, &volume).filter(|_| !is_leftover);
                 let is_first = containers.iter().all(|it| (it.node, it.data) != (host.node, data));
                 if let Some(data) = data.filter(|_| is_first) {
                     world.disks.write(host.node, data, STEP, pause_at)?;
