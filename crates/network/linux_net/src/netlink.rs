@@ -385,7 +385,11 @@ impl NetlinkSocket {
                             return Ok(outcome);
                         }
                     }
-                    DONE if sequence == awaited => return Ok(outcome),
+                    DONE if sequence == awaited => {
+                        let error = dump_error(payload, outcome.responses.is_empty());
+                        outcome.errors.extend(error.map(|error| (sequence, error)));
+                        return Ok(outcome);
+                    }
                     DONE => {}
                     _ if sequence != awaited => {}
                     _ if outcome.responses.len() < RESPONSES_MAX => {
@@ -404,6 +408,14 @@ pub fn poll_notifications<'a>(sockets: impl Iterator<Item = &'a NetlinkSocket>) 
         sockets.map(|socket| PollFd::new(socket.fd.as_fd(), PollFlags::POLLIN)).collect();
     let has_failed = poll(&mut fds, PollTimeout::ZERO).is_err();
     fds.iter().map(|fd| has_failed || fd.any().unwrap_or(true)).collect()
+}
+
+/// The error that has cut a dump short, which the kernel puts into its last message. A table or a
+/// link that doesn't exist has no entries, so that list is complete.
+fn dump_error(payload: &[u8], is_empty: bool) -> Option<io::Error> {
+    let code = i32::from_ne_bytes(*payload.first_chunk()?).saturating_neg();
+    let is_absent = is_empty && matches!(code, libc::ENOENT | libc::ENODEV);
+    (code > 0 && !is_absent).then(|| io::Error::from_raw_os_error(code))
 }
 
 /// Adds the kernel's extended error message, to help with debugging.
@@ -529,6 +541,29 @@ mod tests {
         assert_eq!(all[0], (3, &b"eth0\0"[..]));
         assert_eq!(attribute(all[1].1, 2), Some(&[9][..]));
         assert_eq!(all[2], (4, &[0, 0, 0, 1][..]));
+    }
+
+    #[test]
+    fn a_dump_that_ends_with_an_error_is_not_taken_for_a_complete_one() {
+        for (entries, code, expected) in [
+            (1, 0, Ok(1)),
+            (1, libc::EMSGSIZE, Err(libc::EMSGSIZE)),
+            (1, libc::ENOENT, Err(libc::ENOENT)),
+            (0, libc::ENOENT, Ok(0)),
+        ] {
+            let (own, kernel) = std::os::unix::net::UnixDatagram::pair().unwrap();
+            for _ in 0..entries {
+                kernel.send(&Message::new(16, 0, &[0; 4]).finish(1)).unwrap();
+            }
+            kernel.send(&Message::new(DONE, 0, &(-code).to_ne_bytes()).finish(1)).unwrap();
+
+            let mut socket = NetlinkSocket { fd: own.into(), sequence: 0, buffer: vec![0; 64] };
+            let listed = socket.dump(Message::new(18, 0, &[]));
+            assert_eq!(
+                listed.map(|it| it.len()).map_err(|it| it.raw_os_error().unwrap()),
+                expected
+            );
+        }
     }
 
     #[test]
