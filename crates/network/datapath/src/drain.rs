@@ -214,7 +214,7 @@ impl DataPath {
 
         conntrack::delete_udp_flows(&mut socket, &flushed, exited)?;
         for connection in conntrack::tcp_to(&mut socket, counted)? {
-            *open.entry(connection.server).or_default() += usize::from(connection.is_open());
+            *open.entry(connection.server).or_default() += usize::from(connection.is_in_use());
         }
         Ok(open)
     }

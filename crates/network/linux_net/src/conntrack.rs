@@ -10,6 +10,7 @@ use crate::netlink::{Message, NetlinkSocket, Response, attribute};
 use crate::request_counts::RequestKind;
 use crate::route::{family_of, octets, parse_ip};
 use crate::tcp_reset::{HalfOpen, Tuple};
+use crate::tcp_timeouts::{HALF_CLOSED_DRAIN_SECONDS, HALF_CLOSED_SECONDS};
 
 /// One tracked connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +32,15 @@ impl Connection {
     /// Returns `true` if either side may still send.
     pub fn is_open(&self) -> bool {
         !matches!(self.state, Some(LAST_ACK | TIME_WAIT | CLOSE) | None)
+    }
+
+    /// Returns `true` if a drain has to wait for it.
+    pub fn is_in_use(&self) -> bool {
+        // Each packet restarts the timeout.
+        let idle_seconds = HALF_CLOSED_SECONDS.saturating_sub(self.seconds);
+        let is_forgotten =
+            self.state == Some(CLOSE_WAIT) && idle_seconds >= HALF_CLOSED_DRAIN_SECONDS;
+        self.is_open() && !is_forgotten
     }
 
     /// Describes the connection for a reset, unless the client already knows that it has ended.
@@ -249,6 +259,7 @@ const BY_PROTOCOL: u32 = 1 << 3;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
 const SYN_SENT: u8 = 1;
+const CLOSE_WAIT: u8 = 5;
 const LAST_ACK: u8 = 6;
 const TIME_WAIT: u8 = 7;
 const CLOSE: u8 = 8;

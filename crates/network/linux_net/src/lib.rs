@@ -21,3 +21,4 @@ pub mod source_rule;
 pub mod sysctl;
 pub mod sysctl_files;
 pub mod tcp_reset;
+pub mod tcp_timeouts;

@@ -15,6 +15,7 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
 use super::nft::expression::Family;
+use crate::tcp_timeouts;
 
 /// Configures one of Shoal's forwarding namespaces. Call it before adding links, which copy the
 /// defaults.
@@ -27,6 +28,12 @@ pub fn restore_router<'a>(links: impl Iterator<Item = &'a String>) {
     let mut reader = BulkReader::default();
     for (name, value) in ROUTER {
         reader.set(name, value);
+    }
+    for state in &tcp_timeouts::STATES {
+        if let Some(name) = state.sysctl {
+            let name = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
+            reader.set(&name, &state.seconds.to_string());
+        }
     }
     for link in links {
         reader.set(&format!("net/ipv4/conf/{link}/forwarding"), "1");
@@ -275,8 +282,6 @@ const ROUTER: &[(&str, &str)] = &[
     ("net/ipv4/icmp_ratelimit", "0"),
     ("net/ipv6/icmp/ratelimit", "0"),
     ("net/netfilter/nf_conntrack_tcp_be_liberal", "1"),
-    ("net/netfilter/nf_conntrack_tcp_timeout_established", "432000"),
-    ("net/netfilter/nf_conntrack_tcp_timeout_time_wait", "30"),
 ];
 
 const TUNNEL: &[(&str, &str)] = &[

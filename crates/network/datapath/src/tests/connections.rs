@@ -1,6 +1,6 @@
 //! Tests that connections survive changes, and connection draining.
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ fn sandbox(lab: &Lab, host: usize, name: &str) -> OwnedFd {
 }
 
 #[test]
-fn open_connections_are_remembered_for_a_day_in_every_table() {
+fn every_table_remembers_open_connections_for_a_day_and_half_closed_ones_for_an_hour() {
     in_lab(2, async |lab| {
         lab.add_network(1);
         lab.add_network(INGRESS);
@@ -45,22 +45,47 @@ fn open_connections_are_remembered_for_a_day_in_every_table() {
         }
         let client = lab.attach(0, &wanted("client", &[1], 10)).await;
         let server = lab.attach(1, &wanted("server", &[1, INGRESS], 20)).await;
-        let _server = Server::start(&server.netns, "server", 80);
-        let _by_name = connect(&namespace_of(&client.netns), (v4(1, 201), 80)).unwrap();
-        let _by_port = connect(&lab.client, (lab.hosts[0].address, 8080)).unwrap();
+        // It accepts nothing, so it never closes its half of a connection.
+        let _server =
+            enter(&namespace_of(&server.netns), || TcpListener::bind(("::", 80))).unwrap();
+        let open = |from: &OwnedFd, to: (IpAddr, u16)| {
+            enter(from, move || TcpStream::connect(to)).unwrap()
+        };
+        let by_name = open(&namespace_of(&client.netns), (v4(1, 201), 80));
+        let by_port = open(&lab.client, (lab.hosts[0].address, 8080));
         let network = id::<NetworkId>(1001).to_string();
         let mesh = lab.hosts[0].path.inner.node().links.mesh_v4().into();
-        for (namespace, address) in [
+        let tables = [
             (sandbox(lab, 0, &network), v4(1, 20)),
             (sandbox(lab, 1, &network), v4(1, 20)),
             (sandbox(lab, 0, "mesh"), v4(INGRESS, 20)),
             (sandbox(lab, 1, "mesh"), v4(INGRESS, 20)),
             (lab.hosts[0].namespace.try_clone().unwrap(), mesh),
-        ] {
-            let all = tracked(&namespace, address);
+        ];
+        for (namespace, address) in &tables {
+            let all = tracked(namespace, *address);
             assert_eq!(all.len(), 1, "{address}");
             assert!(all[0].is_open() && all[0].seconds > 24 * 3_600, "{address}: {all:?}");
         }
+
+        for stream in [&by_name, &by_port] {
+            stream.shutdown(Shutdown::Write).unwrap();
+        }
+        // The server's kernel may delay its acknowledgement.
+        let deadline = Instant::now() + Duration::from_secs(10);
+        for (namespace, address) in &tables {
+            let is_half_closed = |it: &Connection| (3_000..=3_600).contains(&it.seconds);
+            while !tracked(namespace, *address).iter().any(is_half_closed) {
+                assert!(Instant::now() < deadline, "{:?}", tracked(namespace, *address));
+                std::thread::sleep(Duration::from_millis(20));
+            }
+
+            let mut connection = tracked(namespace, *address).remove(0);
+            assert!(connection.is_in_use());
+            connection.seconds -= 60;
+            assert!(connection.is_open() && !connection.is_in_use());
+        }
+
         // The task's host tracks no mesh connections.
         assert_eq!(tracked(&lab.hosts[1].namespace, v4(INGRESS, 20)), []);
     });

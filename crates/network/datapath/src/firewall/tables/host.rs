@@ -6,6 +6,7 @@
 use linux_net::nft::expression::{Family, PayloadBase, Rule};
 use linux_net::nft::table::{Chain, ConntrackTimeouts, Table};
 use linux_net::nft::{INET, hook, priority};
+use linux_net::tcp_timeouts;
 use netplan::{MeshSubnets, set};
 
 use super::bridge;
@@ -285,26 +286,8 @@ fn vxlan(rule: Rule, port: u16) -> Rule {
     rule.protocol(UDP).load(PayloadBase::Transport, 2, 2, 0).equals(0, &port.to_be_bytes())
 }
 
-/// Established connections last for days, whatever the host's own settings are. Closed ones expire
-/// quickly.
 const TIMEOUTS: &[ConntrackTimeouts] = &[
-    ConntrackTimeouts {
-        name: "tcp",
-        protocol: TCP,
-        seconds: &[
-            (1, 120),
-            (2, 60),
-            (3, 432_000),
-            (4, 120),
-            (5, 3_600),
-            (6, 30),
-            (7, 30),
-            (8, 10),
-            (9, 120),
-            (10, 300),
-            (11, 300),
-        ],
-    },
+    ConntrackTimeouts { name: "tcp", protocol: TCP, seconds: &tcp_timeouts::POLICY },
     ConntrackTimeouts { name: "udp", protocol: UDP, seconds: &[(1, 30), (2, 180)] },
     ConntrackTimeouts {
         name: "sctp",
