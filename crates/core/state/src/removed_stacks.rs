@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::stack::RemovedStack;
-use types::{Feature, MountKind, Record, RecordKind, ServiceSpec};
+use types::{Feature, Record, RecordKind, ServiceSpec};
 
 use crate::Snapshot;
 
@@ -26,9 +26,7 @@ impl Snapshot {
         // Only a name with an underscore can start with another stack's prefix.
         let Some(name) = spec.stack().filter(|name| name.contains('_')) else { return };
         let mut mounts = spec.task.container.mounts.iter();
-        if !self.supports(Feature::RemovedStacks)
-            || !mounts.any(|mount| mount.kind == MountKind::Volume && !mount.source.is_empty())
-        {
+        if !self.supports(Feature::RemovedStacks) || !mounts.any(|mount| mount.is_named_volume()) {
             return;
         }
 

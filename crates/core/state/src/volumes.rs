@@ -57,8 +57,8 @@ impl Snapshot {
         })
     }
 
-    /// The record whose data a job gets under this name: one that it may run next to, or else the
-    /// one that belongs to its stack. `None` if each node's own volume will do.
+    /// The record whose data a job gets under this name: the one that belongs to its stack, or else
+    /// one that it may run next to. `None` if each node's own volume will do.
     #[must_use]
     pub fn volume_for_job(&self, job: &Service, name: &str) -> Option<&Arc<Volume>> {
         let revision = self.revision(job.id, job.revision)?;

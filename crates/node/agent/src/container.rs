@@ -8,8 +8,8 @@ use interfaces::network::{ContainerNetwork, DrainLimits, HostPort, NetworkSandbo
 use interfaces::runtime::ContainerConfig;
 use template::TemplateContext;
 use types::{
-    Attachment, ContainerSpec, Fault, Labels, MountKind, NetworkId, NodeId, Platform,
-    ResourceClaims, ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
+    Attachment, ContainerSpec, Fault, Labels, NetworkId, NodeId, Platform, ResourceClaims,
+    ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
 };
 use wire::v1;
 
@@ -106,8 +106,7 @@ impl TaskNetworking {
         let min = Millis(assigned.drain_min_ms);
         let max = Millis(assigned.drain_max_ms);
         let mut mounts = spec.container.mounts.iter();
-        let holds_volume = mounts.any(|it| it.kind == MountKind::Volume && !it.source.is_empty())
-            || spec.container.has_csi_mounts();
+        let holds_volume = mounts.any(|it| it.is_named_volume()) || spec.container.has_csi_mounts();
         let drain =
             (max > Millis::ZERO).then_some(DrainLimits { min: min.min(max), max, holds_volume });
         Ok(Self::of(container, drain))

@@ -14,7 +14,7 @@ use replication::frame::SyncHeader;
 use replication::{CopyChecksums, SyncStats};
 use tokio::sync::{Notify, mpsc, watch};
 use types::lineage::Lineage;
-use types::{JobOutcome, NodeId, ReplicaState, VolumeId, WriterState};
+use types::{JobOutcome, NodeId, ReplicaState, Volume, VolumeId, WriterState};
 
 use crate::blocking_stream::aborted;
 use crate::group_sync::GroupMember;
@@ -176,6 +176,11 @@ impl SharedVolume {
 
     pub(crate) fn status(&self) -> MutexGuard<'_, VolumeStatus> {
         self.status.lock()
+    }
+
+    /// The volume's record in the current order.
+    pub(crate) fn record(&self) -> Option<Volume> {
+        self.orders.borrow().as_ref().map(|order| order.volume.clone())
     }
 
     pub(crate) fn set_local_data(&self, generation: u64, state: ReplicaState) {

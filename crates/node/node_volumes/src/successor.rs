@@ -44,7 +44,7 @@ impl VolumeWorker {
         let ((), last) = tokio::join!(syncs, self.follow_successors());
         let Some(last) = last else { return };
 
-        let is_standby = self.record().is_some_and(|next| {
+        let is_standby = self.shared.record().is_some_and(|next| {
             (next.generation, next.standby) == (self.volume.generation, Some(last.node))
         });
         let source = source.clone();
@@ -56,10 +56,6 @@ impl VolumeWorker {
             Ok(())
         })
         .await;
-    }
-
-    fn record(&self) -> Option<Volume> {
-        self.shared.orders.borrow().as_ref().map(|order| order.volume.clone())
     }
 
     /// Returns when the role has ended, with the successor of that moment.

@@ -12,7 +12,7 @@ use interfaces::runtime_errors::faulted;
 use interfaces::runtime_faults::{FaultStyle, OrFault};
 use local_volumes::{PluginVolumes, Volume, VolumeUse};
 use types::last_copy::DeletionPermit;
-use types::{ContainerSpec, Fault, MountKind, VolumeOptions};
+use types::{ContainerSpec, Fault, VolumeOptions};
 
 use crate::container::{Container, Phase};
 use crate::record::ContainerRecord;
@@ -83,8 +83,7 @@ impl Inner {
         &self,
         spec: &ContainerSpec,
     ) -> Result<(), RuntimeError> {
-        let named =
-            spec.mounts.iter().filter(|it| it.kind == MountKind::Volume && !it.source.is_empty());
+        let named = spec.mounts.iter().filter(|it| it.is_named_volume());
         for mount in named {
             let wanted = requested_volume(&mount.volume.clone().unwrap_or_default());
             let created = self.plugin_volumes.get_or_create(&mount.source, &wanted).await;

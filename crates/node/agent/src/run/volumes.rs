@@ -14,8 +14,8 @@ use interfaces::{Clock, SessionDialer};
 use tokio::sync::watch;
 use types::lineage::Lineage;
 use types::{
-    MountKind, NodeId, NodeVolumes, RedactedString, ServiceId, TaskSpec, Volume, VolumeId,
-    VolumePhase, VolumePolicy,
+    NodeId, NodeVolumes, RedactedString, ServiceId, TaskSpec, Volume, VolumeId, VolumePhase,
+    VolumePolicy,
 };
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
@@ -308,11 +308,7 @@ where
         spec: &TaskSpec,
         assignment: &v1::TaskAssignment,
     ) -> TaskVolumes {
-        let named = spec
-            .container
-            .mounts
-            .iter()
-            .filter(|mount| mount.kind == MountKind::Volume && !mount.source.is_empty());
+        let named = spec.container.mounts.iter().filter(|mount| mount.is_named_volume());
         TaskVolumes {
             node: self.node_id,
             service,

@@ -63,7 +63,7 @@ impl VolumeHost {
                 let mut group = order.group.iter();
                 let (id, (name, failure)) = group.find_map(|id| failures.get_key_value(id))?;
                 let other = slots.iter().find(|other| other.id == *id)?;
-                let is_protected = record(other).is_some_and(|item| self.is_replicating(&item));
+                let is_protected = other.record().is_some_and(|item| self.is_replicating(&item));
                 is_protected.then(|| format!("its task also needs {name}, and {failure}"))
             };
             let failure =
@@ -82,7 +82,7 @@ impl VolumeHost {
     }
 
     fn find_fault(&self, slot: &SharedVolume) -> Option<VolumeDirError> {
-        let volume = record(slot);
+        let volume = slot.record();
         let has_directory =
             slot.status().data.as_ref().is_some_and(|found| found.state == ReplicaState::Open);
         let is_primary = volume.as_ref().is_some_and(|volume| volume.primary == Some(self.id));
@@ -125,12 +125,12 @@ impl VolumeHost {
             VolumeDirError::Gone | VolumeDirError::NoRecord => VolumeDirState::Gone,
             VolumeDirError::Unknown(_) => return false,
         };
-        found.is_missing_data(record(slot).is_none_or(|volume| volume.expects_data()))
+        found.is_missing_data(slot.record().is_none_or(|volume| volume.expects_data()))
     }
 
     fn nested_volume(&self, slot: &SharedVolume, all: &[Arc<SharedVolume>]) -> Option<String> {
         let is_protected = |slot: &SharedVolume| {
-            record(slot).is_some_and(|volume| volume.policy().protection().is_some())
+            slot.record().is_some_and(|volume| volume.policy().protection().is_some())
         };
         if !is_protected(slot) {
             return None;
@@ -165,10 +165,6 @@ fn should_fail_over_after_read_error(slot: &SharedVolume, volume: &Volume) -> bo
     status.read_failed_at.zip(status.synced_at).is_some_and(|(failed, copied)| {
         now().0 < failed.0 + READ_FAILURE_LASTS.0 && failed.0 <= copied.0 + late.0
     })
-}
-
-fn record(slot: &SharedVolume) -> Option<Volume> {
-    slot.orders.borrow().as_ref().map(|order| order.volume.clone())
 }
 
 #[cfg(test)]
