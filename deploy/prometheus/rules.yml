@@ -30,6 +30,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "One more failed manager would lose the quorum"
+      - alert: ShoalManagerBehind
+        expr: max by (job, object) (shoal_problem{kind="manager-behind"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Manager {{ $labels.object }} has not received the latest changes"
       - alert: ShoalUpdatePaused
         expr: max by (job, object) (shoal_problem{kind="update-paused"}) > 0
         for: 30s

@@ -14,11 +14,11 @@ pub(crate) const CLUSTER_VERSION: (u32, u32) = (1, 50);
 pub(crate) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two requests, and for the head of one: clients keep connections for a while.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(300);
-/// Pings on an otherwise silent HTTP/2 connection, and how long one may go unanswered.
+/// Pings on an otherwise silent HTTP/2 connection, which ends if it stays silent as long again.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// Bytes of a JSON body: far more than the largest spec.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// How long a JSON body may take to arrive.
+/// How long a JSON body may make no progress.
 pub(crate) const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Nesting of JSON is serde's own, 128; values of one filter.
 pub(crate) const FILTER_VALUES_MAX: usize = 10_000;

@@ -2,11 +2,12 @@
 //! body has a size limit and a timeout.
 
 use bytes::{Bytes, BytesMut};
+use futures::TryStreamExt;
 use http::{HeaderMap, Method, Request, header};
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::time::timeout;
+use streams::Watched;
 use types::{ErrorCode, Fault};
 
 use crate::decode::{decode_value, parse_document};
@@ -135,25 +136,23 @@ impl ApiRequest {
     }
 
     async fn bytes(&mut self) -> Result<Bytes, Fault> {
-        let mut body = std::mem::take(self.request.body_mut());
+        let body = std::mem::take(self.request.body_mut());
+        let mut chunks = Watched::new(body.into_data_stream(), DOCUMENT_TIMEOUT);
         let wrong = |message: String| Fault::new(ErrorCode::Invalid, message);
-        let collected = async {
-            let mut bytes = BytesMut::new();
-            while let Some(frame) = body.frame().await {
-                let frame = frame
-                    .map_err(|error| wrong(format!("cannot read the request body: {error}")))?;
-                bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-                if bytes.len() > DOCUMENT_BYTES_MAX {
-                    let max = DOCUMENT_BYTES_MAX;
-                    return Err(wrong(format!(
-                        "the request body is too large: the limit is {max} bytes"
-                    )));
-                }
+        let late = |_| wrong("timed out reading the request body".to_owned());
+        let broken = |error| wrong(format!("cannot read the request body: {error}"));
+
+        let mut bytes = BytesMut::new();
+        while let Some(chunk) = chunks.try_next().await.map_err(late)? {
+            bytes.extend_from_slice(&chunk.map_err(broken)?);
+            if bytes.len() > DOCUMENT_BYTES_MAX {
+                let max = DOCUMENT_BYTES_MAX;
+                return Err(wrong(format!(
+                    "the request body is too large: the limit is {max} bytes"
+                )));
             }
-            Ok(bytes.freeze())
-        };
-        let collected = timeout(DOCUMENT_TIMEOUT, collected).await;
-        collected.unwrap_or_else(|_| Err(wrong("timed out reading the request body".to_owned())))
+        }
+        Ok(bytes.freeze())
     }
 }
 

@@ -14,6 +14,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use streams::{NO_PING_TIMEOUT, Watched};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
@@ -59,7 +60,6 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
     let (head, is_http2) =
         timeout(FIRST_BYTES_TIMEOUT, sniff_protocol(&mut stream)).await.map_err(late)??;
     let (stream, pending) = ClientStream::new(head, stream);
-    let stream = TokioIo::new(stream);
     let (takeovers, mut requested) = tokio::sync::mpsc::channel::<Takeover>(1);
     let service = service_fn(move |request: Request<Incoming>| {
         let takeovers = takeovers.clone();
@@ -89,14 +89,14 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
         http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(Some(KEEP_ALIVE))
-            .keep_alive_timeout(KEEP_ALIVE)
-            .serve_connection(stream, service)
+            .keep_alive_timeout(NO_PING_TIMEOUT)
+            .serve_connection(TokioIo::new(Watched::new(stream, KEEP_ALIVE * 2)), service)
             .await
     } else {
         let mut connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_MAX)
-            .serve_connection(stream, service)
+            .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         tokio::select! {
             biased;

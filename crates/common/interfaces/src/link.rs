@@ -3,6 +3,7 @@
 //! A closed channel means that the session has ended.
 
 use std::future::Future;
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::mpsc;
 
@@ -29,6 +30,8 @@ pub struct DialledSession<Tx, Rx> {
     pub link: SessionLink<Tx, Rx>,
     /// A link for heartbeats alone. An older manager expects them on `link`.
     pub heartbeats: Option<SessionLink<Tx, Rx>>,
+    /// Set before `link` closes, if the connection has failed.
+    pub failure: Arc<OnceLock<String>>,
 }
 
 /// Why a session could not be opened.

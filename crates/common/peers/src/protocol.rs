@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use interfaces::peers::PeerStream;
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use wire::v1::{PeerCall, PeerReply, PeerRequest};
 
 /// ALPN protocol name of connections that are meant for another node.
@@ -24,14 +24,17 @@ pub async fn send_request(stream: &mut PeerStream, request: &PeerRequest) -> io:
 }
 
 /// Writes a length-prefixed frame.
-pub async fn write_frame(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
+pub async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     stream.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
     stream.write_all(bytes).await?;
     stream.flush().await
 }
 
 /// Reads a frame from [`write_frame`], and rejects one that is longer than `bytes_max`.
-pub async fn read_frame(stream: &mut PeerStream, bytes_max: usize) -> io::Result<Vec<u8>> {
+pub async fn read_frame(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes_max: usize,
+) -> io::Result<Vec<u8>> {
     let length = stream.read_u32().await? as usize;
     if length > bytes_max {
         return Err(io::Error::other(format!("a frame of {length} bytes is too long")));

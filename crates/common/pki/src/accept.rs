@@ -213,7 +213,7 @@ async fn handshake(
     tcp: TcpStream,
     addr: SocketAddr,
 ) -> Option<TlsConn> {
-    if let Err(error) = crate::connect::configure_socket(&tcp) {
+    if let Err(error) = crate::socket::configure(&tcp) {
         tracing::debug!(%addr, %error, "cannot set a socket option");
     }
     let shake = async {
@@ -310,6 +310,6 @@ impl TlsConn {
     /// # Errors
     /// Fails if the kernel rejects an option.
     pub fn limit_queue(&self) -> io::Result<()> {
-        crate::connect::limit_queue(self.stream.get_ref().0)
+        crate::socket::make_urgent(self.stream.get_ref().0)
     }
 }

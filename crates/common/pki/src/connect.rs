@@ -8,23 +8,24 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::{AlertDescription, ClientConfig};
 use rustls_pki_types::ServerName;
-use socket2::{SockRef, TcpKeepalive};
+use streams::Watched;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::admission::is_busy;
 use crate::detour::{self, DetourReply, Detours};
 use crate::identity::CertificateRole;
-use crate::limits::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, KEEP_ALIVE_PERIOD, KEEP_ALIVE_TIMEOUT};
+use crate::limits::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, STALL_TIMEOUT};
+use crate::socket;
 use crate::tls::{NodeTls, PROTOCOL_HTTP, TlsError};
 
 pub use crate::verify::{ExpectedPeer, PeerMismatch};
@@ -36,6 +37,8 @@ pub struct TlsDialer {
     own_route: OwnRoute,
     detours: Detours,
     takes_detours: bool,
+    /// Set for urgent connections.
+    redial_period: Option<Duration>,
 }
 
 /// A TCP connection, or a stream that another manager passes on.
@@ -48,13 +51,21 @@ pub(crate) type OwnRoute = Arc<OnceLock<(String, SocketAddr)>>;
 
 impl TlsDialer {
     pub(crate) fn from_config(config: Arc<ClientConfig>, detours: Detours) -> Self {
-        Self { config, own_route: OwnRoute::default(), detours, takes_detours: true }
+        let own_route = OwnRoute::default();
+        Self { config, own_route, detours, takes_detours: true, redial_period: None }
     }
 
     /// Returns a dialer that never goes through another manager.
     #[must_use]
     pub fn direct(self) -> Self {
         Self { takes_detours: false, ..self }
+    }
+
+    /// Returns a dialer whose connections give up soon on a path that has failed, and are back
+    /// within `redial_period` of its return. Their peer must never stop reading.
+    #[must_use]
+    pub fn urgent(self, redial_period: Duration) -> Self {
+        Self { redial_period: Some(redial_period), ..self }
     }
 }
 
@@ -78,41 +89,9 @@ pub fn connector_for(
         own_route: tls.own_route(),
         detours: tls.detours().clone(),
         takes_detours: true,
+        redial_period: None,
     })
 }
-
-/// A channel to `address` (`host:port`), dialled at the first call and again after each break.
-///
-/// # Errors
-/// When `address` is not `host:port`.
-pub fn channel(address: &str, connector: TlsDialer) -> Result<Channel, AddressError> {
-    Ok(endpoint(address)?.connect_with_connector_lazy(connector))
-}
-
-/// The settings of a [`channel`], for a caller that wants to connect at once.
-///
-/// # Errors
-/// When `address` is not `host:port`.
-pub fn endpoint(address: &str) -> Result<Endpoint, AddressError> {
-    let wrong = || AddressError(address.to_owned());
-    if address.rsplit_once(':').is_none_or(|(host, _)| host.is_empty()) {
-        return Err(wrong());
-    }
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|_| wrong())?
-        .connect_timeout(CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT)
-        .http2_keep_alive_interval(KEEP_ALIVE_PERIOD)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW);
-    Ok(endpoint)
-}
-
-/// The text is not a `host:port` address.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("address must be host:port, not {0:?}")]
-pub struct AddressError(String);
 
 impl TlsDialer {
     /// Opens a plain TLS stream to `address`, for protocols other than gRPC. Fails on a timeout, or
@@ -129,22 +108,22 @@ impl TlsDialer {
     /// # Errors
     /// Fails on a timeout, or if the peer is not the expected one.
     pub async fn open_for_datagrams(&self, address: &str) -> io::Result<impl Transport + use<>> {
-        let tcp = connect(address).await?;
-        limit_queue(&tcp)?;
+        let tcp = self.connect(address).await?;
+        socket::make_urgent(&tcp)?;
         handshake(Arc::clone(&self.config), tcp, address).await
     }
 
     async fn dial(&self, address: &str) -> io::Result<TlsStream<Box<dyn Transport>>> {
         let Some((via, head_start)) = self.detours.find(address).filter(|_| self.takes_detours)
         else {
-            let tcp: Box<dyn Transport> = Box::new(connect(address).await?);
+            let tcp: Box<dyn Transport> = Box::new(self.connect(address).await?);
             let stream = handshake(Arc::clone(&self.config), tcp, address).await?;
             self.detours.set_needed(address, false);
             return Ok(stream);
         };
         let is_connected = AtomicBool::new(false);
         let direct = async {
-            let tcp: Box<dyn Transport> = Box::new(connect(address).await?);
+            let tcp: Box<dyn Transport> = Box::new(self.connect(address).await?);
             is_connected.store(true, Ordering::Relaxed);
             // In another site, the leader's private address may be somebody else's.
             Ok((handshake(Arc::clone(&self.config), tcp, address).await?, false))
@@ -185,11 +164,22 @@ impl TlsDialer {
     async fn pass_through(&self, via: &str, target: &str) -> io::Result<Box<dyn Transport>> {
         let mut config = ClientConfig::clone(&self.config);
         config.alpn_protocols = vec![detour::PROTOCOL.to_vec()];
-        let mut stream = handshake(Arc::new(config), connect(via).await?, via).await?;
+        let mut stream = handshake(Arc::new(config), self.connect(via).await?, via).await?;
         match timeout(CONNECT_TIMEOUT, detour::request(&mut stream, target)).await?? {
             DetourReply::Connected => Ok(Box::new(stream)),
-            DetourReply::IsTarget => Ok(Box::new(connect(via).await?)),
+            DetourReply::IsTarget => Ok(Box::new(self.connect(via).await?)),
         }
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<TcpStream> {
+        let connecting = async {
+            let Some(period) = self.redial_period else { return TcpStream::connect(address).await };
+            let tcp = socket::connect_repeatedly(address, period).await?;
+            socket::make_urgent(&tcp).map(|()| tcp)
+        };
+        let tcp = timeout(CONNECT_TIMEOUT, connecting).await;
+        let tcp = tcp.map_err(|_| late("no connection to", address))??;
+        socket::configure(&tcp).map(|()| tcp)
     }
 
     fn route(&self, address: &str) -> String {
@@ -230,7 +220,7 @@ pub fn is_from_own_cluster(error: &io::Error) -> bool {
 }
 
 impl tower::Service<Uri> for TlsDialer {
-    type Response = TokioIo<TlsStream<Box<dyn Transport>>>;
+    type Response = TokioIo<Watched<TlsStream<Box<dyn Transport>>>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -241,42 +231,15 @@ impl tower::Service<Uri> for TlsDialer {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let dialer = self.clone();
         let address = self.route(uri.authority().map_or("", http::uri::Authority::as_str));
-        Box::pin(async move { dialer.dial(&address).await.map(TokioIo::new) })
+        Box::pin(async move {
+            let stream = dialer.dial(&address).await?;
+            Ok(TokioIo::new(Watched::new(stream, STALL_TIMEOUT)))
+        })
     }
-}
-
-/// Keeps little unsent data in the kernel, so that a slow link drops datagrams instead of delaying
-/// them, and gives up soon on a path that has stopped working.
-pub(crate) fn limit_queue(tcp: &TcpStream) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    {
-        SockRef::from(tcp).set_tcp_notsent_lowat(32 << 10)?;
-        SockRef::from(tcp).set_tcp_user_timeout(Some(std::time::Duration::from_secs(3)))?;
-    }
-    tcp.set_nodelay(true)
 }
 
 fn late(what: &str, address: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("{what} {address}"))
-}
-
-async fn connect(address: &str) -> io::Result<TcpStream> {
-    let tcp = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
-        .await
-        .map_err(|_| late("no connection to", address))??;
-    configure_socket(&tcp)?;
-    Ok(tcp)
-}
-
-/// Both ends need these options, because either node may die.
-pub(crate) fn configure_socket(tcp: &TcpStream) -> io::Result<()> {
-    tcp.set_nodelay(true)?;
-    // A followed log or a shell sends nothing while it waits, and would never notice a dead peer.
-    let probes = TcpKeepalive::new()
-        .with_time(KEEP_ALIVE_PERIOD * 2)
-        .with_interval(KEEP_ALIVE_PERIOD)
-        .with_retries(KEEP_ALIVE_PROBES);
-    SockRef::from(tcp).set_tcp_keepalive(&probes)
 }
 
 async fn handshake<S: Transport>(
@@ -294,7 +257,3 @@ async fn handshake<S: Transport>(
 
 /// Outlasts the queues of a busy listener.
 const BUSY_HEAD_STARTS: u32 = 6;
-/// Large enough for one big log entry in flight, so that round trips don't stall a stream.
-const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
-const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
-const KEEP_ALIVE_PROBES: u32 = 4;

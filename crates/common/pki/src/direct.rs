@@ -44,7 +44,7 @@ pub async fn connect(
     tls: &Arc<NodeTls>,
     node: Id,
 ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
-    tcp.set_nodelay(true)?;
+    crate::socket::configure(&tcp)?;
     let config = tls.client_config_for(ExpectedPeer { node: Some(node) }, None, PROTOCOL_HTTP);
     let connector = TlsConnector::from(config.map_err(io::Error::other)?);
     // The verifier reads the subject, not this name.

@@ -18,8 +18,8 @@ use tonic::transport::server::Connected;
 
 use crate::accept::{TlsConn, finish};
 use crate::limits::{
-    DIVERTED_CONNECTIONS_PER_NODE_MAX, DIVERTED_HANDSHAKE_TIMEOUT, DIVERTED_HANDSHAKES_MAX,
-    DIVERTED_HANDSHAKES_PER_ADDRESS_MAX,
+    DIVERTED_CONNECTIONS_PER_NODE_MAX, DIVERTED_HANDSHAKES_MAX,
+    DIVERTED_HANDSHAKES_PER_ADDRESS_MAX, HANDSHAKE_TIMEOUT,
 };
 use crate::shares::Shares;
 use crate::tls::{NodeTls, TlsError};
@@ -110,5 +110,5 @@ async fn handshake(
         let start = StartHandshake::from_parts(accepted, TcpStream::from_std(tcp)?);
         start.into_stream(config).await.map(Some)
     };
-    finish(timeout(DIVERTED_HANDSHAKE_TIMEOUT, shake).await, addr)
+    finish(timeout(HANDSHAKE_TIMEOUT, shake).await, addr)
 }

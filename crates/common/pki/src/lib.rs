@@ -19,6 +19,7 @@ pub mod detour;
 pub mod direct;
 pub mod divert;
 pub mod files;
+pub mod grpc;
 pub mod identity;
 pub mod key;
 pub mod limits;
@@ -29,6 +30,7 @@ mod remote_unlock;
 pub mod renewal;
 mod rotation;
 mod shares;
+pub mod socket;
 pub mod tls;
 pub mod token;
 mod verify;
@@ -45,12 +47,12 @@ pub use client_tls::{
     ClientAcceptor, ClientConnector, ClientSubject, ClientTlsError, ClientTlsFiles,
 };
 pub use connect::{
-    ExpectedPeer, TlsDialer, channel, connector, connector_for, endpoint, is_from_own_cluster,
-    is_unknown_protocol,
+    ExpectedPeer, TlsDialer, connector, connector_for, is_from_own_cluster, is_unknown_protocol,
 };
 pub use data_key::{DataKey, DataKeyError};
 pub use divert::{DivertedConnection, ProtocolDivert, diverted_stream};
 pub use files::{IdentityFiles, IdentityFilesError, create_private_dir, write_atomic};
+pub use grpc::{channel, endpoint};
 pub use identity::{CertificateRole, IdentityError, NodeIdentity, issuer_of, wall_now};
 pub use key::{KeyError, NodeKey};
 pub use listen::listen;

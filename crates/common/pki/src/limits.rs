@@ -38,9 +38,6 @@ pub const CONNECTIONS_PER_NODE_MAX: usize = 256;
 pub const DIVERTED_CONNECTIONS_PER_NODE_MAX: usize = 1_024;
 /// The concurrent HTTP/2 streams of one connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 256;
-/// The handshake timeout for diverted connections. They are urgent and between responsive machines,
-/// so a slow one only blocks others.
-pub const DIVERTED_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// When all slots are taken, a handshake older than this is evicted.
 pub const HANDSHAKE_EVICT_AGE: Duration = Duration::from_millis(500);
 /// Evictions come in batches with this pause, which a busy runtime prolongs. Evicting all at once
@@ -70,8 +67,9 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Period of HTTP/2 pings on an otherwise silent client connection. An idle node's heartbeats come
 /// a little more often, so they need no pings between them.
 pub const KEEP_ALIVE_PERIOD: Duration = Duration::from_millis(5_250);
-/// A ping without an answer for this long ends the connection.
-pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client ends a gRPC connection that makes no progress for this long. An idle peer has 5 s to
+/// answer its ping.
+pub const STALL_TIMEOUT: Duration = KEEP_ALIVE_PERIOD.saturating_add(Duration::from_secs(5));
 
 /// Renewal is planned within at least this much of a certificate's life, because an external CA
 /// may backdate it by less than [`CERTIFICATE_BACKDATE`].

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
-type Client = TokioIo<tokio_rustls::client::TlsStream<Box<dyn pki::connect::Transport>>>;
+type Client = <TlsDialer as tower::Service<http::Uri>>::Response;
 
 fn id(number: u128) -> Id {
     Id::from_u128(number).unwrap()

@@ -1,4 +1,10 @@
-//! Support for types that wrap an async stream, and change only how it is read or dropped.
+//! Timeouts that measure a transfer's progress, and support for types that wrap an async stream.
+
+mod progress;
+mod watched;
+
+pub use progress::{Progress, Stalled};
+pub use watched::{NO_PING_TIMEOUT, Watched};
 
 /// Implements every method of tokio's `AsyncWrite` by calling the stream in `self.$field`. Use it
 /// as the body of the `impl`. It includes the optional methods, without which a wrapper would turn

@@ -116,7 +116,7 @@ pub async fn serve_detours(
             }
 
             let mut manager = timeout(SETUP_TIMEOUT, TcpStream::connect(&target)).await??;
-            manager.set_nodelay(true)?;
+            pki::socket::configure(&manager)?;
             detour::confirm(&mut connection).await?;
             let copied = crate::relay::relay(Box::new(connection), &mut manager);
             match caller {

@@ -1,6 +1,7 @@
 //! The Raft client: sends RPCs to other managers, with one connection per member and purpose.
 //!
-//! Every call ends with a response, a timeout or a lost connection.
+//! Every call ends with a response, a timeout or a lost connection. Entries have no timeout of
+//! their own, because they may take any time on a slow link. Their connection fails if it stalls.
 
 use std::future::Future;
 use std::io::{self, Read};
@@ -20,13 +21,14 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RaftMetrics, RaftNetworkFactory, RaftNetworkV2};
+use streams::Progress;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 use wire::raft_v1::{self as pb, snapshot_part::Part};
 
 use crate::convert::{self, ConvertError};
-use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_QUEUED, SNAPSHOT_LIMIT};
+use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_QUEUED, SNAPSHOT_STALL_TIMEOUT};
 use crate::options::RaftTiming;
 use crate::raft_types::{Ballot, Peer, Types};
 use crate::reversion::Reversion;
@@ -62,8 +64,8 @@ impl RaftNetworkFactory<Types> for ClientFactory {
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Client {
         // openraft sends no further heartbeat until this one ends, and a manager of release 0.2
-        // doesn't respond while its disk is busy.
-        Client { response_timeout: Some(self.timing.heartbeat() * 2), ..self.client(target, node) }
+        // doesn't respond while its disk is busy. A response after the lease would be useless.
+        Client { response_timeout: Some(self.timing.election_max()), ..self.client(target, node) }
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &Peer) -> Client {
@@ -98,7 +100,7 @@ pub(crate) struct Client {
     peer: Peer,
     factory: ClientFactory,
     client: Result<Arc<dyn Rpcs>, Status>,
-    /// How long to wait for the first response of a stream.
+    /// How long to wait for the first response of a stream, if it carries only a heartbeat.
     response_timeout: Option<Duration>,
 }
 
@@ -188,20 +190,18 @@ impl RaftNetworkV2<Types> for Client {
             };
             let client = self.client()?;
             let route = self.route();
-            let limit = self.factory.timing.append_idle();
             let input = futures::stream::once(futures::future::ready(first)).chain(input);
             let request = move |rpc| Ok(convert::append_request(route.clone(), rpc));
             let requests = input.map(request).boxed();
-            let opening = tokio::time::timeout(limit, client.append(requests)).await;
-            let answers = opening
-                .map_err(|_| self.timed_out(RPCTypes::AppendEntries, limit))?
-                .map_err(|status| rpc_error(&status))?;
-
-            let mut answers = answers.peekable();
-            if let Some(limit) = self.response_timeout {
-                let first = tokio::time::timeout(limit, Pin::new(&mut answers).peek()).await;
-                first.map_err(|_| self.timed_out(RPCTypes::AppendEntries, limit))?;
-            }
+            let opening = async {
+                let mut answers = client.append(requests).await?.peekable();
+                Pin::new(&mut answers).peek().await;
+                Ok(answers)
+            };
+            let answers = match self.response_timeout {
+                Some(limit) => self.unary(RPCTypes::AppendEntries, limit, opening).await?,
+                None => opening.await.map_err(|status| rpc_error(&status))?,
+            };
 
             let results = answers.map(|response| match response {
                 Ok(response) => convert::stream_result(response).map_err(|error| malformed(&error)),
@@ -257,11 +257,16 @@ impl RaftNetworkV2<Types> for Client {
             // The receiver fails the call if the stream has ended early.
             std::future::pending().await
         };
-        let call = client.snapshot(ReceiverStream::new(parts).map(Ok).boxed());
+        let progress = Progress::default();
+        let sent = progress.clone();
+        let parts = ReceiverStream::new(parts).inspect(move |_| sent.record());
+        let call = progress.timeout(SNAPSHOT_STALL_TIMEOUT, client.snapshot(parts.map(Ok).boxed()));
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            response = self.unary(RPCTypes::InstallSnapshot, SNAPSHOT_LIMIT, call) => response?,
+            response = call => response
+                .map_err(|_| self.timed_out(RPCTypes::InstallSnapshot, SNAPSHOT_STALL_TIMEOUT))?
+                .map_err(|status| rpc_error(&status))?,
             never = reading => never,
         };
 

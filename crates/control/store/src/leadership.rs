@@ -75,6 +75,7 @@ pub(crate) async fn watch_metrics<M: Machine>(
         let index = metrics.borrow_watched().last_log_index;
         if index != last_entry.0 {
             last_entry = (index, Instant::now());
+            core.entry_ages.lock().record(index.unwrap_or(0), last_entry.1);
         }
         let heard = last_contact.lock().map_or(last_entry.1, |at| at.max(last_entry.1));
         if !now.is_me && heard.elapsed() > patience {

@@ -25,6 +25,7 @@ mod halt;
 mod health;
 mod history;
 mod identity;
+mod lag;
 mod leadership;
 pub mod limits;
 mod log_store;

@@ -41,8 +41,8 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 pub const SNAPSHOT_CHUNKS_QUEUED: usize = 8;
 /// A snapshot transfer without progress for this long is given up.
 pub const SNAPSHOT_IDLE: Duration = Duration::from_secs(30);
-/// A whole snapshot, with its installation.
-pub const SNAPSHOT_LIMIT: Duration = Duration::from_secs(15 * 60);
+/// The same for the sender, who also waits for the installation after the last piece.
+pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// A snapshot that could not be written is retried after this long.
 pub const SNAPSHOT_RETRY: Duration = Duration::from_secs(2);
 /// Size of a message between managers: a full read plus one largest entry.
@@ -53,6 +53,9 @@ pub const CONNECTIONS_QUEUED: usize = 64;
 pub const PROPOSE_RETRY: Duration = Duration::from_millis(5);
 /// A member further behind than this many entries is not made a voter.
 pub const PROMOTE_LAG_MAX: u64 = 200;
+/// A member is lagging if it lacks an entry that the leader has had for this long. The number of
+/// entries says little, because one may have a few bytes or a few megabytes.
+pub const LAG_TIME_MAX: Duration = Duration::from_secs(10);
 /// How often a learner's progress is checked.
 pub const PROMOTE_POLL: Duration = Duration::from_millis(20);
 /// The niceness requested for the Raft thread. A lack of permission is only logged.

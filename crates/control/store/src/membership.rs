@@ -33,6 +33,10 @@ pub struct MemberStatus {
     pub reachable: Option<bool>,
     /// The last log index known to match the leader's. Only known on the leader.
     pub matched: Option<u64>,
+    /// `true` if the member lacks entries that aren't new. Only known on the leader.
+    pub lagging: bool,
+    /// `true` if the member has all entries, or nearly. Only known on the leader.
+    pub caught_up: bool,
 }
 
 type Change = ChangeMembers<u64, Peer>;
@@ -47,16 +51,25 @@ impl<M: Machine> RaftStore<M> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let leads = metrics.state == ServerState::Leader;
-        let member = |(id, peer): (&u64, &Peer)| MemberStatus {
-            raft_id: *id,
-            node: Id::from_u128(peer.node),
-            address: peer.address.clone(),
-            voter: voters.contains(id),
-            reachable: leads.then(|| self.core().is_reachable(&metrics, *id)),
-            matched: metrics
-                .replication
-                .as_ref()
-                .and_then(|all| all.get(id).copied().flatten().map(|log_id| log_id.index)),
+        let last = metrics.last_log_index.unwrap_or(0);
+        let ages = self.core().entry_ages.lock();
+
+        let member = |(id, peer): (&u64, &Peer)| {
+            let progress = metrics.replication.as_ref().and_then(|all| *all.get(id)?);
+            let matched = progress.map(|log_id| log_id.index);
+            let is_own = *id == self.core().raft_id;
+            let lagging = leads && !is_own && ages.is_lagging(matched, Instant::now());
+            let is_close = matched.is_some_and(|matched| matched + PROMOTE_LAG_MAX >= last);
+            MemberStatus {
+                raft_id: *id,
+                node: Id::from_u128(peer.node),
+                address: peer.address.clone(),
+                voter: voters.contains(id),
+                reachable: leads.then(|| self.core().is_reachable(&metrics, *id)),
+                matched,
+                lagging,
+                caught_up: is_own || is_close && !lagging,
+            }
         };
         membership.nodes().map(member).collect()
     }
@@ -70,6 +83,12 @@ impl<M: Machine> RaftStore<M> {
         let config = &metrics.membership_config;
         let [voters] = config.membership().get_joint_config().as_slice() else { return false };
         voters.contains(&self.core().raft_id) && *config.log_id() <= metrics.last_applied
+    }
+
+    /// The progress of this manager in receiving the entries that it has missed.
+    #[must_use]
+    pub fn catch_up(&self) -> &streams::Progress {
+        &self.core().catch_up
     }
 
     /// `true` if this manager belongs to a cluster.
@@ -131,30 +150,20 @@ impl<M: Machine> RaftStore<M> {
     pub async fn promote(&self, raft_id: u64) -> Result<(), MembershipError> {
         let deadline = Instant::now() + self.core().tuning.proposal_timeout.as_duration();
         loop {
-            let metrics = self.core().raft.metrics();
-            let behind = {
-                let metrics = metrics.borrow_watched();
-                let membership = metrics.membership_config.membership();
-                if membership.get_node(&raft_id).is_none() {
-                    return Err(self.not_leader().unwrap_or(MembershipError::NotFound));
-                }
-                if membership.voter_ids().any(|voter| voter == raft_id) {
-                    return Ok(());
-                }
-                let progress = metrics.replication.as_ref();
-                let matched = progress.and_then(|all| all.get(&raft_id).copied().flatten());
-                let last = metrics.last_log_index.unwrap_or(0);
-                // A member that has received nothing counts as far behind, however short the log
-                // is.
-                matched.map_or(last + PROMOTE_LAG_MAX + 1, |id| last.saturating_sub(id.index))
-            };
+            let member = self.members().into_iter().find(|it| it.raft_id == raft_id);
+            let missing = || self.not_leader().unwrap_or(MembershipError::NotFound);
+            let member = member.ok_or_else(missing)?;
+            if member.voter {
+                return Ok(());
+            }
             if let Some(error) = self.not_leader() {
                 return Err(error);
             }
-            if behind <= PROMOTE_LAG_MAX {
+            if member.caught_up {
                 break;
             }
             if Instant::now() > deadline {
+                let behind = self.metrics().last_index.saturating_sub(member.matched.unwrap_or(0));
                 return Err(MembershipError::Behind { behind });
             }
             tokio::time::sleep(PROMOTE_POLL).await;

@@ -98,21 +98,6 @@ impl RaftTiming {
     pub(crate) const fn election_max(&self) -> Duration {
         self.election_max.as_duration()
     }
-
-    /// The timeout for connecting to another manager.
-    pub(crate) const fn connect_timeout(&self) -> Duration {
-        self.election_max.as_duration()
-    }
-
-    /// Period of pings, and how long one may go unanswered.
-    pub(crate) fn keep_alive(&self) -> Duration {
-        (self.election_max.as_duration() * 2).max(Duration::from_secs(1))
-    }
-
-    /// How long opening a stream of appends may take.
-    pub(crate) fn append_idle(&self) -> Duration {
-        self.election_max.as_duration() * 4
-    }
 }
 
 impl StoreTuning {

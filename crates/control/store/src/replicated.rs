@@ -246,12 +246,11 @@ impl Store for ReplicatedStore {
 impl<M: Machine> RaftStore<M> {
     /// The members, as the leader's decisions need them.
     pub(crate) fn member_states(&self) -> Vec<RaftMember> {
-        let last = self.metrics().last_index;
         let item = |member: crate::MemberStatus| RaftMember {
             raft_id: member.raft_id,
             voter: member.voter,
-            caught_up: member.raft_id == self.raft_id()
-                || member.matched.is_some_and(|matched| matched + LAG_MAX >= last),
+            caught_up: member.caught_up,
+            lagging: member.lagging,
             reachable: member.reachable.unwrap_or(false),
         };
         self.members().into_iter().map(item).collect()
@@ -276,8 +275,6 @@ async fn wait_until_deposed(
 
 /// How long an in-flight proposal is waited for after leadership is lost.
 const LOST_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
-/// Entries that a learner may lack when it is made a voter.
-const LAG_MAX: u64 = 200;
 
 fn propose_error(error: crate::ProposeError) -> ProposeError {
     match error {

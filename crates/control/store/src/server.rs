@@ -10,6 +10,7 @@ use futures::{StreamExt, TryStreamExt};
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest};
+use streams::Watched;
 use tokio::time::Instant;
 use tonic::Status;
 use wire::raft_v1::{self as pb, snapshot_part::Part};
@@ -28,6 +29,7 @@ use crate::transport::{Caller, Messages, Rpcs};
 use crate::{codec, report, tasks};
 
 type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
+type SnapshotParts = Watched<Messages<pb::SnapshotPart>>;
 
 /// Serves one call.
 pub(crate) struct RaftService<M: Machine> {
@@ -151,7 +153,7 @@ impl<M: Machine> RaftService<M> {
         &self,
         meta: SnapshotMeta,
         history: History,
-        mut parts: Messages<pb::SnapshotPart>,
+        mut parts: SnapshotParts,
     ) -> Result<SnapshotFile, Status> {
         let snapshots = self.core.snapshots.clone();
         let creating = tasks::blocking(move || snapshots.create(meta, history));
@@ -159,6 +161,7 @@ impl<M: Machine> RaftService<M> {
         loop {
             match next_part(&mut parts).await? {
                 Part::Data(bytes) => {
+                    self.core.catch_up.record();
                     let writing = tasks::blocking(move || writer.write(&bytes).map(|()| writer));
                     writer = writing.await.map_err(not_written)?;
                 }
@@ -219,8 +222,9 @@ impl<M: Machine> Rpcs for RaftService<M> {
 
     async fn snapshot(
         &self,
-        mut parts: Messages<pb::SnapshotPart>,
+        parts: Messages<pb::SnapshotPart>,
     ) -> Result<pb::SnapshotResponse, Status> {
+        let mut parts = Watched::new(parts, SNAPSHOT_IDLE);
         let Part::Head(head) = next_part(&mut parts).await? else {
             return Err(Status::invalid_argument("snapshot has no header"));
         };
@@ -290,6 +294,11 @@ impl<M: Machine> AppendCall<M> {
             malformed(error)
         })?;
 
+        let last = request.entries.last().map(|entry| entry.log_id);
+        if last.is_some() && last < request.leader_commit {
+            core.catch_up.record();
+        }
+
         // openraft never forgets a commit, and accepts it even from a request that it rejects. So
         // it only learns of one once this manager follows that leader and their logs match.
         let follows = core.saved_vote() == Some(request.vote);
@@ -332,10 +341,10 @@ fn check_can_save<M: Machine>(core: &Core<M>, ballot: &Ballot) -> Result<(), Sta
     Ok(())
 }
 
-async fn next_part(parts: &mut Messages<pb::SnapshotPart>) -> Result<Part, Status> {
-    let next = tokio::time::timeout(SNAPSHOT_IDLE, parts.try_next()).await;
-    let next = next.map_err(|_| Status::deadline_exceeded("snapshot transfer has stalled"))??;
-    let part = next.and_then(|message| message.part);
+async fn next_part(parts: &mut SnapshotParts) -> Result<Part, Status> {
+    let next = parts.try_next().await;
+    let next = next.map_err(|_| Status::deadline_exceeded("snapshot transfer has stalled"))?;
+    let part = next.transpose()?.and_then(|message| message.part);
     part.ok_or_else(|| Status::invalid_argument("snapshot is truncated"))
 }
 

@@ -104,7 +104,7 @@ impl<M: Machine> RaftStore<M> {
     ) -> Result<Self, OpenError> {
         let timing = options.tuning.timing;
         let dialer = Arc::new(GrpcDialer { tls: Arc::clone(&options.tls), timing });
-        let (listener, divert) = GrpcListener::new(Arc::clone(&options.tls), timing);
+        let (listener, divert) = GrpcListener::new(Arc::clone(&options.tls));
         let listener = Box::new(listener);
         Self::open_in(Environment { disk, wal_options, dialer, listener, divert }, options).await
     }

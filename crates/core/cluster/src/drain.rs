@@ -201,7 +201,7 @@ impl<'a> DrainProgress<'a> {
         // A manager that is off still counts toward the size of the quorum.
         let voters = || members.iter().filter(|member| member.voter);
         let has_quorum_without = |off: &[u64]| {
-            let staying = voters().filter(|it| it.reachable && !off.contains(&it.raft_id));
+            let staying = voters().filter(|it| it.takes_entries() && !off.contains(&it.raft_id));
             staying.count() > voters().count() / 2
         };
 
@@ -267,8 +267,13 @@ mod tests {
         let manager = Some(ManagerStatus { raft_id: 1, address: "a:2377".into() });
         let change = Change::SetNodeManager { id: node_id("a"), manager };
         apply(&mut view, ChangeAuthor::Cluster, change);
-        let member =
-            |raft_id, reachable| RaftMember { raft_id, voter: true, caught_up: true, reachable };
+        let member = |raft_id, reachable| RaftMember {
+            raft_id,
+            voter: true,
+            caught_up: true,
+            lagging: false,
+            reachable,
+        };
 
         assert_eq!(counts(&view, &[member(1, true)]), [0, 0, 0, 1]);
         for (is_up, expected) in [(true, [0, 0, 0, 0]), (false, [0, 0, 1, 0])] {

@@ -141,8 +141,7 @@ fn remove(
     }
 
     // A member that votes but refuses entries couldn't help to commit the change.
-    let taking_entries =
-        |it: &RaftMember| RaftMember { reachable: it.reachable && it.caught_up, ..*it };
+    let taking_entries = |it: &RaftMember| RaftMember { reachable: it.takes_entries(), ..*it };
     keeps_quorum_without(&Vec::from_iter(members.iter().map(taking_entries)), member.raft_id)
         .then_some(MembershipStep::Remove { raft_id: member.raft_id })
 }
@@ -150,7 +149,7 @@ fn remove(
 /// Chooses the member that the leader should hand over to.
 #[must_use]
 pub fn next_leader(view: &Snapshot, members: &[RaftMember], leader: u64) -> Option<u64> {
-    let fit = |m: &&RaftMember| m.voter && m.reachable && m.caught_up && m.raft_id != leader;
+    let fit = |m: &&RaftMember| m.voter && m.takes_entries() && m.raft_id != leader;
     // A member that may not campaign would hand over leadership again at once.
     members.iter().filter(fit).map(|m| m.raft_id).min_by_key(|id| !may_campaign(view, *id))
 }
@@ -292,7 +291,7 @@ mod tests {
     }
 
     fn member(raft_id: u64, voter: bool, reachable: bool) -> RaftMember {
-        RaftMember { raft_id, voter, caught_up: true, reachable }
+        RaftMember { raft_id, voter, caught_up: true, lagging: false, reachable }
     }
 
     use NodeRole::{Manager, Worker};

@@ -54,7 +54,7 @@ impl ClusterFacts {
     pub(crate) fn quorum_obstacle(&self, node: &Node) -> Option<String> {
         let own = node.manager.as_ref()?.raft_id;
         let others = self.members.iter().filter(|it| it.voter && it.raft_id != own);
-        let working = others.filter(|it| it.raft_id == self.leader || it.reachable && it.caught_up);
+        let working = others.filter(|it| it.raft_id == self.leader || it.takes_entries());
         let needed = (self.voters() / 2 + 1).min(self.voters().saturating_sub(1));
         (working.count() < needed).then(|| {
             format!("the quorum needs {} until the other managers are back", node.hostname())

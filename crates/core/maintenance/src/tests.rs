@@ -20,7 +20,13 @@ fn cluster(managers: u64, lines: &str) -> ClusterFacts {
         let manager = Some(ManagerStatus { raft_id, address: format!("{name}:2377") });
         let change = Change::SetNodeManager { id: node_id(name), manager };
         apply(&mut view, ChangeAuthor::Cluster, change);
-        members.push(RaftMember { raft_id, voter: true, caught_up: true, reachable: true });
+        members.push(RaftMember {
+            raft_id,
+            voter: true,
+            caught_up: true,
+            lagging: false,
+            reachable: true,
+        });
     }
 
     let connected = view.nodes().filter(|it| !it.is_lost()).map(|it| it.id).collect();

@@ -45,6 +45,7 @@ pub enum ProblemKind {
     ReplacementDelayed,
     NodeDown,
     QuorumAtRisk,
+    ManagerBehind,
     SetAside,
     FloatingIpDown,
     VolumeUnavailable,
@@ -79,12 +80,13 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::ReplacementDelayed,
         Self::NodeDown,
         Self::QuorumAtRisk,
+        Self::ManagerBehind,
         Self::SetAside,
         Self::FloatingIpDown,
         Self::VolumeUnavailable,
@@ -127,6 +129,7 @@ impl ProblemKind {
             Self::ReplacementDelayed => "replacement-delayed",
             Self::NodeDown => "node-down",
             Self::QuorumAtRisk => "quorum-at-risk",
+            Self::ManagerBehind => "manager-behind",
             Self::SetAside => "set-aside",
             Self::FloatingIpDown => "floating-ip-down",
             Self::VolumeUnavailable => "volume-unavailable",
@@ -247,6 +250,10 @@ pub struct LiveFacts {
     pub recovery_advice: Option<String>,
     /// Voting managers that don't respond to the leader.
     pub unreachable_managers: BTreeSet<NodeId>,
+    /// Managers that respond, but lack entries that they should have by now.
+    pub lagging_managers: BTreeSet<NodeId>,
+    /// Managers that don't vote yet, and so don't count toward the quorum.
+    pub learners: BTreeSet<NodeId>,
     /// The leader, if its entries have been waiting too long to be stored.
     pub stalled_leader: Option<NodeId>,
     /// Nodes that count as ready, although they have no session with the leader.

@@ -30,6 +30,9 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
                 found.extend(
                     facts.disconnected_nodes.contains(&node.id).then(|| disconnected(node)),
                 );
+                found.extend(
+                    facts.lagging_managers.contains(&node.id).then(|| lagging_manager(node, facts)),
+                );
                 found.extend(certificate(view, facts, node, now));
                 found.extend(has_sites.then(|| lacks_sites(node)).flatten());
             } else if !node.is_drained() {
@@ -153,8 +156,12 @@ fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
             facts.recovery_advice.as_deref().unwrap_or(general).to_owned(),
         ));
     }
-    let managers = || view.nodes().filter(|node| node.manager.is_some());
-    let is_missing = |node: &Node| node.is_lost() || facts.unreachable_managers.contains(&node.id);
+    let is_voter = |node: &Node| node.manager.is_some() && !facts.learners.contains(&node.id);
+    let managers = || view.nodes().filter(|node| is_voter(node));
+    let is_behind = |node: &Node| facts.lagging_managers.contains(&node.id);
+    let is_missing = |node: &Node| {
+        node.is_lost() || facts.unreachable_managers.contains(&node.id) || is_behind(node)
+    };
     let missing: Vec<&Node> = managers().map(|node| &**node).filter(|n| is_missing(n)).collect();
     let last = missing.iter().max_by_key(|node| (!node.is_lost(), node.status.since))?;
     let total = managers().count();
@@ -167,13 +174,29 @@ fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
         true => "so one more failure would lose the quorum",
         false => "which is not a quorum",
     };
+    let hint = match missing.iter().all(|node| is_behind(node)) {
+        true => format!("don't stop another manager until {} has caught up", names.join(", ")),
+        false => format!("bring back or replace {}", names.join(", ")),
+    };
     let problem = Problem::new(
         ProblemKind::QuorumAtRisk,
         Subject::cluster(),
         format!("the cluster is down to {left} of {total} managers, {effect}"),
-        format!("bring back or replace {}", names.join(", ")),
+        hint,
     );
     Some(problem.caused_by(Some(last.id)))
+}
+
+fn lagging_manager(node: &Node, facts: &LiveFacts) -> Problem {
+    let name = node.hostname();
+    let effect = match facts.learners.contains(&node.id) {
+        true => "so it cannot vote yet",
+        false => "so it cannot stand in for a manager that fails",
+    };
+    let message = format!("manager {name} has not received the latest changes, {effect}");
+    let hint =
+        format!("if it doesn't catch up, check the link from the leader to {name}, and its disk");
+    Problem::new(ProblemKind::ManagerBehind, subject(node), message, hint).caused_by(Some(node.id))
 }
 
 fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {

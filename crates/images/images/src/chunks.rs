@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use interfaces::runtime::BoxStream;
+use streams::Watched;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -86,16 +87,13 @@ const OUTPUT_CHUNKS_MAX: usize = 4;
 
 /// Forwards a stream to a [`ChunkReader`], until the stream ends or the reader is dropped.
 pub fn feed(
-    mut archive: BoxStream<io::Result<Bytes>>,
+    archive: BoxStream<io::Result<Bytes>>,
     sender: mpsc::Sender<io::Result<Bytes>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        loop {
-            let next = match tokio::time::timeout(IDLE_TIMEOUT, archive.next()).await {
-                Ok(None) => return,
-                Ok(Some(next)) => next,
-                Err(_) => Err(io::ErrorKind::TimedOut.into()),
-            };
+        let mut archive = Watched::new(archive, IDLE_TIMEOUT);
+        while let Some(next) = archive.next().await {
+            let next = next.unwrap_or_else(|stalled| Err(stalled.into()));
             let is_over = next.is_err();
             if sender.send(next).await.is_err() || is_over {
                 return;

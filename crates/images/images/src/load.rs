@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use interfaces::runtime::{BoxStream, PullItem};
+use streams::Watched;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -51,12 +52,10 @@ async fn load(
     let received = async {
         let mut file = tokio::fs::File::create(&path).await.map_err(&step)?;
         let mut space = SpaceBudget::new(&dir);
-        loop {
-            let next = tokio::time::timeout(IDLE_TIMEOUT, stream.next())
-                .await
-                .map_err(|_| refused("cannot receive the archive", "the sender stopped sending"))?;
-            let Some(chunk) = next else { break };
-            let chunk = chunk.map_err(&step)?;
+        let mut chunks = Watched::new(&mut stream, IDLE_TIMEOUT);
+        let stalled = |_| refused("cannot receive the archive", "the sender stopped sending");
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(stalled)?.map_err(&step)?;
             space.reserve(chunk.len() as u64).map_err(&step)?;
             file.write_all(&chunk).await.map_err(&step)?;
         }

@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use interfaces::runtime::RegistryAuth;
 use reqwest::header::{ACCEPT, RANGE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
+use streams::Watched;
 use tokio::sync::mpsc;
 use types::ImageName;
 
@@ -399,11 +400,9 @@ impl RegistrySession {
         let response = ask.await.map_err(DownloadError::Broken)?;
         // A registry without ranges sends everything again.
         let mut skip = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { from };
-        let mut stream = response.bytes_stream();
-        loop {
-            let next = tokio::time::timeout(STALL_TIMEOUT, stream.next()).await;
-            let late = |_| DownloadError::Broken(io::Error::from(io::ErrorKind::TimedOut).into());
-            let Some(chunk) = next.map_err(late)? else { break };
+        let mut stream = Watched::new(response.bytes_stream(), STALL_TIMEOUT);
+        while let Some(chunk) = stream.next().await {
+            let chunk = chunk.map_err(|it| DownloadError::Broken(io::Error::from(it).into()))?;
             let mut chunk =
                 chunk.map_err(|error| DownloadError::Broken(RequestError::transport(error)))?;
             let drop_now = skip.min(chunk.len() as u64);

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::convert::identity;
-use std::sync::Arc;
+use std::error::Error;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use interfaces::{DialError, DialledSession, SessionDialer, SessionLink};
@@ -16,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Request, Streaming};
+use tonic::{Request, Status, Streaming};
 use wire::v1::dispatcher_client::DispatcherClient;
 use wire::v1::manager_message::Message;
 use wire::v1::{LogsPublish, ManagerMessage, ManagersRequest, NodeMessage};
@@ -147,12 +148,21 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
 
         let detours = self.connector.tls.detours().clone();
         let address = address.to_owned();
-        tokio::spawn(pump(response.into_inner(), far.tx, move |message| {
+        let inspect = move |message: &ManagerMessage| {
             if let Some(Message::Redirect(redirect)) = &message.message {
                 detours.add(&redirect.leader, &address);
             }
-        }));
-        Ok(DialledSession { link, heartbeats })
+        };
+
+        let failure = Arc::<OnceLock<String>>::default();
+        let cause = Arc::clone(&failure);
+        let tx = far.tx;
+        tokio::spawn(async move {
+            if let Err(status) = pump(response.into_inner(), &tx, inspect).await {
+                cause.get_or_init(|| describe(&status));
+            }
+        });
+        Ok(DialledSession { link, heartbeats, failure })
     }
 
     fn keep_connected(&self, followers: &[&str]) {
@@ -195,9 +205,8 @@ fn open_heartbeats(
             () = tx.closed() => return,
             response = client.heartbeats(request) => response,
         };
-        match response {
-            Ok(response) => pump(response.into_inner(), tx, |_| {}).await,
-            Err(status) => tracing::debug!(%status, "cannot open the stream for heartbeats"),
+        if let Err(status) = async { pump(response?.into_inner(), &tx, |_| {}).await }.await {
+            tracing::debug!(cause = describe(&status), "the stream for heartbeats has failed");
         }
     });
     link
@@ -205,33 +214,38 @@ fn open_heartbeats(
 
 async fn pump(
     mut stream: Streaming<ManagerMessage>,
-    tx: mpsc::Sender<ManagerMessage>,
+    tx: &mpsc::Sender<ManagerMessage>,
     inspect: impl Fn(&ManagerMessage),
-) {
+) -> Result<(), Status> {
     loop {
-        tokio::select! {
+        let message = tokio::select! {
             biased;
-            () = tx.closed() => return,
-            message = stream.message() => match message {
-                Ok(Some(message)) => {
-                    inspect(&message);
-                    if tx.send(message).await.is_err() {
-                        return;
-                    }
-                }
-                Ok(None) | Err(_) => return,
-            }
+            () = tx.closed() => None,
+            message = stream.message() => message?,
+        };
+        let Some(message) = message else { return Ok(()) };
+        inspect(&message);
+        if tx.send(message).await.is_err() {
+            return Ok(());
         }
     }
 }
 
+/// The innermost error is the one that says what has happened to the connection.
+fn describe(status: &Status) -> String {
+    let causes = std::iter::successors(status.source(), |error| Error::source(*error));
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
 impl LogUplink for GrpcDialer {
-    async fn publish(&self, address: &str, stream: mpsc::Receiver<LogsPublish>) {
-        let Ok(mut client) = self.connector.connect(address, identity).await.map(client) else {
-            return;
-        };
-        if let Err(status) = client.publish_logs(ReceiverStream::new(stream)).await {
-            tracing::debug!(%status, "log upload ended");
-        }
+    async fn publish(
+        &self,
+        address: &str,
+        stream: mpsc::Receiver<LogsPublish>,
+    ) -> Result<(), DialError> {
+        let broken = |problem| DialError::Unreachable { address: address.to_owned(), problem };
+        let channel = self.connector.connect(address, identity).await.map_err(broken)?;
+        let response = client(channel).publish_logs(ReceiverStream::new(stream)).await;
+        response.map(drop).map_err(|status| broken(describe(&status)))
     }
 }

@@ -1,11 +1,15 @@
 //! Reads tasks' logs and uploads them in batches to a manager that has subscribed.
 //!
-//! An upload ends when the manager no longer wants it.
+//! An upload ends when the manager no longer wants it. If it breaks, the manager is told, because
+//! only the manager knows which lines have arrived.
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::pin::pin;
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use interfaces::DialError;
 use interfaces::runtime::{ContainerBackend, LogOptions, LogStream, RuntimeError};
 use tokio::sync::mpsc;
 use types::TaskId;
@@ -15,6 +19,8 @@ use wire::v1::{LogLine, LogSubscription, LogsPublish};
 const LINES_MAX: usize = 256;
 /// The manager only sees progress in whole messages, so each must cross a slow link in seconds.
 const BYTES_MAX: usize = 32 * 1024;
+const MESSAGES_QUEUED: usize = 16;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Carries published lines to a manager.
 pub trait LogUplink: Send + Sync + 'static {
@@ -23,11 +29,43 @@ pub trait LogUplink: Send + Sync + 'static {
         &self,
         address: &str,
         stream: mpsc::Receiver<LogsPublish>,
-    ) -> impl Future<Output = ()> + Send;
+    ) -> impl Future<Output = Result<(), DialError>> + Send;
+}
+
+/// Serves a subscription. The caller cancels this when the subscription or the session ends.
+pub(crate) async fn upload(
+    runtime: &impl ContainerBackend,
+    uplink: &impl LogUplink,
+    address: &str,
+    subscription: LogSubscription,
+) {
+    let mut notice = empty(&subscription);
+    let (tx, rx) = mpsc::channel(MESSAGES_QUEUED);
+    let mut published = pin!(uplink.publish(address, rx));
+    let result = tokio::select! {
+        biased;
+        result = &mut published => result,
+        () = read_all(runtime, subscription, tx) => published.await,
+    };
+    let Err(error) = result else { return };
+    tracing::debug!(%error, "a log upload was interrupted");
+
+    // An older manager can't resume, and shows the warning.
+    notice.interrupted = true;
+    notice.warning = "a node's upload was interrupted: its logs may be incomplete".to_owned();
+    loop {
+        tokio::time::sleep(RETRY_DELAY).await;
+        let (tx, rx) = mpsc::channel(1);
+        let _ = tx.try_send(notice.clone());
+        drop(tx);
+        if uplink.publish(address, rx).await.is_ok() {
+            return;
+        }
+    }
 }
 
 /// Reads the logs of a subscription's tasks concurrently into `out`, then signals the end.
-pub(crate) async fn read_all<R: ContainerBackend>(
+async fn read_all<R: ContainerBackend>(
     runtime: &R,
     subscription: LogSubscription,
     out: mpsc::Sender<LogsPublish>,

@@ -89,6 +89,7 @@ struct Session {
     address: String,
     link: SessionLink<NodeMessage, ManagerMessage>,
     heartbeats: HeartbeatHandle,
+    failure: Arc<std::sync::OnceLock<String>>,
     last_received: Millis,
     /// Set if the node ignores this leader's orders.
     outdated: Option<recovery::LeaderPosition>,
@@ -297,7 +298,7 @@ where
                 Wakeup::Updates(updates) => self.apply_task_updates(updates)?,
                 Wakeup::Dialled(dialled) => self.dialled(dialled),
                 Wakeup::Message(Some(message)) => self.handle_message(*message)?,
-                Wakeup::Message(None) => self.close_session("closed by the manager"),
+                Wakeup::Message(None) => self.session_ended(),
                 Wakeup::Described => self.send_description(),
                 Wakeup::Heartbeat(event) => self.follow_heartbeats(event),
                 Wakeup::Load => self.send_load(),
@@ -365,6 +366,7 @@ where
                 self.connection = Connection::Up(Box::new(Session {
                     address,
                     link: dialled.link,
+                    failure: dialled.failure,
                     heartbeats,
                     last_received: now,
                     outdated: None,

@@ -16,6 +16,7 @@ use dockerfile::{
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use runtime::build::{is_archive, unpack_archive};
+use streams::Watched;
 use tokio::io::AsyncWriteExt;
 
 use crate::options::{JobOptions, is_on};
@@ -311,9 +312,9 @@ impl<'a> Build<'a> {
             tokio::fs::File::create(&path).await?,
         );
         let stalled = |_| BuildError::new("the transfer has stalled");
-        while let Some(piece) =
-            tokio::time::timeout(IDLE_TIMEOUT, content.try_next()).await.map_err(stalled)??
-        {
+        let mut pieces = Watched::new(&mut content, IDLE_TIMEOUT);
+        while let Some(piece) = pieces.try_next().await.map_err(stalled)? {
+            let piece = piece?;
             bytes += piece.len() as u64;
             if bytes > room_bytes {
                 return Err(format!("no space left for {name}").into());

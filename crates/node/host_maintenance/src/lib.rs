@@ -15,6 +15,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use maintenance::{AttemptState, HostState, PACKAGE_BYTES_MAX, SkipReason, check_identifier};
 use sha2::{Digest as _, Sha256};
+use streams::Watched;
 use tokio::fs;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Mutex;
@@ -259,15 +260,13 @@ async fn check_no_installer() -> Result<(), Fault> {
 }
 
 /// Writes the content to disk, and returns its digest.
-async fn save(
-    path: &Path,
-    mut content: BoxStream<'static, io::Result<Bytes>>,
-) -> io::Result<String> {
+async fn save(path: &Path, content: BoxStream<'static, io::Result<Bytes>>) -> io::Result<String> {
     let mut file = fs::File::create(path).await?;
     let mut digest = Sha256::new();
     let mut size = 0;
-    while let Some(chunk) = tokio::time::timeout(UPLOAD_SILENCE_MAX, content.next()).await? {
-        let chunk = chunk?;
+    let mut content = Watched::new(content, UPLOAD_SILENCE_MAX);
+    while let Some(chunk) = content.next().await {
+        let chunk = chunk??;
         size += chunk.len() as u64;
         if size > PACKAGE_BYTES_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());

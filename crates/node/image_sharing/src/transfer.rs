@@ -18,6 +18,7 @@ use peers::protocol::{read_frame, write_frame};
 use runtime::{ImageError, ImageOffer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use streams::Watched;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -213,11 +214,11 @@ fn fetch_failed(image: &str, error: &io::Error) -> RuntimeError {
 }
 
 async fn send(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
-    timeout(IDLE_TIMEOUT, write_frame(stream, bytes)).await?
+    write_frame(&mut Watched::new(stream, IDLE_TIMEOUT), bytes).await
 }
 
 async fn receive(stream: &mut PeerStream) -> io::Result<Vec<u8>> {
-    timeout(IDLE_TIMEOUT, read_frame(stream, FRAME_BYTES_MAX)).await?
+    read_frame(&mut Watched::new(stream, IDLE_TIMEOUT), FRAME_BYTES_MAX).await
 }
 
 /// Sends keepalives until `work` finishes, and then its result as one frame.

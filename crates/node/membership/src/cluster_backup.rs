@@ -33,8 +33,8 @@ const POLL_PERIOD: Duration = Duration::from_secs(2);
 const DIRECTORY_WATCH_PERIOD: Duration = Duration::from_secs(5);
 const BUCKET_WATCH_PERIOD: Duration = Duration::from_secs(300);
 const UNRECORDED_PAUSE: Duration = Duration::from_secs(300);
-/// An unresponsive share would otherwise block forever.
-const TARGET_LIMIT: Duration = Duration::from_secs(1_800);
+/// How long a client that downloads or uploads an archive may make no progress.
+const CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// The first backup in each such period reads back all the images that it reuses.
 const READ_BACK_PERIOD_MS: u64 = 7 * 86_400_000;
 
@@ -276,20 +276,18 @@ async fn with_files<T: Send + 'static>(
     let content = content.map_err(|problem| Fault::new(ErrorCode::FailedPrecondition, problem))?;
     let secret = content.map(|content| base::decode_text(content).unwrap_or_default());
     let place = backup.target.clone();
-    bounded(move || {
+    blocking(move || {
         work(&Files::new(node_volumes::open_target(&place, secret.as_deref())?, &cluster))
     })
     .await
     .map_err(target_fault)
 }
 
-async fn bounded<T: Send + 'static>(
+/// Sets no timeout, because each call to a backup target has its own, and a file may be large.
+async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    match tokio::time::timeout(TARGET_LIMIT, tokio::task::spawn_blocking(work)).await {
-        Ok(joined) => joined.unwrap_or_else(|error| Err(error.into())),
-        Err(_) => Err(io::Error::other("the backup target is not responding")),
-    }
+    tokio::task::spawn_blocking(work).await?
 }
 
 fn target_fault(error: io::Error) -> Fault {

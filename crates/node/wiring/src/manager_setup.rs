@@ -28,8 +28,6 @@ use types::{NodeCondition, NodeId};
 /// How long the loops may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The keep-alive interval for idle connections, and its timeout.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Twice a stream's window, so that a session's unread reports can't block its heartbeats.
 const CONNECTION_WINDOW: u32 = 2 * 1024 * 1024;
 /// The limit on queued connections for each protocol.
@@ -194,7 +192,7 @@ impl RunningManager {
     }
 
     /// Waits until this manager can serve a request and can vote. Without the vote, losing another
-    /// manager could lose the quorum.
+    /// manager could lose the quorum. `wait` starts again whenever missed entries arrive.
     #[must_use]
     pub fn wait_until_ready(&self, wait: Duration) -> BoxFuture<'_, bool> {
         let answers = async {
@@ -205,7 +203,7 @@ impl RunningManager {
                 tokio::time::sleep(ANSWER_POLL).await;
             }
         };
-        Box::pin(async move { tokio::time::timeout(wait, answers).await.is_ok() })
+        Box::pin(async move { self.store().raft().catch_up().timeout(wait, answers).await.is_ok() })
     }
 }
 
@@ -250,12 +248,9 @@ fn open_port(
 
 /// Serves the manager port until the manager stops.
 async fn serve(services: Routes, incoming: pki::TlsIncoming, mut stopped: watch::Receiver<bool>) {
-    let serving = tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE))
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_concurrent_streams(pki::limits::STREAMS_PER_CONNECTION_MAX)
-        .add_routes(services);
+    let serving =
+        pki::grpc::server().initial_connection_window_size(CONNECTION_WINDOW).add_routes(services);
+    let incoming = pki::grpc::incoming(incoming);
     let ended = async move { drop(stopped.wait_for(|stop| *stop).await) };
     if let Err(error) = serving.serve_with_incoming_shutdown(incoming, ended).await {
         tracing::error!(error = %base::chain(&error), "the manager's listener stopped");

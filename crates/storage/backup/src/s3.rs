@@ -10,9 +10,12 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use md5::{Digest, Md5};
-use reqwest::{Client, RequestBuilder, Url};
+use reqwest::header::CONTENT_LENGTH;
+use reqwest::{Body, Client, RequestBuilder, Url};
 use rusty_s3::{Credentials, S3Action, UrlStyle};
+use streams::Progress;
 use tokio::runtime::Handle;
 
 use crate::invalid_data;
@@ -119,9 +122,11 @@ impl S3Bucket {
         let mut action = self.bucket.put_object(Some(&self.key), &object);
         action.headers_mut().insert(CHECKSUM, &*checksum);
         let url = action.sign(SIGNATURE_LIFETIME);
-        let bytes = bytes::Bytes::from(bytes);
-        let request =
-            || self.client.put(url.clone()).header(CHECKSUM, &checksum).body(bytes.clone());
+        let bytes = Bytes::from(bytes);
+        let request = |progress: &Progress| {
+            let request = self.client.put(url.clone()).header(CHECKSUM, &checksum);
+            request.header(CONTENT_LENGTH, bytes.len()).body(upload(&bytes, progress))
+        };
         self.send_with_retries(request).map(drop)
     }
 
@@ -129,7 +134,7 @@ impl S3Bucket {
         let url =
             self.bucket.get_object(Some(&self.key), &self.object(path)).sign(SIGNATURE_LIFETIME);
         let range = part.map(|part| format!("bytes={}-{}", part.start, part.end.saturating_sub(1)));
-        self.send_with_retries(|| match &range {
+        self.send_with_retries(|_| match &range {
             Some(range) => self.client.get(url.clone()).header("range", range),
             None => self.client.get(url.clone()),
         })
@@ -138,7 +143,7 @@ impl S3Bucket {
     pub(crate) fn remove(&self, path: &str) -> io::Result<()> {
         let url =
             self.bucket.delete_object(Some(&self.key), &self.object(path)).sign(SIGNATURE_LIFETIME);
-        match self.send_with_retries(|| self.client.delete(url.clone())) {
+        match self.send_with_retries(|_| self.client.delete(url.clone())) {
             // Unlike Amazon S3, Google Cloud Storage reports a missing object.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map(drop),
@@ -157,7 +162,7 @@ impl S3Bucket {
             }
 
             let url = action.sign(SIGNATURE_LIFETIME);
-            let body = self.send_with_retries(|| self.client.get(url.clone()))?;
+            let body = self.send_with_retries(|_| self.client.get(url.clone()))?;
             let page = ListingPage::parse(&body)?;
             files.extend(page.files);
             if page.next.is_none() {
@@ -176,11 +181,18 @@ impl S3Bucket {
         format!("{}{path}", self.prefix)
     }
 
-    fn send_with_retries(&self, request: impl Fn() -> RequestBuilder) -> io::Result<Vec<u8>> {
+    fn send_with_retries(
+        &self,
+        request: impl Fn(&Progress) -> RequestBuilder,
+    ) -> io::Result<Vec<u8>> {
         let mut pauses = RETRY_DELAYS_MS.into_iter().map(Duration::from_millis);
         loop {
+            let progress = Progress::default();
+            let sent = send(request(&progress), progress.clone());
+            let sent = async move { progress.timeout(STALL_TIMEOUT, sent).await? };
+
             // Run it as a task, so that shutting down the runtime cancels it.
-            let error = match self.runtime.block_on(self.runtime.spawn(send(request())))? {
+            let error = match self.runtime.block_on(self.runtime.spawn(sent))? {
                 Ok((200..300, body)) => return Ok(body),
                 Ok((status @ (408 | 429 | 500..), body)) => {
                     response_error(status, &body).to_string()
@@ -190,7 +202,7 @@ impl S3Bucket {
                     response_error(400, &body).to_string()
                 }
                 Ok((status, body)) => return Err(response_error(status, &body)),
-                Err(error) => base::chain(&error.without_url()).to_string(),
+                Err(error) => error.to_string(),
             };
             let outage = || io::Error::new(io::ErrorKind::HostUnreachable, error);
             std::thread::sleep(pauses.next().ok_or_else(outage)?);
@@ -198,11 +210,26 @@ impl S3Bucket {
     }
 }
 
-async fn send(request: RequestBuilder) -> reqwest::Result<(u16, Vec<u8>)> {
-    let mut response = request.timeout(REQUEST_TIMEOUT).send().await?;
+/// Returns a body that records progress whenever the connection takes another piece.
+fn upload(bytes: &Bytes, progress: &Progress) -> Body {
+    let pieces: Vec<Bytes> = bytes.chunks(PIECE_BYTES).map(|it| bytes.slice_ref(it)).collect();
+    let progress = progress.clone();
+    Body::wrap_stream(futures::stream::iter(pieces.into_iter().map(move |piece| {
+        progress.record();
+        io::Result::Ok(piece)
+    })))
+}
+
+async fn send(request: RequestBuilder, progress: Progress) -> io::Result<(u16, Vec<u8>)> {
+    let failed =
+        |error: reqwest::Error| io::Error::other(base::chain(&error.without_url()).to_string());
+    let mut response = request.send().await.map_err(failed)?;
+
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await?.filter(|_| (body.len() as u64) < FILE_BYTES_MAX)
+    while (body.len() as u64) < FILE_BYTES_MAX
+        && let Some(chunk) = response.chunk().await.map_err(failed)?
     {
+        progress.record();
         body.extend_from_slice(&chunk);
     }
     Ok((response.status().as_u16(), body))
@@ -232,12 +259,13 @@ const VARIABLE_NAMES: [&str; 6] = [
     "AWS_ENDPOINT_URL",
 ];
 
-/// Enough to transfer a pack at 1 Mbit/s.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+/// An upload's last megabytes wait in the kernel, where their progress can't be seen.
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
+const PIECE_BYTES: usize = 64 * 1024;
 const RETRY_DELAYS_MS: [u64; 4] = [250, 1_000, 3_000, 8_000];
 
-/// Longer than all attempts together.
-const SIGNATURE_LIFETIME: Duration = Duration::from_secs(1_800);
+/// Longer than all attempts together, also on a slow link.
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(6 * 3_600);
 
 /// A page has 1,000 names, so this allows 160 TB of packs.
 const PAGES_MAX: u32 = 10_000;

@@ -1,4 +1,4 @@
-//! The simulated network between nodes and managers, with delays and partitions.
+//! The simulated network between nodes and managers, with delays, slow links and partitions.
 //!
 //! A link behaves like a stream: it may break, but it never loses a message between two that
 //! arrive.
@@ -8,10 +8,13 @@ use std::sync::Arc;
 
 use agent::LogUplink;
 use base::IdGenerator;
+use futures::StreamExt;
 use interfaces::store::Leadership;
 use interfaces::{DialError, DialledSession, SessionDialer, SessionLink};
 use manager::DispatcherHandle;
 use parking_lot::{Mutex, MutexGuard};
+use prost::Message;
+use testkit::bottleneck::{Bottleneck, LinkSpeed};
 use testkit::fake::SuspendGate;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
@@ -22,6 +25,18 @@ use wire::v1::{LogsPublish, ManagerMessage, NodeMessage};
 /// A stream that carries nothing for this long is broken.
 const STALL_MAX: Duration = Duration::from_secs(8);
 const STALL_POLL: Duration = Duration::from_millis(100);
+
+/// A home connection, on which somebody else keeps uploading.
+const SLOW_UPLINK: LinkSpeed =
+    LinkSpeed { bits_per_second: 128_000, queue: Duration::from_secs(1) };
+const SLOW_DOWNLINK: LinkSpeed =
+    LinkSpeed { bits_per_second: 1_000_000, queue: Duration::from_millis(100) };
+
+#[derive(Clone, Default)]
+struct HostLink {
+    up: Bottleneck,
+    down: Bottleneck,
+}
 
 /// What a node reaches on a running manager.
 #[derive(Clone)]
@@ -44,6 +59,7 @@ struct Inner {
     random: IdGenerator,
     /// One per host, with the managers first.
     gates: Vec<SuspendGate>,
+    links: BTreeMap<usize, HostLink>,
 }
 
 #[derive(Clone)]
@@ -65,6 +81,7 @@ impl SimNetwork {
             last_admissions: BTreeMap::new(),
             random,
             gates,
+            links: BTreeMap::new(),
         };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
@@ -80,6 +97,23 @@ impl SimNetwork {
         } else {
             inner.cut.remove(&(host, manager));
         }
+    }
+
+    pub(crate) fn make_slow(&self, host: usize) {
+        let link = self.link(host);
+        link.up.set_speed(Some(SLOW_UPLINK));
+        link.down.set_speed(Some(SLOW_DOWNLINK));
+    }
+
+    fn link(&self, host: usize) -> HostLink {
+        self.lock().links.entry(host).or_default().clone()
+    }
+
+    /// Waits for a small request and its response to pass the host's link.
+    async fn round_trip(&self, host: usize) {
+        let link = self.link(host);
+        link.up.transmit(0).await;
+        link.down.transmit(0).await;
     }
 
     pub(crate) fn set_admission_period(&self, period: Duration) {
@@ -134,15 +168,22 @@ impl SimNetwork {
     }
 
     /// Opens a stream in both directions. Returns the node's end and the manager's.
-    fn open<Up: Send + 'static, Down: Send + 'static>(
+    fn open<Up: Message + 'static, Down: Message + 'static>(
         &self,
         host: usize,
         manager: usize,
     ) -> (SessionLink<Up, Down>, SessionLink<Down, Up>) {
         let (node_end, node_far) = SessionLink::pair(64);
         let (manager_end, manager_far) = SessionLink::pair(64);
-        let up = tokio::spawn(self.clone().carry((host, manager), node_far.rx, manager_far.tx));
-        let down = tokio::spawn(self.clone().carry((host, manager), manager_far.rx, node_far.tx));
+        let link = self.link(host);
+        let up =
+            tokio::spawn(self.clone().carry((host, manager), link.up, node_far.rx, manager_far.tx));
+        let down = tokio::spawn(self.clone().carry(
+            (host, manager),
+            link.down,
+            manager_far.rx,
+            node_far.tx,
+        ));
 
         let mut inner = self.lock();
         inner.open.retain(|(_, _, task)| !task.is_finished());
@@ -152,17 +193,20 @@ impl SimNetwork {
     }
 
     /// Carries messages one way until either end or the network gives up.
-    async fn carry<T: Send>(
+    async fn carry<T: Message>(
         self,
         (host, manager): (usize, usize),
+        bottleneck: Bottleneck,
         mut from: mpsc::Receiver<T>,
         to: mpsc::Sender<T>,
     ) {
+        let from = futures::stream::poll_fn(|cx| from.poll_recv(cx));
+        let mut from = std::pin::pin!(bottleneck.carry(from, Message::encoded_len));
         loop {
             let message = tokio::select! {
                 biased;
                 () = to.closed() => return,
-                message = from.recv() => match message { Some(message) => message, None => return },
+                message = from.next() => match message { Some(message) => message, None => return },
             };
             sleep(self.delay()).await;
             let mut stalled = Duration::ZERO;
@@ -219,6 +263,7 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
         let unreachable =
             || DialError::Unreachable { address: address.to_owned(), problem: "no answer".into() };
         let manager = manager_at(address).ok_or_else(unreachable)?;
+        self.net.round_trip(self.host).await;
         self.net.lock().dialled.entry(self.host).or_default().push(manager);
         // The kernel takes the connection, but nobody answers on it.
         self.net.gate(manager).wait_until_resumed().await;
@@ -246,11 +291,12 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
         });
         // A follower may redirect and close the link before the node has sent anything.
         sleep(self.net.delay()).await;
-        Ok(DialledSession { link, heartbeats })
+        Ok(DialledSession { link, heartbeats, failure: Arc::default() })
     }
 
     async fn find_leader(&self, address: &str) -> Option<String> {
         let manager = manager_at(address)?;
+        self.net.round_trip(self.host).await;
         sleep(self.net.delay()).await;
         self.net.gate(self.host).wait_until_resumed().await;
         self.net.gate(manager).wait_until_resumed().await;
@@ -270,7 +316,12 @@ fn manager_at(address: &str) -> Option<usize> {
 }
 
 impl LogUplink for Dialer {
-    async fn publish(&self, _: &str, mut stream: mpsc::Receiver<LogsPublish>) {
+    async fn publish(
+        &self,
+        _: &str,
+        mut stream: mpsc::Receiver<LogsPublish>,
+    ) -> Result<(), DialError> {
         while stream.recv().await.is_some() {}
+        Ok(())
     }
 }

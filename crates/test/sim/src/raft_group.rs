@@ -402,6 +402,7 @@ impl Store for SimStore {
             raft_id: seat as u64 + 1,
             voter: true,
             caught_up: true,
+            lagging: false,
             reachable: inner.can_reach(self.seat, seat),
         };
         (0..inner.seats.len()).map(member).collect()

@@ -209,6 +209,9 @@ impl World {
         let gates: Vec<SuspendGate> = (0..plan.hosts).map(|_| SuspendGate::default()).collect();
         let group = RaftGroup::new(&gates[..plan.managers], split());
         let net = SimNetwork::new(split(), gates.clone());
+        if plan.seed.is_multiple_of(4) && plan.hosts > plan.managers {
+            net.make_slow(plan.hosts - 1);
+        }
         let clock = SimClock::default();
         let rate = |host: usize| match plan.kind {
             Scenario::Volumes => 1_000 + 50 * (plan.seed >> host & 1),

@@ -5,6 +5,8 @@
 //! feature that the core's tests don't need. Nothing that ships may depend on this crate.
 
 #[cfg(feature = "interfaces")]
+pub mod bottleneck;
+#[cfg(feature = "interfaces")]
 pub mod conformance;
 #[cfg(feature = "interfaces")]
 pub mod fake;

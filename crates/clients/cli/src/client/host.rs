@@ -194,6 +194,7 @@ async fn connect_tcp(
     })?;
     let opened = async {
         let stream = TcpStream::connect((host, port)).await?;
+        pki::socket::keep_alive(&stream)?;
         connector.connect(host, stream).await
     };
     let late = || io::Error::from(io::ErrorKind::TimedOut);

@@ -6250,6 +6250,9 @@ pub struct LogsPublish {
     pub warning: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub done: bool,
+    /// The upload has broken, and the node has given it up. `warning` says so for older managers.
+    #[prost(bool, tag = "5")]
+    pub interrupted: bool,
 }
 /// Image records, sent before the tasks that need them: all at session start, then changes.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -129,6 +129,10 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             nodes_and(WEB).knowing(|facts| facts.overdue_nodes.extend([node_id("a")]))
         }
         ProblemKind::NodeDown => nodes_and("node d down"),
+        ProblemKind::ManagerBehind => healthy().knowing(|facts| {
+            facts.lagging_managers.insert(node_id("b"));
+            facts.learners.insert(node_id("b"));
+        }),
         ProblemKind::QuorumAtRisk => {
             healthy().knowing(|facts| facts.unreachable_managers.extend([node_id("b")]))
         }

@@ -3,21 +3,25 @@
 
 use std::sync::Arc;
 
-use pki::TlsConn;
 use state::{LastKnown, Snapshot, TaskPhase};
 use types::{ErrorCode, Fault, Slot, Task, TaskState, container_id, task_of_container};
 
+use super::node_calls::NodeConnection;
 use super::{ClusterApi, find};
 
 impl ClusterApi {
     /// Asks the task's node to open a connection for requests about its container. Fails if the
     /// task has no node yet, or the node doesn't connect.
-    pub async fn connect_node(&self, view: &Snapshot, task: &Task) -> Result<TlsConn, Fault> {
+    pub async fn connect_node(
+        &self,
+        view: &Snapshot,
+        task: &Task,
+    ) -> Result<NodeConnection, Fault> {
         let node = task.node.ok_or_else(|| {
             let name = find::task_name(view, task);
             Fault::new(ErrorCode::Conflict, format!("task {name} is not assigned to a node yet"))
         })?;
-        self.dispatcher.call(self.new_id(), node).await.map_err(|reason| {
+        self.call_node(node).await.map_err(|reason| {
             let name = view.node_name(node);
             let message = format!("cannot reach the container on node {name}: {reason}");
             Fault::new(ErrorCode::Unavailable, message)

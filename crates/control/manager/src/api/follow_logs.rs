@@ -1,7 +1,7 @@
 //! Follows service logs across new tasks and node reconnects.
 //!
 //! A task's logs are requested once it has a container and its node has a session. After a
-//! reconnect they are requested again, from the last position.
+//! reconnect or a broken upload, they are requested again, from the last position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +73,9 @@ impl LogFollower {
             }
             let view = self.api.snapshot();
             let there = self.api.dispatcher.greetings();
-            self.drop_stale_subscriptions(&there);
+            if self.drop_stale_subscriptions(&there) {
+                seen = None;
+            }
             if seen != Some((view.index(), there.clone())) || !self.down_since.is_empty() {
                 self.subscribe_new_tasks(&view, &there).await;
                 seen = Some((view.index(), there));
@@ -95,18 +97,23 @@ impl LogFollower {
         }
     }
 
-    /// A node forgets its subscriptions when its session ends.
-    fn drop_stale_subscriptions(&mut self, there: &Sessions) {
+    /// A node forgets a subscription when its session ends, or the upload breaks. Returns `true` if
+    /// logs have to be requested again.
+    fn drop_stale_subscriptions(&mut self, there: &Sessions) -> bool {
+        let interrupted = std::mem::take(&mut *self.progress.interrupted.lock());
+        let requested_before = self.requested.len();
         for open in &mut self.open {
             let waits = self.api.broker.waiting(open.id);
             let lost = open.tasks.extract_if(.., |node, (session, _)| {
-                there.get(node).is_none_or(|greeting| greeting.session != *session)
+                interrupted.contains(&(open.id, *node))
+                    || there.get(node).is_none_or(|greeting| greeting.session != *session)
             });
             for (node, (_, tasks)) in lost.filter(|(node, _)| waits.contains(node)) {
                 self.api.broker.done(open.id, node);
                 self.requested.retain(|task| !tasks.contains(task));
             }
         }
+        self.requested.len() < requested_before
     }
 
     async fn subscribe_new_tasks(&mut self, view: &Snapshot, there: &Sessions) {

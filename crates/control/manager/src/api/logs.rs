@@ -86,6 +86,8 @@ struct Reader {
 pub(super) struct FollowProgress {
     pub(super) places: Arc<Mutex<BTreeMap<TaskId, LogPosition>>>,
     pub(super) asked: u32,
+    /// The uploads to request again, by subscription and node.
+    pub(super) interrupted: Arc<Mutex<BTreeSet<(Id, NodeId)>>>,
 }
 
 impl FollowProgress {
@@ -113,6 +115,10 @@ impl LogBroker {
         let (tx, names, progress) = {
             let mut readers = self.readers.lock();
             let Some(reader) = readers.get_mut(&id) else { return false };
+            if let Some(progress) = reader.progress.as_ref().filter(|_| published.interrupted) {
+                progress.interrupted.lock().insert((id, node));
+                return true;
+            }
             reader.waiting.entry(node).and_modify(|silence| *silence = Millis(0));
             (reader.tx.clone(), Arc::clone(&reader.names), reader.progress.clone())
         };
@@ -128,7 +134,7 @@ impl LogBroker {
                 return false;
             }
         }
-        if published.done {
+        if published.done || published.interrupted {
             self.done(id, node);
         }
         true
@@ -380,8 +386,8 @@ mod tests {
                 let line = v1::LogLine { task: wire::id_bytes(id), ..v1::LogLine::default() };
                 let lines = vec![line; ITEMS_MAX];
                 let subscription = wire::id_bytes(id);
-                let warning = String::new();
-                broker.publish(node, v1::LogsPublish { subscription, lines, warning, done }).await;
+                let message = v1::LogsPublish { subscription, lines, done, ..Default::default() };
+                broker.publish(node, message).await;
             }
         };
         let receive = async {

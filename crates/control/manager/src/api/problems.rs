@@ -7,7 +7,7 @@ use base::Millis;
 use interfaces::Clock;
 use interfaces::store::Store;
 use problems::{LiveFacts, Problem, find_problems};
-use state::{Snapshot, StoredObject};
+use state::{RaftMember, Snapshot, StoredObject};
 use types::{NodeId, NodeState};
 use volumes::VolumeInput;
 
@@ -87,13 +87,16 @@ impl ClusterApi {
         };
         if self.is_leader() {
             let members = self.store.members();
-            let is_silent = |raft_id: u64| {
-                members.iter().any(|it| it.raft_id == raft_id && it.voter && !it.reachable)
+            let managers = |is_wanted: fn(&RaftMember) -> bool| {
+                let wanted = |id: u64| members.iter().any(|it| it.raft_id == id && is_wanted(it));
+                let nodes = view.nodes();
+                let nodes =
+                    nodes.filter(|it| it.manager.as_ref().is_some_and(|it| wanted(it.raft_id)));
+                nodes.map(|node| node.id).collect()
             };
-            let silent = view.nodes().filter(|node| {
-                node.manager.as_ref().is_some_and(|manager| is_silent(manager.raft_id))
-            });
-            facts.unreachable_managers = silent.map(|node| node.id).collect();
+            facts.unreachable_managers = managers(|it| it.voter && !it.reachable);
+            facts.lagging_managers = managers(|it| it.reachable && it.lagging);
+            facts.learners = managers(|it| !it.voter);
             facts.disconnected_nodes = self.disconnected_nodes(view);
             facts.stalled_leader = self.stalled_leader(view);
             facts.overdue_nodes = self.dispatcher.overdue_nodes.borrow().clone();

@@ -172,8 +172,7 @@ impl Parts {
             metrics: Arc::default(),
         };
         let mut log = LogStore::new(files.wal.clone(), last_served);
-        let state = log.get_log_state().await;
-        let end = state.map_err(|it| OpenError::Raft { reason: it.to_string() })?.last_log_id;
+        let end = log.get_log_state().await.map_err(raft_error)?.last_log_id;
 
         let opening = machine.opening();
         let view = machine.views();
@@ -181,7 +180,7 @@ impl Parts {
         let history = Arc::clone(&machine.history);
         let checkpoints = machine.checkpoints.clone();
         let raft = Raft::new(owner.raft_id, Arc::new(config), network.clone(), log, machine).await;
-        let raft = raft.map_err(|fatal| OpenError::Raft { reason: fatal.to_string() })?;
+        let raft = raft.map_err(raft_error)?;
         opening.store(false, Ordering::Relaxed);
         network.metrics.get_or_init(|| raft.metrics());
         if halt.reason().is_some() {
@@ -208,6 +207,8 @@ impl Parts {
             view,
             last_leader_contact: Mutex::default(),
             last_heartbeat: Mutex::default(),
+            catch_up: streams::Progress::default(),
+            entry_ages: Mutex::default(),
             may_campaign: AtomicBool::new(true),
             halt,
             contradiction: Contradiction::new(Arc::clone(&history), health.clone()),
@@ -223,6 +224,10 @@ impl Parts {
 
         serve(&core, listener).map(|()| core)
     }
+}
+
+fn raft_error(error: impl std::error::Error) -> OpenError {
+    OpenError::Raft { reason: error.to_string() }
 }
 
 fn serve<M: Machine>(core: &Arc<Core<M>>, listener: Box<dyn Listener>) -> Result<(), OpenError> {

@@ -14,7 +14,7 @@ use pki::{AllowedRoles, DivertedConnection, ExpectedPeer, NodeIdentity, NodeTls,
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use wire::raft_v1::raft_client::RaftClient;
 use wire::raft_v1::raft_server::{Raft, RaftServer};
@@ -44,16 +44,10 @@ impl Dialer for GrpcDialer {
         let expected = ExpectedPeer { node: Id::from_u128(peer.node) };
         let connector = pki::connector_for(&self.tls, expected, PROTOCOL)
             .map_err(|error| Status::internal(base::chain(&error).to_string()))?;
-        let endpoint = Endpoint::from_shared(format!("http://{}", peer.address))
-            .map_err(|_| Status::internal(format!("address {:?} is not host:port", peer.address)))?
-            .connect_timeout(self.timing.connect_timeout())
-            .http2_keep_alive_interval(self.timing.keep_alive())
-            .keep_alive_timeout(self.timing.keep_alive())
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES);
+        let channel = pki::channel(&peer.address, connector.urgent(self.timing.election_max()))
+            .map_err(|error| Status::internal(error.to_string()))?;
 
-        let client = RaftClient::new(endpoint.connect_with_connector_lazy(connector))
+        let client = RaftClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         Ok(Arc::new(Connection(client)))
@@ -113,14 +107,13 @@ impl<T> Stream for UntilError<T> {
 /// Serves the connections that the manager's port hands over.
 pub(crate) struct GrpcListener {
     tls: Arc<NodeTls>,
-    timing: RaftTiming,
     diverted: mpsc::Receiver<DivertedConnection>,
 }
 
 impl GrpcListener {
-    pub(crate) fn new(tls: Arc<NodeTls>, timing: RaftTiming) -> (Self, ProtocolDivert) {
+    pub(crate) fn new(tls: Arc<NodeTls>) -> (Self, ProtocolDivert) {
         let (sender, diverted) = mpsc::channel(CONNECTIONS_QUEUED);
-        (Self { tls, timing, diverted }, ProtocolDivert::new(PROTOCOL, sender))
+        (Self { tls, diverted }, ProtocolDivert::new(PROTOCOL, sender))
     }
 }
 
@@ -136,16 +129,12 @@ impl Listener for GrpcListener {
         });
 
         let incoming = pki::diverted_stream(self.diverted, &self.tls, PROTOCOL)?;
-        let keep_alive = self.timing.keep_alive();
-        let serving = tonic::transport::Server::builder()
-            .http2_keepalive_interval(Some(keep_alive))
-            .http2_keepalive_timeout(Some(keep_alive))
+        let serving = pki::grpc::server()
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES)
-            .max_concurrent_streams(pki::limits::STREAMS_PER_CONNECTION_MAX)
             .add_service(server)
-            .serve_with_incoming(incoming);
+            .serve_with_incoming(pki::grpc::incoming(incoming));
         tasks::spawn("raft-server", async move {
             if let Err(error) = serving.await {
                 supervision::fail("raft-server", &base::chain(&error));

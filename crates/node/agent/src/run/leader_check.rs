@@ -81,6 +81,15 @@ where
         }
     }
 
+    pub(super) fn session_ended(&mut self) {
+        let Connection::Up(session) = &self.connection else { return };
+        if let Some(cause) = session.failure.get() {
+            tracing::info!(manager = session.address, cause, "lost the connection to the manager");
+        }
+        let why = session.failure.get().cloned();
+        self.close_session(why.as_deref().unwrap_or("closed by the manager"));
+    }
+
     /// A session may have been opened through a DNS name or NAT, while the other managers only know
     /// the address that the leader advertises.
     pub(super) fn learn_advertised_address(&mut self) {

@@ -6,11 +6,10 @@ use base::Id;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
-use tokio::sync::mpsc;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::{Agent, Connection};
-use crate::logs::{LogUplink, read_all};
+use crate::logs::{self, LogUplink};
 
 /// Maximum number of concurrent log uploads.
 const UPLOADS_MAX: usize = 64;
@@ -33,9 +32,7 @@ where
         let dialer = Arc::clone(&self.dialer);
         let address = session.address.clone();
         let upload = self.upload_tasks.spawn(async move {
-            let (tx, rx) = mpsc::channel(16);
-            let read = read_all(&node.runtime, subscription, tx);
-            tokio::join!(read, dialer.publish(&address, rx));
+            logs::upload(&node.runtime, &*dialer, &address, subscription).await;
             id
         });
         self.uploads.insert(id, upload);

@@ -29,12 +29,18 @@ struct OneSession(Mutex<Option<SessionLink<NodeMessage, ManagerMessage>>>);
 impl SessionDialer<NodeMessage, ManagerMessage> for OneSession {
     async fn dial(&self, address: &str) -> DialResult {
         let error = DialError::Unreachable { address: address.into(), problem: "gone".into() };
-        self.0.lock().take().map(|link| DialledSession { link, heartbeats: None }).ok_or(error)
+        self.0
+            .lock()
+            .take()
+            .map(|link| DialledSession { link, heartbeats: None, failure: Arc::default() })
+            .ok_or(error)
     }
 }
 
 impl LogUplink for OneSession {
-    async fn publish(&self, _: &str, _: mpsc::Receiver<v1::LogsPublish>) {}
+    async fn publish(&self, _: &str, _: mpsc::Receiver<v1::LogsPublish>) -> Result<(), DialError> {
+        Ok(())
+    }
 }
 
 struct Manager(SessionLink<ManagerMessage, NodeMessage>);

@@ -22,7 +22,9 @@ use types::{Fault, Feature, SharedImage};
 
 use super::catalog::{CATALOG, Catalog, part_name};
 use super::image_directory::ImageDirectory;
-use super::{BackupContents, MissingImages, TARGET_LIMIT, archive, bounded, export_state, seal};
+use super::{
+    BackupContents, CLIENT_STALL_TIMEOUT, MissingImages, archive, blocking, export_state, seal,
+};
 use crate::Membership;
 use crate::restore::parse_key;
 
@@ -238,13 +240,14 @@ impl PartSink {
         match self {
             Self::Directory(directory) => {
                 let directory = directory.clone();
-                bounded(move || directory.write(&name, &plain)).await
+                blocking(move || directory.write(&name, &plain)).await
             }
             Self::Archive(sender, key) => {
                 let key = key.clone();
                 let frame =
-                    bounded(move || Ok(archive::frame(&name, &seal(&key, &name, &plain)?))).await?;
-                let sent = timeout(TARGET_LIMIT, sender.send(Ok(frame))).await?;
+                    blocking(move || Ok(archive::frame(&name, &seal(&key, &name, &plain)?)))
+                        .await?;
+                let sent = timeout(CLIENT_STALL_TIMEOUT, sender.send(Ok(frame))).await?;
                 sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
             }
         }

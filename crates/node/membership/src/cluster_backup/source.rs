@@ -10,6 +10,7 @@ use interfaces::runtime::BoxStream;
 use pki::DataKey;
 use state::Snapshot;
 use store::export::BackupPlace;
+use streams::Watched;
 use tokio::io::AsyncWriteExt;
 use tokio::task::spawn_blocking;
 use types::{Fault, ImageKey, SharedImage};
@@ -18,7 +19,7 @@ use super::archive::Archive;
 use super::catalog::{CATALOG, Catalog};
 use super::files::{self, Files};
 use super::image_directory::ImageDirectory;
-use super::{BackupContents, MissingImages, TARGET_LIMIT, bounded, target_fault};
+use super::{BackupContents, CLIENT_STALL_TIMEOUT, MissingImages, blocking, target_fault};
 use crate::Membership;
 
 /// Where a restore gets its backup.
@@ -54,14 +55,14 @@ impl Membership {
             RestoreSource::Upload { file, directory } => {
                 let file = self.spool(file).await.map_err(invalid)?;
                 let (state, archive) =
-                    bounded(|| Archive::open(file, own_key)).await.map_err(invalid)?;
+                    blocking(|| Archive::open(file, own_key)).await.map_err(invalid)?;
                 let target = directory.map(|path| backup::BackupTarget::Directory(path.into()));
                 (state, archive, target, String::new())
             }
             RestoreSource::Target { place, credentials } => {
                 let now = self.clock.now();
                 let found =
-                    bounded(move || files::find(&place, credentials.as_deref(), &own_key, now));
+                    blocking(move || files::find(&place, credentials.as_deref(), &own_key, now));
                 let (target, state, message) = found.await.map_err(target_fault)?;
                 (state, None, Some(target), message)
             }
@@ -93,10 +94,11 @@ impl Membership {
     }
 
     /// The file has no name, so that a crash leaves nothing behind.
-    async fn spool(&self, mut upload: BoxStream<io::Result<Bytes>>) -> io::Result<std::fs::File> {
+    async fn spool(&self, upload: BoxStream<io::Result<Bytes>>) -> io::Result<std::fs::File> {
         let mut file = tokio::fs::File::from_std(tempfile::tempfile_in(&self.options.data_dir)?);
-        while let Some(piece) = tokio::time::timeout(TARGET_LIMIT, upload.next()).await? {
-            file.write_all(&piece?).await?;
+        let mut upload = Watched::new(upload, CLIENT_STALL_TIMEOUT);
+        while let Some(piece) = upload.next().await {
+            file.write_all(&piece??).await?;
         }
         file.flush().await?;
         Ok(file.into_std().await)
@@ -108,7 +110,7 @@ impl Membership {
         backup: &OpenedBackup,
     ) -> (Vec<ImageKey>, Option<String>) {
         let parts = backup.parts.clone();
-        let stored = bounded(move || {
+        let stored = blocking(move || {
             let parts = parts.ok_or_else(not_in_backup)?;
             Ok((serde_json::from_slice::<Catalog>(&parts.read(CATALOG)?)?, parts))
         });
@@ -161,7 +163,7 @@ impl PartSource {
     fn stream(self: Arc<Self>, parts: Vec<String>) -> BoxStream<io::Result<Bytes>> {
         let read = move |part: String| {
             let source = Arc::clone(&self);
-            bounded(move || source.read(&part).map(Bytes::from))
+            blocking(move || source.read(&part).map(Bytes::from))
         };
         futures::stream::iter(parts).then(read).boxed()
     }

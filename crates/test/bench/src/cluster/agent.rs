@@ -103,7 +103,7 @@ impl SimulatedAgent {
     pub(super) async fn run(mut self) {
         while let Some(address) = self.managers.address() {
             let limit = self.managers.dial_timeout().as_duration();
-            if let Ok(Ok(DialledSession { link, heartbeats })) =
+            if let Ok(Ok(DialledSession { link, heartbeats, .. })) =
                 timeout(limit, self.dialer.dial(&address)).await
             {
                 let opened = Instant::now();

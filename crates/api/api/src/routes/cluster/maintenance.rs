@@ -26,7 +26,8 @@ use crate::routes::node_queries::{NODES_AT_ONCE, QueryFailure, ask};
 /// The node's routes, which `remote_maintenance` controls instead of `remote_exec`.
 pub(crate) const NODE_PATH: &str = "/shoal/node/maintenance";
 const NODE_TIMEOUT: Duration = Duration::from_secs(15);
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// How long an upload may make no progress.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) async fn handle(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let wanted: RunRequest = serde_json::from_value(request.document().await?)

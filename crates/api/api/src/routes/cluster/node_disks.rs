@@ -6,9 +6,11 @@ use std::time::Duration;
 use docker_api::object::DataDisk;
 use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use http::{Request, StatusCode};
+use http_body_util::BodyExt;
 use manager::api::find;
 use manager::{ClusterApi, ClusterRequest};
 use serde_json::{Value as Json, json};
+use streams::Progress;
 use types::{ErrorCode, Fault, NodeId};
 
 use crate::routes::node::{builds, containers, disk_usage, images, networks, volumes};
@@ -17,7 +19,6 @@ use crate::server::ApiServer;
 
 /// Enough to measure or delete millions of files.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1_800);
-const LIVENESS_POLL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn usage(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let request = redirect(request, "/shoal/node/df?verbose=false", Body::default())?;
@@ -59,11 +60,22 @@ pub(super) async fn send_to_node_id(
     timeout: Duration,
 ) -> Result<Json, Fault> {
     let failed = |reason: String| Fault::new(ErrorCode::Unavailable, reason);
+    let progress = Progress::default();
+    let sent = progress.clone();
+    let request = request.into_request().map(|body| {
+        let body = body.map_frame(move |frame| {
+            sent.record();
+            frame
+        });
+        body.boxed_unsync()
+    });
+
     let asked = async {
         let stream = api.call_node(node).await.map_err(|it| failed(it.to_string()))?;
         let mut line = HttpConnection::open(stream).await.map_err(|it| failed(it.to_string()))?;
-        let response = line.send(request.into_request()).await;
-        let (head, body) = response.map_err(|it| failed(it.error.to_string()))?.into_parts();
+        let response = line.send(request).await;
+        let (head, body) =
+            response.map_err(|it| failed(base::chain(&it.error).to_string()))?.into_parts();
         let bytes = docker_api::read_body_limited(body, ANSWER_BYTES_MAX).await?;
         match head.status {
             StatusCode::NOT_FOUND => Err(failed("it runs an older release".to_owned())),
@@ -71,17 +83,7 @@ pub(super) async fn send_to_node_id(
             _ => serde_json::from_slice::<Json>(&bytes).map_err(|it| failed(it.to_string())),
         }
     };
-    let lost = async {
-        while api.snapshot().node(node).is_some_and(|node| !node.is_lost()) {
-            tokio::time::sleep(LIVENESS_POLL).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = lost => Err(failed("it is down".to_owned())),
-        () = tokio::time::sleep(timeout) => Err(failed("it did not respond".to_owned())),
-        answer = asked => answer,
-    }
+    progress.timeout(timeout, asked).await.map_err(|_| failed("it did not respond".to_owned()))?
 }
 
 /// `/system/df`, with the state of the data directory's disk.

@@ -1,0 +1,67 @@
+//! Opens and configures the TCP connections between nodes.
+
+use std::io;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+use crate::limits::KEEP_ALIVE_PERIOD;
+
+const KEEP_ALIVE_PROBES: u32 = 4;
+/// A quarter of a second at 1 Mbit/s. Without a limit, the kernel takes megabytes, which a
+/// heartbeat on the same connection has to wait for, and which hide a transfer's progress.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 32 * 1024;
+/// How long the kernel repeats a packet of an urgent connection before it gives up.
+#[cfg(target_os = "linux")]
+const RETRANSMISSION_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Makes the kernel notice a dead peer. A followed log or a shell sends nothing while it waits.
+pub fn keep_alive(tcp: &TcpStream) -> io::Result<()> {
+    let probes = TcpKeepalive::new()
+        .with_time(KEEP_ALIVE_PERIOD * 2)
+        .with_interval(KEEP_ALIVE_PERIOD)
+        .with_retries(KEEP_ALIVE_PROBES);
+    SockRef::from(tcp).set_tcp_keepalive(&probes)
+}
+
+/// Both ends of every connection between nodes need these options.
+pub fn configure(tcp: &TcpStream) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        SockRef::from(tcp).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+        // CUBIC sends until a router's queue overflows, which delays the heartbeats and leases on
+        // all other connections by the length of that queue. A kernel may lack BBR.
+        let _ = SockRef::from(tcp).set_tcp_congestion(b"bbr");
+    }
+    tcp.set_nodelay(true)?;
+    keep_alive(tcp)
+}
+
+/// Gives up soon on a path that has stopped working, instead of retransmitting at growing
+/// intervals. It also ends a connection whose reader pauses, so it only suits protocols that always
+/// read.
+pub(crate) fn make_urgent(tcp: &TcpStream) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    SockRef::from(tcp).set_tcp_user_timeout(Some(RETRANSMISSION_TIME_MAX))?;
+    tcp.set_nodelay(true)
+}
+
+/// Starts another attempt after each `period`, and keeps the earlier ones. A path that has just
+/// returned is then used at once, and one with a long round trip still connects. The caller must
+/// set a timeout.
+pub(crate) async fn connect_repeatedly(address: &str, period: Duration) -> io::Result<TcpStream> {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(TcpStream::connect(address));
+        tokio::select! {
+            biased;
+            Some(result) = attempts.next() => return result,
+            () = sleep(period) => {}
+        }
+    }
+}
