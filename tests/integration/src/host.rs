@@ -29,7 +29,7 @@ pub struct Host {
     address: String,
     folder: PathBuf,
     /// Namespace and name of its link's other end.
-    port: (String, String),
+    pub(crate) port: (String, String),
     daemon: Mutex<Option<Child>>,
     /// A wrapper for the daemon's command line, such as `env NAME=value`. It must exec the daemon.
     prefix: Mutex<Vec<String>>,
@@ -372,9 +372,17 @@ impl Host {
     /// # Errors
     /// Fails if it cannot be run or does not end in time.
     pub fn shoal(&self, args: &[&str]) -> Result<CommandOutput> {
-        let shoal = self.program()?;
-        let url = format!("unix://{}", self.socket().display());
-        run(Command::new(shoal).arg("-H").arg(url).args(args), COMMAND_TIMEOUT)
+        run(self.cli()?.args(args), COMMAND_TIMEOUT)
+    }
+
+    /// Returns the `shoal` command for this host's daemon.
+    ///
+    /// # Errors
+    /// Fails if the program hasn't been built.
+    pub fn cli(&self) -> Result<Command> {
+        let mut command = Command::new(self.program()?);
+        command.arg("-H").arg(format!("unix://{}", self.socket().display()));
+        Ok(command)
     }
 
     /// Runs the Docker CLI against this host's daemon, in the given directory.

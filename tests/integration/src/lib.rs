@@ -32,6 +32,7 @@ mod s3;
 mod secret_provider;
 mod settle;
 mod sites;
+mod slow_link;
 mod stalls;
 pub mod steps;
 mod sweeper;
@@ -61,6 +62,7 @@ pub use registry::Registry;
 pub use s3::{S3_ENDPOINT, S3_KEY, serve_s3};
 pub use secret_provider::SecretProvider;
 pub use sites::{PlacedTask, Sites, Uplink, deploy_everywhere};
+pub use slow_link::CrossTraffic;
 pub use stalls::{PausedHost, StalledDisk};
 pub use traffic::{
     WhoamiResponse, connections, connects_to, in_namespace, udp_refused, whoami_tcp, whoami_udp,

@@ -8,6 +8,10 @@ use integration::Host;
 use crate::machine::Machine;
 use crate::world::{World, shell};
 
+/// Sets the uplink of the home router in the namespace `$1`.
+pub(crate) const USUAL_UPLINK: &str =
+    "tc -n $1 qdisc replace dev eth0 root tbf rate 16mbit burst 16k latency 1s";
+
 #[must_use]
 pub(crate) struct Fault<'a> {
     world: &'a World,
@@ -51,9 +55,11 @@ impl World {
     pub(crate) fn limit_uplink(&self, rate: &str) -> Result<Fault<'_>> {
         self.note(&format!("the home's uplink is limited to {rate}"));
         let router = self.router().namespace();
-        let script = "tc -n $1 qdisc add dev eth0 root tbf rate $2 burst 64k latency 100ms";
-        shell(script, &[&router, &rate])?;
-        Ok(self.fault("tc -n $1 qdisc del dev eth0 root", router))
+        shell(
+            "tc -n $1 qdisc replace dev eth0 root tbf rate $2 burst 16k latency 1s",
+            &[&router, &rate],
+        )?;
+        Ok(self.fault(USUAL_UPLINK, router))
     }
 
     pub(crate) fn fill_disk(&self, machine: Machine<'_>) -> Result<Fault<'_>> {

@@ -18,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::checks::Violation;
 use crate::client::Client;
+use crate::faults::USUAL_UPLINK;
 use crate::machine::Machine;
 use crate::plan::Plan;
 use crate::shop::Release;
@@ -72,7 +73,7 @@ impl World {
         Ok(world)
     }
 
-    /// Moves the home nodes to a second bridge, behind a router with NAT.
+    /// Moves the home nodes to a second bridge, behind a router with NAT and a slow uplink.
     fn connect_home(&self) -> Result<()> {
         let script = "ip -n $1 link add home up type bridge
             ip -n $1 link add uplink up master home type veth peer name lan netns $2
@@ -83,6 +84,7 @@ impl World {
                 chain out { type nat hook postrouting priority 100; oif eth0 masquerade; }
             }'";
         shell(script, &[&self.lab.switch(), &self.router().namespace()])?;
+        shell(USUAL_UPLINK, &[&self.router().namespace()])?;
 
         for node in self.nodes().filter(|node| node.is_at_home()) {
             let port = format!("port{}", node.number);

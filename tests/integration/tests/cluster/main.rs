@@ -89,6 +89,7 @@ mod scale;
 mod service;
 mod shared_images;
 mod sites;
+mod slow_links;
 mod slow_manager;
 mod ssh;
 mod standalone;

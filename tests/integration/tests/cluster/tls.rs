@@ -7,7 +7,7 @@ use integration::{Lab, booted, program};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 /// Creates a CA and a certificate for `name` with the subject `ann`, in the files that Docker uses.
-fn create_certificates(dir: &Path, name: &str) {
+pub(crate) fn create_certificates(dir: &Path, name: &str) {
     fs::create_dir_all(dir).unwrap();
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();

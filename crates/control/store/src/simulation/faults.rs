@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use rustix::io::Errno;
+use testkit::bottleneck::LinkSpeed;
 use tokio::time::{Instant, sleep};
 use types::NodeRole;
 
@@ -38,6 +39,7 @@ enum Fault {
     Pause,
     Cut,
     LossyNetwork,
+    SlowLink,
     Doctor,
     Command(Command),
 }
@@ -55,7 +57,7 @@ enum Command {
     BackUpAndRestore,
 }
 
-const FAULTS: [Fault; 28] = [
+const FAULTS: [Fault; 29] = [
     Fault::DiskStall,
     Fault::StarvedThreads,
     Fault::DiskFull,
@@ -76,6 +78,7 @@ const FAULTS: [Fault; 28] = [
     Fault::Pause,
     Fault::Cut,
     Fault::LossyNetwork,
+    Fault::SlowLink,
     Fault::Doctor,
     Fault::Command(Command::Join),
     Fault::Command(Command::Promote),
@@ -247,16 +250,29 @@ fn apply(shared: &SharedWorld, world: &mut World, fault: Fault, number: usize) {
         Fault::Pause => process.into_iter().for_each(pause),
         Fault::Cut => cut(world, number, millis(300..4_000), one_in(2)),
         Fault::LossyNetwork => world.lossy_until = Instant::now() + millis(500..4_000),
+        Fault::SlowLink => slow_down(world, number),
         Fault::Doctor => (0..HOSTS).for_each(|host| commands::follow_doctor(world, host)),
         Fault::RevertedMajority | Fault::Command(_) => unreachable!("these take time"),
     }
 }
 
-/// Ends all lasting faults. Damaged files stay damaged.
+/// Entries are at most a few kilobytes here, so the link is slower than a real one.
+fn slow_down(world: &World, host: usize) {
+    for direction in [&world.uplinks[host], &world.downlinks[host]] {
+        let bits_per_second = choose(&[128_000, 1_000_000]).unwrap();
+        let queue = if one_in(2) { Duration::ZERO } else { millis(100..1_000) };
+        direction.set_speed(Some(LinkSpeed { bits_per_second, queue }));
+    }
+}
+
+/// Ends all lasting faults. Damaged files stay damaged, and slow links only lose their queues.
 pub(super) fn end(world: &mut World) {
     note("the faults end");
     world.cuts.clear();
     world.lossy_until = Instant::now();
+    for link in world.uplinks.iter().chain(&world.downlinks) {
+        link.set_speed(link.speed().map(|speed| LinkSpeed { queue: Duration::ZERO, ..speed }));
+    }
     for host in &mut world.hosts {
         host.disk.heal();
         host.starts_at = Instant::now();

@@ -10,7 +10,9 @@ use base::Id;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
+use prost::Message;
 use recovery::{Answer, Reply, Survey};
+use testkit::bottleneck::Bottleneck;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -153,7 +155,22 @@ impl Link {
         Self { world: Arc::clone(&self.world), from: self.to, to: self.from, node: None }
     }
 
+    /// The sender's uplink and the receiver's downlink.
+    fn bottlenecks(&self) -> [Bottleneck; 2] {
+        let world = self.world.lock();
+        let pair = [&world.uplinks[self.from], &world.downlinks[self.to]];
+        pair.map(|it| if self.from == self.to { Bottleneck::default() } else { it.clone() })
+    }
+
+    /// Carries a small message by itself.
     async fn transit(&self) -> Result<(), Status> {
+        for bottleneck in self.bottlenecks() {
+            bottleneck.transmit(0).await;
+        }
+        self.cross_network().await
+    }
+
+    async fn cross_network(&self) -> Result<(), Status> {
         let is_lossy = self.world.lock().lossy_until > Instant::now();
         sleep(if is_lossy && one_in(4) { millis(5..300) } else { millis(0..3) }).await;
 
@@ -213,13 +230,17 @@ impl Link {
     }
 
     /// Sends a stream from the current process. The result ends with an error if the link breaks.
-    fn send<T: Send + 'static>(&self, mut messages: Messages<T>) -> Messages<T> {
+    fn send<T: Message + 'static>(&self, messages: Messages<T>) -> Messages<T> {
+        let size = |message: &Result<T, Status>| message.as_ref().map_or(0, Message::encoded_len);
+        let [up, down] = self.bottlenecks();
+        let mut messages = down.carry(up.carry(messages, size), size).boxed();
+
         let (sender, received) = mpsc::channel(8);
         let link = self.clone();
         Process::current().unwrap().spawn(Box::pin(async move {
             let forward = async {
                 while let Some(message) = messages.next().await {
-                    let message = link.transit().await.and(message);
+                    let message = link.cross_network().await.and(message);
                     let is_broken = message.is_err();
                     if sender.send(message).await.is_err() || is_broken {
                         return;

@@ -9,6 +9,7 @@ use base::{Id, Millis};
 use parking_lot::Mutex;
 use pki::{DataKey, NodeTls};
 use state::ChangeSet;
+use testkit::bottleneck::Bottleneck;
 use tokio::time::{Instant, sleep};
 use types::{NodeId, NodeRole};
 
@@ -41,6 +42,8 @@ pub(super) struct World {
     /// The time until which nothing gets from the first host to the second.
     pub(super) cuts: BTreeMap<(usize, usize), Instant>,
     pub(super) lossy_until: Instant,
+    pub(super) uplinks: [Bottleneck; HOSTS],
+    pub(super) downlinks: [Bottleneck; HOSTS],
     pub(super) oracle: Oracle,
     /// Copies of the disks that haven't been examined yet.
     pub(super) crashed_copies: Arc<Mutex<Vec<CrashedCopy>>>,
@@ -78,6 +81,8 @@ impl World {
                 .unwrap(),
             cuts: BTreeMap::new(),
             lossy_until: Instant::now(),
+            uplinks: Default::default(),
+            downlinks: Default::default(),
             oracle: Oracle::default(),
             crashed_copies: Arc::default(),
             unlock_keys: Vec::new(),
@@ -157,13 +162,17 @@ impl World {
         let is_cut = |link| self.cuts.get(&link).is_some_and(|until| *until > now);
         let is_paused =
             |host: usize| self.hosts[host].memory.process.iter().any(Process::is_paused);
+        let is_congested = |host: usize| {
+            let speeds = [&self.uplinks[host], &self.downlinks[host]].map(Bottleneck::speed);
+            speeds.iter().flatten().any(|speed| !speed.queue.is_zero())
+        };
 
         self.leaders().into_iter().filter(|leader| *leader != host).find(|leader| {
             report::leads(self.hosts[*leader].store().unwrap().core())
                 && self.hosts[host].knows_any_of(&[leader.to_string()])
                 && self.lossy_until <= now
                 && ![(host, *leader), (*leader, host)].into_iter().any(is_cut)
-                && ![host, *leader].into_iter().any(is_paused)
+                && ![host, *leader].into_iter().any(|host| is_paused(host) || is_congested(host))
         })
     }
 

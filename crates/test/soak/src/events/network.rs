@@ -70,6 +70,6 @@ fn home_is_offline(world: &World) -> Result<()> {
 
 fn move_over_slow_uplink(world: &World) -> Result<()> {
     world.place_database(|node| node.is_at_home())?;
-    let _slow = world.limit_uplink("8mbit")?;
+    let _slow = world.limit_uplink("4mbit")?;
     world.place_database(|node| !node.is_at_home()).map(drop)
 }

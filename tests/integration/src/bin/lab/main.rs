@@ -49,6 +49,8 @@ fn dispatch(arguments: &[&str]) -> Result<()> {
         ["kill", host] => hosts::kill(host),
         ["cut", host] => hosts::find(host)?.cut(),
         ["reconnect", host] => hosts::find(host)?.reconnect(),
+        ["slow", host, up, down] => hosts::find(host)?.limit_link(up, down),
+        ["fast", host] => hosts::find(host)?.unlimit_link(),
         ["add"] => hosts::add(),
         _ => bail!("invalid command `{}`; see `lab --help`", arguments.join(" ")),
     }
