@@ -72,11 +72,9 @@ pub(super) fn peer(
     let inside = path.mtu.saturating_sub(spec.overhead(IpFamily::of(address)));
     let mtu = if path.mtu != 0 && inside < network_mtu { inside } else { 0 };
     let name = node.hostname().to_owned();
-    let encryption = path
-        .encryption
-        .as_ref()
-        .filter(|_| spec.is_encrypted())
-        .map(|of| PeerEncryption { keys: of.keys.clone(), sends_with: of.sends_with });
+    let encryption = path.encryption.as_ref().filter(|_| spec.is_encrypted()).map(|of| {
+        PeerEncryption { keys: of.keys.clone(), sends_with: of.sends_with, is_down: node.is_lost() }
+    });
     Some(PeerPart { network, node: id, name, number: node.number, address, mtu, encryption })
 }
 

@@ -7,20 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use state::Snapshot;
-use types::site::{FarMap, FarPeer, RELAY, is_private};
+use types::site::{FarMap, FarPeer, RELAY, SiteGroup, is_private};
 use types::{Node, NodeId};
 
 /// Every node keeps a path to each relay open.
 const RELAYS_MAX: usize = 3;
 
-/// A site's name, and whether the addresses are IPv6. A node without a site has none.
-type Group = Option<(String, bool)>;
-
 /// A node whose release has the tunnel between sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Member {
     peer: FarPeer,
-    group: Group,
+    group: SiteGroup,
     port: u16,
     /// Set if it may be a relay. The lowest is chosen first.
     relay_rank: Option<(bool, bool, bool)>,
@@ -29,7 +26,7 @@ struct Member {
 #[derive(Debug, Default)]
 pub(super) struct SiteTable {
     members: BTreeMap<NodeId, Member>,
-    sizes: BTreeMap<Group, usize>,
+    sizes: BTreeMap<SiteGroup, usize>,
     relays: BTreeSet<NodeId>,
     is_stale: bool,
     /// Counts the changes that concern any node.
@@ -47,8 +44,8 @@ impl Member {
     fn of(node: &Node) -> Option<Self> {
         let path = &node.description.data_path;
         // Other nodes would treat a node that is left out as near.
-        let own = path.address.or_else(|| node.status.address.parse().ok());
-        let own = own.filter(|_| node.number != 0 && path.far_port != 0)?;
+        let group = node.site_group()?;
+        let own = path.address.or_else(|| node.status.address.parse().ok())?;
         let advertised = node.manager.as_ref().and_then(|it| it.address.parse::<SocketAddr>().ok());
         let label = node.spec.labels.get(RELAY).map(String::as_str);
         let is_named_relay = label == Some("true");
@@ -75,7 +72,7 @@ impl Member {
                 is_relay: false,
                 is_manager: advertised.is_some(),
             },
-            group: node.site().map(|site| (site.to_owned(), own.is_ipv6())),
+            group,
             port: path.far_port,
             relay_rank: may_relay.then_some((!is_named_relay, is_hidden, node.is_lost())),
         })
@@ -89,7 +86,8 @@ impl SiteTable {
     }
 
     fn has_far_pairs(&self) -> bool {
-        self.members.len() > 1 && (self.sizes.len() > 1 || self.sizes.contains_key(&None))
+        self.members.len() > 1
+            && (self.sizes.len() > 1 || self.sizes.contains_key(&SiteGroup::Alone))
     }
 
     pub(super) fn is_stale(&self) -> bool {
@@ -161,7 +159,7 @@ impl SiteTable {
         let own = self.members.get(&node).filter(|_| self.has_far_pairs())?;
         let is_relay = self.relays.contains(&node);
         let peer = |other: &Member| {
-            let is_far = own.group.is_none() || own.group != other.group;
+            let is_far = own.group.is_far_from(&other.group);
             let relays = self.relays.contains(&other.peer.node);
             (is_far || is_relay || relays).then(|| FarPeer {
                 is_far,

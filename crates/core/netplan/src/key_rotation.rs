@@ -3,7 +3,7 @@
 //!
 //! A peer is switched to a newer key only after a handshake with that key, and is never switched
 //! back while both sides have it. An old key is dropped only after all peers have reported for a
-//! while that they no longer use it, or after a deadline.
+//! while that they no longer use it, or after a deadline. Peers that are down aren't waited for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,8 @@ pub struct PeerKeyReport {
     pub keys: BTreeSet<u32>,
     /// The newest generation that it uses for all peers, or zero.
     pub sends_with: u32,
+    /// The managers have marked it as down, so its report won't change.
+    pub is_down: bool,
 }
 
 /// Which key to use for each peer, and which keys to drop.
@@ -23,7 +25,7 @@ pub struct PeerKeyReport {
 pub struct KeyDecision {
     /// The generation used for each peer, by node number. Peers with none in common are absent.
     pub uses: BTreeMap<u32, u32>,
-    /// The newest generation in use for every reachable peer, or zero if there is no key.
+    /// The newest generation in use for every peer that is up, or zero if there is no key.
     pub sends_with: u32,
     /// This node's keys that nobody needs any more.
     pub droppable: BTreeSet<u32>,
@@ -109,22 +111,27 @@ impl KeyRotation {
         }
     }
 
+    /// The peers that a rotation waits for. One without any keys sends nothing.
+    fn awaited(&self) -> impl Iterator<Item = (&u32, &PeerKeyReport)> {
+        self.peers.iter().filter(|(_, peer)| !peer.is_down && !peer.keys.is_empty())
+    }
+
     fn sends_with(&self) -> u32 {
         let newest = self.own.keys().next_back().copied().unwrap_or_default();
-        let lowest = self.uses.values().min().copied().unwrap_or(newest);
+        let used = self.awaited().filter_map(|(number, _)| self.uses.get(number));
+        let lowest = used.min().copied().unwrap_or(newest);
         // If a peer's generation is not one of ours, report the next older one that we have.
         self.own.range(..=lowest).next_back().map_or(0, |(generation, _)| *generation)
     }
 
     fn droppable(&mut self, sends_with: u32, now: Millis) -> BTreeSet<u32> {
         let Some((&newest, &created)) = self.own.last_key_value() else { return BTreeSet::new() };
-        // A peer without any keys sends nothing, so it cannot hold up the rotation.
-        let using = || self.peers.values().filter(|output| !output.keys.is_empty());
-        let unused = sends_with >= newest && using().all(|output| output.sends_with >= newest);
+        let unused =
+            sends_with >= newest && self.awaited().all(|(_, peer)| peer.sends_with >= newest);
         // The waiting time starts again if a newer key appears or a peer falls back.
         let known = self.unused_since.filter(|(generation, _)| *generation == newest);
         self.unused_since = unused.then(|| known.unwrap_or((newest, now)));
-        let linger = if using().next().is_some() { LINGER } else { Millis(0) };
+        let linger = if self.awaited().next().is_some() { LINGER } else { Millis(0) };
         let passed = |since: Millis, time: Millis| now.0.saturating_sub(since.0) >= time.0;
         let over = self.unused_since.is_some_and(|(_, since)| passed(since, linger));
         let older = self.own.range(..newest).map(|(generation, _)| *generation);
@@ -135,7 +142,7 @@ impl KeyRotation {
 /// How long old keys are kept after the last node has switched. Earlier packets may still be queued
 /// on a busy machine.
 pub const LINGER: Millis = Millis::from_secs(3);
-/// A peer that is down must not keep an old key alive forever.
+/// A peer that never switches must not keep an old key alive forever.
 pub const DEADLINE: Millis = Millis::from_secs(120);
 
 #[cfg(test)]
@@ -145,7 +152,7 @@ mod tests {
     use super::*;
 
     fn report(keys: &[u32], sends_with: u32) -> PeerKeyReport {
-        PeerKeyReport { keys: keys.iter().copied().collect(), sends_with }
+        PeerKeyReport { keys: keys.iter().copied().collect(), sends_with, is_down: false }
     }
 
     fn peers<const N: usize>(all: [(u32, PeerKeyReport); N]) -> BTreeMap<u32, PeerKeyReport> {
@@ -196,7 +203,26 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_down_holds_the_old_key_until_the_deadline_and_is_reached_until_then() {
+    fn a_peer_that_is_down_holds_nothing_up_and_is_reached_when_it_returns() {
+        let mut rotation = KeyRotation::default();
+        let down = PeerKeyReport { is_down: true, ..report(&[1], 1) };
+        rotation.set_own(&own(&[1, 2]), Millis(0));
+        rotation.set_peers(peers([(2, report(&[1, 2], 2)), (3, down)]));
+        rotation.saw_handshake(2, 2);
+
+        // Its containers may still run, so it is reached for as long as the old key exists.
+        let decision = rotation.decide(Millis(0));
+        assert_eq!((uses(&decision), decision.sends_with), (vec![(2, 2), (3, 1)], 2));
+        assert!(decision.droppable.is_empty());
+        assert_eq!(rotation.decide(LINGER).droppable, own(&[1]));
+
+        rotation.set_own(&own(&[2]), LINGER);
+        rotation.set_peers(peers([(2, report(&[2], 2)), (3, report(&[1, 2], 1))]));
+        assert_eq!(uses(&rotation.decide(LINGER)), [(2, 2), (3, 2)]);
+    }
+
+    #[test]
+    fn a_peer_that_never_switches_holds_the_old_key_until_the_deadline() {
         let mut rotation = KeyRotation::default();
         rotation.set_own(&own(&[1]), Millis(0));
         rotation.set_peers(peers([(2, report(&[1], 1)), (3, report(&[1], 1))]));
@@ -286,7 +312,8 @@ mod tests {
                             rotation.set_own(&mine, Millis(now));
                         }
                         Event::Peer(number, keys, sends_with) => {
-                            known.insert(number, PeerKeyReport { keys, sends_with });
+                            let peer = PeerKeyReport { keys, sends_with, is_down: false };
+                            known.insert(number, peer);
                             rotation.set_peers(known.clone());
                         }
                         Event::Gone(number) => {

@@ -89,6 +89,8 @@ impl Default for LocalEncryption {
 pub struct PeerEncryption {
     pub keys: NetworkKeys,
     pub sends_with: u32,
+    /// The managers have marked it as down, so it can't take part in a key rotation.
+    pub is_down: bool,
 }
 
 /// The port of a generation.

@@ -103,6 +103,42 @@ impl Node {
             Some(site) => Some(site),
         }
     }
+
+    /// Returns `None` if the node has no tunnel between sites, which makes it near to all others.
+    #[must_use]
+    pub fn site_group(&self) -> Option<SiteGroup> {
+        let path = &self.description.data_path;
+        let own = path.address.or_else(|| self.status.address.parse().ok());
+        let own = own.filter(|_| self.number != 0 && path.far_port != 0)?;
+        Some(match self.site() {
+            Some(site) => SiteGroup::Shared { site: site.to_owned(), is_ipv6: own.is_ipv6() },
+            None => SiteGroup::Alone,
+        })
+    }
+
+    /// Returns `true` if the two nodes use the tunnel between sites.
+    #[must_use]
+    pub fn is_far_from(&self, other: &Self) -> bool {
+        self.site_group().zip(other.site_group()).is_some_and(|(own, it)| own.is_far_from(&it))
+    }
+}
+
+/// The nodes that are near to each other.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SiteGroup {
+    /// A node without a site.
+    Alone,
+    Shared {
+        site: String,
+        is_ipv6: bool,
+    },
+}
+
+impl SiteGroup {
+    #[must_use]
+    pub fn is_far_from(&self, other: &Self) -> bool {
+        *self == Self::Alone || self != other
+    }
 }
 
 /// The tunnel between sites, as one node needs it. Without peers, the node has no such tunnel.

@@ -164,7 +164,7 @@ pub(super) fn key_progress(view: &Snapshot) -> v1::NetworkKeyProgress {
     let lag = |lag: &KeyLag| v1::NetworkKeyLag {
         node: wire::id_bytes(lag.node.0),
         name: view.node_name(lag.node),
-        waits_for: lag.waits_for.to_owned(),
+        waits_for: lag.waits_for.clone(),
     };
     v1::NetworkKeyProgress {
         generation: progress.generation,

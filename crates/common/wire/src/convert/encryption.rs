@@ -60,7 +60,7 @@ impl TryFrom<v1::OwnEncryption> for LocalEncryption {
 
 impl From<&PeerEncryption> for v1::PeerEncryption {
     fn from(peer: &PeerEncryption) -> Self {
-        Self { keys: keys_to_wire(&peer.keys), sends_with: peer.sends_with }
+        Self { keys: keys_to_wire(&peer.keys), sends_with: peer.sends_with, is_down: peer.is_down }
     }
 }
 
@@ -68,7 +68,8 @@ impl TryFrom<v1::PeerEncryption> for PeerEncryption {
     type Error = Fault;
 
     fn try_from(peer: v1::PeerEncryption) -> Result<Self, Fault> {
-        Ok(Self { keys: keys_from_wire(&peer.keys)?, sends_with: peer.sends_with })
+        let keys = keys_from_wire(&peer.keys)?;
+        Ok(Self { keys, sends_with: peer.sends_with, is_down: peer.is_down })
     }
 }
 

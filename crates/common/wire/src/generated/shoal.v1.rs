@@ -5343,6 +5343,9 @@ pub struct PeerEncryption {
     pub keys: ::prost::alloc::collections::BTreeMap<u32, ::prost::bytes::Bytes>,
     #[prost(uint32, tag = "2")]
     pub sends_with: u32,
+    /// a key rotation doesn't wait for it
+    #[prost(bool, tag = "3")]
+    pub is_down: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedPart {

@@ -72,7 +72,7 @@ fn update() -> NetworkMapUpdate {
             number: 6,
             address: "fd00::2".parse().unwrap(),
             mtu: 1400,
-            encryption: Some(PeerEncryption { keys, sends_with: 3 }),
+            encryption: Some(PeerEncryption { keys, sends_with: 3, is_down: true }),
         }],
         removed_peers: vec![(network, some(11))],
         services: vec![ServicePart {

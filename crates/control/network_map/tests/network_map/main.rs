@@ -382,6 +382,7 @@ fn keys_are_sent_only_on_encrypted_networks() {
     let output = |keys: &[(u32, u8)], sends_with| PeerEncryption {
         keys: keys.iter().map(|(of, byte)| (*of, NetworkKey([*byte; 32]))).collect(),
         sends_with,
+        is_down: false,
     };
     assert_eq!(key_of(&world, "a", secret, "b"), Some(Some(output(&[(1, 7)], 1))));
     assert_eq!(key_of(&world, "a", plain, "b"), Some(None), "of no use there");
@@ -398,6 +399,16 @@ fn keys_are_sent_only_on_encrypted_networks() {
     world.report_keys("b", &[(1, 7), (2, 9)], 1);
     world.send_updates();
     assert_eq!(key_of(&world, "a", secret, "b"), Some(Some(output(&[(1, 7), (2, 9)], 1))));
+
+    // A rotation doesn't wait for a node that is down, so its peers have to know.
+    for state in [types::NodeState::Down, types::NodeState::Ready] {
+        let id = node_id("b");
+        let status = types::NodeStatus { state, ..world.view.node(id).unwrap().status.clone() };
+        world.apply(ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
+        world.send_updates();
+        let keys = key_of(&world, "a", secret, "b").flatten().unwrap();
+        assert_eq!(keys.is_down, state == types::NodeState::Down);
+    }
 
     // The next update takes a removed node's keys away, though its task is still known.
     world.remove_node("b");

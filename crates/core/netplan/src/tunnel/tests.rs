@@ -44,6 +44,7 @@ fn peer(network: u8, number: u32, address: u8) -> PeerPart {
         encryption: Some(PeerEncryption {
             keys: [(1, NetworkKey([number as u8; 32]))].into(),
             sends_with: 1,
+            is_down: false,
         }),
     }
 }

@@ -539,7 +539,8 @@ fn tunnel_problems_are_reported() {
         let mut wrong = update_for(lab, &runners, 0);
         for peer in &mut wrong.peers {
             let key = NetworkKey(*PrivateKey::generate().unwrap().public().as_bytes());
-            peer.encryption = Some(PeerEncryption { keys: [(1, key)].into(), sends_with: 1 });
+            peer.encryption =
+                Some(PeerEncryption { keys: [(1, key)].into(), sends_with: 1, is_down: false });
         }
         path.update(wrong).await.unwrap();
         runners[0].serve(&lab.hosts[0]).await;

@@ -187,7 +187,8 @@ pub(super) fn update_for(lab: &Lab, runners: &[TunnelRunner], host: usize) -> Ne
     for peer in &mut update.peers {
         let index = lab.hosts.iter().position(|host| host.number == peer.number).unwrap();
         let sends_with = lab.hosts[index].path.rotation().borrow().sends_with;
-        peer.encryption = Some(PeerEncryption { keys: runners[index].public(), sends_with });
+        peer.encryption =
+            Some(PeerEncryption { keys: runners[index].public(), sends_with, is_down: false });
     }
     update
 }

@@ -383,6 +383,7 @@ fn kernel_wireguard_takes_a_thousand_peers_and_incremental_changes() {
                 keys: [(1, NetworkKey(*PrivateKey::generate().unwrap().public().as_bytes()))]
                     .into(),
                 sends_with: 1,
+                is_down: false,
             }),
         };
         update.peers.extend((100..1_100).map(peer));

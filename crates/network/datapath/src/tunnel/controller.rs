@@ -103,6 +103,7 @@ impl EncryptionState {
         let output = |node: &TunnelNode| PeerKeyReport {
             keys: node.encryption.keys.keys().copied().collect(),
             sends_with: node.encryption.sends_with,
+            is_down: node.encryption.is_down,
         };
         self.rotation.set_peers(nodes.iter().map(|(n, node)| (*n, output(node))).collect());
         self.nodes = nodes;

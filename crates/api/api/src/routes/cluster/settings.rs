@@ -96,7 +96,7 @@ fn progress(view: &Snapshot) -> ApiResult {
     let lag = |lag: &dispatch::KeyLag| KeyLag {
         node_id: lag.node.to_string(),
         name: view.node_name(lag.node),
-        waits_for: lag.waits_for.to_owned(),
+        waits_for: lag.waits_for.clone(),
     };
     Ok(docker_api::json(&KeyRotationStatus {
         generation: progress.generation,
