@@ -3,6 +3,7 @@
 //! Nothing is collected between scrapes, and a scrape never waits for a membership that is
 //! starting. The `metrics` crate has the metric names and the HTTP server.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -140,10 +141,13 @@ fn add_problems(facts: &mut ManagerMetrics, cluster: &ClusterApi) {
     }
     let view = &cluster.snapshot();
     facts.problem_counts = ProblemKind::ALL.into_iter().map(|kind| (kind.name(), 0)).collect();
-    for problem in cluster.problems(view, false) {
+    let problems = cluster.problems(view, false);
+    let effects = BTreeSet::from_iter(problems.iter().flat_map(|problem| &problem.effects));
+    for problem in problems.iter().chain(effects) {
         let kind = problem.kind.name();
         *facts.problem_counts.entry(kind).or_default() += 1;
-        *facts.problems.entry((kind, problem.subject.kind, problem.subject.name)).or_default() += 1;
+        let key = (kind, problem.subject.kind, problem.subject.name.clone());
+        *facts.problems.entry(key).or_default() += 1;
     }
     let counts = |service: &types::Service| (service.spec.name.clone(), task_counts(view, service));
     let services = view.services().filter(|service| !service.spec.mode.is_job());

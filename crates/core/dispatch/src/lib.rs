@@ -8,6 +8,7 @@
 
 mod assignments;
 mod brake;
+mod broken_paths;
 mod clock_skew;
 mod csi;
 mod draining;

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 
 use state::Snapshot;
 use types::{
-    BadPath, ConditionCode, Network, NetworkCheck, NetworkId, NodeCondition, NodeId, PathCheck,
-    PathProblem, TunnelCheck, encryption_port, limits,
+    BadPath, ConditionCode, Network, NetworkCheck, NodeCondition, NodeId, PathCheck, PathProblem,
+    TunnelCheck, encryption_port, limits,
 };
 
 /// The result of asking one node to check a network, or why there is none.
@@ -169,9 +169,7 @@ impl Diagnoser<'_> {
                     ));
                 }
             }
-            let ports = self.view.cluster().map(|cluster| cluster.encryption_ports);
-            let ports = ports.unwrap_or(limits::ENCRYPTION_PORTS_DEFAULT);
-            let port = encryption_port(ports, tunnel.generation);
+            let port = encryption_port(wireguard_ports(self.view), tunnel.generation);
             let own = self.address(node);
             let other = self.address(peer);
             return Some(format!(
@@ -213,8 +211,7 @@ impl Diagnoser<'_> {
                 );
             }
         }
-        let port = self.view.cluster().map_or(0, |cluster| cluster.data_path_port);
-        let port = if port == 0 { u32::from(limits::DATA_PATH_PORT_DEFAULT) } else { port };
+        let port = vxlan_port(self.view);
         let own = self.address(node);
         let other = self.address(peer);
         format!(
@@ -277,28 +274,70 @@ fn describe_path(view: &Snapshot, bad: &BadPath) -> Option<String> {
     Some(format!("{peer} ({network}): {}", describe_problem(bad.problem)))
 }
 
-/// Lists the faults of the paths on one network, each with the name of the peer.
+/// Lists the faults of a node's paths on one network, each with the name of the peer.
 #[must_use]
-pub fn paths_on(view: &Snapshot, network: &Network, bad: &[BadPath]) -> Vec<String> {
+pub fn paths_on(view: &Snapshot, network: &Network, node: NodeId, bad: &[BadPath]) -> Vec<String> {
     let members = members(view, network);
-    let on = bad.iter().filter(|bad| affects(bad, network.id, &members));
+    let on = bad.iter().filter(|bad| affects(view, node, bad, network, &members));
     let words = |bad: &BadPath| {
         let peer = view.node(bad.node)?.hostname().to_owned();
         Some(format!("{peer}: {}", describe_problem(bad.problem)))
     };
-    on.filter_map(words).collect()
+    let mut texts: Vec<String> = on.filter_map(words).collect();
+    // Between sites, plain and encrypted networks report the same tunnel.
+    texts.sort();
+    texts.dedup();
+    texts
 }
 
-/// `true` if a bad path also affects `network`, which has these members. A peer that is silent on
-/// the network where it is watched is silent on all of them: the node that watches it then reports
-/// nothing about the others.
-pub(crate) fn affects(bad: &BadPath, network: NetworkId, members: &BTreeSet<NodeId>) -> bool {
-    bad.network == network || (bad.problem == PathProblem::Silent && members.contains(&bad.node))
+/// `true` if a bad path of `node` also affects `network`, which has these members. A node watches
+/// each transport on one network, and reports nothing about the others while that path is silent.
+pub(crate) fn affects(
+    view: &Snapshot,
+    node: NodeId,
+    bad: &BadPath,
+    network: &Network,
+    members: &BTreeSet<NodeId>,
+) -> bool {
+    let transport = |network| Transport::between(view, network, node, bad.node);
+    bad.network == network.id
+        || bad.problem == PathProblem::Silent
+            && members.contains(&bad.node)
+            && view.network(bad.network).is_some_and(|it| transport(it) == transport(network))
+}
+
+/// How a network's packets travel between two nodes. Each has its own ports, and can fail alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Transport {
+    Vxlan,
+    WireGuard,
+    SiteTunnel,
+}
+
+impl Transport {
+    pub(crate) fn between(view: &Snapshot, network: &Network, node: NodeId, peer: NodeId) -> Self {
+        match view.node(node).zip(view.node(peer)) {
+            Some((node, peer)) if node.is_far_from(peer) => Self::SiteTunnel,
+            _ if network.spec.is_encrypted() => Self::WireGuard,
+            _ => Self::Vxlan,
+        }
+    }
+}
+
+pub(crate) fn vxlan_port(view: &Snapshot) -> u32 {
+    let port = view.cluster().map(|cluster| cluster.data_path_port).filter(|port| *port != 0);
+    port.unwrap_or(u32::from(limits::DATA_PATH_PORT_DEFAULT))
+}
+
+pub(crate) fn wireguard_ports(view: &Snapshot) -> [u16; 2] {
+    view.cluster().map_or(limits::ENCRYPTION_PORTS_DEFAULT, |cluster| cluster.encryption_ports)
 }
 
 pub(crate) fn describe_problem(problem: PathProblem) -> String {
     match problem {
-        PathProblem::Silent => "no response over the data path".to_owned(),
+        PathProblem::Silent | PathProblem::NetworkSilent => {
+            "no response over the data path".to_owned()
+        }
         PathProblem::TooLarge(bytes) => format!("packets of {bytes} bytes are dropped"),
     }
 }

@@ -13,14 +13,24 @@ use state::{ChangeAuthor, SetAsideReasons, Snapshot};
 use types::labels::REQUEST_ALERTS;
 use types::web::FailedRequests;
 use types::{
-    BadPath, ConditionCode, Feature, Network, NetworkId, Node, NodeId, PortBinding, PortProtocol,
-    PortSpec, PublishMode, Service, ServiceId, ServiceReason, Task,
+    BadPath, BrokenPath, ConditionCode, Feature, Network, NetworkId, Node, NodeId, PortBinding,
+    PortProtocol, PortSpec, PublishMode, Service, ServiceId, ServiceReason, Task,
 };
 
+use crate::broken_paths::PathGroups;
 use crate::network_check::{affects, describe_problem, is_down, members};
 
 /// A port of a node.
 type NodePort<'a> = (&'a Arc<Node>, &'a PortBinding);
+
+/// A bad path of `node` that affects a service on one of its networks.
+struct PathEffect<'a> {
+    network: &'a Network,
+    node: NodeId,
+    bad: &'a BadPath,
+    /// How many of the service's tasks are on the node, and on its peer.
+    tasks: [usize; 2],
+}
 
 /// The port conflicts and broken paths that are known in the cluster.
 pub struct ReachabilityProblems<'a> {
@@ -214,38 +224,64 @@ impl<'a> ReachabilityProblems<'a> {
         self.view.tasks_of_service(service.id).filter(|task| task.is_active())
     }
 
-    /// Bad paths from or to its tasks.
-    fn paths(&self, service: &Service) -> Option<ServiceReason> {
+    /// The bad paths from or to the service's tasks.
+    fn path_effects(&self, service: &Service) -> Vec<PathEffect<'_>> {
         if self.bad.is_empty() {
-            return None;
+            return Vec::new();
         }
-        let mut places: BTreeMap<(NetworkId, NodeId), usize> = BTreeMap::new();
+
+        let mut places: BTreeMap<NetworkId, BTreeMap<NodeId, usize>> = BTreeMap::new();
         for task in self.active(service) {
             let Some(node) = task.node else { continue };
             for attached in task.held_network() {
-                *places.entry((attached.network, node)).or_default() += 1;
+                *places.entry(attached.network).or_default().entry(node).or_default() += 1;
             }
         }
-        let networks: BTreeSet<NetworkId> = places.keys().map(|(network, _)| *network).collect();
-        let mut texts = BTreeSet::new();
-        let mut ends = BTreeSet::new();
-        for network in networks.into_iter().filter_map(|id| self.view.network(id)) {
+
+        let mut effects = Vec::new();
+        for (network, tasks) in places {
+            let Some(network) = self.view.network(network) else { continue };
             let members = members(self.view, network);
-            for (node, bad) in self.bad.iter().filter(|(node, _)| members.contains(node)) {
-                for bad in bad.iter().filter(|bad| affects(bad, network.id, &members)) {
-                    let mut both = vec![(network.id, *node), (network.id, bad.node)];
-                    both.retain(|place| places.contains_key(place));
-                    if !both.is_empty() {
-                        texts.extend(self.describe_path(network, *node, bad));
-                        ends.extend(both);
+            for (&node, bad) in self.bad.iter().filter(|(node, _)| members.contains(node)) {
+                for bad in bad {
+                    let tasks = [node, bad.node].map(|end| tasks.get(&end).copied().unwrap_or(0));
+                    if tasks != [0, 0] && affects(self.view, node, bad, network, &members) {
+                        effects.push(PathEffect { network, node, bad, tasks });
                     }
                 }
             }
         }
-        let count = ends.iter().filter_map(|place| places.get(place)).sum();
+        effects
+    }
+
+    fn paths(&self, service: &Service) -> Option<ServiceReason> {
+        let mut texts = BTreeSet::new();
+        let mut ends = BTreeMap::new();
+        for PathEffect { network, node, bad, tasks } in self.path_effects(service) {
+            texts.extend(self.describe_path(network, node, bad));
+            ends.extend([(network.id, node), (network.id, bad.node)].into_iter().zip(tasks));
+        }
+
         let message =
             format!("not reachable from every node: {}", shortened(texts.iter().cloned(), "; "));
-        (!texts.is_empty()).then(|| reason("bad-path", message, count))
+        (!texts.is_empty()).then(|| reason(BrokenPath::REASON, message, ends.values().sum()))
+    }
+
+    #[must_use]
+    pub fn has_bad_path(&self, service: &Service) -> bool {
+        !self.path_effects(service).is_empty()
+    }
+
+    /// The nodes' bad paths, grouped by their cause.
+    #[must_use]
+    pub fn broken_paths(&self) -> Vec<BrokenPath> {
+        let mut groups = PathGroups::new(self.view, &self.bad);
+        for service in self.view.services().filter(|service| !service.spec.is_one_off()) {
+            for effect in self.path_effects(service) {
+                groups.add_service(effect.node, effect.bad, service.id);
+            }
+        }
+        groups.describe()
     }
 
     /// Gives the same text from both ends of the path.
@@ -283,7 +319,7 @@ fn is_interface(host: &str) -> bool {
     !host.is_empty() && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 
-fn shortened(all: impl ExactSizeIterator<Item = String>, between: &str) -> String {
+pub(crate) fn shortened(all: impl ExactSizeIterator<Item = String>, between: &str) -> String {
     let count = all.len();
     let mut shown: Vec<String> = all.take(SHOWN_MAX).collect();
     if count > SHOWN_MAX {

@@ -355,27 +355,26 @@ impl PathMonitor {
     }
 
     /// Lists the bad paths, up to a limit. The list stays the same as long as the problems do. If a
-    /// peer is silent on the network where it is watched, its other paths add nothing and are left
-    /// out.
+    /// peer is silent on a watched path, its other paths with the same transport add nothing and
+    /// are left out.
     #[must_use]
     pub fn bad_paths(&self, now: Millis) -> Vec<BadPath> {
-        let mut silent: BTreeSet<u32> =
-            self.silent(now, BAD_PERIOD).into_iter().map(|(number, _)| number).collect();
-        silent.retain(|number| {
-            self.watched
-                .get(number)
-                .is_some_and(|it| self.is_silent((*it, *number), now, BAD_PERIOD))
-        });
-        let watched =
-            silent.iter().filter_map(|number| Some((*self.watched.get(number)?, *number)));
-        let others = self.doubtful.union(&self.watched_paths).copied();
-        let others = others.filter(|(_, number)| !silent.contains(number));
-        let bad = watched.chain(others).filter_map(|key| {
-            let path = self.paths.get(&key)?;
+        let transport = |key: &PathKey| (key.1, self.all[&key.0].is_encrypted);
+        let watched: BTreeSet<PeerTransport> = self.watched_paths.iter().map(transport).collect();
+        let silent = self.silent(now, BAD_PERIOD);
+
+        let first = self.watched_paths.iter().filter(|key| silent.contains(&transport(key)));
+        let others = self.doubtful.union(&self.watched_paths);
+        let others = others.filter(|key| !silent.contains(&transport(key)));
+        let bad = first.chain(others).filter_map(|key| {
+            let path = self.paths.get(key)?;
             let peers = self.all.get(&key.0)?;
             let peer = peers.peers.get(&key.1)?;
             let problem = if path.small.is_silent(now, BAD_PERIOD) {
-                PathProblem::Silent
+                match watched.contains(&transport(key)) && !self.is_watched(*key) {
+                    true => PathProblem::NetworkSilent,
+                    false => PathProblem::Silent,
+                }
             } else if path.drops_large_packets(now) {
                 PathProblem::TooLarge(peer.mtu)
             } else {

@@ -11,6 +11,7 @@ mod imports;
 mod maintenance;
 mod nodes;
 mod notify;
+mod paths;
 mod requests;
 mod restore;
 mod schedules;
@@ -28,7 +29,10 @@ use std::net::IpAddr;
 use base::{Millis, Timestamp};
 use state::{Census, Snapshot, StoredObject};
 use types::floating_ip::FloatingOutage;
-use types::{FailoverRisk, NodeId, ServiceId, ServiceReason, Volume, VolumeCondition, VolumeId};
+use types::{
+    BrokenPath, FailoverRisk, NodeId, Service, ServiceId, ServiceReason, Volume, VolumeCondition,
+    VolumeId,
+};
 
 pub use delivery::paused_hold_hint;
 pub use notify::ProblemTimeline;
@@ -180,6 +184,10 @@ impl Subject {
         Self { kind, name: name.to_owned(), id: name.to_owned() }
     }
 
+    fn service(service: &Service) -> Self {
+        Self { kind: "service", name: service.spec.name.clone(), id: service.id.to_string() }
+    }
+
     fn volume(volume: &Volume) -> Self {
         Self { kind: "volume", name: volume.name.clone(), id: volume.key() }
     }
@@ -201,13 +209,16 @@ pub struct Problem {
     pub cause: String,
     /// Its cause if no node were to blame. It stays the same when a node goes down.
     pub own_cause: String,
+    /// The problems of other objects that this one stands for. They are only listed where it isn't:
+    /// in the metrics of those objects, and for callers who can see nothing but them.
+    pub effects: Vec<Problem>,
 }
 
 impl Problem {
     /// Returns a problem that is its own cause.
     fn new(kind: ProblemKind, subject: Subject, message: String, hint: String) -> Self {
         let cause = format!("{}/{}/{}", subject.kind, subject.id, kind.name());
-        Self { kind, subject, message, hint, own_cause: cause.clone(), cause }
+        Self { kind, subject, message, hint, own_cause: cause.clone(), cause, effects: Vec::new() }
     }
 
     /// `true` for a node that has no session, but isn't down yet. Every daemon restart causes that.
@@ -265,6 +276,7 @@ pub struct LiveFacts {
     pub volume_conditions: BTreeMap<VolumeId, VolumeCondition>,
     /// Port conflicts, broken paths between nodes and failing HTTP requests.
     pub unreachable_services: BTreeMap<ServiceId, Vec<ServiceReason>>,
+    pub broken_paths: Vec<BrokenPath>,
     pub ca_expires: Option<Timestamp>,
     /// The lifetime of node certificates, if an external CA chooses it.
     pub certificate_lifetime: Option<Millis>,
@@ -283,6 +295,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         view.isolate(step, StoredObject::Cluster, || find(&mut found));
     };
     add("node-problems", &|found| found.extend(nodes::find(view, facts, now)));
+    add("path-problems", &|found| found.extend(paths::find(view, facts)));
     add("restore-problems", &|found| found.extend(restore::find(view)));
     add("service-problems", &|found| add_services(view, facts, now, found));
     add("volume-problems", &|found| {

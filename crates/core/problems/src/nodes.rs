@@ -5,7 +5,7 @@ use state::Snapshot;
 use types::site::DEFAULT_SITE;
 use types::{ConditionCode, Node, NodeCondition};
 
-use crate::{LiveFacts, Problem, ProblemKind, Subject};
+use crate::{LiveFacts, Problem, ProblemKind, Subject, paths};
 
 /// A node renews its certificate with a fifth of its lifetime left at the latest. With a tenth
 /// left, the renewal has been failing for a while.
@@ -25,8 +25,9 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
             if view.is_unheard(node.id) {
                 found.push(unheard(view, node));
             } else if !node.is_lost() {
-                found
-                    .extend(node.status.conditions.iter().filter_map(|item| condition(node, item)));
+                let conditions = node.status.conditions.iter();
+                let own = conditions.filter(|item| !paths::explains(facts, node, item));
+                found.extend(own.filter_map(|item| condition(node, item)));
                 found.extend(
                     facts.disconnected_nodes.contains(&node.id).then(|| disconnected(node)),
                 );
@@ -113,7 +114,7 @@ fn delayed_replacement(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
     ))
 }
 
-fn subject(node: &Node) -> Subject {
+pub(crate) fn subject(node: &Node) -> Subject {
     Subject { kind: "node", name: node.hostname().to_owned(), id: node.id.to_string() }
 }
 
@@ -264,7 +265,7 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
     Some(problem.about(&condition_topic(condition.code)))
 }
 
-fn condition_topic(code: ConditionCode) -> String {
+pub(crate) fn condition_topic(code: ConditionCode) -> String {
     format!("condition-{}", code as i32)
 }
 

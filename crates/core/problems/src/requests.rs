@@ -20,7 +20,7 @@ pub(crate) fn failing(facts: &LiveFacts, service: &Service, known: &[Problem]) -
     let name = &service.spec.name;
     Some(Problem::new(
         ProblemKind::RequestsFailing,
-        Subject { kind: "service", name: name.clone(), id: service.id.to_string() },
+        Subject::service(service),
         format!("service {name}: {}", reason.message),
         format!("read `shoal service logs {name}`, and check the services that it depends on"),
     ))

@@ -69,8 +69,7 @@ fn slots_of<'a>(view: &'a Snapshot, service: &Service) -> Slots<'a> {
 
 impl ServiceCheck<'_> {
     fn problem(&self, kind: ProblemKind, message: String, hint: String) -> Problem {
-        let id = self.service.id.to_string();
-        Problem::new(kind, Subject { kind: "service", name: self.name.into(), id }, message, hint)
+        Problem::new(kind, Subject::service(self.service), message, hint)
     }
 
     fn explain(&self) -> String {
@@ -206,7 +205,7 @@ impl ServiceCheck<'_> {
     }
 
     fn unreachable(&self, facts: &LiveFacts) -> Option<Problem> {
-        let codes = ["port-taken", "bad-path", web::WebProblem::NOT_SERVED];
+        let codes = ["port-taken", web::WebProblem::NOT_SERVED];
         let is_unreachable = |reason: &&types::ServiceReason| codes.contains(&reason.code.as_str());
         let reason =
             facts.unreachable_services.get(&self.service.id)?.iter().find(is_unreachable)?;

@@ -118,7 +118,7 @@ pub use network::{
     NetworkDriver, NetworkSpec, PortBinding, PortProtocol, PruneFilter, PublishMode,
     ServiceEndpoint, Subnet, TaskNetwork, VirtualAddress, nets_overlap,
 };
-pub use network_check::{BadPath, NetworkCheck, PathCheck, PathProblem, TunnelCheck};
+pub use network_check::{BadPath, BrokenPath, NetworkCheck, PathCheck, PathProblem, TunnelCheck};
 pub use network_map::{
     EndpointPart, LocalNodePart, NetworkMapUpdate, NetworkPart, PeerPart, PortPart, ServicePart,
 };

@@ -2,18 +2,20 @@
 //!
 //! A path is one node's view of one peer on one network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use base::Millis;
 
-use crate::{EncryptionBackend, NetworkId, NodeId};
+use crate::{EncryptionBackend, NetworkId, NodeId, ServiceId};
 
 /// What is wrong with a path between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PathProblem {
-    /// No probe gets a reply.
+    /// No probe gets a reply. That also goes for the other networks with the same transport.
     Silent,
+    /// No probe on this network gets a reply, but the transport works for another.
+    NetworkSilent,
     /// Probes of this size get no reply, but smaller ones do.
     TooLarge(u32),
 }
@@ -25,6 +27,25 @@ pub struct BadPath {
     /// The peer.
     pub node: NodeId,
     pub problem: PathProblem,
+}
+
+/// The bad paths that have one cause, such as a port that is blocked on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokenPath {
+    /// The node that most of the paths end at.
+    pub node: NodeId,
+    /// All nodes at their ends.
+    pub ends: BTreeSet<NodeId>,
+    /// The services with a task at one end, on a network that is affected.
+    pub services: BTreeSet<ServiceId>,
+    /// Names the nodes, the port and the services.
+    pub message: String,
+    pub hint: String,
+}
+
+impl BrokenPath {
+    /// The code of the reason that each of its services shows.
+    pub const REASON: &str = "bad-path";
 }
 
 /// Findings of a node that checked one network.

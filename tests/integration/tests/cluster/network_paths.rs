@@ -166,6 +166,13 @@ fn network_check_explains_problems_between_nodes() {
         Ok(true)
     })
     .unwrap();
+    eventually("one problem for all of it", SHORT, || {
+        let status = manager.attempt("status")?.out;
+        let expected = "between node h2 and h1, h3 over UDP port 4789; this affects services";
+        anyhow::ensure!(status.starts_with("1 problem:") && status.contains(expected), "{status}");
+        Ok(true)
+    })
+    .unwrap();
     deaf.inside("ip", &[&["rule", "del"], &rule[..]].concat()).unwrap().ok().unwrap();
     eventually("nothing is said any more", LONG, || {
         Ok(!conditions(manager, "h2").contains("over the data path")

@@ -17,10 +17,16 @@ use crate::{id_bytes, v1};
 impl From<&BadPath> for v1::BadPath {
     fn from(bad: &BadPath) -> Self {
         let too_large = match bad.problem {
-            PathProblem::Silent => 0,
+            PathProblem::Silent | PathProblem::NetworkSilent => 0,
             PathProblem::TooLarge(bytes) => bytes,
         };
-        Self { network: id_bytes(bad.network.0), node: id_bytes(bad.node.0), too_large }
+        let is_one_network = bad.problem == PathProblem::NetworkSilent;
+        Self {
+            network: id_bytes(bad.network.0),
+            node: id_bytes(bad.node.0),
+            too_large,
+            is_one_network,
+        }
     }
 }
 
@@ -29,6 +35,7 @@ impl TryFrom<v1::BadPath> for BadPath {
 
     fn try_from(bad: v1::BadPath) -> Result<Self, Fault> {
         let problem = match bad.too_large {
+            0 if bad.is_one_network => PathProblem::NetworkSilent,
             0 => PathProblem::Silent,
             bytes => PathProblem::TooLarge(bytes),
         };

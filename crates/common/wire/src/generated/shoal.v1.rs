@@ -5846,6 +5846,9 @@ pub struct BadPath {
     /// Packet size in bytes that is lost while smaller ones pass. Zero if all are lost.
     #[prost(uint32, tag = "3")]
     pub too_large: u32,
+    /// All packets are lost, but the peer responds on another network with the same transport.
+    #[prost(bool, tag = "4")]
+    pub is_one_network: bool,
 }
 /// Asks the node to open a `shoal-call` connection to the sender, send the ID, and serve requests
 /// about its containers on that connection.

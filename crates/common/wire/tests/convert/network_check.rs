@@ -42,7 +42,7 @@ fn a_check_result_round_trips() {
         unknown_senders: vec!["192.0.2.7".parse().unwrap(), "fd00::7".parse().unwrap()],
     };
     assert_eq!(NetworkCheck::try_from(v1::NetworkCheck::from(&check)), Ok(check));
-    for problem in [PathProblem::Silent, PathProblem::TooLarge(1_450)] {
+    for problem in [PathProblem::Silent, PathProblem::NetworkSilent, PathProblem::TooLarge(1_450)] {
         let bad = BadPath { network: NetworkId::MAX, node: NodeId::MIN, problem };
         assert_eq!(BadPath::try_from(v1::BadPath::from(&bad)), Ok(bad));
     }
@@ -66,6 +66,7 @@ fn a_check_result_is_bounded() {
         network: id_bytes(NetworkId::MAX.0),
         node: id_bytes(NodeId::MIN.0),
         too_large: 0,
+        is_one_network: false,
     };
     let mut many = v1::TunnelCheck::from(&tunnel());
     many.drops = (0..2 * TUNNEL_DROPS_MAX as u64).map(|nth| (nth.to_string(), nth)).collect();

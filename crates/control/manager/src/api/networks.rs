@@ -130,7 +130,7 @@ impl ClusterApi {
             if dispatch::is_down(view, peer.node) {
                 peer.problems.push("the node is down".to_owned());
             } else if let Some(bad) = bad.get(&peer.node) {
-                peer.problems = dispatch::paths_on(view, network, bad);
+                peer.problems = dispatch::paths_on(view, network, peer.node, bad);
             }
         }
         peers

@@ -71,6 +71,8 @@ impl ClusterApi {
                 (service.id, reachability.reachability_reasons(service))
             })
         });
+        let broken_paths =
+            view.isolate("broken-paths", StoredObject::Cluster, || reachability.broken_paths());
         let ca =
             view.cluster().and_then(|it| pki::CaCertificate::from_pem(&it.ca_certificate).ok());
         let signing = view.cluster().and_then(|it| SigningCa::from_cluster(it).ok());
@@ -80,6 +82,7 @@ impl ClusterApi {
             recovery_advice: self.recovery_advice.borrow().as_ref().map(|it| it.text.clone()),
             web_plan: self.dispatcher.checked_web_plan(view),
             unreachable_services: reasons.filter(|(_, reasons)| !reasons.is_empty()).collect(),
+            broken_paths: broken_paths.unwrap_or_default(),
             ca_expires: ca.map(|ca| ca.not_after()),
             certificate_lifetime: external.as_ref().and_then(|_| self.signer.own_lifetime()),
             signing_failure: external.and_then(|ca| self.signer.recent_failure(&ca)),

@@ -246,9 +246,8 @@ fn a_condition_names_the_peer_and_is_stable() {
          dropped"
     );
     assert_eq!(path_condition(&view, &[]), None);
-    assert_eq!(paths_on(&view, network, &all[1..]), ["c: packets of 1450 bytes are dropped"]);
-    // An unresponsive peer affects all networks, while a size limit only affects one.
-    let elsewhere = NetworkId(Id::from_u128(78).unwrap());
-    let all = all.map(|bad| BadPath { network: elsewhere, ..bad });
-    assert_eq!(paths_on(&view, network, &all), ["b: no response over the data path"]);
+    assert_eq!(
+        paths_on(&view, network, node_id("a"), &all[1..]),
+        ["c: packets of 1450 bytes are dropped"]
+    );
 }

@@ -13,7 +13,71 @@ use types::{
     PublishMode, Subnet, TaskId, TaskNetwork,
 };
 
+/// The messages for these pairs, each of which both ends report.
+fn broken_paths(
+    view: &Snapshot,
+    pairs: &[(&str, &str, NetworkId)],
+    problem: PathProblem,
+) -> Vec<String> {
+    let mut all: BTreeMap<NodeId, Vec<BadPath>> = BTreeMap::new();
+    for &(one, other, network) in pairs {
+        for [node, peer] in [[one, other], [other, one]] {
+            let bad = BadPath { network, node: node_id(peer), problem };
+            all.entry(node_id(node)).or_default().push(bad);
+        }
+    }
+
+    let paths = ReachabilityProblems::new(view, all).broken_paths();
+    let mut messages = Vec::from_iter(paths.into_iter().map(|path| path.message));
+    messages.sort();
+    messages
+}
+
+#[test]
+fn paths_with_one_cause_are_one_problem_with_its_port_and_services() {
+    let view = view();
+    let silent = |pairs: &[_]| broken_paths(&view, pairs, PathProblem::Silent);
+    assert_eq!(
+        silent(&[("a", "b", INGRESS), ("b", "c", INGRESS), ("b", "d", INGRESS)]),
+        ["no response between node b and a, c, d over UDP port 4789; this affects service web"]
+    );
+    assert_eq!(
+        silent(&[("a", "b", SECRET), ("b", "c", SECRET), ("a", "c", SECRET)]),
+        ["no response between nodes a - b, a - c, b - c over UDP ports 4793 and 4794; no service \
+          is affected"]
+    );
+    assert_eq!(silent(&[("a", "b", INGRESS), ("c", "d", INGRESS)]).len(), 2, "they share no node");
+    assert_eq!(silent(&[("a", "b", INGRESS), ("a", "b", SECRET)]).len(), 2, "the ports differ");
+
+    let on_back = |problem| broken_paths(&view, &[("a", "b", BACK)], problem).concat();
+    let rest = "between node a and b over UDP port 4789; this affects service web";
+    assert_eq!(on_back(PathProblem::NetworkSilent), format!("no response on network back {rest}"));
+    let dropped = on_back(PathProblem::TooLarge(1_450));
+    assert_eq!(dropped, format!("packets of 1450 bytes are dropped {rest}"));
+}
+
+#[test]
+fn plain_and_encrypted_networks_share_the_tunnel_between_sites() {
+    let mut view = view();
+    for name in ["a", "b"] {
+        let id = node_id(name);
+        let mut description = Box::new(view.node(id).unwrap().description.clone());
+        description.data_path.address = Some([192, 0, 2, name.as_bytes()[0]].into());
+        description.data_path.far_port = 2_377;
+        description.data_path.site = types::site::SiteOrigin::Remote;
+        apply(&mut view, ChangeAuthor::Dispatch, Change::DescribeNode { id, description });
+    }
+
+    assert_eq!(
+        broken_paths(&view, &[("a", "b", SECRET)], PathProblem::Silent),
+        ["no response between node a and b over UDP port 2377 of the tunnel between sites; this \
+          affects service web"]
+    );
+}
+
 const BACK: NetworkId = NetworkId(Id::from_u128(77).unwrap());
+const INGRESS: NetworkId = NetworkId(Id::from_u128(78).unwrap());
+const SECRET: NetworkId = NetworkId(Id::from_u128(79).unwrap());
 
 /// Two tasks of web on the network back, on the nodes a and b; c has none, and db is elsewhere.
 fn view() -> Snapshot {
@@ -22,6 +86,7 @@ fn view() -> Snapshot {
          node a ready
          node b ready
          node c ready
+         node d ready
          service db replicas=1
          service web replicas=2
          task db.1 @c running
@@ -29,8 +94,12 @@ fn view() -> Snapshot {
          task web.2 @b new",
     )
     .view;
-    let spec = NetworkSpec { name: "back".into(), ipv4: true, ..NetworkSpec::default() };
-    apply(&mut view, ChangeAuthor::Api, Change::CreateNetwork { id: BACK, spec: Arc::new(spec) });
+    for (id, name) in [(BACK, "back"), (INGRESS, "ingress"), (SECRET, "secret")] {
+        let mut spec = NetworkSpec { name: name.into(), ipv4: true, ..NetworkSpec::default() };
+        spec.ingress = id == INGRESS;
+        spec.options.extend((id == SECRET).then(|| (NetworkSpec::ENCRYPTED.into(), String::new())));
+        apply(&mut view, ChangeAuthor::Api, Change::CreateNetwork { id, spec: Arc::new(spec) });
+    }
     let subnets = vec![Subnet::new("10.0.0.0/16".parse().unwrap(), None, None)];
     let change = Change::AllocateNetwork { id: BACK, vni: 4_096, mtu: 1_450, subnets };
     apply(&mut view, ChangeAuthor::Allocator, change);
@@ -133,14 +202,13 @@ fn bad_paths_affect_services_with_tasks_at_either_end() {
         reported[0].ends_with("a - b (back): packets of 1450 bytes are dropped"),
         "{reported:?}"
     );
-    // Where the peer is watched on another network, silence is one of all; sizes are of one.
-    let other = NetworkId(Id::from_u128(78).unwrap());
-    let elsewhere = [("a", bad("b", other, PathProblem::Silent))];
-    assert_eq!(reasons_for(&view, "web", &[], &elsewhere).len(), 1);
-    let elsewhere = [("a", bad("b", other, PathProblem::TooLarge(1_450)))];
-    assert!(reasons_for(&view, "web", &[], &elsewhere).is_empty());
-    let absent = [("a", bad("c", other, PathProblem::Silent))];
-    assert!(reasons_for(&view, "web", &[], &absent).is_empty(), "c is not on it");
+    // Silence where a transport is watched applies to all of its networks, and nothing else does.
+    let affects_web = |bad| !reasons_for(&view, "web", &[], &[("a", bad)]).is_empty();
+    assert!(affects_web(bad("b", INGRESS, PathProblem::Silent)));
+    assert!(!affects_web(bad("b", SECRET, PathProblem::Silent)), "it has other ports");
+    assert!(!affects_web(bad("b", INGRESS, PathProblem::NetworkSilent)));
+    assert!(!affects_web(bad("b", INGRESS, PathProblem::TooLarge(1_450))));
+    assert!(!affects_web(bad("c", INGRESS, PathProblem::Silent)), "c is not on it");
     assert!(
         reasons_for(&view, "db", &[], &[("a", silent("c"))]).is_empty(),
         "it is not on that network"

@@ -216,7 +216,7 @@ fn a_network_whose_packets_are_dropped_is_bad_though_the_peer_lives() {
     run(&mut watch, 0, 80_000, lives);
     let bad = watch.bad_paths(Millis(80_000));
     assert_eq!(bad.len(), 1, "{bad:?}");
-    assert_eq!((bad[0].network, bad[0].problem), (network_id(1), PathProblem::Silent));
+    assert_eq!((bad[0].network, bad[0].problem), (network_id(1), PathProblem::NetworkSilent));
 }
 
 #[test]
@@ -242,7 +242,8 @@ fn a_reboot_is_never_mistaken_for_a_wrong_mtu() {
             let is_off = (start..start + length).contains(&now);
             run(&mut watch, now, now + 1, |probe| probe.number != 2 || !is_off);
             let bad = watch.bad_paths(Millis(now));
-            assert!(bad.iter().all(|it| it.problem == PathProblem::Silent), "{start}: {bad:?}");
+            let is_too_large = |it: &BadPath| matches!(it.problem, PathProblem::TooLarge(_));
+            assert!(!bad.iter().any(is_too_large), "{start}: {bad:?}");
         }
     }
 }
@@ -257,6 +258,11 @@ fn a_blocked_tunnel_is_noticed_although_plain_networks_work() {
     assert_eq!(watch.silent(Millis(4_500), Millis::from_secs(3)), BTreeSet::from([(2, true)]));
     let bad = watch.bad_paths(Millis(7_000));
     assert_eq!(bad.iter().map(|it| it.network).collect::<Vec<_>>(), [network_id(1)]);
+
+    // The managers can't tell from one transport whether the other works, so both are reported.
+    run(&mut watch, 4_500, 14_000, |probe| probe.number != 2);
+    let bad = watch.bad_paths(Millis(14_000));
+    assert_eq!(bad.iter().map(|it| it.problem).collect::<Vec<_>>(), [PathProblem::Silent; 2]);
 }
 
 #[test]

@@ -103,7 +103,12 @@ async fn hello(scene: &mut Scene) {
 }
 
 async fn heartbeat(scene: &mut Scene) {
-    let path = v1::BadPath { network: id_bytes(NETWORK.0), node: id_bytes(VICTIM.0), too_large: 0 };
+    let path = v1::BadPath {
+        network: id_bytes(NETWORK.0),
+        node: id_bytes(VICTIM.0),
+        too_large: 0,
+        is_one_network: false,
+    };
     let beat = v1::Heartbeat {
         clock_ahead_ms: Some(i64::MAX),
         paths: vec![path],

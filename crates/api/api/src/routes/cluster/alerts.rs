@@ -16,8 +16,15 @@ pub(crate) async fn problems(cluster: ClusterRequest, _: ApiRequest) -> ApiResul
 
 /// A follower only answers by itself if it can't reach a leader.
 pub(super) fn current_problems(cluster: &ClusterRequest) -> Vec<Problem> {
-    let mut found = cluster.api.problems(&cluster.view, !cluster.api.is_leader());
-    found.retain(|problem| crate::token_access::sees_problem(cluster, problem));
+    let sees =
+        |problem: &manager::api::Problem| crate::token_access::sees_problem(cluster, problem);
+    let all = cluster.api.problems(&cluster.view, !cluster.api.is_leader());
+    let (mut found, hidden): (Vec<_>, Vec<_>) = all.into_iter().partition(sees);
+
+    // A token for one stack doesn't see a node's problem, but must learn what it does to the stack.
+    found.extend(hidden.into_iter().flat_map(|problem| problem.effects).filter(sees));
+    found.sort();
+    found.dedup();
 
     let shown = found.into_iter().map(|problem| Problem {
         kind: problem.kind.name().to_owned(),

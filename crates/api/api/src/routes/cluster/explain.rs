@@ -94,12 +94,14 @@ pub(crate) async fn stack(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
 
     let problems = current_problems(&cluster);
     let services: Vec<&Service> = cluster.view.services_of_stack(name).map(|it| &**it).collect();
+    let reachability = cluster.reachability_problems();
     let needs_attention = |service: &&Service| {
         let progress = progress::show(&cluster, service, Wait::default());
         let id = service.id.to_string();
         progress.state != ProgressState::Done
             || progress.note.is_some()
             || problems.iter().any(|problem| problem.object_id == id)
+            || reachability.has_bad_path(service)
     };
     let unwell: Vec<&Service> = services.iter().copied().filter(needs_attention).collect();
 
