@@ -1,5 +1,6 @@
 //! Tests that connections survive changes, and connection draining.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -88,6 +89,31 @@ fn every_table_remembers_open_connections_for_a_day_and_half_closed_ones_for_an_
 
         // The task's host tracks no mesh connections.
         assert_eq!(tracked(&lab.hosts[1].namespace, v4(INGRESS, 20)), []);
+    });
+}
+
+/// Most kernels invert a conntrack filter for an IPv6 address, so `tests/machines/guest/kernels`
+/// runs this too.
+#[test]
+fn an_ipv6_client_is_reset_when_its_task_is_lost() {
+    in_lab(2, async |lab| {
+        let ingress = lab.add_network(INGRESS);
+        let web = lab.add_service(INGRESS, 2, &[(8080, 80)]);
+        lab.add_task(INGRESS, 1, 20, Some(web));
+        lab.update_all().await;
+        let server = lab.attach(1, &wanted("server", &[INGRESS], 20)).await;
+        let _server = Server::start(&server.netns, "server", 80);
+        let entry: IpAddr = "fd12::11".parse().unwrap();
+        let (mut stream, _) = connect(&lab.client, (entry, 8080)).unwrap();
+
+        lab.unplug(1);
+        let removed_endpoints = vec![(ingress, id(3020))];
+        let update = NetworkMapUpdate { removed_endpoints, ..NetworkMapUpdate::default() };
+        lab.hosts[0].path.update(update).await.unwrap();
+
+        stream.set_nonblocking(true).unwrap();
+        let is_reset = |error: std::io::Error| error.kind() == ErrorKind::ConnectionReset;
+        eventually("the client is reset", || line(&mut stream).is_err_and(is_reset)).await;
     });
 }
 
