@@ -15,6 +15,7 @@ use linux_net::netns::enter;
 use netplan::{LocalContainer, LocalLink, NamespaceId};
 use types::{Fault, NetworkId, PortProtocol};
 
+pub(crate) use self::inbound::ClientSetUsage;
 pub use self::ports::PortRequest;
 use crate::drain::TrackedAddresses;
 use crate::instance_names::check_id;

@@ -31,6 +31,7 @@ use crate::namespace::inside::InsidePlan;
 use crate::namespace::pool::NamespacePool;
 use crate::namespace::record::AttachmentRecords;
 use crate::repair::failures::RepairFailure;
+use crate::standalone::ClientSetUsage;
 use crate::tunnel::controller::EncryptionState;
 use crate::uplink::HostInfo;
 
@@ -60,6 +61,8 @@ pub(crate) struct DataPathState {
     pub(crate) applied: BTreeMap<String, InsidePlan>,
     pub(crate) audits: AuditSchedule,
     pub(crate) failed_repairs: BTreeMap<AuditTarget, RepairFailure>,
+    /// The containers whose sets of UDP clients are watched for overflows.
+    pub(crate) client_sets: BTreeMap<String, ClientSetUsage>,
     pub(crate) link_names: LinkNames,
     pub(crate) local: LocalNetworks,
     pub(crate) forwarding: Forwarding,
@@ -139,6 +142,7 @@ impl DataPathState {
             applied: BTreeMap::new(),
             audits: AuditSchedule::default(),
             failed_repairs: BTreeMap::new(),
+            client_sets: BTreeMap::new(),
             link_names: LinkNames::default(),
             local: LocalNetworks::default(),
             forwarding,

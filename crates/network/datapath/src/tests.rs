@@ -10,6 +10,7 @@ mod firewall;
 mod firewalls;
 mod kernels;
 mod lab;
+mod limits;
 mod load;
 mod local;
 mod mesh;

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use crate::connection_limits::{HALF_CLOSED_DRAIN_SECONDS, HALF_CLOSED_SECONDS};
 use crate::netlink::{Message, NetlinkSocket, Response, attribute};
 use crate::request_counts::RequestKind;
 use crate::route::{family_of, octets, parse_ip};
 use crate::tcp_reset::{HalfOpen, Tuple};
-use crate::tcp_timeouts::{HALF_CLOSED_DRAIN_SECONDS, HALF_CLOSED_SECONDS};
 
 /// One tracked connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Connection {
     }
 
     /// Returns the port that the client sent to, before any translation.
-    fn destination_port(&self) -> Option<u16> {
+    pub fn destination_port(&self) -> Option<u16> {
         let port = attribute(attribute(&self.original, TUPLE_PROTOCOL)?, DESTINATION_PORT)?;
         port.first_chunk().copied().map(u16::from_be_bytes)
     }

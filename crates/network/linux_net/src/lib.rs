@@ -5,6 +5,7 @@
 
 #![allow(unsafe_code)]
 
+pub mod connection_limits;
 pub mod conntrack;
 pub mod devices;
 pub mod echo_packets;
@@ -21,4 +22,3 @@ pub mod source_rule;
 pub mod sysctl;
 pub mod sysctl_files;
 pub mod tcp_reset;
-pub mod tcp_timeouts;

@@ -201,7 +201,7 @@ const WAITING_STATES: u32 = 1 << ESTABLISHED | 1 << SYN_SENT | 1 << FIN_WAIT_1 |
 /// A response counts as complete after a pause of this length.
 const RESPONSE_PAUSE_MILLIS: u32 = 300;
 
-const CLOSE_WAIT_MILLIS: u32 = crate::tcp_timeouts::HALF_CLOSED_DRAIN_SECONDS * 1_000;
+const CLOSE_WAIT_MILLIS: u32 = crate::connection_limits::HALF_CLOSED_DRAIN_SECONDS * 1_000;
 
 #[cfg(test)]
 mod tests {

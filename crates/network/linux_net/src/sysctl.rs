@@ -15,7 +15,7 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
 use super::nft::expression::Family;
-use crate::tcp_timeouts;
+use crate::connection_limits::{TIMEOUTS, TRACKED_CONNECTIONS};
 
 /// Configures one of Shoal's forwarding namespaces. Call it before adding links, which copy the
 /// defaults.
@@ -29,9 +29,10 @@ pub fn restore_router<'a>(links: impl Iterator<Item = &'a String>) {
     for (name, value) in ROUTER {
         reader.set(name, value);
     }
-    for state in &tcp_timeouts::STATES {
-        if let Some(name) = state.sysctl {
-            let name = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
+    for protocol in &TIMEOUTS {
+        for state in protocol.states {
+            let Some(name) = state.sysctl else { continue };
+            let name = format!("net/netfilter/nf_conntrack_{}_{name}", protocol.name);
             reader.set(&name, &state.seconds.to_string());
         }
     }
@@ -181,12 +182,14 @@ pub fn route_loopback(bridge: &str, enabled: bool) {
 
 /// Makes conntrack large enough for a whole node. It never lowers the limit.
 pub fn raise_tracked_connections() {
-    let file = path(TRACKED_MAX);
-    if let Ok(now) = read(&file)
-        && now.parse::<u64>().is_ok_and(|now| now < TRACKED_CONNECTIONS)
-    {
-        let _ = fs::write(&file, TRACKED_CONNECTIONS.to_string());
+    if tracked_connections_max().is_some_and(|now| now < TRACKED_CONNECTIONS) {
+        let _ = fs::write(path(TRACKED_MAX), TRACKED_CONNECTIONS.to_string());
     }
+}
+
+/// Returns the size of the conntrack table, which is the same in all namespaces.
+pub(crate) fn tracked_connections_max() -> Option<u32> {
+    read(&path(TRACKED_MAX)).ok()?.parse().ok()
 }
 
 /// A hash of the sysctls that a new namespace inherits from the one that creates it.
@@ -303,6 +306,3 @@ const INHERITED: &[&str] = &[
 const INHERITED_DIRS: &[&str] = &["net/ipv4/conf/all", "net/ipv4/conf/default"];
 
 const TRACKED_MAX: &str = "net/netfilter/nf_conntrack_max";
-
-/// Each takes 320 bytes when it is used.
-const TRACKED_CONNECTIONS: u64 = 1 << 20;

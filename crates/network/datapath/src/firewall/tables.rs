@@ -14,8 +14,7 @@ pub(crate) mod overlay;
 pub(crate) mod tunnel;
 mod uplinks;
 
-use std::time::Duration;
-
+use linux_net::connection_limits::{SetLimits, TIMEOUTS};
 use linux_net::nft::expression::{Family, Rule};
 use linux_net::nft::kind;
 use linux_net::nft::table::{Chain, SetKind, class_chain};
@@ -39,9 +38,14 @@ fn members(name: &'static str, parts: &[(u32, u32)]) -> Set {
     set(name, parts, SetKind::Members)
 }
 
-/// A set that rules add to. It is small, because more elements would say nothing new.
-fn seen(name: &'static str, parts: &[(u32, u32)]) -> Set {
-    set(name, parts, SetKind::Seen { elements_max: Some(256), timeout: Duration::from_secs(60) })
+/// A set that rules add to.
+fn seen(name: &'static str, parts: &[(u32, u32)], limits: SetLimits) -> Set {
+    set(name, parts, SetKind::Seen(limits))
+}
+
+/// Gives the new connections that `about` matches Shoal's timeouts. The table must have them.
+fn timeout_rules(about: impl Fn() -> Rule) -> Vec<Rule> {
+    TIMEOUTS.iter().map(|it| about().protocol(it.protocol).set_timeouts(it.name)).collect()
 }
 
 fn numbers(name: &'static str, parts: &[(u32, u32)]) -> Set {
@@ -99,4 +103,3 @@ fn for_family(family: Family, v4: &'static str, v6: &'static str) -> &'static st
 
 pub(crate) const TCP: u8 = libc::IPPROTO_TCP as u8;
 pub(crate) const UDP: u8 = libc::IPPROTO_UDP as u8;
-const SCTP: u8 = libc::IPPROTO_SCTP as u8;

@@ -381,7 +381,7 @@ impl DataPathState {
             false => NamespaceState::Extended,
         };
         let differing = self.configure(id, &container, &mut inside, state)?;
-        self.redirect_inbound(&container, &mut inside, &namespace)?;
+        self.redirect_inbound(id, &container, &mut inside, &namespace)?;
         dns_redirect::guard_named_links(&container, &namespace)?;
         Ok(ConnectResult { differing, inside: (!laid.is_empty()).then_some(inside) })
     }

@@ -37,7 +37,8 @@ impl DataPathState {
         ports.truncate(CONDITION_PORTS_MAX);
         let drops = self.foreign_drops()?;
         let clear = self.clear_text()?;
-        let full = self.full_conntrack_tables();
+        self.client_sets.retain(|id, _| self.planner.containers().contains_key(id));
+        let full = [self.full_conntrack_tables(), self.full_client_sets()].concat();
         let failures = [self.network_failures(), self.repair_failures(), self.closed_uplinks()?];
         let found = [
             (ConditionCode::PortTaken, taken),

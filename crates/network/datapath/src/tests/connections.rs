@@ -15,14 +15,14 @@ use types::{HostPort, NetworkId, NetworkMapUpdate, PortProtocol};
 use super::lab::*;
 
 /// Lists the TCP connections in a namespace that were balanced to an address.
-fn tracked(namespace: &OwnedFd, server: IpAddr) -> Vec<Connection> {
+pub(super) fn tracked(namespace: &OwnedFd, server: IpAddr) -> Vec<Connection> {
     enter(namespace, move || {
         tcp_to(&mut NetlinkSocket::open(libc::NETLINK_NETFILTER)?, &[server].into())
     })
     .unwrap()
 }
 
-fn sandbox(lab: &Lab, host: usize, name: &str) -> OwnedFd {
+pub(super) fn sandbox(lab: &Lab, host: usize, name: &str) -> OwnedFd {
     namespace_of(&lab.hosts[host].dir.path().join("sandboxes").join(name))
 }
 

@@ -8,12 +8,12 @@ mod encode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
-use std::time::Duration;
 
 use netplan::{ElementBytes, ElementEdit, ElementValue, Elements};
 
 use super::expression::{OBJECT_COUNTER, Rule, VALUE, VERDICT};
 use super::foreign::ChainName;
+use crate::connection_limits::{ProtocolTimeouts, SetLimits};
 use crate::netlink::{CREATE, Message, NetlinkSocket, Response, attribute, attributes};
 
 /// The constant part of a table.
@@ -22,7 +22,7 @@ pub struct Table {
     pub family: u8,
     pub name: String,
     pub sets: Vec<Set>,
-    pub timeouts: Vec<ConntrackTimeouts>,
+    pub timeouts: Vec<ProtocolTimeouts>,
     /// Named packet counters. They are separate objects, so that the rules stay constant and can be
     /// compared.
     pub counters: &'static [&'static str],
@@ -47,11 +47,7 @@ pub struct Set {
 pub enum SetKind {
     Members,
     /// Elements that rules add, and that expire after a while.
-    Seen {
-        /// Without a limit, the set starts small and the kernel allows 65,535 elements.
-        elements_max: Option<u32>,
-        timeout: Duration,
-    },
+    Seen(SetLimits),
     Bytes {
         data_type: u32,
         bytes: u32,
@@ -61,15 +57,6 @@ pub enum SetKind {
     /// Jumps to the chains of classes or slots.
     Classes,
     Slots,
-}
-
-/// How long idle connections are tracked.
-#[derive(Clone, Debug)]
-pub struct ConntrackTimeouts {
-    pub name: &'static str,
-    pub protocol: u8,
-    /// The timeouts, by the kernel's number for each state.
-    pub seconds: &'static [(u16, u32)],
 }
 
 #[derive(Clone, Debug)]
@@ -123,7 +110,7 @@ impl Table {
         family: u8,
         name: &str,
         sets: Vec<Set>,
-        timeouts: Vec<ConntrackTimeouts>,
+        timeouts: Vec<ProtocolTimeouts>,
         chains: Vec<Chain>,
     ) -> Self {
         let mut hasher = DefaultHasher::new();
@@ -328,7 +315,7 @@ impl NftSocket {
     /// Returns the elements of all sets, except for those that rules add.
     pub fn elements(&mut self, table: &Table) -> io::Result<BTreeMap<&'static str, Elements>> {
         let mut all = BTreeMap::new();
-        for set in table.sets.iter().filter(|set| !matches!(set.kind, SetKind::Seen { .. })) {
+        for set in table.sets.iter().filter(|set| !matches!(set.kind, SetKind::Seen(_))) {
             all.insert(set.name, self.elements_of(table, set.name)?);
         }
         Ok(all)

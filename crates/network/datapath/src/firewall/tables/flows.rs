@@ -4,26 +4,22 @@
 //! if a backend has had no UDP flow.
 
 use std::net::Ipv6Addr;
-use std::time::Duration;
 
 use ipnet::Ipv6Net;
+use linux_net::connection_limits::FLOW_SET;
 use linux_net::nft::expression::{Family, Rule};
-use linux_net::nft::table::{Chain, SetKind};
+use linux_net::nft::table::Chain;
 use linux_net::nft::{hook, priority};
 use netplan::{link, link_v6};
 
-use super::{Set, UDP, address_part, for_family, set};
+use super::{Set, UDP, address_part, for_family, seen};
 
 /// The backends that UDP flows have been balanced to.
 pub(crate) const UDP_BACKENDS4: &str = "udp4";
 pub(crate) const UDP_BACKENDS6: &str = "udp6";
 
-/// Longer than conntrack keeps an idle UDP flow, which is 120 s in a new namespace.
-pub(crate) const UDP_FLOW_TIMEOUT: Duration = Duration::from_secs(130);
-
 pub(super) fn udp_backend_sets() -> [Set; 2] {
-    let kind = SetKind::Seen { elements_max: None, timeout: UDP_FLOW_TIMEOUT };
-    Family::ALL.map(|family| set(set_of(family), &[address_part(family)], kind))
+    Family::ALL.map(|family| seen(set_of(family), &[address_part(family)], FLOW_SET))
 }
 
 /// These must run after DNAT. Each datagram renews its backend's element, as it does its flow.

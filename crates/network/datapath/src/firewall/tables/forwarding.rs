@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use linux_net::connection_limits::FLOW_SET;
 use linux_net::nft::expression::{ESTABLISHED, Family, Meta, RELATED, Rule};
 use linux_net::nft::table::{Chain, Table};
 use linux_net::nft::{INET, hook, priority};
@@ -31,7 +32,8 @@ impl ForwardingTable {
             let rules = vec![Rule::for_family(*family).jump(UNRELATED)];
             Chain::base(chain_name(*family), "filter", hook::FORWARD, priority::FILTER, rules)
         }));
-        Table::new(INET, NAME, vec![seen(SAME_BRIDGE, &[LINK_PART, LINK_PART])], Vec::new(), chains)
+        let sets = vec![seen(SAME_BRIDGE, &[LINK_PART, LINK_PART], FLOW_SET)];
+        Table::new(INET, NAME, sets, Vec::new(), chains)
     }
 
     fn rules(&self) -> Vec<Rule> {

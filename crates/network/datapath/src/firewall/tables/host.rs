@@ -3,16 +3,15 @@
 //!
 //! Packets that have nothing to do with Shoal pass without a verdict.
 
+use linux_net::connection_limits::{ProtocolTimeouts, SAMPLE_SET, TIMEOUTS};
 use linux_net::nft::expression::{Family, PayloadBase, Rule};
-use linux_net::nft::table::{Chain, ConntrackTimeouts, Table};
+use linux_net::nft::table::{Chain, Table};
 use linux_net::nft::{INET, hook, priority};
-use linux_net::tcp_timeouts;
 use netplan::{MeshSubnets, set};
 
 use super::bridge;
 use super::{
-    NUMBER_PART, PORT_PART, PROTOCOL_PART, SCTP, TCP, UDP, address_part, bytes, for_family,
-    members, seen,
+    NUMBER_PART, PORT_PART, PROTOCOL_PART, TCP, UDP, address_part, bytes, for_family, members, seen,
 };
 
 /// The parameters of the host's table.
@@ -37,7 +36,11 @@ impl HostTable<'_> {
             [
                 bytes(bound, &[address, PROTOCOL_PART, PORT_PART], &[address]),
                 members(sources, &[address, NUMBER_PART]),
-                seen(for_family(family, STRANGERS4, STRANGERS6), &[address, NUMBER_PART]),
+                seen(
+                    for_family(family, STRANGERS4, STRANGERS6),
+                    &[address, NUMBER_PART],
+                    SAMPLE_SET,
+                ),
             ]
         });
         let mut sets: Vec<super::Set> = sets.collect();
@@ -158,7 +161,7 @@ impl HostTable<'_> {
         if !self.has_timeouts {
             return vec![look_up(Rule::for_family(family)).dnat(family, 0, port)];
         }
-        let rule = |object: &ConntrackTimeouts| {
+        let rule = |object: &ProtocolTimeouts| {
             let rule = look_up(Rule::for_family(family).protocol(object.protocol));
             rule.set_timeouts(object.name).dnat(family, 0, port)
         };
@@ -166,13 +169,7 @@ impl HostTable<'_> {
     }
 
     fn timeout_rules(&self, about: impl Fn() -> Rule) -> Vec<Rule> {
-        if !self.has_timeouts {
-            return Vec::new();
-        }
-        let rule = |object: &ConntrackTimeouts| {
-            about().protocol(object.protocol).set_timeouts(object.name)
-        };
-        TIMEOUTS.iter().map(rule).collect()
+        if self.has_timeouts { super::timeout_rules(about) } else { Vec::new() }
     }
 
     /// Returns the rules for the node's own connections. IPv6 cannot leave the loopback interface,
@@ -285,13 +282,3 @@ pub(crate) const STRANGERS6: &str = "foreign6";
 fn vxlan(rule: Rule, port: u16) -> Rule {
     rule.protocol(UDP).load(PayloadBase::Transport, 2, 2, 0).equals(0, &port.to_be_bytes())
 }
-
-const TIMEOUTS: &[ConntrackTimeouts] = &[
-    ConntrackTimeouts { name: "tcp", protocol: TCP, seconds: &tcp_timeouts::POLICY },
-    ConntrackTimeouts { name: "udp", protocol: UDP, seconds: &[(1, 30), (2, 180)] },
-    ConntrackTimeouts {
-        name: "sctp",
-        protocol: SCTP,
-        seconds: &[(1, 10), (2, 3), (3, 3), (4, 432_000), (5, 3), (6, 3), (7, 3), (8, 30)],
-    },
-];

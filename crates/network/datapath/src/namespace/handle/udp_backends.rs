@@ -8,11 +8,12 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use linux_net::connection_limits::FLOW_SET;
 use linux_net::conntrack;
 use linux_net::route::parse_ip;
 
 use super::{Filter, NamespaceHandle};
-use crate::firewall::tables::flows::{UDP_BACKENDS4, UDP_BACKENDS6, UDP_FLOW_TIMEOUT};
+use crate::firewall::tables::flows::{UDP_BACKENDS4, UDP_BACKENDS6};
 
 impl Filter {
     /// Call this after comparing the tables. `is_new` says whether the first was just created.
@@ -22,7 +23,7 @@ impl Filter {
             && self.tables.first().is_some_and(|first| first.fingerprint.is_some());
         if is_new || is_adopted {
             let is_empty = conntrack::is_empty(self.socket.raw()).unwrap_or(false);
-            let wait = if is_empty { Duration::ZERO } else { UDP_FLOW_TIMEOUT };
+            let wait = if is_empty { Duration::ZERO } else { FLOW_SET.timeout };
             self.lists_udp_backends_from = Some(Instant::now() + wait);
         }
     }

@@ -3,11 +3,11 @@
 use netplan::{ElementEdit, ElementValue};
 
 use super::{
-    Chain, ConntrackTimeouts, DELETE_ELEMENT, ELEMENT_BYTES, ELEMENTS_PER_MESSAGE, NEW_CHAIN,
-    NEW_ELEMENT, NEW_OBJECT, NEW_RULE, NEW_SET, NEW_TABLE, RULE_USER_DATA, SET_HAS_TIMEOUT,
-    SET_IS_DYNAMIC, SET_IS_MAP, Set, SetKind, TABLE_USER_DATA, Table, VERDICT_TYPE, class_chain,
-    message, set_of, slot_chain,
+    Chain, DELETE_ELEMENT, ELEMENT_BYTES, ELEMENTS_PER_MESSAGE, NEW_CHAIN, NEW_ELEMENT, NEW_OBJECT,
+    NEW_RULE, NEW_SET, NEW_TABLE, RULE_USER_DATA, SET_HAS_TIMEOUT, SET_IS_DYNAMIC, SET_IS_MAP, Set,
+    SetKind, TABLE_USER_DATA, Table, VERDICT_TYPE, class_chain, message, set_of, slot_chain,
 };
+use crate::connection_limits::{ProtocolTimeouts, SET_COLLECTION_PERIOD};
 use crate::netlink::{APPEND, CREATE, EXCLUSIVE, Message};
 use crate::nft::expression::{
     self, GOTO, OBJECT_COUNTER, OBJECT_TIME_OUT, VALUE, comment, verdict,
@@ -61,7 +61,7 @@ impl Table {
     fn set_message(&self, number: u32, set: &Set) -> Message {
         let flags = match set.kind {
             SetKind::Members => 0,
-            SetKind::Seen { .. } => SET_HAS_TIMEOUT | SET_IS_DYNAMIC,
+            SetKind::Seen(_) => SET_HAS_TIMEOUT | SET_IS_DYNAMIC,
             SetKind::Bytes { .. } | SetKind::Numbers | SetKind::Classes | SetKind::Slots => {
                 SET_IS_MAP
             }
@@ -76,16 +76,10 @@ impl Table {
             .number_be(10, number);
         match set.kind {
             SetKind::Members => message,
-            SetKind::Seen { elements_max, timeout } => {
-                let millis = timeout.as_millis() as u32;
-                // By default, the kernel would look for expired elements every second.
-                let message =
-                    message.bytes(11, &u64::from(millis).to_be_bytes()).number_be(12, millis);
-                match elements_max {
-                    Some(size) => message.nested(9, |data| data.number_be(1, size)),
-                    None => message,
-                }
-            }
+            SetKind::Seen(limits) => message
+                .bytes(11, &(limits.timeout.as_millis() as u64).to_be_bytes())
+                .number_be(12, SET_COLLECTION_PERIOD.as_millis() as u32)
+                .nested(9, |data| data.number_be(1, limits.elements_max)),
             SetKind::Bytes { data_type, bytes } => {
                 message.number_be(6, data_type).number_be(7, bytes)
             }
@@ -94,17 +88,15 @@ impl Table {
         }
     }
 
-    fn timeouts_message(&self, object: &ConntrackTimeouts) -> Message {
+    fn timeouts_message(&self, object: &ProtocolTimeouts) -> Message {
         self.message(NEW_OBJECT, CREATE)
             .text(1, &self.name)
             .text(2, object.name)
             .number_be(3, OBJECT_TIME_OUT)
             .nested(4, |data| {
                 data.bytes(1, &2u16.to_be_bytes()).bytes(2, &[object.protocol]).nested(3, |data| {
-                    object
-                        .seconds
-                        .iter()
-                        .fold(data, |data, (state, seconds)| data.number_be(*state, *seconds))
+                    let states = object.states.iter();
+                    states.fold(data, |data, state| data.number_be(state.attribute, state.seconds))
                 })
             })
     }
