@@ -15,6 +15,7 @@ mod group;
 mod panics;
 mod process;
 mod progress;
+mod repairs;
 mod restarts;
 mod watchdog;
 
@@ -23,5 +24,6 @@ pub use group::{TaskGroup, essential, essential_blocking};
 pub use panics::{Panic, catch, catch_future, catch_quietly, panics_on_this_thread};
 pub use process::{LogTarget, begin_exit, fail, install};
 pub use progress::{LoopProgress, Turn};
+pub use repairs::{FailingRepairs, Repair};
 pub use restarts::{Restarts, describe_failing_loops};
 pub use watchdog::start_watchdog;

@@ -48,6 +48,7 @@ use interfaces::runtime::RuntimeError;
 use ipnet::Ipv4Net;
 use linux_net::netns::NamespaceDir;
 use parking_lot::{Mutex, MutexGuard};
+use supervision::FailingRepairs;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate, NodeCondition, PortBinding};
@@ -121,6 +122,7 @@ struct Inner {
     resets: Mutex<ResetQueues>,
     reservations: watch::Sender<BTreeSet<PortBinding>>,
     conditions: watch::Sender<Vec<NodeCondition>>,
+    repairs: FailingRepairs,
     paths: PathState,
     tunnels: watch::Sender<Vec<UserSpaceTunnel>>,
     rotation: watch::Sender<RotationProgress>,
@@ -148,6 +150,7 @@ impl DataPath {
             containers: node.containers.clone(),
             sandboxes: node.sandboxes.clone(),
             resolvers: node.resolvers.clone(),
+            repairs: node.repairs.all.clone(),
             attached: Mutex::new(node.planner.containers().clone()),
             namespace,
             resolver_port,
@@ -187,6 +190,13 @@ impl DataPath {
     #[must_use]
     pub fn conditions(&self) -> watch::Receiver<Vec<NodeCondition>> {
         self.inner.conditions.subscribe()
+    }
+
+    /// Returns where all of the node's network loops record their failures. Those that last become
+    /// one of the [conditions](Self::conditions).
+    #[must_use]
+    pub fn repairs(&self) -> &FailingRepairs {
+        &self.inner.repairs
     }
 
     /// Sets the ports that another process holds, which are therefore not published.
@@ -375,10 +385,9 @@ impl Inner {
     ) -> io::Result<T> {
         let mut node = self.node();
         let result = work(&mut node);
-        if result.is_ok()
-            && let Err(error) = node.flush_flows_of_changed_ports()
-        {
-            tracing::warn!(%error, "cannot flush stale UDP flows");
+        if result.is_ok() {
+            let flushed = node.flush_flows_of_changed_ports();
+            node.repairs.udp_flows.record(flushed);
         }
 
         for id in node.records.take_changed() {

@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use netplan::probes::AllPeers;
+use supervision::Repair;
 use tokio::time::{Instant, sleep};
+use types::{ConditionCode, NodeCondition};
 
 use crate::audit::{AUDIT_PERIOD, AuditTarget, HOST};
 use crate::probe::paths::send_if_changed;
@@ -31,6 +33,14 @@ pub(crate) enum Audit {
 pub(crate) struct Repaired {
     pub(crate) differences: Result<usize, DataPathError>,
     has_audited_host: bool,
+    has_failed_local_network: bool,
+}
+
+/// What the node's conditions were last built from.
+struct Findings {
+    checks: Repair,
+    checked: Vec<NodeCondition>,
+    failures: Vec<String>,
 }
 
 impl DataPath {
@@ -45,6 +55,8 @@ impl DataPath {
         let mut in_use = self.inner.in_use.subscribe();
         let mut audited_at = Instant::now();
         let mut is_settled = false;
+        let checks = self.inner.repairs.add("check for network problems");
+        let mut findings = Findings { checks, checked: Vec::new(), failures: Vec::new() };
         let progress = supervision::LoopProgress::new("network-repair");
         loop {
             let is_idle = is_settled && !*in_use.borrow_and_update();
@@ -61,6 +73,11 @@ impl DataPath {
                 () = sleep(CHECK_PERIOD), if !is_idle => {}
             }
 
+            // Other loops record failures too, and an idle node audits too rarely to wait for that.
+            if findings.failures != self.inner.repairs.lasting() {
+                self.publish_conditions(&mut findings);
+            }
+
             let period = if is_idle { IDLE_AUDIT_PERIOD } else { AUDIT_PERIOD };
             let is_due = audited_at.elapsed() >= period;
             let audit = match (is_idle, is_due) {
@@ -75,15 +92,17 @@ impl DataPath {
 
             // This needs the data path's lock, so the watchdog also notices a holder that hangs.
             let _turn = progress.begin_turn();
-            let Repaired { differences, has_audited_host } = self.reconcile(audit).await;
-            match &differences {
+            let repaired = self.reconcile(audit).await;
+            match &repaired.differences {
                 Ok(0) => {}
                 Ok(count) => tracing::warn!(count, "repaired the network configuration"),
                 Err(error) => tracing::warn!(%error, "cannot repair the network configuration"),
             }
-            if has_audited_host {
-                self.update_conditions().await;
-                is_settled = differences.is_ok() && self.inner.conditions.borrow().is_empty();
+            if repaired.has_audited_host {
+                self.update_conditions(&mut findings).await;
+                is_settled = repaired.differences.is_ok()
+                    && !repaired.has_failed_local_network
+                    && self.inner.conditions.borrow().is_empty();
             }
         }
     }
@@ -100,19 +119,34 @@ impl DataPath {
             let targets = node.audit_targets(audit, round_min);
             let has_audited_host = targets.contains(&HOST);
             let differences = node.repair(targets).map_err(DataPathError::io(step));
-            Ok(Repaired { differences, has_audited_host })
+            let has_failed_local_network = node.repairs.has_failed_local_network();
+            Ok(Repaired { differences, has_audited_host, has_failed_local_network })
         });
-        pass.await
-            .unwrap_or_else(|error| Repaired { differences: Err(error), has_audited_host: false })
+        pass.await.unwrap_or_else(|error| Repaired {
+            differences: Err(error),
+            has_audited_host: false,
+            has_failed_local_network: false,
+        })
     }
 
-    async fn update_conditions(&self) {
-        match self.with_node("cannot check for network problems", DataPathState::conditions).await {
-            Ok(now) => {
-                send_if_changed(&self.inner.conditions, now);
-            }
-            Err(error) => tracing::warn!(%error, "cannot determine the node's network conditions"),
+    async fn update_conditions(&self, findings: &mut Findings) {
+        let checked = self.with_node("cannot read the kernel's state", DataPathState::conditions);
+        if let Some(checked) = findings.checks.record(checked.await) {
+            findings.checked = checked;
         }
+        self.publish_conditions(findings);
+    }
+
+    fn publish_conditions(&self, findings: &mut Findings) {
+        findings.failures = self.inner.repairs.lasting();
+        let code = ConditionCode::NetworkFailed;
+        let (failed, mut all): (Vec<_>, Vec<_>) =
+            findings.checked.iter().cloned().partition(|condition| condition.code == code);
+
+        let messages = failed.into_iter().map(|condition| condition.message);
+        let messages = Vec::from_iter(messages.chain(findings.failures.iter().cloned()));
+        all.extend((!messages.is_empty()).then(|| NodeCondition::new(code, messages.join("; "))));
+        send_if_changed(&self.inner.conditions, all);
     }
 }
 

@@ -18,7 +18,7 @@ use netplan::{MeshSubnets, NamespaceId, NetworkPlanner, StateChanges, SurplusPol
 use types::{NetworkId, NetworkMapUpdate, PortBinding};
 
 use crate::DataPathOptions;
-use crate::audit::{AuditSchedule, AuditTarget};
+use crate::audit::AuditSchedule;
 use crate::drain::TrackedAddresses;
 use crate::firewall::egress;
 use crate::firewall::firewalld::Firewalld;
@@ -30,7 +30,7 @@ use crate::namespace::handle::{NamespaceHandle, Ownership};
 use crate::namespace::inside::InsidePlan;
 use crate::namespace::pool::NamespacePool;
 use crate::namespace::record::AttachmentRecords;
-use crate::repair::failures::RepairFailure;
+use crate::repair::failures::Repairs;
 use crate::standalone::ClientSetUsage;
 use crate::tunnel::controller::EncryptionState;
 use crate::uplink::HostInfo;
@@ -60,7 +60,7 @@ pub(crate) struct DataPathState {
     /// What was last configured inside each standalone container.
     pub(crate) applied: BTreeMap<String, InsidePlan>,
     pub(crate) audits: AuditSchedule,
-    pub(crate) failed_repairs: BTreeMap<AuditTarget, RepairFailure>,
+    pub(crate) repairs: Repairs,
     /// The containers whose sets of UDP clients are watched for overflows.
     pub(crate) client_sets: BTreeMap<String, ClientSetUsage>,
     pub(crate) link_names: LinkNames,
@@ -141,7 +141,7 @@ impl DataPathState {
             resolvers: ResolverPorts::default(),
             applied: BTreeMap::new(),
             audits: AuditSchedule::default(),
-            failed_repairs: BTreeMap::new(),
+            repairs: Repairs::default(),
             client_sets: BTreeMap::new(),
             link_names: LinkNames::default(),
             local: LocalNetworks::default(),

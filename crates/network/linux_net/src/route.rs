@@ -84,8 +84,12 @@ impl RouteSocket {
 
     /// Returns a link's index, or `None` if it does not exist.
     pub fn index_of(&mut self, name: &str) -> io::Result<Option<u32>> {
+        Ok(self.link(name)?.map(|link| link.index))
+    }
+
+    pub fn link(&mut self, name: &str) -> io::Result<Option<Link>> {
         match self.0.query(get_links().text(libc::IFLA_IFNAME, name)) {
-            Ok(response) => Ok(number(response.get(4..8))),
+            Ok(response) => Ok(parse_link(&response)),
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
             Err(error) => Err(error),
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use supervision::FailingRepairs;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use types::floating_ip::{FloatingOrder, FloatingReport};
@@ -28,6 +29,8 @@ pub struct NetdOptions {
     pub build: String,
     /// How long a replaced netd keeps running, unless [`NetdClient::settled`] is called first.
     pub handover: Duration,
+    /// Where it is recorded that netd can't be restarted.
+    pub repairs: FailingRepairs,
 }
 
 impl NetdOptions {
@@ -35,7 +38,7 @@ impl NetdOptions {
     #[must_use]
     pub fn new(dir: PathBuf, build: String) -> Self {
         let executable = PathBuf::from("/proc/self/exe");
-        Self { dir, executable, build, handover: Duration::from_secs(10) }
+        Self { dir, executable, build, handover: Duration::from_secs(10), repairs: <_>::default() }
     }
 }
 

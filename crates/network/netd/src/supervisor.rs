@@ -431,10 +431,10 @@ impl NetdSupervisor {
         self.outbox.clear();
         self.resync_pending = 0;
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+        let repair = self.options.repairs.add("start netd, which serves DNS");
         let connection = loop {
-            match self.connect().await {
-                Ok(connection) => break connection,
-                Err(error) => tracing::error!(%error, "netd cannot be started"),
+            if let Some(connection) = repair.record(self.connect().await) {
+                break connection;
             }
             if self.commands.is_closed() {
                 return None;
@@ -478,7 +478,7 @@ impl NetdSupervisor {
     /// Connects to the run directory's netd, replacing one of another build or starting one if
     /// necessary. The whole desired state is then in the outbox.
     async fn connect(&mut self) -> io::Result<NetdConnection> {
-        let NetdOptions { dir, executable, build, handover } = self.options.clone();
+        let NetdOptions { dir, executable, build, handover, .. } = self.options.clone();
         let found = NetdConnection::open(&dir).await;
         let connection = match found {
             Ok((connection, found)) if found == build => connection,

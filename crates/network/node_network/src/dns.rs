@@ -7,7 +7,6 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::chain;
 use netd::MapSource;
 use types::{
     EndpointPart, LocalNetwork, NetworkDriver, NetworkId, NetworkMapUpdate, NetworkPart, NodeId,
@@ -17,8 +16,8 @@ use types::{
 use super::NodeNetwork;
 
 impl NodeNetwork {
-    /// Sends netd the local names if they have changed. After a failure they are sent with the next
-    /// change, and addresses work meanwhile.
+    /// Sends netd the local names if they have changed. After a failure they are sent again within
+    /// seconds, and addresses work meanwhile.
     pub(super) async fn sync_dns(&self) {
         let mut reported = self.local_dns.lock().await;
         let now = network_map(&self.local_networks.recorded(), &self.path.containers());
@@ -26,12 +25,8 @@ impl NodeNetwork {
             return;
         }
         let change = reported.take().and_then(|reported| difference(&reported, &now));
-        match self.netd.update_scope(MapSource::Node, change.as_ref().unwrap_or(&now)).await {
-            Ok(()) => *reported = Some(now),
-            Err(error) => {
-                tracing::warn!(error = %chain(&error), "cannot update DNS for the local networks");
-            }
-        }
+        let sent = self.netd.update_scope(MapSource::Node, change.as_ref().unwrap_or(&now)).await;
+        *reported = self.repairs.local_names.record(sent).map(|()| now);
     }
 }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use base::chain;
 use datapath::{PeerObservation, TunnelObservation};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -141,7 +140,8 @@ impl NodeNetwork {
                 false => IDLE_PERIOD,
             };
             let is_idle = pause == IDLE_PERIOD && has_far;
-            let needs_polling = count > 0 || untold || unsettled;
+            let needs_polling =
+                count > 0 || untold || unsettled || self.repairs.tunnel_status.is_failing();
             let cause = tokio::select! {
                 biased;
                 () = &mut shutdown => Wakeup::Shutdown,
@@ -171,7 +171,7 @@ impl NodeNetwork {
                 untold = !self.send_tunnels(wanted).await;
                 busy_until = Instant::now() + BUSY_TIME;
             }
-            if self.poll_tunnels(&mut last).await {
+            if self.repairs.tunnel_status.record(self.poll_tunnels(&mut last).await) == Some(true) {
                 busy_until = Instant::now() + BUSY_TIME;
             }
         }
@@ -179,15 +179,11 @@ impl NodeNetwork {
 
     /// Returns `true` if it has to be tried again.
     async fn try_sync_keys(&self) -> bool {
-        let settled = self.sync_keys().await;
-        if let Err(error) = &settled {
-            tracing::warn!(
-                error = format!("{error:#}"),
-                "cannot prepare the network encryption keys"
-            );
+        let has_failed = self.repairs.keys.record(self.sync_keys().await).is_none();
+        if has_failed {
             tokio::time::sleep(RETRY_PERIOD).await;
         }
-        settled.is_err()
+        has_failed
     }
 
     /// Tells netd which tunnels to run, and returns whether that worked.
@@ -202,28 +198,17 @@ impl NodeNetwork {
             sites::configure(&mut config, &tunnel, &self.site_hints.borrow());
             config
         });
-        match self.netd.set_tunnels(tunnels.collect()).await {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::warn!(error = %chain(&error), "cannot configure the WireGuard tunnels");
-                tokio::time::sleep(RETRY_PERIOD).await;
-                false
-            }
+        let sent = self.netd.set_tunnels(tunnels.collect()).await;
+        let is_sent = self.repairs.tunnel_settings.record(sent).is_some();
+        if !is_sent {
+            tokio::time::sleep(RETRY_PERIOD).await;
         }
+        is_sent
     }
 
     /// Reports the tunnels' state to the data path, and returns whether it has changed.
-    async fn poll_tunnels(&self, last: &mut LastObservation) -> bool {
-        let seen = match self.netd.tunnels().await {
-            Ok(seen) => seen,
-            Err(error) => {
-                tracing::warn!(
-                    error = %chain(&error),
-                    "cannot get the status of the WireGuard tunnels"
-                );
-                return false;
-            }
-        };
+    async fn poll_tunnels(&self, last: &mut LastObservation) -> Result<bool> {
+        let seen = self.netd.tunnels().await?;
         let wanted: BTreeSet<u32> = self
             .path
             .tunnels()
@@ -237,25 +222,20 @@ impl NodeNetwork {
         for tunnel in seen.iter().filter(|tunnel| wanted.contains(&tunnel.generation)) {
             let received = tunnel.peers.iter().filter(|peer| peer.handshake_age.is_some());
             now.heard.extend(received.map(|peer| (tunnel.generation, peer.key)));
-            if let Some(failure) = &tunnel.failure {
-                if !last.failed.contains(&tunnel.generation) {
-                    let generation = tunnel.generation;
-                    tracing::error!(generation, failure, "a WireGuard tunnel is failing");
-                }
-                now.failed.insert(tunnel.generation);
-            }
+            now.failed.extend(tunnel.failure.is_some().then_some(tunnel.generation));
         }
-        let seen =
-            seen.into_iter().filter(|it| it.generation != FAR_TUNNEL).map(from_netd).collect();
-        if let Err(error) = self.path.report_tunnels(seen).await {
-            tracing::warn!(
-                error = %chain(&error),
-                "cannot report the status of the WireGuard tunnels"
-            );
-        }
+
+        // The data path records the failures of the other tunnels.
+        let (far, near): (Vec<_>, Vec<_>) =
+            seen.into_iter().partition(|tunnel| tunnel.generation == FAR_TUNNEL);
+        let failure = far.into_iter().find_map(|tunnel| tunnel.failure);
+        let failure = failure.filter(|_| wanted.contains(&FAR_TUNNEL));
+        self.repairs.far_tunnel.record(failure.map_or(Ok(()), Err));
+        self.path.report_tunnels(near.into_iter().map(from_netd).collect()).await?;
+
         let is_new = (&now.heard, &now.failed) != (&last.heard, &last.failed);
         *last = now;
-        is_new
+        Ok(is_new)
     }
 }
 

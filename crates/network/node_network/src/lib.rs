@@ -22,6 +22,7 @@ mod keys;
 mod local_networks;
 mod plugins;
 mod ports;
+mod repairs;
 mod resolvers;
 mod sites;
 mod standalone;
@@ -139,6 +140,7 @@ pub struct NodeNetwork {
     reserving: Arc<tokio::sync::Mutex<()>>,
     /// Serializes changes to the data path and netd.
     change_lock: Arc<tokio::sync::Mutex<()>>,
+    repairs: Arc<repairs::Repairs>,
 }
 
 impl NodeNetwork {
@@ -168,12 +170,17 @@ impl NodeNetwork {
             path.mesh_namespace(),
             options.web,
             path.reservations(),
+            path.repairs(),
         );
         let far_peers_dir = options.run_dir.join("far-peers");
-        let resolver = netd::NetdOptions::new(options.run_dir, build);
+        let mut resolver = netd::NetdOptions::new(options.run_dir, build);
+        resolver.repairs = path.repairs().clone();
         let netd = netd::NetdClient::connect_or_start(resolver).await.context("DNS")?;
         let db = db::NetworkDb::open(&options.data_dir.join("networks.db"))?;
+        let plugins =
+            plugins::PluginResources::open(&options.data_dir, options.plugins, path.repairs());
         let this = Self {
+            repairs: Arc::new(repairs::Repairs::new(path.repairs())),
             path,
             netd,
             web,
@@ -183,10 +190,7 @@ impl NodeNetwork {
             resolver_locks: Arc::default(),
             address: watch::Sender::new(None),
             local_networks: LocalNetworks::open(db)?,
-            plugins: Arc::new(
-                plugins::PluginResources::open(&options.data_dir, options.plugins)
-                    .context("network plugins")?,
-            ),
+            plugins: Arc::new(plugins.context("network plugins")?),
             encryption: EncryptionKeys::new(NetworkKeys::new(options.keys_dir)),
             local_dns: Arc::default(),
             attach_results: connect::AttachResults::default(),
@@ -314,7 +318,12 @@ impl NodeNetwork {
                     wanted.mark_unchanged();
                     missing = self.reserve().await.is_none_or(|missing| !missing.is_empty());
                 }
-                Wakeup::ResolvConf => self.serve_changed().await,
+                Wakeup::ResolvConf => {
+                    self.serve_changed().await;
+                    if self.repairs.local_names.is_failing() {
+                        self.sync_dns().await;
+                    }
+                }
                 Wakeup::ProxyPorts => self.report_proxy_ports().await,
                 Wakeup::Conditions => {
                     let mut found = problem.borrow_and_update().clone();
@@ -414,9 +423,8 @@ impl NodeNetworking for NodeNetwork {
         let _guard = self.change_lock.lock().await;
         self.index.store(update.index, Ordering::Relaxed);
         if self.encryption.learn(&update)
-            && let Err(error) = self.sync_keys().await
+            && self.repairs.keys.record(self.sync_keys().await).is_none()
         {
-            tracing::warn!(error = format!("{error:#}"), "network encryption keys");
             self.encryption.try_again();
         }
         // Remove departing endpoints from DNS first, in case the data path is slow or fails.

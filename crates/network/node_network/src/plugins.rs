@@ -19,6 +19,7 @@ use interfaces::KeyedLocks;
 use interfaces::runtime::RuntimeError;
 use parking_lot::Mutex;
 use plugin_client::PluginRegistry;
+use supervision::FailingRepairs;
 use types::{ErrorCode, Fault};
 
 pub(crate) use self::endpoints::EndpointRequest;
@@ -45,10 +46,15 @@ pub(crate) struct PluginResources {
     container_locks: KeyedLocks,
     /// The records that are being retried in the background.
     retry_locks: KeyedLocks,
+    repairs: FailingRepairs,
 }
 
 impl PluginResources {
-    pub(crate) fn open(data_dir: &Path, registry: PluginRegistry) -> io::Result<Self> {
+    pub(crate) fn open(
+        data_dir: &Path,
+        registry: PluginRegistry,
+        repairs: &FailingRepairs,
+    ) -> io::Result<Self> {
         let dir = data_dir.join("network-plugins");
         Ok(Self {
             records: Mutex::new(ledger::load(&dir)?),
@@ -57,6 +63,7 @@ impl PluginResources {
             record_locks: KeyedLocks::default(),
             container_locks: KeyedLocks::default(),
             retry_locks: KeyedLocks::default(),
+            repairs: repairs.clone(),
         })
     }
 }

@@ -11,6 +11,14 @@ use crate::{NodeNetwork, RETRY_PERIOD};
 impl NodeNetwork {
     /// Reserves the published ports. Returns those that other processes hold, or `None` on failure.
     pub(crate) async fn reserve(&self) -> Option<Vec<PortBinding>> {
+        let missing = self.repairs.reservations.record(self.try_reserve().await);
+        if missing.is_none() {
+            tokio::time::sleep(RETRY_PERIOD).await;
+        }
+        missing
+    }
+
+    async fn try_reserve(&self) -> anyhow::Result<Vec<PortBinding>> {
         let _reserving = self.reserving.lock().await;
         let all = self.path.reservations().borrow().clone();
         // For a port on both loopback addresses, the forwarder's socket reserves it on ::1.
@@ -22,14 +30,7 @@ impl NodeNetwork {
                         ..**item
                     })
             });
-        let missing = match self.netd.reserve(&wanted).await {
-            Ok(missing) => missing,
-            Err(error) => {
-                tracing::warn!(error = %chain(&error), "cannot reserve the published ports");
-                tokio::time::sleep(RETRY_PERIOD).await;
-                return None;
-            }
-        };
+        let missing = self.netd.reserve(&wanted).await?;
         let held = |binding: &&PortBinding| !missing.contains(binding);
         let loopback: Vec<(PortProtocol, u16)> = wanted
             .iter()
@@ -42,14 +43,8 @@ impl NodeNetwork {
         if let Err(error) = self.netd.forward_loopback6(&loopback).await {
             tracing::warn!(error = %chain(&error), "published ports are not reachable on ::1");
         }
-        if let Err(error) = self.path.set_unavailable(missing.iter().copied().collect()).await {
-            tracing::warn!(
-                error = %chain(&error),
-                "cannot exclude ports that other processes use from publishing"
-            );
-            return None;
-        }
-        Some(missing)
+        self.path.set_unavailable(missing.iter().copied().collect()).await?;
+        Ok(missing)
     }
 
     /// Returns once the proxy has the update, and the data path knows its ports.

@@ -36,14 +36,12 @@ impl NodeNetwork {
                 );
             }
         }
-        match self.netd.settled(ports.epoch).await {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::warn!(error = %chain(&error), "cannot update netd");
-                tokio::time::sleep(RETRY_PERIOD).await;
-                false
-            }
+
+        let settled = self.repairs.resolver_ports.record(self.netd.settled(ports.epoch).await);
+        if settled.is_none() {
+            tokio::time::sleep(RETRY_PERIOD).await;
         }
+        settled.is_some()
     }
 
     /// Returns `true` if the container is only on internal networks.
@@ -68,12 +66,14 @@ impl NodeNetwork {
     pub(crate) async fn serve_changed(&self) {
         let ids: Vec<String> = self.served.lock().keys().cloned().collect();
         if ids.is_empty() {
+            self.repairs.resolver_settings.succeed();
             return;
         }
 
         let host = self.host_resolvers().await;
         // A file without servers is probably being rewritten.
         let has_servers = host.lines().any(|line| line.trim_start().starts_with("nameserver"));
+        let mut result = Ok(());
         for id in ids {
             let _turn = self.resolver_locks.lock(&id).await;
             let Some(container) = self.path.container(&id) else { continue };
@@ -82,13 +82,10 @@ impl NodeNetwork {
                 known.is_closed != is_closed || (known.host != host && has_servers)
             });
             if is_outdated && let Err(error) = self.reconfigure_resolver(&id, &host).await {
-                tracing::warn!(
-                    container.id = id,
-                    error = %chain(&error),
-                    "cannot reconfigure the resolver of a container"
-                );
+                result = result.and(Err(format!("container {id}: {}", chain(&error))));
             }
         }
+        self.repairs.resolver_settings.record(result);
     }
 
     /// Reconfigures the resolver of a container whose networks have changed.

@@ -27,22 +27,17 @@ impl NodeNetwork {
         let mut silence = self.path.silent_peers();
         let mut contact = self.contact.subscribe();
         let mut done = AppliedSuspicions::default();
+        let repair = self.path.repairs().add("update the list of unreachable peers");
         loop {
             self.path.set_alert(!*contact.borrow_and_update());
             // Suspect any number of peers. If this node is at fault nothing is lost, as peers that
             // miss its probes would miss its connections too.
             let wanted = silence.borrow_and_update().silent.clone();
-            let result = self.apply_suspicions(wanted, &mut done).await;
-            if let Err(error) = &result {
-                tracing::warn!(
-                    error = format!("{error:#}"),
-                    "cannot update the list of unreachable peers"
-                );
-            }
+            let result = repair.record(self.apply_suspicions(wanted, &mut done).await);
             tokio::select! {
                 biased;
                 () = &mut shutdown => return,
-                () = tokio::time::sleep(RETRY_PERIOD), if result.is_err() => {}
+                () = tokio::time::sleep(RETRY_PERIOD), if result.is_none() => {}
                 Ok(()) = contact.changed() => {}
                 Ok(()) = silence.changed() => {}
             }

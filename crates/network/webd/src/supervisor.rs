@@ -14,6 +14,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::de::DeserializeOwned;
+use supervision::{FailingRepairs, Repair};
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 use tokio::sync::{Mutex, Notify, watch};
@@ -89,6 +90,7 @@ struct State {
     listening: watch::Sender<Option<BTreeSet<u16>>>,
     orders: watch::Sender<LoadOrders>,
     use_source: watch::Sender<UseSource>,
+    repair: Repair,
 }
 
 /// A connection to a webd.
@@ -110,6 +112,7 @@ impl WebSupervisor {
         namespace: PathBuf,
         options: WebOptions,
         published: watch::Receiver<BTreeSet<PortBinding>>,
+        repairs: &FailingRepairs,
     ) -> Self {
         let wake = Arc::new(Notify::new());
         let (sender, taken) = watch::channel(BTreeSet::new());
@@ -129,6 +132,7 @@ impl WebSupervisor {
             listening: watch::Sender::new(None),
             orders: watch::Sender::default(),
             use_source: watch::Sender::new(UseSource::Fixed(ServiceUse::new())),
+            repair: repairs.add("run the HTTP proxy"),
         };
         let listening = state.listening.subscribe();
         let failed = watch::Sender::default();
@@ -304,8 +308,11 @@ impl State {
         if let Err(error) = result {
             let log = std::fs::read_to_string(self.dir.log()).unwrap_or_default();
             tracing::error!(%error, output = log.trim(), "cannot run the HTTP proxy; retrying");
+            self.repair.fail(error);
             self.running = None;
             self.may_find_one = true;
+        } else {
+            self.repair.succeed();
         }
 
         if self.desired.is_known || self.options.is_disabled {

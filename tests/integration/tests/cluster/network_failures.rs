@@ -1,4 +1,5 @@
-//! Tests networks that can't be set up as asked, and settings that meet an existing host network.
+//! Tests networks that can't be set up as asked, settings that meet an existing host network, and
+//! key rotations in which a node can't take part.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -127,4 +128,82 @@ fn a_wildcard_udp_server_in_a_standalone_container_on_an_overlay_replies() {
         Ok(buffer[..length] == *expected.as_bytes())
     })
     .unwrap();
+}
+
+/// A cluster whose nodes all have a task on the encrypted network `secret`.
+fn with_tunnels(workers: usize) -> Lab {
+    let lab = joined(1, workers).unwrap();
+    let manager = lab.host(1);
+    manager.run("network create -d overlay -o encrypted secret").unwrap();
+    manager
+        .run(&format!("service create -d --name db --mode global --network secret {IMAGE}"))
+        .unwrap();
+    manager.wait_for_running("db", 1 + workers, LONG).unwrap();
+    wait_for_tunnels(manager);
+    lab
+}
+
+fn wait_for_tunnels(manager: &Host) {
+    eventually("the tunnels", LONG, || manager.run("network check -q secret").map(|_| true))
+        .unwrap();
+}
+
+/// Waits until these nodes have no other key than that of this generation.
+fn wait_for_keys(manager: &Host, nodes: &[&str], generation: &str) {
+    eventually("the new keys", SHORT, || {
+        for node in nodes {
+            let shown =
+                manager.shoal(&["node", "inspect", "--format", "{{json .}}", node])?.json()?;
+            let keys = &shown["Description"]["Encryption"]["Keys"];
+            let is_done = keys.as_object().is_some_and(|keys| keys.keys().eq([generation]));
+            anyhow::ensure!(is_done, "{node}: {keys}");
+        }
+        Ok(true)
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_node_that_is_down_holds_up_no_key_rotation_and_catches_up() {
+    if !testkit::is_long_run() {
+        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    }
+    let lab = with_tunnels(2);
+    let manager = lab.host(1);
+    lab.host(3).freeze().unwrap();
+    eventually("h3 to be down", LONG, || Ok(manager.run("node ls")?.contains("Down"))).unwrap();
+
+    manager.run("swarm rotate-network-key --detach").unwrap();
+    wait_for_keys(manager, &["h1", "h2"], "2");
+
+    lab.host(3).thaw().unwrap();
+    wait_for_keys(manager, &["h1", "h2", "h3"], "2");
+    wait_for_tunnels(manager);
+}
+
+#[test]
+fn a_key_that_cannot_be_written_is_reported_and_the_rotation_names_its_node() {
+    if !testkit::is_long_run() {
+        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    }
+    let lab = with_tunnels(1);
+    let manager = lab.host(1);
+    // A directory can't be replaced by the key's file.
+    let obstacle = lab.host(2).data_dir().join("swarm/network-keys/network-key-2");
+    std::fs::create_dir(&obstacle).unwrap();
+
+    manager.run("swarm rotate-network-key --detach").unwrap();
+    eventually("the cause", LONG, || {
+        let status = manager.attempt("status")?.out;
+        let expected = "node h2: cannot prepare the network encryption keys";
+        anyhow::ensure!(status.contains(expected) && status.contains("network-key-2"), "{status}");
+        Ok(true)
+    })
+    .unwrap();
+    let wait = "h1 is waiting for handshakes with the new key (h2)";
+    assert_refused(manager, "swarm rotate-network-key --detach", wait);
+
+    std::fs::remove_dir(&obstacle).unwrap();
+    wait_for_keys(manager, &["h1", "h2"], "2");
+    eventually("no problems", SHORT, || manager.run("status").map(|_| true)).unwrap();
 }

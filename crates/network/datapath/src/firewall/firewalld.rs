@@ -29,6 +29,8 @@ pub(crate) struct Firewalld {
     running: Option<Receiver<(Ledger, Changes, io::Result<()>)>>,
     /// The changes that failed last, and when to try them again.
     failed: Option<(Changes, Instant)>,
+    /// Why the last batch has failed.
+    error: Option<io::Error>,
     backoff: Backoff,
     /// How long the data path stays locked for a batch, so that a new network works at once.
     patience: Duration,
@@ -68,7 +70,10 @@ impl DataPathState {
         let external = self.external_links();
         let mut table = tables_of(chains).concat();
         table.retain(|chain| chain.table == FIREWALLD);
-        let Some(socket) = self.host.filter().filter(|_| !table.is_empty()) else { return Ok(0) };
+        let Some(socket) = self.host.filter().filter(|_| !table.is_empty()) else {
+            self.repairs.firewalld.succeed();
+            return Ok(0);
+        };
 
         let entry_for = |traffic: &RequiredTraffic| {
             Entry::allowing(traffic.allowance.clone().widened(&self.names.link_prefix))
@@ -100,7 +105,9 @@ impl DataPathState {
         }
 
         let patience = self.firewalld.patience;
-        Ok(finished + self.firewalld.perform(changes, &self.namespace, patience))
+        let count = finished + self.firewalld.perform(changes, &self.namespace, patience);
+        self.repairs.firewalld.record(self.firewalld.error.as_ref().map_or(Ok(()), Err));
+        Ok(count)
     }
 
     /// Removes all of Shoal's entries.
@@ -111,6 +118,9 @@ impl DataPathState {
         let changes =
             Changes { surplus: self.firewalld.ledger.added.clone(), ..Changes::default() };
         self.firewalld.perform(changes, &self.namespace, TIMEOUT.saturating_sub(started.elapsed()));
+        if let Some(error) = self.firewalld.error.take() {
+            tracing::warn!(%error, "cannot remove Shoal's entries from firewalld");
+        }
     }
 
     /// Returns the links on which other hosts reach this one.
@@ -132,6 +142,7 @@ impl Firewalld {
             ledger,
             running: None,
             failed: None,
+            error: None,
             backoff: RETRIES,
             patience: TIMEOUT,
         }
@@ -150,8 +161,9 @@ impl Firewalld {
         self.failed = None;
         if changes == Changes::default() {
             self.backoff.reset();
+            self.error = None;
         } else if let Err(error) = self.start(changes, namespace) {
-            tracing::warn!(%error, "cannot start configuring firewalld");
+            self.error = Some(error);
         }
         self.wait(patience)
     }
@@ -184,12 +196,13 @@ impl Firewalld {
         self.patience = if is_hung { HUNG_PATIENCE } else { TIMEOUT };
         self.ledger = ledger;
         if let Err(error) = result {
-            tracing::warn!(%error, "cannot configure firewalld");
+            self.error = Some(error);
             self.failed = Some((changes, Instant::now() + self.backoff.next_delay()));
             return 0;
         }
 
         self.backoff.reset();
+        self.error = None;
         changes.missing.len() + changes.surplus.len()
     }
 }

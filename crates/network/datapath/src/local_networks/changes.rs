@@ -68,7 +68,7 @@ impl DataPathState {
         if self.forwarding.is_first_start {
             self.local_devices().protect_existing_containers();
         }
-        self.local_devices().repair_local();
+        self.repair_local_networks();
         self.sync_bridges()?;
         self.host.refresh_links()?;
         let mut result = Ok(());

@@ -1,7 +1,7 @@
 //! Creates, repairs and deletes the host's devices for local networks: bridges, and the parents of
 //! macvlan and ipvlan links.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
@@ -13,8 +13,8 @@ use linux_net::sysctl;
 use netplan::{GATEWAY_MAC, MacAddress, UsedSubnets, task_mac};
 use types::daemon::AddressPool;
 use types::{
-    ErrorCode, Fault, IpFamily, IpamPool, LocalNetwork, NetworkDriver, NetworkSpec, Subnet,
-    local_option,
+    ErrorCode, Fault, IpFamily, IpamPool, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec,
+    Subnet, local_option,
 };
 
 use super::LocalDevices;
@@ -151,12 +151,9 @@ impl LocalDevices<'_> {
     }
 
     /// Repairs the networks' devices and the containers' bridge ports, and returns the number of
-    /// differences.
-    pub(crate) fn repair_local(&mut self) -> usize {
-        let mut count = 0;
-        if self.local.networks.is_empty() {
-            return count;
-        }
+    /// differences on each network.
+    pub(crate) fn repair_local(&mut self) -> BTreeMap<NetworkId, io::Result<usize>> {
+        let mut results = BTreeMap::new();
         let all: Vec<LocalNetwork> = self.local.all().cloned().collect();
         // One listing serves all networks, until one of them needs a repair.
         let mut seen = None;
@@ -168,15 +165,9 @@ impl LocalDevices<'_> {
                 seen = (differing == 0).then_some(host);
                 Ok(differing)
             });
-            match repaired {
-                Ok(differing) => count += differing,
-                Err(error) => {
-                    let name = &network.spec.name;
-                    tracing::warn!(network = name, %error, "cannot configure a local network");
-                }
-            }
+            results.insert(network.id, repaired);
         }
-        count
+        results
     }
 
     pub(super) fn host_links(&mut self) -> io::Result<HostLinks> {
@@ -200,7 +191,7 @@ impl LocalDevices<'_> {
         }
         let mut differs = false;
         let index = match there {
-            Some(link) => link.index,
+            Some(link) => bridge_index(link)?,
             None => {
                 differs = true;
                 self.add_device(&name, Device::Bridge(bridge_mac(network)))?
@@ -332,6 +323,20 @@ impl LocalDevices<'_> {
             None => Ok(()),
         }
     }
+}
+
+/// Fails if another kind of link has taken the name of a network's bridge.
+pub(super) fn bridge_index(link: &Link) -> io::Result<u32> {
+    let Link { name, kind, .. } = link;
+    if kind == "bridge" {
+        return Ok(link.index);
+    }
+
+    let kind = if kind.is_empty() { "physical" } else { kind };
+    Err(io::Error::other(format!(
+        "its bridge needs the name {name}, which a {kind} interface on this host has taken: rename \
+         that interface, or remove it with `ip link delete {name}`"
+    )))
 }
 
 pub(super) fn creation_failed(network: &LocalNetwork, error: &io::Error) -> Fault {

@@ -9,6 +9,7 @@ use netplan::{GATEWAY_MAC, LocalLink};
 use types::{LocalNetwork, NetworkDriver};
 
 use super::LocalDevices;
+use super::host_devices::bridge_index;
 use crate::namespace::attach::delete_pair;
 use crate::namespace::container::Interface;
 use crate::namespace::handle::NamespaceHandle;
@@ -46,19 +47,7 @@ impl LocalDevices<'_> {
                 .route
                 .batch(vec![route::delete_link(0).text(libc::IFLA_IFNAME, &link)], ABSENT)?;
         }
-        let device = self.names.local_device(network);
-        let mut stands_on = self.host.index_of(&device)?;
-        if stands_on.is_none() {
-            let host = self.host_links()?;
-            self.ensure_local(network, &host)?;
-            stands_on = self.host.index_of(&device)?;
-        }
-        let Some(stands_on) = stands_on else {
-            let name = &network.spec.name;
-            return Err(io::Error::other(format!(
-                "network {name}: interface {device} does not exist"
-            )));
-        };
+        let stands_on = self.device_index(network)?;
         let namespace = self.containers.open_one(id)?;
         if network.spec.driver != NetworkDriver::Bridge {
             self.create_child_link(network, (end, interface), stands_on, inside, &namespace)?;
@@ -86,6 +75,24 @@ impl LocalDevices<'_> {
         self.attach_to_bridge(network, port, stands_on)?;
         self.host.route.request(route::configure_link(port, &alias, mtu))?;
         Ok(true)
+    }
+
+    /// Returns the index of a network's bridge or parent, and creates it if it is missing.
+    fn device_index(&mut self, network: &LocalNetwork) -> io::Result<u32> {
+        let name = self.names.local_device(network);
+        let mut device = self.host.route.link(&name)?;
+        if device.is_none() {
+            let host = self.host_links()?;
+            self.ensure_local(network, &host)?;
+            device = self.host.route.link(&name)?;
+        }
+
+        let index = match device {
+            Some(device) if network.spec.driver == NetworkDriver::Bridge => bridge_index(&device),
+            Some(device) => Ok(device.index),
+            None => Err(io::Error::other(format!("interface {name} does not exist"))),
+        };
+        index.map_err(|error| io::Error::other(format!("network {}: {error}", network.spec.name)))
     }
 
     /// Creates a container's macvlan or ipvlan link.

@@ -15,7 +15,7 @@ use types::{ConditionCode, NodeCondition, PortBinding};
 use crate::state::DataPathState;
 
 impl DataPathState {
-    /// Returns all current problems.
+    /// Returns all current problems, except for the repairs that keep failing.
     pub(crate) fn conditions(&mut self) -> io::Result<Vec<NodeCondition>> {
         let unavailable = self.planner.unavailable().intersection(self.planner.bindings());
         let mut ports: Vec<PortBinding> = unavailable.copied().collect();
@@ -39,7 +39,7 @@ impl DataPathState {
         let clear = self.clear_text()?;
         self.client_sets.retain(|id, _| self.planner.containers().contains_key(id));
         let full = [self.full_conntrack_tables(), self.full_client_sets()].concat();
-        let failures = [self.network_failures(), self.repair_failures(), self.closed_uplinks()?];
+        let failures = [self.network_failures(), self.closed_uplinks()?];
         let found = [
             (ConditionCode::PortTaken, taken),
             (ConditionCode::FirewallDrops, drops),

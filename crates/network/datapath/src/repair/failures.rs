@@ -1,41 +1,75 @@
-//! Remembers the repairs that keep failing, so that the node can report them.
+//! Records the results of the data path's repairs, so that lasting failures are reported.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::time::{Duration, Instant};
 
 use base::chain;
 use netplan::NamespaceId;
+use supervision::{FailingRepairs, Repair};
+use types::NetworkId;
 
 use crate::audit::AuditTarget;
 use crate::state::DataPathState;
 
 #[derive(Debug)]
-pub(crate) struct RepairFailure {
-    since: Instant,
-    cause: String,
+pub(crate) struct Repairs {
+    pub(crate) all: FailingRepairs,
+    /// The namespaces and containers whose last repair has failed.
+    pub(super) targets: BTreeMap<AuditTarget, Repair>,
+    /// The same for local networks.
+    local_networks: BTreeMap<NetworkId, Repair>,
+    pub(crate) tunnels: Repair,
+    pub(crate) firewalld: Repair,
+    pub(crate) udp_flows: Repair,
+}
+
+impl Default for Repairs {
+    fn default() -> Self {
+        let all = FailingRepairs::default();
+        Self {
+            targets: BTreeMap::new(),
+            local_networks: BTreeMap::new(),
+            tunnels: all.add("run the tunnels of encrypted networks"),
+            firewalld: all.add("configure firewalld"),
+            udp_flows: all.add("flush stale UDP flows"),
+            all,
+        }
+    }
+}
+
+impl Repairs {
+    /// Returns `true` if a local network has to be repaired again.
+    pub(super) fn has_failed_local_network(&self) -> bool {
+        !self.local_networks.is_empty()
+    }
 }
 
 impl DataPathState {
     pub(super) fn record_repair(&mut self, target: AuditTarget, result: &io::Result<usize>) {
-        match result {
-            Ok(_) => drop(self.failed_repairs.remove(&target)),
-            Err(error) => {
-                let cause = chain(error).to_string();
-                let since =
-                    self.failed_repairs.get(&target).map_or_else(Instant::now, |it| it.since);
-                self.failed_repairs.insert(target, RepairFailure { since, cause });
-            }
-        }
+        let Err(error) = result else {
+            self.repairs.targets.remove(&target);
+            return;
+        };
+
+        let action = format!("repair {}", self.name_of(&target));
+        let Repairs { all, targets, .. } = &mut self.repairs;
+        targets.entry(target).or_insert_with(|| all.add(action)).fail(chain(error));
     }
 
-    /// Describes the repairs that have been failing for a while.
-    pub(crate) fn repair_failures(&self) -> Vec<String> {
-        let lasting =
-            self.failed_repairs.iter().filter(|(_, it)| it.since.elapsed() >= REPORT_AFTER);
-        let describe = |(target, failure): (&AuditTarget, &RepairFailure)| {
-            format!("cannot repair {}: {}", self.name_of(target), failure.cause)
-        };
-        lasting.map(describe).collect()
+    /// Repairs the devices of all local networks, and returns the number of differences.
+    pub(crate) fn repair_local_networks(&mut self) -> usize {
+        let results = self.local_devices().repair_local();
+        let Repairs { all, local_networks, .. } = &mut self.repairs;
+        let mut failed_before = std::mem::take(local_networks);
+
+        for (id, result) in &results {
+            let (Err(error), Some(network)) = (result, self.local.get(id)) else { continue };
+            let new = || all.add(format!("repair network {}", network.spec.name));
+            let repair = failed_before.remove(id).unwrap_or_else(new);
+            repair.fail(chain(error));
+            local_networks.insert(*id, repair);
+        }
+        results.into_values().flatten().sum()
     }
 
     fn name_of(&self, target: &AuditTarget) -> String {
@@ -54,6 +88,3 @@ impl DataPathState {
         }
     }
 }
-
-/// A repair can collide with a change that is still under way, and then succeeds at the next try.
-const REPORT_AFTER: Duration = Duration::from_secs(8);

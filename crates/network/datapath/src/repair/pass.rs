@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use base::chain;
 use linux_net::sysctl;
 use netplan::NamespaceId;
 
@@ -50,7 +51,7 @@ impl DataPathState {
             self.record_repair(target, &result);
             results.push(result);
         }
-        results.push(self.poll_tunnel(is_host_audited).map(|()| 0));
+        results.push(self.repair_tunnels(is_host_audited).map(|()| 0));
 
         let disconnected = self.disconnected_containers();
         results.push(Ok(disconnected.len()));
@@ -64,11 +65,21 @@ impl DataPathState {
         results.into_iter().sum()
     }
 
+    fn repair_tunnels(&mut self, is_audit: bool) -> io::Result<()> {
+        let result = self.poll_tunnel(is_audit);
+        match (&result, self.tunnel_failure()) {
+            (Err(error), _) => self.repairs.tunnels.fail(chain(error)),
+            (Ok(()), Some(failure)) => self.repairs.tunnels.fail(failure),
+            (Ok(()), None) => self.repairs.tunnels.succeed(),
+        }
+        result
+    }
+
     /// Returns what failed earlier, and the namespaces with changes that cause no notification.
     fn doubtful_targets(&mut self) -> Vec<AuditTarget> {
-        if !self.failed_repairs.is_empty() {
+        if !self.repairs.targets.is_empty() {
             let existing = self.all_targets();
-            self.failed_repairs.retain(|target, _| existing.contains(target));
+            self.repairs.targets.retain(|target, _| existing.contains(target));
         }
 
         let mut scopes = self.scopes();
@@ -77,7 +88,7 @@ impl DataPathState {
                 || self.handle(*scope).is_none_or(|it| it.may_have_changed())
         });
         scopes.extend(self.failed_networks.keys().map(|network| self.scope_of(*network)));
-        let failed = self.failed_repairs.keys().cloned();
+        let failed = self.repairs.targets.keys().cloned();
         scopes.into_iter().map(AuditTarget::Namespace).chain(failed).collect()
     }
 
@@ -91,7 +102,7 @@ impl DataPathState {
         }
 
         let count = usize::from(self.refresh_host_info()?) + self.open_firewalls()?;
-        Ok(count + self.local_devices().repair_local())
+        Ok(count + self.repair_local_networks())
     }
 
     /// Repairs one namespace, and returns how much others had changed in it.

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use linux_net::netns::enter;
 use netplan::{LocalContainer, NamespaceId, NetworkPlanner};
-use types::ConditionCode;
+use types::{ConditionCode, NetworkDriver, local_option};
 
 use super::lab::*;
+use super::local::{create, network};
+use super::standalone::on;
 use crate::audit::{AUDIT_PERIOD, AuditSchedule, AuditTarget, HOST};
 use crate::repair::Audit;
 
@@ -136,5 +138,34 @@ fn a_repair_that_keeps_failing_is_reported_and_stops_no_other() {
         std::fs::remove_dir(&sandbox).unwrap();
         eventually("the report is withdrawn", || !is_reported()).await;
         running.abort();
+    });
+}
+
+#[test]
+fn a_bridge_name_that_another_link_has_taken_is_explained_and_reported() {
+    in_lab(1, async |lab| {
+        let Host { path, namespace, .. } = &lab.hosts[0];
+        let options = [(local_option::BRIDGE_NAME, "lan0")];
+        let own = create(path, network(1, NetworkDriver::Bridge, "", &options)).await.unwrap();
+        run_in(namespace, "ip link delete lan0");
+        run_in(namespace, "ip link add lan0 type veth peer name other0");
+
+        let cause = "its bridge needs the name lan0, which a veth interface on this host has \
+                     taken: rename that interface, or remove it with `ip link delete lan0`";
+        let refusal = path.attach_standalone(on("web", &[own.id])).await.unwrap_err();
+        assert!(refusal.message.contains(cause), "{refusal}");
+
+        path.repair().await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(10)).await;
+        tokio::time::resume();
+        path.repair().await.unwrap();
+        assert_eq!(path.repairs().lasting(), [format!("cannot repair network own1: {cause}")]);
+        assert_eq!(run_in(namespace, "ip -4 addr show dev lan0"), "", "that link isn't ours");
+
+        run_in(namespace, "ip link delete lan0");
+        path.repair().await.unwrap();
+        assert_eq!(path.repairs().lasting(), [""; 0]);
+        path.attach_standalone(on("web", &[own.id])).await.unwrap();
     });
 }

@@ -268,6 +268,11 @@ impl DataPathState {
         self.record_handshakes()
     }
 
+    /// Returns why a tunnel doesn't work, whichever backend runs it.
+    pub(crate) fn tunnel_failure(&self) -> Option<&str> {
+        self.encryption.observed.iter().find_map(|tunnel| tunnel.failure.as_deref())
+    }
+
     /// Returns `true` once it is known which of an earlier daemon's devices and routes are
     /// obsolete.
     pub(crate) fn has_keys(&self) -> bool {

@@ -86,32 +86,37 @@ impl NetworkAttacher {
 
     /// Keeps the managers' records equal to what is attached here, until the future is dropped.
     pub async fn reconcile_external_endpoints(&self) {
+        let repair = self.network.path.repairs().add("report a container's addresses");
         loop {
             clock::next_tick(POLL_PERIOD).await;
+            let mut results = Vec::new();
             if self.managers.info_now().is_some_and(|facts| facts.connected) {
                 let stale = futures::stream::iter(self.network.stale_external_endpoints());
-                stale.for_each_concurrent(CONCURRENT_REPORTS, |id| self.repair_endpoint(id)).await;
+                let repairs = stale.map(|id| self.repair_endpoint(id));
+                results = repairs.buffer_unordered(CONCURRENT_REPORTS).collect().await;
             }
+            repair.record(results.into_iter().collect::<Result<(), Fault>>());
         }
     }
 
-    async fn repair_endpoint(&self, endpoint: types::TaskId) {
+    async fn repair_endpoint(&self, endpoint: types::TaskId) -> Result<(), Fault> {
         let id = endpoint.to_string();
-        let Some(_guard) = self.locks.try_lock(&id) else { return };
-        let Err(fault) = self.try_report(&id).await else { return };
-        // The network was removed, or the address reassigned, while this node was unreachable.
-        if matches!(fault.code, ErrorCode::NotFound | ErrorCode::Conflict) {
-            tracing::warn!(
-                container.id = id,
-                %fault,
-                "disconnecting a container from a cluster network that was removed or reassigned \
-                 its address"
-            );
-            let kept = self.network.recorded_networks(endpoint);
-            if let Err(fault) = self.network.disconnect_from_cluster(&id, kept).await {
-                tracing::warn!(container.id = id, %fault, "cannot disconnect a container yet");
-            }
+        let Some(_guard) = self.locks.try_lock(&id) else { return Ok(()) };
+        let Err(fault) = self.try_report(&id).await else { return Ok(()) };
+        // With these codes, the network was removed or the address reassigned while this node was
+        // unreachable.
+        if !matches!(fault.code, ErrorCode::NotFound | ErrorCode::Conflict) {
+            return Err(fault);
         }
+
+        tracing::warn!(
+            container.id = id,
+            %fault,
+            "disconnecting a container from a cluster network that was removed or reassigned its \
+             address"
+        );
+        let kept = self.network.recorded_networks(endpoint);
+        self.network.disconnect_from_cluster(&id, kept).await
     }
 
     /// Releases all addresses before this node leaves. If the managers do not respond, they stay

@@ -142,8 +142,8 @@ impl PluginResources {
     async fn retry_undo(self: &Arc<Self>, key: &str) {
         let mut plugins = self.registry.subscribe();
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-        while let Err(error) = self.try_undo(key).await {
-            tracing::warn!(%error, "cannot release a network plugin's resources yet");
+        let repair = self.repairs.add("release a network plugin's resources");
+        while repair.record(self.try_undo(key).await).is_none() {
             sleep(RETRY_DELAY_MIN).await;
             let _ = timeout(backoff.next_delay(), plugins.changed()).await;
         }

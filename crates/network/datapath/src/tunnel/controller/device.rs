@@ -134,7 +134,6 @@ impl DataPathState {
                 }
                 Err(error) => error,
             };
-            tracing::warn!(generation, port, error = %failure, "a WireGuard device is not ready");
             all.push(TunnelObservation {
                 generation: *generation,
                 failure: Some(failure.to_string()),
