@@ -43,6 +43,11 @@ pub(crate) fn output(
     reported.filter_map(move |reported| async move { encode_output(tty, reported).map(Ok) })
 }
 
+/// Has no items, and ends once the future has completed.
+pub(crate) fn end_after<T>(done: impl Future<Output = ()>) -> impl futures::Stream<Item = T> {
+    futures::stream::once(done).filter_map(|()| std::future::ready(None))
+}
+
 /// Why an attachment ended.
 enum AttachEnd {
     Exited,
@@ -63,13 +68,15 @@ pub(crate) enum OnDisconnect {
     KeepRunningAndMarkEnd,
 }
 
-/// Copies between the client and the streams until either side ends.
+/// Copies between the client and the streams until either side ends. If the output ends, the
+/// connection stays open until `exit_recorded` has completed.
 pub(crate) async fn attach_client<S>(
     client: S,
     (mut reader, mut writer): (OutputReader, InputWriter),
     tty: bool,
     keys: DetachKeys,
     abandoned: OnDisconnect,
+    exit_recorded: impl Future<Output = ()>,
 ) where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
@@ -115,6 +122,7 @@ pub(crate) async fn attach_client<S>(
                 return AttachEnd::Disconnected;
             }
         }
+        exit_recorded.await;
         AttachEnd::Exited
     };
     let end = tokio::select! {

@@ -296,6 +296,15 @@ impl Supervisor {
         }
     }
 
+    /// Returns at once while the container's process runs. Otherwise it waits until the exit has
+    /// been recorded and the networks released. A client takes the end of the output for the exit,
+    /// so streams wait for this before they end.
+    pub async fn wait_for_recorded_exit(&self, id: &str) {
+        if let Some(container) = self.get(id) {
+            container.wait_until(|now| !now.running || self.has_process(id)).await;
+        }
+    }
+
     /// Attaches to the current run, or to the next one from its first byte. The channel closes if
     /// that start fails.
     pub async fn attach(

@@ -187,3 +187,38 @@ fn builds_report_mistakes_and_keep_times_and_ancestors_as_with_docker() {
     let times = shell("tar -xf ../files.tar && stat -c %Y dir dir/* ../files/dir/*");
     assert_eq!(times, "1600000000\n".repeat(5));
 }
+
+#[test]
+fn a_containers_output_ends_only_once_it_has_left_its_networks() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let send = |line: &str, headers: &str| {
+        let head = format!("{line} HTTP/1.1\r\nHost: shoal\r\n{headers}\r\n\r\n");
+        raw_request(host, head.as_bytes())
+    };
+
+    for (line, headers) in [
+        ("POST /containers/job/attach?stream=1&stdout=1", "Connection: Upgrade\r\nUpgrade: tcp"),
+        ("POST /containers/job/attach?stream=1&stdout=1", "Connection: close"),
+        ("GET /containers/job/logs?follow=1&stdout=1", "Connection: close"),
+    ] {
+        host.run("network create one").unwrap();
+        host.run("network create two").unwrap();
+        idle(host, "--name job --network one --network two");
+        let (_, mut output) = send(line, headers);
+        std::thread::scope(|threads| {
+            threads.spawn(|| send("POST /containers/job/kill", "Connection: close"));
+            output.read_to_end(&mut Vec::new()).unwrap();
+
+            let mut state = String::new();
+            let (_, mut body) = send("GET /containers/job/json", "Connection: close");
+            body.read_to_string(&mut state).unwrap();
+            assert!(state.contains(r#""Status":"exited""#), "{line}: {state}");
+            for network in ["one", "two"] {
+                let (head, _) = send(&format!("DELETE /networks/{network}"), "Connection: close");
+                assert!(head.starts_with("HTTP/1.1 204"), "{line}: {head}");
+            }
+        });
+        host.run("container rm job").unwrap();
+    }
+}

@@ -179,7 +179,7 @@ fn respond(
     let (response, taken) = hijack.accept(kind);
     tokio::spawn(async move {
         if let Some(client) = taken.await {
-            attach::attach_client(client, streams, tty, keys, abandoned).await;
+            attach::attach_client(client, streams, tty, keys, abandoned, async {}).await;
         }
     });
     Ok(response)

@@ -29,7 +29,7 @@ pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> ApiResult
     let (response, taken) = hijack.accept(docker_api::output_content_type(tty));
     tokio::spawn(async move {
         if let Some(client) = taken.await {
-            attach_client(client, streams, tty, DetachKeys::none(), abandoned).await;
+            attach_client(client, streams, tty, DetachKeys::none(), abandoned, async {}).await;
         }
     });
     Ok(response)

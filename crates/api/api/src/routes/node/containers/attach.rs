@@ -30,6 +30,7 @@ type Streams = BoxFuture<'static, Option<(OutputReader, InputWriter)>>;
 struct Attachment {
     past: BoxStream<'static, Bytes>,
     live: Streams,
+    exit_recorded: BoxFuture<'static, ()>,
     /// Output is sent as it is, without the frames that tell stdout from stderr.
     is_raw: bool,
     has_input: bool,
@@ -43,6 +44,7 @@ pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> ApiResu
     let Some(hijack) = request.hijack_for_input(attachment.has_input) else {
         let live = attachment.live.into_stream().filter_map(ready);
         let live = live.flat_map(move |streams| attach::output(streams, is_raw));
+        let live = live.chain(attach::end_after(attachment.exit_recorded));
         return Ok(docker_api::stream(kind, attachment.past.map(Ok::<_, Infallible>).chain(live)));
     };
     let (response, taken) = hijack.accept(kind);
@@ -65,9 +67,20 @@ impl Attachment {
         while let Some(bytes) = self.past.next().await {
             client.write_all(&bytes).await.ok()?;
         }
-        let Some(streams) = self.live.await else { return client.shutdown().await.ok() };
-        attach::attach_client(client, streams, self.is_raw, self.keys, OnDisconnect::KeepRunning)
-            .await;
+        let Some(streams) = self.live.await else {
+            self.exit_recorded.await;
+            return client.shutdown().await.ok();
+        };
+        let abandoned = OnDisconnect::KeepRunning;
+        attach::attach_client(
+            client,
+            streams,
+            self.is_raw,
+            self.keys,
+            abandoned,
+            self.exit_recorded,
+        )
+        .await;
         Some(())
     }
 }
@@ -99,11 +112,22 @@ async fn open(
         past = replay(&node, &facts, wanted, is_raw);
     }
     node.events.container(&facts, "attach", &[]);
+    let exit_recorded = exit_recorded(&node, &facts).boxed();
     let live = match follows {
         true => run_to_completion(live(node, facts.id, wanted)).await?,
         false => ready(None).boxed(),
     };
-    Ok(Attachment { past, live, is_raw, has_input: wanted.stdin, keys })
+    Ok(Attachment { past, live, exit_recorded, is_raw, has_input: wanted.stdin, keys })
+}
+
+/// The last step of a container's output. It checks the container only when it is first polled.
+pub(super) fn exit_recorded(
+    node: &Node,
+    facts: &ContainerInfo,
+) -> impl Future<Output = ()> + use<> {
+    let containers = node.containers.clone();
+    let id = facts.id.clone();
+    async move { containers.wait_for_recorded_exit(&id).await }
 }
 
 async fn live(node: Arc<Node>, id: String, wanted: AttachOptions) -> Result<Streams, Fault> {

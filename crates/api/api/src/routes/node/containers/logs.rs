@@ -14,7 +14,9 @@ use runtime::ContainerInfo;
 use standalone::ContainerSettings;
 use types::{ErrorCode, Fault, LogDriver, TaskSpec};
 
+use super::attach::exit_recorded;
 use super::find;
+use crate::attach::end_after;
 use crate::server::cluster_of;
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
@@ -71,6 +73,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         let written = frame_line(tty, &head, &line);
         ready(wanted.then_some(Ok(written)))
     });
+    let lines = lines.chain(end_after(exit_recorded(&node, &facts)));
     Ok(docker_api::stream(docker_api::output_content_type(tty), lines))
 }
 
