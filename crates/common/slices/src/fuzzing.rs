@@ -4,15 +4,23 @@ use prost::Message as _;
 use types::{EndpointPart, NetworkId, NodeId, ServiceId, Slot, TaskId};
 use wire::v1;
 
+use crate::stored::{self, Header};
 use crate::{
     EncodedPart, Endpoint, Inventory, Item, Scope, Slice, SliceKey, SliceReader, SliceUpdate,
     TaskName,
 };
 
-/// Decodes arbitrary bytes as an inventory and as an update. Applying an update twice must change
-/// nothing the second time.
+/// Decodes arbitrary bytes as an inventory, a stored map and an update. Applying an update twice
+/// must change nothing the second time.
 pub fn slice_update(bytes: &[u8]) {
     let _ = v1::SliceInventory::decode(bytes).map(Inventory::try_from);
+
+    // Random bytes would never get past the header's checksum.
+    let mut header = Header::new("", 0);
+    header.add(bytes);
+    for file in [bytes, &[&header.encode(), bytes].concat()] {
+        let _ = stored::decode(file, "").map(|map| SliceReader::default().apply(map.update));
+    }
 
     let Ok(message) = v1::SliceUpdate::decode(bytes) else { return };
     let mut reader = SliceReader::default();

@@ -13,6 +13,7 @@ mod part;
 mod reader;
 mod set;
 mod slice;
+pub mod stored;
 mod update;
 
 pub use inventory::{BucketHashes, Buckets, Inventory};

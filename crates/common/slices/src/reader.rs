@@ -26,6 +26,7 @@ pub struct SliceReader {
     own: Option<LocalNodePart>,
     far: FarMap,
     suspects: Suspects,
+    index: u64,
     /// The data path has had a full update, and all updates since.
     has_started: bool,
 }
@@ -75,6 +76,36 @@ impl Pool {
 }
 
 impl SliceReader {
+    /// Continues from a [`Self::snapshot`]. The first result of [`Self::apply`] is a full update.
+    ///
+    /// # Errors
+    /// Fails if the list of suspected nodes is malformed.
+    pub fn resume(snapshot: SliceUpdate) -> Result<Self, Fault> {
+        let mut slices = SliceSet::default();
+        slices.apply(&snapshot);
+        Ok(Self {
+            suspects: Suspects::read(&slices)?,
+            slices,
+            own: snapshot.own,
+            far: snapshot.far.unwrap_or_default(),
+            index: snapshot.index,
+            has_started: false,
+        })
+    }
+
+    /// Returns the whole map as a full update, or `None` if the node has no number yet.
+    #[must_use]
+    pub fn snapshot(&self) -> Option<SliceUpdate> {
+        Some(SliceUpdate {
+            full: true,
+            index: self.index,
+            own: Some(self.own.clone()?),
+            far: Some(self.far.clone()),
+            slices: self.slices.iter().cloned().collect(),
+            ..SliceUpdate::default()
+        })
+    }
+
     #[must_use]
     pub fn inventory(&self) -> Inventory {
         self.slices.inventory()
@@ -95,6 +126,7 @@ impl SliceReader {
 
     fn try_apply(&mut self, update: SliceUpdate) -> Result<NetworkMapUpdate, Fault> {
         let mut replaced = self.slices.apply(&update);
+        self.index = update.index;
         let earlier = match replaced.keys().any(|key| key.scope == Scope::Suspects) {
             true => Some(std::mem::replace(&mut self.suspects, Suspects::read(&self.slices)?)),
             false => None,

@@ -174,6 +174,13 @@ impl DataPath {
         self.inner.subnet
     }
 
+    /// Returns `true` if the run directory has outlived the namespaces in it. A host that is itself
+    /// a container restarts that way, without a new boot ID.
+    #[must_use]
+    pub fn has_lost_namespaces(&self) -> bool {
+        self.inner.node().has_lost_namespaces
+    }
+
     /// Watches the ports that must be reserved against the host's own processes.
     #[must_use]
     pub fn reservations(&self) -> watch::Receiver<BTreeSet<PortBinding>> {

@@ -44,6 +44,8 @@ pub(crate) struct DataPathState {
     pub(crate) containers: NamespaceDir,
     /// Namespaces of networks and of the mesh.
     pub(crate) sandboxes: NamespaceDir,
+    /// An earlier daemon's namespaces had vanished when this one started.
+    pub(crate) has_lost_namespaces: bool,
     pub(crate) records: AttachmentRecords,
     pub(crate) links: MeshSubnets,
     pub(crate) planner: NetworkPlanner,
@@ -53,8 +55,8 @@ pub(crate) struct DataPathState {
     pub(crate) failed_networks: BTreeMap<NetworkId, String>,
     pub(crate) host_info: HostInfo,
     pub(crate) kernel: KernelFeatures,
-    /// `true` once the managers have sent a full network map: from then on, anything that they do
-    /// not name may be removed.
+    /// `true` once a full network map has been applied: from then on, anything that it does not
+    /// name may be removed.
     has_full_map: bool,
     pub(crate) resolvers: ResolverPorts,
     /// What was last configured inside each standalone container.
@@ -128,6 +130,7 @@ impl DataPathState {
             names,
             namespace,
             containers,
+            has_lost_namespaces: sandboxes.path(MESH).exists() && !sandboxes.is_mounted(MESH),
             sandboxes,
             records,
             links,

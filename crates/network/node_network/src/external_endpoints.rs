@@ -16,7 +16,7 @@ use crate::NodeNetwork;
 /// This node's endpoints that belong to no service, as of the last applied update.
 #[derive(Debug, Default)]
 pub(crate) struct KnownExternalEndpoints {
-    /// `None` until the managers have been reached.
+    /// `None` until the node has a network map.
     node: Option<NodeId>,
     index: u64,
     endpoints: BTreeMap<(NetworkId, TaskId), EndpointPart>,

@@ -102,6 +102,14 @@ enum Wakeup {
     Conditions,
 }
 
+/// Where a network map update comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MapOrigin {
+    Managers,
+    /// It lacks the proxy's routes and keys, so an earlier daemon's proxy keeps those that it has.
+    Stored,
+}
+
 /// The network of this node. Clones share the same state.
 #[derive(Clone)]
 pub struct NodeNetwork {
@@ -109,7 +117,7 @@ pub struct NodeNetwork {
     netd: netd::NetdClient,
     web: WebSupervisor,
     defaults: Arc<NetworkDefaults>,
-    /// The cluster networks that this node is on. `None` until the managers have been reached.
+    /// The cluster networks that this node is on. `None` until it has a network map.
     parts: Arc<Mutex<Option<BTreeMap<NetworkId, NetworkPart>>>>,
     /// Containers that have a resolver.
     served: Arc<Mutex<BTreeMap<String, resolvers::ResolverInputs>>>,
@@ -414,8 +422,22 @@ fn networks_of(container: &LocalContainer) -> impl Iterator<Item = NetworkId> {
     container.links.iter().filter_map(|end| end.network)
 }
 
-impl NodeNetworking for NodeNetwork {
-    async fn update(&self, mut update: NetworkMapUpdate) -> Result<(), RuntimeError> {
+impl NodeNetwork {
+    /// Returns `true` once a full network map has arrived, or has been restored.
+    pub fn has_map(&self) -> bool {
+        self.parts().is_some()
+    }
+
+    /// Applies the map that an earlier daemon stored. The managers' next update must be a full one.
+    pub async fn restore(&self, map: NetworkMapUpdate) -> Result<(), RuntimeError> {
+        self.apply_map(map, MapOrigin::Stored).await
+    }
+
+    async fn apply_map(
+        &self,
+        mut update: NetworkMapUpdate,
+        origin: MapOrigin,
+    ) -> Result<(), RuntimeError> {
         // External endpoints on node-local networks need neither routes nor DNS records.
         let bare = update.endpoints.extract_if(.., |part| part.v4.is_none() && part.v6.is_none());
         let bare: Vec<_> = bare.collect();
@@ -435,7 +457,9 @@ impl NodeNetworking for NodeNetwork {
         self.path.update(update.clone()).await?;
         self.path.apply_suspicions(&mut update).await?;
         self.encryption.mark_applied();
-        self.update_proxy(&update).await;
+        if origin == MapOrigin::Managers {
+            self.update_proxy(&update).await;
+        }
         let reported = match reported {
             Ok(()) => self.netd.update(&dns::of_overlays(&update)).await,
             failed => failed,
@@ -450,6 +474,12 @@ impl NodeNetworking for NodeNetwork {
         update.endpoints.extend(bare);
         self.external_endpoints.send_if_modified(|reported| reported.learn(&update));
         Ok(())
+    }
+}
+
+impl NodeNetworking for NodeNetwork {
+    async fn update(&self, update: NetworkMapUpdate) -> Result<(), RuntimeError> {
+        self.apply_map(update, MapOrigin::Managers).await
     }
 
     async fn attach(&self, wanted: &ContainerNetwork) -> Result<NetworkSandbox, RuntimeError> {

@@ -150,6 +150,14 @@ impl TaskDb {
         Ok(self.load()?.1.epoch)
     }
 
+    /// Returns the Raft index of the last order that the agent has obeyed.
+    ///
+    /// # Errors
+    /// When the record cannot be read.
+    pub fn order_index(&self) -> Result<u64, DbError> {
+        Ok(self.load()?.1.index)
+    }
+
     /// Makes the next agent follow these managers, whatever their epoch.
     ///
     /// # Errors

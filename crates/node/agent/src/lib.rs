@@ -16,6 +16,7 @@ mod manager_choice;
 mod readiness;
 mod run;
 mod secrets;
+mod stored_map;
 mod task;
 mod volumes;
 
@@ -25,3 +26,4 @@ pub use heartbeat_schedule::HeartbeatSchedule;
 pub use logs::LogUplink;
 pub use manager_choice::{ManagerChoice, SEARCH_TIME_MAX};
 pub use run::{Agent, AgentHandle, AgentOptions, ManagerCall, NodeDirectives};
+pub use stored_map::{MapFile, MapOwner};

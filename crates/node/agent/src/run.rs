@@ -32,7 +32,7 @@ use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, DialError, DialledSession, SessionDialer, SessionLink};
 use lifecycle::DesiredTask;
-use slices::{SliceReader, SliceUpdate};
+use slices::SliceUpdate;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -55,6 +55,7 @@ use crate::heartbeats::{Acknowledgement, HeartbeatEvent};
 use crate::logs::LogUplink;
 use crate::manager_choice::{LeaderSearch, ManagerChoice};
 use crate::secrets::{self, SecretsAndConfigs};
+use crate::stored_map::NodeMap;
 use crate::task::{ConnectionUpdate, TaskContext, TaskUpdate};
 
 /// Capacity of the queue from the task loops to the agent.
@@ -151,7 +152,7 @@ pub struct Agent<R, N, C, D> {
     dialled_at: Millis,
     /// Number of network map updates that this process has received.
     network_maps: u64,
-    slices: SliceReader,
+    slices: NodeMap,
     map_queue: Arc<Queue>,
     applied_maps: watch::Receiver<u64>,
     /// Statuses that have not been sent in the current session.
@@ -245,13 +246,13 @@ where
             managers: ManagerChoice::new(stored.managers.clone())
                 .with_stable(options.stable_managers),
             own_address: options.own_address,
+            slices: NodeMap::open(options.map_file, options.node, stored.index),
             stored,
             search: LeaderSearch::default(),
             verified_managers: handle.verified_managers.subscribe(),
             connection: Connection::Waiting { until: Millis::ZERO },
             dialled_at: Millis::ZERO,
             network_maps: 0,
-            slices: SliceReader::default(),
             map_queue,
             applied_maps,
             unreported: BTreeMap::new(),
@@ -329,6 +330,7 @@ where
     fn on_timer(&mut self) {
         let now = self.node.clock.monotonic();
         self.contact.expire(now);
+        self.slices.retry(now);
         self.check_leader_if_due(now);
         match &mut self.connection {
             Connection::Waiting { until } if *until <= now => self.dial(now),

@@ -144,6 +144,7 @@ impl Membership {
 
     /// Removes the cluster's networks. Local networks are kept.
     pub(super) async fn forget_networks(&self) {
+        self.map_file().discard();
         self.network().release_floating_ips().await;
 
         let nothing = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };

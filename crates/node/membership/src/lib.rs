@@ -36,6 +36,7 @@ mod rpc_access;
 mod shutdown;
 mod status;
 mod stopped_manager;
+mod stored_map;
 mod survey;
 mod swarm_dir;
 mod tcp_relays;
@@ -342,6 +343,7 @@ impl Membership {
             clock: self.clock,
             dialer: GrpcDialer::new(Arc::clone(tls)),
             db: Arc::new(TaskDb::open(&self.dir.tasks())?),
+            map_file: Some(self.map_file()),
             ids: self.parts.ids.fork(),
             managers: settings.remotes.clone(),
             stable_managers: own_port.into_iter().chain(settings.named_remotes()).collect(),

@@ -54,6 +54,10 @@ impl Membership {
     async fn start_stored(self: &Arc<Self>, active: &mut Active, stored: Result<MemberSettings>) {
         let earlier = active.error.take();
         let listen = stored.as_ref().ok().map(|settings| settings.listen);
+        if let Ok(settings) = &stored {
+            self.restore_network_map(settings).await;
+        }
+
         match async { self.resume_member(stored?).await }.await {
             Ok(member) => active.member = Some(member),
             Err(error) if unlock::is_locked(&error) => {

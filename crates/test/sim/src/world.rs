@@ -300,6 +300,7 @@ impl World {
             clock: state.clock.clone(),
             dialer,
             db: Arc::clone(&state.db),
+            map_file: None,
             ids,
             managers: (0..self.plan.managers).map(address).collect(),
             stable_managers: Vec::new(),

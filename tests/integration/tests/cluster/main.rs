@@ -95,6 +95,7 @@ mod ssh;
 mod standalone;
 mod standalone_networks;
 mod store_repair;
+mod stored_map;
 mod storm;
 mod supervision;
 mod swarm_tools;

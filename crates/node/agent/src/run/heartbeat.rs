@@ -101,6 +101,7 @@ where
             HeartbeatEvent::Sent { at } => {
                 session.idle_until = Millis::ZERO;
                 session.heartbeat_sent.get_or_insert(at);
+                self.slices.retry(at);
                 let lease = self.shortest_lease();
                 self.configure_heartbeats(|settings| {
                     settings.lease = lease;

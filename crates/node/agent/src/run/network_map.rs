@@ -12,7 +12,7 @@ use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use parking_lot::Mutex;
-use slices::{SliceReader, SliceUpdate};
+use slices::SliceUpdate;
 use supervision::Backoff;
 use tokio::sync::{Notify, watch};
 use types::{Fault, NetworkMapUpdate};
@@ -163,7 +163,7 @@ where
         }
 
         let Some(update) = session.slices.take_if(|_| !more) else { return };
-        match self.slices.apply(update) {
+        match self.slices.apply(update, self.node.clock.monotonic()) {
             Ok(update) => self.queue_network_map(epoch, update),
             Err(fault) => self.reject_network_map(&fault),
         }
@@ -172,7 +172,7 @@ where
     /// Collects the messages of an older leader's update, then queues it as a whole.
     pub(super) fn receive_network_map(&mut self, message: v1::NetworkMap) {
         // The slices no longer describe what the data path has.
-        self.slices = SliceReader::default();
+        self.slices.clear();
 
         let Connection::Up(session) = &mut self.connection else { return };
         let epoch = message.epoch;

@@ -145,6 +145,7 @@ where
     }
 
     pub(super) fn set_seen(&mut self, seen: Seen) {
+        self.slices.set_order_index(seen.stamp.index, self.node.clock.monotonic());
         self.stored.epoch = seen.epoch;
         self.stored.incarnation = seen.incarnation;
         self.stored.term = seen.stamp.term;

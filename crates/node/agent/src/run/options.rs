@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 use types::{NodeCondition, NodeDescription, NodeId, NodeRole};
 
 use crate::db::TaskDb;
+use crate::stored_map::MapFile;
 
 /// Components and settings that an agent is built from.
 pub struct AgentOptions<R, N, C, D> {
@@ -22,6 +23,8 @@ pub struct AgentOptions<R, N, C, D> {
     pub clock: C,
     pub dialer: D,
     pub db: Arc<TaskDb>,
+    /// If `None`, the network map is only kept in memory.
+    pub map_file: Option<MapFile>,
     pub ids: IdGenerator,
     /// Addresses to try when the node's own record has none.
     pub managers: Vec<String>,

@@ -56,6 +56,7 @@ impl Manager {
             clock: SimClock::default(),
             dialer: OneSession(Mutex::new(Some(far))),
             db,
+            map_file: None,
             ids: IdGenerator::new(1),
             managers: vec!["manager".into()],
             stable_managers: Vec::new(),
