@@ -14,9 +14,9 @@ pub(crate) fn between(before: SliceContent, after: SliceContent) -> NetworkMapUp
     let networks = Difference::of(before.networks, after.networks, |it| it.id);
     let peers = Difference::of(before.peers, after.peers, |it| (it.network, it.node));
     let services = Difference::of(before.services, after.services, |it| (it.network, it.service));
-    let [old, new] = [before.endpoints, after.endpoints]
-        .map(|endpoints| endpoints.into_iter().map(|endpoint| endpoint.part).collect());
-    let endpoints = Difference::of(old, new, |it| (it.network, it.task));
+    // A new version of a standalone container counts as a change, because it may have restarted.
+    let endpoints =
+        Difference::of(before.endpoints, after.endpoints, |it| (it.part.network, it.part.task));
 
     let mut web = after.web;
     for (key, old) in before.web {
@@ -34,7 +34,7 @@ pub(crate) fn between(before: SliceContent, after: SliceContent) -> NetworkMapUp
         networks: networks.changed,
         peers: peers.changed,
         services: services.changed,
-        endpoints: endpoints.changed,
+        endpoints: endpoints.changed.into_iter().map(|endpoint| endpoint.part).collect(),
         web,
         ..NetworkMapUpdate::default()
     }

@@ -74,6 +74,7 @@ impl NetworkConnector<'_> {
     ) -> Result<v1::Guest, Fault> {
         self.check_leads()?;
         let wanted = ExternalEndpoint { node: self.node, ..request.try_into()? };
+        let first_index = self.store.snapshot().index();
         for _ in 0..TRIES_MAX {
             let view = self.store.snapshot();
             let known = view.external_endpoint(wanted.id);
@@ -85,9 +86,11 @@ impl NetworkConnector<'_> {
                 version: known.map_or(0, |known| known.version),
                 ..wanted.clone()
             };
+            // After a container has restarted, its node asks for a version above all earlier ones.
+            let is_recent = endpoint.version > wanted.version.min(first_index);
             let atom = match allocate_external_endpoint(&view, self.clock.now(), &mut endpoint)? {
                 Some(larger) => larger,
-                None if known.is_some_and(|known| **known == endpoint) => {
+                None if is_recent && known.is_some_and(|known| **known == endpoint) => {
                     return Ok((&endpoint).into());
                 }
                 None => ChangeSet::one(

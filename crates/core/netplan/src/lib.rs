@@ -32,6 +32,7 @@ pub use balance::{CLASSES, SlotChange, class_of, rearrange};
 pub use element_keys::ElementBytes;
 pub use ipv4_only::ipv4_route;
 pub use local_networks::{BridgePolicy, UsedSubnets, choose_subnets};
+pub use lost_endpoints::{LostAddresses, LostEndpoint};
 pub use mesh::{FAR_RETURN_TABLE, HOST_TABLE, MeshSubnets, RETURN_TABLE};
 pub use mtu::{device_mtu, route_mtu};
 pub use node_addresses::{

@@ -11,6 +11,7 @@ use types::{
     ServicePart, TaskId,
 };
 
+use crate::lost_endpoints::LostEndpoint;
 use crate::probes::PeerTransport;
 
 /// What the managers have reported about one network.
@@ -31,6 +32,8 @@ pub(crate) struct NetworkTable {
     pub(crate) suspected: BTreeSet<PeerTransport>,
     /// The numbers of all nodes in other sites.
     pub(crate) far: BTreeSet<u32>,
+    /// The lost endpoints whose addresses these tasks have taken, until the tasks serve.
+    pub(crate) predecessors: BTreeMap<TaskId, BTreeSet<LostEndpoint>>,
 }
 
 impl NetworkTable {
@@ -46,6 +49,7 @@ impl NetworkTable {
             hosts_changed: false,
             suspected: BTreeSet::new(),
             far: BTreeSet::new(),
+            predecessors: BTreeMap::new(),
         }
     }
 

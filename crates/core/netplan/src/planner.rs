@@ -194,7 +194,7 @@ pub struct NetworkPlanner {
     /// Addresses that no longer get new connections, each with its namespace.
     pub(crate) departed: Vec<(NamespaceId, IpAddr)>,
     /// Addresses on other nodes that will never respond again.
-    pub(crate) lost: Vec<(NamespaceId, IpAddr)>,
+    pub(crate) lost: Vec<crate::LostEndpoint>,
 }
 
 /// The changes for each namespace.

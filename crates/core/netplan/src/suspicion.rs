@@ -127,7 +127,7 @@ impl NetworkPlanner {
         overlays.chain(self.ingress.iter().map(|table| (NamespaceId::Mesh, table)))
     }
 
-    fn tables_mut(&mut self) -> impl Iterator<Item = (NamespaceId, &mut NetworkTable)> {
+    pub(crate) fn tables_mut(&mut self) -> impl Iterator<Item = (NamespaceId, &mut NetworkTable)> {
         let overlays = self
             .overlays
             .iter_mut()

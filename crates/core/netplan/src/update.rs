@@ -283,9 +283,7 @@ impl NetworkPlanner {
             }
             services.extend(gone.service.map(|service| (*network, service)));
             tasks.extend((Some(*network) == ingress).then_some(*task));
-            if !update.closed_endpoints.contains(&(*network, *task)) {
-                self.mark_lost(scope, &gone);
-            }
+            self.note_removed(scope, &gone, update.closed_endpoints.contains(&(*network, *task)));
         }
         for key in &update.removed_services {
             let Some((_, table, _)) = self.network_mut(key.0) else { continue };
@@ -301,7 +299,8 @@ impl NetworkPlanner {
         for part in &update.endpoints {
             let Some((scope, table, plan)) = self.network_mut(part.network) else { continue };
             let changes = all.entry(scope).or_default();
-            if let Some(before) = table.put_endpoint(part.clone()) {
+            let before = table.put_endpoint(part.clone());
+            if let Some(before) = &before {
                 if before.serving && !part.serving {
                     departed.extend(addresses(before.v4, before.v6).map(|a| (scope, a)));
                 }
@@ -315,6 +314,9 @@ impl NetworkPlanner {
             tasks.extend((Some(part.network) == ingress).then_some(part.task));
             if table.is_lost(part) {
                 self.mark_lost(scope, part);
+            }
+            if let Some(before) = &before {
+                self.note_replaced(scope, before, part);
             }
         }
         self.departed.extend(departed);

@@ -403,7 +403,7 @@ impl Inner {
                 None => self.attached().remove(&id),
             };
         }
-        self.resets.lock().extend(node.planner.take_lost_addresses());
+        self.resets.lock().extend(node.planner.take_lost_endpoints());
         if let Some(peers) = node.take_peers() {
             self.paths.peers.send_replace(peers);
         }

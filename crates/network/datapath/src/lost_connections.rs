@@ -1,13 +1,17 @@
 //! Resets the TCP connections to endpoints that are gone for good.
 //!
 //! A host that loses power closes nothing, so its peers would wait for minutes, or forever if they
-//! are idle. `netplan` decides which addresses are lost. Each node then finds the connections that
+//! are idle. `netplan` decides which endpoints are lost. Each node then finds the connections that
 //! it has balanced to them, and those of its own containers and its HTTP proxy. That search is
 //! costly, so a task's own node checks whether the task has closed all of its connections.
+//!
+//! If a successor has the address, some of those connections may be alive. The node then makes each
+//! surviving end send a packet, and the successor's kernel resets the ones that it doesn't know.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::chain;
@@ -16,11 +20,12 @@ use linux_net::netlink::NetlinkSocket;
 use linux_net::netns::enter;
 use linux_net::sock_diag;
 use linux_net::tcp_reset::{self, HalfOpenConnections};
-use netplan::NamespaceId;
+use netplan::{LostAddresses, LostEndpoint, NamespaceId};
 use tokio::task::JoinSet;
 
 use crate::DataPath;
-use crate::drain::TrackedAddresses;
+
+type LostEndpoints = BTreeMap<NamespaceId, BTreeSet<LostEndpoint>>;
 
 /// The routing mesh has its own queue, so that slow outside clients don't delay the overlays.
 #[derive(Debug, Default)]
@@ -29,18 +34,18 @@ pub(crate) struct ResetQueues {
     overlays: ResetQueue,
 }
 
-/// The lost addresses whose connections have yet to be reset.
+/// The lost endpoints whose connections have yet to be reset.
 #[derive(Debug, Default)]
 struct ResetQueue {
-    lost: TrackedAddresses,
+    lost: LostEndpoints,
     is_running: bool,
 }
 
 impl ResetQueues {
-    pub(crate) fn extend(&mut self, lost: Vec<(NamespaceId, IpAddr)>) {
-        for (scope, address) in lost {
-            let queue = self.queue(scope == NamespaceId::Mesh);
-            queue.lost.entry(scope).or_default().insert(address);
+    pub(crate) fn extend(&mut self, lost: Vec<LostEndpoint>) {
+        for endpoint in lost {
+            let queue = self.queue(endpoint.scope == NamespaceId::Mesh);
+            queue.lost.entry(endpoint.scope).or_default().insert(endpoint);
         }
     }
 
@@ -56,7 +61,7 @@ impl ResetQueues {
 
 impl ResetQueue {
     /// Returns `None` if the worker should exit.
-    fn take(&mut self) -> Option<TrackedAddresses> {
+    fn take(&mut self) -> Option<LostEndpoints> {
         self.is_running = !self.lost.is_empty();
         self.is_running.then(|| std::mem::take(&mut self.lost))
     }
@@ -101,13 +106,13 @@ impl DataPath {
 
             let started = Instant::now();
             let mut workers = JoinSet::new();
-            for (scope, addresses) in lost {
+            for (scope, endpoints) in lost {
                 if workers.len() >= WORKERS_MAX {
                     workers.join_next().await;
                 }
                 let path = self.clone();
                 workers.spawn_blocking(move || {
-                    if let Err(error) = path.reset_in(scope, addresses) {
+                    if let Err(error) = path.reset_in(scope, &endpoints) {
                         let error = chain(&error);
                         tracing::warn!(?scope, %error, "cannot reset connections to lost tasks");
                     }
@@ -119,18 +124,53 @@ impl DataPath {
         }
     }
 
-    fn reset_in(&self, scope: NamespaceId, mut lost: BTreeSet<IpAddr>) -> io::Result<()> {
-        self.inner.node().planner.retain_lost(scope, &mut lost);
+    fn reset_in(&self, scope: NamespaceId, lost: &BTreeSet<LostEndpoint>) -> io::Result<()> {
+        let LostAddresses { vacant, reused } = self.inner.node().planner.locate_lost(scope, lost);
+        let reset = self.reset_vacant(scope, &vacant);
+        self.check_reused(scope, &reused).and(reset)
+    }
+
+    fn check_reused(&self, scope: NamespaceId, reused: &BTreeSet<IpAddr>) -> io::Result<()> {
+        let namespace = self.inner.node().namespace_of(scope)?;
+        let Some(namespace) = namespace.filter(|_| !reused.is_empty()) else { return Ok(()) };
+        let mut doubtful = self.container_connections(scope, reused);
+        let tracked = enter(&namespace, || {
+            tracked_to(&mut NetlinkSocket::open(libc::NETLINK_NETFILTER)?, reused)
+        })?;
+        doubtful.extend(tracked.iter().filter_map(Connection::half_open));
+
+        if !doubtful.is_empty() {
+            tracing::info!(count = doubtful.len(), "checking connections to reused addresses");
+            tokio::spawn(self.clone().provoke_acknowledgments(scope, Arc::new(doubtful)));
+        }
+        Ok(())
+    }
+
+    async fn provoke_acknowledgments(self, scope: NamespaceId, doubtful: Arc<HalfOpenConnections>) {
+        for pause in CHECK_PAUSES {
+            tokio::time::sleep(pause).await;
+
+            let path = self.clone();
+            let doubtful = Arc::clone(&doubtful);
+            let send = move || {
+                let Some(namespace) = path.inner.node().namespace_of(scope)? else { return Ok(()) };
+                enter(&namespace, || tcp_reset::provoke_acknowledgments(&doubtful))
+            };
+            let step = "cannot check the connections to a reused address";
+            if let Err(error) = crate::blocking(step, send).await {
+                tracing::warn!(?scope, "{}", chain(&error));
+            }
+        }
+    }
+
+    fn reset_vacant(&self, scope: NamespaceId, lost: &BTreeSet<IpAddr>) -> io::Result<()> {
         let namespace = self.inner.node().namespace_of(scope)?;
         let Some(namespace) = namespace.filter(|_| !lost.is_empty()) else { return Ok(()) };
-        let mut pending = self.container_connections(scope, &lost);
+        let mut pending = self.container_connections(scope, lost);
 
         enter(&namespace, || {
             let mut socket = NetlinkSocket::open(libc::NETLINK_NETFILTER)?;
-            let mut tracked = match conntrack::is_empty(&mut socket)? {
-                true => Vec::new(),
-                false => conntrack::tcp_to(&mut socket, &lost)?,
-            };
+            let mut tracked = tracked_to(&mut socket, lost)?;
             pending.extend(tracked.iter().filter_map(Connection::half_open));
             if pending.is_empty() {
                 return Ok(());
@@ -138,7 +178,7 @@ impl DataPath {
 
             tracing::info!(count = pending.len(), "resetting connections to tasks that are gone");
             // The proxy's sockets are in this namespace, and send nothing once the route is gone.
-            sock_diag::abort_waiting_for(&lost)?;
+            sock_diag::abort_waiting_for(lost)?;
             let result = tcp_reset::reset(&mut pending);
 
             // The next packet of the remaining clients is balanced to a live task, which resets it.
@@ -168,6 +208,17 @@ impl DataPath {
     }
 }
 
+fn tracked_to(socket: &mut NetlinkSocket, lost: &BTreeSet<IpAddr>) -> io::Result<Vec<Connection>> {
+    match conntrack::is_empty(socket)? {
+        true => Ok(Vec::new()),
+        false => conntrack::tcp_to(socket, lost),
+    }
+}
+
+/// A check is repeated, because a packet may get lost or the successor may not be reachable yet.
+/// Linux responds to at most two unexpected packets a second on each connection.
+const CHECK_PAUSES: [Duration; 3] =
+    [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3)];
 /// Lets the last packets of a task that has closed its connections arrive, and DNS catch up before
 /// clients reconnect.
 const SETTLE_TIME: Duration = Duration::from_millis(250);

@@ -43,6 +43,17 @@ pub fn reset(pending: &mut HalfOpenConnections) -> io::Result<()> {
     Ok(())
 }
 
+/// Makes the surviving ends send an acknowledgment to whoever has the other address now. That host
+/// ignores it if the connection is its own, and responds with a reset otherwise.
+pub fn provoke_acknowledgments(connections: &HalfOpenConnections) -> io::Result<()> {
+    let sender = SegmentSender::open()?;
+    // An end that is still connecting repeats its SYN anyway.
+    for connection in connections.values().filter(|it| !it.is_connecting) {
+        sender.send(connection.reply, 0, SYN | ACK);
+    }
+    Ok(())
+}
+
 fn reset_batch(
     sender: &SegmentSender,
     batch: &[Tuple],

@@ -7,6 +7,7 @@ mod external_endpoints;
 mod standalone;
 mod tasks;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -80,13 +81,17 @@ pub struct NetworkAttacher {
     locks: KeyedLocks,
     /// Allows one address request at a time. Concurrent ones would be offered the same address.
     allocation_lock: Mutex<()>,
+    /// The containers on cluster networks that have restarted, until the managers know. The other
+    /// nodes then reset the connections that the last run has left open.
+    restarted: parking_lot::Mutex<BTreeSet<TaskId>>,
 }
 
 impl NetworkAttacher {
     #[must_use]
     pub fn new(network: NodeNetwork, managers: Arc<dyn NetworkManagers>, ids: SharedIds) -> Self {
         let locks = KeyedLocks::default();
-        Self { network, managers, ids, locks, allocation_lock: Mutex::default() }
+        let restarted = parking_lot::Mutex::default();
+        Self { network, managers, ids, locks, allocation_lock: Mutex::default(), restarted }
     }
 
     #[must_use]

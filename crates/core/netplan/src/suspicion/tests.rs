@@ -9,6 +9,7 @@ use types::{
 use super::*;
 use crate::mesh::MeshSubnets;
 use crate::set;
+use crate::{LostAddresses, LostEndpoint};
 
 fn id<T: From<Id>>(number: u128) -> T {
     T::from(Id::from_u128(number).unwrap())
@@ -210,27 +211,50 @@ fn peers_are_listed_with_their_mtu() {
 #[test]
 fn a_task_is_lost_only_if_it_is_both_abandoned_and_silent_or_is_removed() {
     let scope = NamespaceId::Overlay(id(1));
-    let address = std::net::IpAddr::from([10, 0, 1, 12]);
+    let lost = LostEndpoint { scope, address: [10, 0, 1, 12].into(), task: id(12) };
     let part = EndpointPart { serving: false, is_abandoned: true, ..endpoint(1, 12, 2, 2) };
     let abandon = NetworkMapUpdate { endpoints: vec![part], ..NetworkMapUpdate::default() };
     let mut planner = planner();
 
     planner.set_suspected([(2, false)].into());
-    assert_eq!(planner.take_lost_addresses(), []);
+    assert_eq!(planner.take_lost_endpoints(), []);
     planner.update(&abandon);
-    assert_eq!(planner.take_lost_addresses(), [(scope, address)]);
+    assert_eq!(planner.take_lost_endpoints(), [lost]);
 
     planner.set_suspected([].into());
     planner.update(&abandon);
-    assert_eq!(planner.take_lost_addresses(), []);
-    let mut queued = [address].into();
-    planner.retain_lost(scope, &mut queued);
-    assert!(queued.is_empty());
+    assert_eq!(planner.take_lost_endpoints(), []);
+    assert_eq!(planner.locate_lost(scope, &[lost].into()), LostAddresses::default());
     planner.set_suspected([(2, false)].into());
-    assert_eq!(planner.take_lost_addresses(), [(scope, address)]);
+    assert_eq!(planner.take_lost_endpoints(), [lost]);
 
     planner.set_suspected([].into());
     let removed_endpoints = vec![(id(1), id(12))];
     planner.update(&NetworkMapUpdate { removed_endpoints, ..NetworkMapUpdate::default() });
-    assert_eq!(planner.take_lost_addresses(), [(scope, address)]);
+    assert_eq!(planner.take_lost_endpoints(), [lost]);
+}
+
+#[test]
+fn a_task_stays_lost_if_a_successor_takes_its_address() {
+    let scope = NamespaceId::Overlay(id(1));
+    let lost = LostEndpoint { scope, address: [10, 0, 1, 12].into(), task: id(12) };
+    let reused = LostAddresses { reused: [lost.address].into(), ..LostAddresses::default() };
+    let successor = |serving| NetworkMapUpdate {
+        endpoints: vec![EndpointPart { task: id(99), serving, ..endpoint(1, 12, 2, 2) }],
+        ..NetworkMapUpdate::default()
+    };
+    let mut planner = planner();
+
+    let removed_endpoints = vec![(id(1), id(12))];
+    planner.update(&NetworkMapUpdate { removed_endpoints, ..successor(false) });
+    assert_eq!(planner.take_lost_endpoints(), [lost]);
+    assert_eq!(planner.locate_lost(scope, &[lost].into()), reused);
+
+    // Until now, the successor may have had no interface to reject the old connections with.
+    planner.update(&successor(true));
+    assert_eq!(planner.take_lost_endpoints(), [lost]);
+    assert_eq!(planner.locate_lost(scope, &[lost].into()), reused);
+
+    planner.update(&successor(true));
+    assert_eq!(planner.take_lost_endpoints(), []);
 }

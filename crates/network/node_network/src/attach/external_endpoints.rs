@@ -91,8 +91,9 @@ impl NetworkAttacher {
             clock::next_tick(POLL_PERIOD).await;
             let mut results = Vec::new();
             if self.managers.info_now().is_some_and(|facts| facts.connected) {
-                let stale = futures::stream::iter(self.network.stale_external_endpoints());
-                let repairs = stale.map(|id| self.repair_endpoint(id));
+                let mut stale = self.network.stale_external_endpoints();
+                stale.extend(self.restarted.lock().iter());
+                let repairs = futures::stream::iter(stale).map(|id| self.repair_endpoint(id));
                 results = repairs.buffer_unordered(CONCURRENT_REPORTS).collect().await;
             }
             repair.record(results.into_iter().collect::<Result<(), Fault>>());
@@ -148,8 +149,15 @@ impl NetworkAttacher {
         connections: Vec<NetworkConnection>,
     ) -> Result<ExternalEndpoint, Fault> {
         let node = self.managers.info().await.node.ok_or_else(not_a_member)?;
-        let endpoint = ExternalEndpoint { id: task_of(id)?, node, version: 0, names, connections };
-        self.managers.set_external_endpoint(endpoint).await
+        let id = task_of(id)?;
+        // A restart changes nothing in the record, so the node asks for a new version.
+        let has_restarted = self.restarted.lock().contains(&id);
+        let version = if has_restarted { u64::MAX } else { 0 };
+
+        let endpoint = ExternalEndpoint { id, node, version, names, connections };
+        let recorded = self.managers.set_external_endpoint(endpoint).await?;
+        self.restarted.lock().remove(&id);
+        Ok(recorded)
     }
 }
 

@@ -11,10 +11,10 @@ use types::{ErrorCode, Fault, NetworkDriver, NetworkId};
 
 use super::NetworkAttacher;
 use super::external_endpoints::{connections, deadline_exceeded};
-use super::tasks::{CONNECT_TIMEOUT, attach_failed, is_final};
+use super::tasks::{CONNECT_TIMEOUT, attach_failed, is_final, task_of};
 use crate::{
-    ContainerNetworkInfo, EndpointConfig, PluginRelease, PortRequest, StandaloneNetwork,
-    TargetNetwork,
+    ContainerNetworkInfo, EndpointConfig, NamespaceReset, PluginRelease, PortRequest,
+    StandaloneNetwork, TargetNetwork,
 };
 
 impl NetworkAttacher {
@@ -45,6 +45,9 @@ impl NetworkAttacher {
             Ok(()) => self.network.attach_standalone(wanted, plan).await,
             Err(fault) => Err(fault),
         };
+        if is_external && wanted.reset == NamespaceReset::Replace {
+            self.restarted.lock().extend(task_of(&wanted.id).ok());
+        }
         if leaves || (is_external && attached.is_err()) {
             self.report_endpoint(&wanted.id).await;
         }
