@@ -50,6 +50,12 @@ impl ManagerKeys {
             Ok(Some(key)) => return Ok(key),
             Ok(None) => generated.save_new(&self.data, &self.lock)?,
             Err(DataKeyError::Damaged(_)) => generated.restore(&self.data, &self.lock)?,
+            // A demotion can't decrypt a damaged file, so it stays locked with a key that is gone.
+            Err(DataKeyError::Files(IdentityFilesError::Locked(_)))
+                if self.lock.read(&self.identity).is_ok() =>
+            {
+                generated.restore(&self.data, &self.lock)?;
+            }
             Err(error) => return Err(error),
         }
         self.require_data()
@@ -86,5 +92,32 @@ impl ManagerKeys {
             tracing::info!(is_locked = !text.is_empty(), "this manager's autolock key changed");
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_log_replaces_a_damaged_key_that_a_demotion_has_left_locked() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || ManagerKeys {
+            identity: dir.path().join("node.key"),
+            data: dir.path().join("data.key"),
+            lock: DiskLock::default(),
+        };
+        let keys = open();
+        keys.lock.write(&keys.identity, "secret").unwrap();
+        keys.data_for_new_log(DataKey::from_bytes([1; 32])).unwrap();
+        keys.lock_with(&format!("SWMKEY-1-{}A", "0".repeat(42))).unwrap();
+
+        let new = || DataKey::from_bytes([2; 32]);
+        assert!(open().data_for_new_log(new()).is_err(), "a locked manager keeps its key");
+
+        let bytes = std::fs::read(&keys.data).unwrap();
+        std::fs::write(&keys.data, &bytes[..bytes.len() - 9]).unwrap();
+        keys.lock_with("").unwrap();
+        assert_eq!(keys.data_for_new_log(new()).unwrap(), new());
     }
 }
