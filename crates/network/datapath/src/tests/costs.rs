@@ -64,7 +64,9 @@ fn a_clean_stop_on_another_node_needs_no_dump_unless_the_task_had_udp_flows() {
         lab.add_network(1);
         let tcp = lab.add_service(1, 1, &[]);
         let udp = lab.add_service(1, 2, &[]);
-        lab.add_task(1, 0, 10, None);
+        // Each full update would make the other host check a standalone client's connections.
+        let clients = lab.add_service(1, 3, &[]);
+        lab.add_task(1, 0, 10, Some(clients));
         lab.add_task(1, 1, 20, Some(tcp));
         lab.add_task(1, 1, 21, Some(udp));
         lab.update_all().await;
