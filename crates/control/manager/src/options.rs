@@ -44,8 +44,6 @@ pub const OUTBOX_MAX: usize = 256;
 /// Bytes of one message with assignments, or with a part of a network map. With the largest single
 /// part on top it is half of what the protocol takes.
 pub const PART_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of the text of one condition that a node reports of itself.
-pub const CONDITION_BYTES_MAX: usize = 256;
 /// Log subscriptions at a time.
 pub const SUBSCRIPTIONS_MAX: usize = 256;
 /// How long a node may take to check one network.

@@ -8,9 +8,14 @@ pub(crate) mod failures;
 mod pass;
 
 use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 
+use interfaces::network::CONDITION_BYTES_MAX;
+use linux_net::netns::enter;
+use linux_net::route::RouteSocket;
 use netplan::probes::AllPeers;
+use netplan::{NamespaceId, set};
 use supervision::Repair;
 use tokio::time::{Instant, sleep};
 use types::{ConditionCode, NodeCondition};
@@ -36,7 +41,7 @@ pub(crate) struct Repaired {
     has_failed_local_network: bool,
 }
 
-/// What the node's conditions were last built from.
+/// The results of the last checks and repairs, which become the node's conditions.
 struct Findings {
     checks: Repair,
     checked: Vec<NodeCondition>,
@@ -119,6 +124,9 @@ impl DataPath {
             let targets = node.audit_targets(audit, round_min);
             let has_audited_host = targets.contains(&HOST);
             let differences = node.repair(targets).map_err(DataPathError::io(step));
+            if differences.as_ref().is_ok_and(|count| *count > 0) {
+                node.forget_path_mtus()?;
+            }
             let has_failed_local_network = node.repairs.has_failed_local_network();
             Ok(Repaired { differences, has_audited_host, has_failed_local_network })
         });
@@ -145,9 +153,19 @@ impl DataPath {
 
         let messages = failed.into_iter().map(|condition| condition.message);
         let messages = Vec::from_iter(messages.chain(findings.failures.iter().cloned()));
-        all.extend((!messages.is_empty()).then(|| NodeCondition::new(code, messages.join("; "))));
+        all.extend((!messages.is_empty()).then(|| NodeCondition::new(code, summarize(&messages))));
         send_if_changed(&self.inner.conditions, all);
     }
+}
+
+/// Managers cut off a long message, so this names as many failures as fit, and counts the rest.
+fn summarize(messages: &[String]) -> String {
+    let with = |shown: usize| match messages.len() - shown {
+        0 => messages.join("; "),
+        more => format!("{}; and {more} more in the daemon's log", messages[..shown].join("; ")),
+    };
+    let mut texts = (2..=messages.len()).rev().map(with);
+    texts.find(|text| text.len() <= CONDITION_BYTES_MAX).unwrap_or_else(|| with(1))
 }
 
 impl DataPathState {
@@ -158,6 +176,18 @@ impl DataPathState {
             || !planner.bindings().is_empty()
             || planner.networks().next().is_some()
             || planner.has_encrypted_network()
+    }
+
+    /// While its rules were missing, the host may have applied the mesh's MTU to the path to
+    /// another node. A real limit is learned again from the next large packet.
+    fn forget_path_mtus(&self) -> io::Result<()> {
+        let host = self.planner.desired(NamespaceId::Host);
+        let nodes = host.and_then(|host| host.elements.get(set::NODES6));
+        let Some(nodes) = nodes.filter(|nodes| !nodes.is_empty()) else { return Ok(()) };
+
+        let mut socket = enter(&self.namespace, RouteSocket::open)?;
+        let mut addresses = nodes.keys().filter_map(|key| <[u8; 16]>::try_from(&**key).ok());
+        addresses.try_for_each(|octets| socket.forget_path_mtu(octets.into()))
     }
 
     fn audit_targets(&mut self, audit: Audit, round_min: Duration) -> BTreeSet<AuditTarget> {
@@ -186,3 +216,13 @@ const IDLE_CHECK_PERIOD: Duration = Duration::from_secs(2);
 const ROUND_PERIOD: Duration = Duration::from_secs(5);
 const PEERS_PER_ROUND_PERIOD: usize = 300;
 const IDLE_AUDIT_PERIOD: Duration = Duration::from_secs(120);
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn failures_that_do_not_fit_are_counted() {
+        let failures = ["a", "b", "c"].map(|it| it.repeat(100));
+        assert_eq!(super::summarize(&failures[..2]).len(), 202);
+        assert!(super::summarize(&failures).ends_with("b; and 1 more in the daemon's log"));
+    }
+}

@@ -4,6 +4,7 @@
 //! Creating something that exists, or removing something that does not, is not an error.
 
 mod families;
+mod path_mtu;
 mod prefix_routes;
 
 use std::io;

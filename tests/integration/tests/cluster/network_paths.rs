@@ -223,3 +223,34 @@ fn a_port_in_use_on_a_host_is_shown_on_the_node_and_the_service() {
     })
     .unwrap();
 }
+
+#[test]
+fn a_firewall_reload_leaves_no_wrong_path_mtu_between_ipv6_nodes() {
+    let lab = integration::booted(2).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    let [first, second] = [1, 2].map(integration::v6_address);
+    manager.run(&format!("swarm init --advertise-addr {first}")).unwrap();
+    let token = manager.run("swarm join-token -q worker").unwrap();
+    let join = format!("swarm join --advertise-addr {second} --token {token} [{first}]:2377");
+    worker.run(&join).unwrap();
+    integration::load_image(&lab).unwrap();
+    manager.run(&format!("service create --name web -p 8080:80/udp {IMAGE}")).unwrap();
+    let has_limit = || {
+        let route = worker.inside("ip", &["route", "get", &first])?.ok()?;
+        anyhow::Ok(route.contains(" mtu "))
+    };
+
+    // The datagram fits the link, but not the mesh.
+    worker.freeze().unwrap();
+    worker.inside("nft", &["flush", "ruleset"]).unwrap().ok().unwrap();
+    let socket = in_namespace(&worker.netns(), || Ok(std::net::UdpSocket::bind("[::]:0")?));
+    let socket = socket.unwrap();
+    eventually("the mesh's MTU to be learned", SHORT, || {
+        socket.send_to(&[0; 1_440], format!("[{first}]:8080"))?;
+        has_limit()
+    })
+    .unwrap();
+
+    worker.thaw().unwrap();
+    eventually("the repair", SHORT, || Ok(!has_limit()?)).unwrap();
+}

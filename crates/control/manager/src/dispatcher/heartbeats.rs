@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use dispatch::{ClockReading, ClockVerdict, lost_tasks};
 use interfaces::Clock;
+use interfaces::network::CONDITION_BYTES_MAX;
 use types::limits::{BEHIND_AFTER, CONDITION_PORTS_MAX};
 use types::{ConditionCode, NodeCondition, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
 use wire::v1;
 
 use super::event_loop::Dispatcher;
-use crate::options::CONDITION_BYTES_MAX;
 
 impl Dispatcher {
     /// Catches up on the heartbeats that the responder has received.
