@@ -225,12 +225,16 @@ impl DataPath {
             return Ok(0);
         }
         let namespace = self.inner.node().containers.open_one(&container.id);
-        match namespace {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            namespace => enter(&namespace?, || match container.outage_start {
+        let counted = namespace.and_then(|namespace| {
+            enter(&namespace, || match container.outage_start {
                 Some(start) => sock_diag::busy_for(&addresses, start.elapsed()),
                 None => sock_diag::open_to(&addresses),
-            }),
+            })
+        });
+        match counted {
+            // The container is gone, or the kernel can't list sockets. Then only conntrack counts.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+            counted => counted,
         }
     }
 }

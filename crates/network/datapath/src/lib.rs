@@ -199,8 +199,8 @@ impl DataPath {
         self.inner.conditions.subscribe()
     }
 
-    /// Returns where all of the node's network loops record their failures. Those that last become
-    /// one of the [conditions](Self::conditions).
+    /// Returns the list in which the node's network loops record their failures. Lasting failures
+    /// become one of the [conditions](Self::conditions).
     #[must_use]
     pub fn repairs(&self) -> &FailingRepairs {
         &self.inner.repairs

@@ -178,7 +178,9 @@ impl DataPath {
 
             tracing::info!(count = pending.len(), "resetting connections to tasks that are gone");
             // The proxy's sockets are in this namespace, and send nothing once the route is gone.
-            sock_diag::abort_waiting_for(lost)?;
+            if let Err(error) = sock_diag::abort_waiting_for(lost) {
+                tracing::debug!(%error, "cannot list the proxy's connections");
+            }
             let result = tcp_reset::reset(&mut pending);
 
             // The next packet of the remaining clients is balanced to a live task, which resets it.

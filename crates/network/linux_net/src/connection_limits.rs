@@ -41,6 +41,9 @@ pub const TIMEOUTS: [ProtocolTimeouts; 3] = [
     ProtocolTimeouts { name: "sctp", protocol: libc::IPPROTO_SCTP as u8, states: SCTP },
 ];
 
+/// Replaces any longer timeout while data is unacknowledged, or the receiver's window is closed.
+pub(crate) const UNACKNOWLEDGED_SECONDS: u32 = 300;
+
 const TCP: &[StateTimeout] = &[
     state(1, "timeout_syn_sent", 120),
     state(2, "timeout_syn_recv", 60),
@@ -52,8 +55,8 @@ const TCP: &[StateTimeout] = &[
     state(8, "timeout_close", 10),
     // Both sides open the connection at once.
     StateTimeout { attribute: 9, sysctl: None, seconds: 120 },
-    state(10, "timeout_max_retrans", 300),
-    state(11, "timeout_unacknowledged", 300),
+    state(10, "timeout_max_retrans", UNACKNOWLEDGED_SECONDS),
+    state(11, "timeout_unacknowledged", UNACKNOWLEDGED_SECONDS),
 ];
 
 const UDP: &[StateTimeout] =

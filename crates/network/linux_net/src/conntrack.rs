@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::connection_limits::{HALF_CLOSED_DRAIN_SECONDS, HALF_CLOSED_SECONDS};
+use crate::connection_limits::{
+    HALF_CLOSED_DRAIN_SECONDS, HALF_CLOSED_SECONDS, UNACKNOWLEDGED_SECONDS,
+};
 use crate::netlink::{Message, NetlinkSocket, Response, attribute};
 use crate::request_counts::RequestKind;
 use crate::route::{family_of, octets, parse_ip};
@@ -36,8 +38,10 @@ impl Connection {
 
     /// Returns `true` if a drain has to wait for it.
     pub fn is_in_use(&self) -> bool {
-        // Each packet restarts the timeout.
-        let idle_seconds = HALF_CLOSED_SECONDS.saturating_sub(self.seconds);
+        // Each packet restarts the timeout, with the shorter one if data is in flight.
+        let is_in_flight = self.seconds <= UNACKNOWLEDGED_SECONDS;
+        let timeout = if is_in_flight { UNACKNOWLEDGED_SECONDS } else { HALF_CLOSED_SECONDS };
+        let idle_seconds = timeout.saturating_sub(self.seconds);
         let is_forgotten =
             self.state == Some(CLOSE_WAIT) && idle_seconds >= HALF_CLOSED_DRAIN_SECONDS;
         self.is_open() && !is_forgotten

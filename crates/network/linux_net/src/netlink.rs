@@ -123,6 +123,7 @@ pub type Response = Vec<u8>;
 #[derive(Debug)]
 pub struct NetlinkSocket {
     fd: OwnedFd,
+    protocol: libc::c_int,
     sequence: u32,
     buffer: Vec<u8>,
 }
@@ -163,7 +164,7 @@ impl NetlinkSocket {
         {
             let _ = resize(forced).or_else(|_| resize(limited));
         }
-        Ok(Self { fd, sequence: 0, buffer: vec![0; RECEIVE_BYTES] })
+        Ok(Self { fd, protocol, sequence: 0, buffer: vec![0; RECEIVE_BYTES] })
     }
 
     /// Opens a socket that receives the notifications of these multicast groups.
@@ -386,7 +387,10 @@ impl NetlinkSocket {
                         }
                     }
                     DONE if sequence == awaited => {
-                        let error = dump_error(payload, outcome.responses.is_empty());
+                        // For sockets, "not found" means that the kernel can't list them.
+                        let may_be_absent = outcome.responses.is_empty()
+                            && self.protocol != libc::NETLINK_SOCK_DIAG;
+                        let error = dump_error(payload, may_be_absent);
                         outcome.errors.extend(error.map(|error| (sequence, error)));
                         return Ok(outcome);
                     }
@@ -412,9 +416,9 @@ pub fn poll_notifications<'a>(sockets: impl Iterator<Item = &'a NetlinkSocket>) 
 
 /// The error that has cut a dump short, which the kernel puts into its last message. A table or a
 /// link that doesn't exist has no entries, so that list is complete.
-fn dump_error(payload: &[u8], is_empty: bool) -> Option<io::Error> {
+fn dump_error(payload: &[u8], may_be_absent: bool) -> Option<io::Error> {
     let code = i32::from_ne_bytes(*payload.first_chunk()?).saturating_neg();
-    let is_absent = is_empty && matches!(code, libc::ENOENT | libc::ENODEV);
+    let is_absent = may_be_absent && matches!(code, libc::ENOENT | libc::ENODEV);
     (code > 0 && !is_absent).then(|| io::Error::from_raw_os_error(code))
 }
 
@@ -557,7 +561,12 @@ mod tests {
             }
             kernel.send(&Message::new(DONE, 0, &(-code).to_ne_bytes()).finish(1)).unwrap();
 
-            let mut socket = NetlinkSocket { fd: own.into(), sequence: 0, buffer: vec![0; 64] };
+            let mut socket = NetlinkSocket {
+                fd: own.into(),
+                protocol: libc::NETLINK_ROUTE,
+                sequence: 0,
+                buffer: vec![0; 64],
+            };
             let listed = socket.dump(Message::new(18, 0, &[]));
             assert_eq!(
                 listed.map(|it| it.len()).map_err(|it| it.raw_os_error().unwrap()),

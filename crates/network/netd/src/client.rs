@@ -29,7 +29,7 @@ pub struct NetdOptions {
     pub build: String,
     /// How long a replaced netd keeps running, unless [`NetdClient::settled`] is called first.
     pub handover: Duration,
-    /// Where it is recorded that netd can't be restarted.
+    /// Records failures to restart netd.
     pub repairs: FailingRepairs,
 }
 

@@ -85,6 +85,8 @@ fn every_table_remembers_open_connections_for_a_day_and_half_closed_ones_for_an_
             assert!(connection.is_in_use());
             connection.seconds -= 60;
             assert!(connection.is_open() && !connection.is_in_use());
+            connection.seconds = 299;
+            assert!(connection.is_in_use(), "a reply that is in flight has a shorter timeout");
         }
 
         // The task's host tracks no mesh connections.
