@@ -123,15 +123,17 @@ impl LogBroker {
             (reader.tx.clone(), Arc::clone(&reader.names), reader.progress.clone())
         };
         let lines = published.lines.into_iter().filter_map(|line| named(&names, node, line));
-        let is_new = |line: &TaskLine| progress.as_ref().is_none_or(|own| own.is_new(line));
-        let mut items: Vec<LogItem> = lines.filter(is_new).map(LogItem::Line).collect();
-        if !published.warning.is_empty() && names.values().any(|task| task.node == node) {
-            items.push(LogItem::Warning(published.warning));
-        }
-        for item in items {
-            if tx.send(Ok(item)).await.is_err() {
+        let is_own = || names.values().any(|task| task.node == node);
+        let warning = Some(published.warning).filter(|text| !text.is_empty() && is_own());
+        for item in lines.map(LogItem::Line).chain(warning.map(LogItem::Warning)) {
+            // If the upload breaks during this wait, the line must not count as delivered.
+            let Ok(slot) = tx.reserve().await else {
                 self.close(id);
                 return false;
+            };
+            match (&item, &progress) {
+                (LogItem::Line(line), Some(progress)) if !progress.is_new(line) => {}
+                _ => slot.send(Ok(item)),
             }
         }
         if published.done || published.interrupted {
@@ -363,6 +365,27 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+
+    #[tokio::test]
+    async fn lines_that_wait_for_the_reader_when_an_upload_breaks_are_requested_again() {
+        let id = Id::from_u128(1).unwrap();
+        let node = NodeId(id);
+        let labels =
+            LineLabels { service: ServiceId(id), task: "a".into(), node, node_name: "b".into() };
+        let names = Arc::new(BTreeMap::from([(TaskId(id), labels)]));
+        let (tx, _paused) = mpsc::channel(2);
+        let progress = FollowProgress::default();
+        let broker = LogBroker::default();
+        let waiting = BTreeMap::new();
+        broker.open(id, Reader { tx, waiting, names, progress: Some(progress.clone()) });
+
+        let line = |at_ns| v1::LogLine { task: wire::id_bytes(id), at_ns, ..Default::default() };
+        let lines = (1..=5).map(line).collect();
+        let message =
+            v1::LogsPublish { subscription: wire::id_bytes(id), lines, ..Default::default() };
+        assert!(futures::FutureExt::now_or_never(broker.publish(node, message)).is_none());
+        assert_eq!(progress.places()[&TaskId(id)].at_ns(), 2);
+    }
 
     /// A node sends three full queues of lines, and pauses before each. Returns how many lines and
     /// warnings the reader gets.

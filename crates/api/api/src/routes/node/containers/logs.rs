@@ -73,7 +73,8 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         let written = frame_line(tty, &head, &line);
         ready(wanted.then_some(Ok(written)))
     });
-    let lines = lines.chain(end_after(exit_recorded(&node, &facts)));
+    let exit = query.flag("follow").then(|| exit_recorded(&node, &facts));
+    let lines = lines.chain(futures::stream::iter(exit).flat_map(end_after));
     Ok(docker_api::stream(docker_api::output_content_type(tty), lines))
 }
 
