@@ -305,11 +305,11 @@ impl TlsConn {
         self.deadline.finish_preface();
     }
 
-    /// Prepares the connection for datagrams, which should be dropped rather than delayed.
+    /// Gives up soon on a path that has failed, so that datagrams can take another one.
     ///
     /// # Errors
     /// Fails if the kernel rejects an option.
-    pub fn limit_queue(&self) -> io::Result<()> {
-        crate::socket::make_urgent(self.stream.get_ref().0)
+    pub fn make_urgent(&self) -> io::Result<()> {
+        crate::socket::make_urgent(self.stream.get_ref().0, std::time::Duration::ZERO)
     }
 }

@@ -109,7 +109,7 @@ impl TlsDialer {
     /// Fails on a timeout, or if the peer is not the expected one.
     pub async fn open_for_datagrams(&self, address: &str) -> io::Result<impl Transport + use<>> {
         let tcp = self.connect(address).await?;
-        socket::make_urgent(&tcp)?;
+        socket::make_urgent(&tcp, Duration::ZERO)?;
         handshake(Arc::clone(&self.config), tcp, address).await
     }
 
@@ -175,7 +175,7 @@ impl TlsDialer {
         let connecting = async {
             let Some(period) = self.redial_period else { return TcpStream::connect(address).await };
             let tcp = socket::connect_repeatedly(address, period).await?;
-            socket::make_urgent(&tcp).map(|()| tcp)
+            socket::make_urgent(&tcp, period * 2).map(|()| tcp)
         };
         let tcp = timeout(CONNECT_TIMEOUT, connecting).await;
         let tcp = tcp.map_err(|_| late("no connection to", address))??;

@@ -16,9 +16,9 @@ const KEEP_ALIVE_PROBES: u32 = 4;
 /// heartbeat on the same connection has to wait for, and which hide a transfer's progress.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 32 * 1024;
-/// How long the kernel repeats a packet of an urgent connection before it gives up.
+/// The least time for which the kernel repeats a packet of an urgent connection.
 #[cfg(target_os = "linux")]
-const RETRANSMISSION_TIME_MAX: Duration = Duration::from_secs(3);
+const RETRANSMISSION_TIME: Duration = Duration::from_secs(3);
 
 /// Makes the kernel notice a dead peer. A followed log or a shell sends nothing while it waits.
 pub fn keep_alive(tcp: &TcpStream) -> io::Result<()> {
@@ -45,10 +45,12 @@ pub fn configure(tcp: &TcpStream) -> io::Result<()> {
 /// Gives up soon on a path that has stopped working, instead of retransmitting at growing
 /// intervals. It also ends a connection whose reader pauses, so it only suits protocols that always
 /// read.
-pub(crate) fn make_urgent(tcp: &TcpStream) -> io::Result<()> {
+pub(crate) fn make_urgent(tcp: &TcpStream, patience: Duration) -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    SockRef::from(tcp).set_tcp_user_timeout(Some(RETRANSMISSION_TIME_MAX))?;
-    tcp.set_nodelay(true)
+    SockRef::from(tcp).set_tcp_user_timeout(Some(patience.max(RETRANSMISSION_TIME)))?;
+    #[cfg(not(target_os = "linux"))]
+    let _ = (tcp, patience);
+    Ok(())
 }
 
 /// Starts another attempt after each `period`, and keeps the earlier ones. A path that has just

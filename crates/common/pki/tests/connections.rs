@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use base::{Id, Millis, Timestamp};
 use futures::StreamExt;
-use hyper_util::rt::TokioIo;
 use pki::{
     CertificateRole, CertificateSubject, ExpectedPeer, IdentityFiles, NodeKey, NodeTls, PeerInfo,
     PinError, PinnedConnector, ProtocolDivert, RootCa, TlsConn, TlsDialer, accept_stream,

@@ -136,7 +136,7 @@ pub async fn serve_datagrams(
 ) {
     let handle = |caller, connection: TlsConn| async move {
         let Caller::Member(_) = caller else { return Err(io::ErrorKind::PermissionDenied.into()) };
-        connection.limit_queue()?;
+        connection.make_urgent()?;
         peers::datagrams::bridge(connection, (Ipv4Addr::LOCALHOST, port).into(), None).await
     };
     serve(&api, incoming, handle).await;

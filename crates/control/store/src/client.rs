@@ -28,6 +28,7 @@ use tonic::{Code, Status};
 use wire::raft_v1::{self as pb, snapshot_part::Part};
 
 use crate::convert::{self, ConvertError};
+use crate::lag::CatchUp;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_QUEUED, SNAPSHOT_STALL_TIMEOUT};
 use crate::options::RaftTiming;
 use crate::raft_types::{Ballot, Peer, Types};
@@ -49,37 +50,61 @@ pub(crate) struct ClientFactory {
     pub(crate) dialer: Arc<dyn Dialer>,
     pub(crate) timing: RaftTiming,
     pub(crate) reversion: Arc<Reversion>,
+    pub(crate) catch_up: Arc<CatchUp>,
     /// Notified if a snapshot can't be read.
     pub(crate) scrub_requests: Arc<Notify>,
     /// Has the members' current addresses. It is set once openraft has started.
     pub(crate) metrics: Arc<OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>>,
 }
 
+/// What a client's connection carries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    EntriesOrVotes,
+    Heartbeats,
+    Snapshots,
+}
+
 impl RaftNetworkFactory<Types> for ClientFactory {
     type Network = Client;
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> Client {
-        self.client(target, node)
+        self.client(target, node, Purpose::EntriesOrVotes)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Client {
-        // openraft sends no further heartbeat until this one ends, and a manager of release 0.2
-        // doesn't respond while its disk is busy. A response after the lease would be useless.
-        Client { response_timeout: Some(self.timing.election_max()), ..self.client(target, node) }
+        self.client(target, node, Purpose::Heartbeats)
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &Peer) -> Client {
-        self.client(target, node)
+        self.client(target, node, Purpose::Snapshots)
     }
 }
 
 impl ClientFactory {
-    fn client(&self, target: u64, node: &Peer) -> Client {
-        let client = self.dialer.connect(node).inspect_err(|status| {
+    pub(crate) fn new(own: u64, peer: &Peer, dialer: Arc<dyn Dialer>, timing: RaftTiming) -> Self {
+        Self {
+            own,
+            own_address: peer.address.clone(),
+            dialer,
+            timing,
+            reversion: Arc::default(),
+            catch_up: Arc::default(),
+            scrub_requests: Arc::default(),
+            metrics: Arc::default(),
+        }
+    }
+
+    fn client(&self, target: u64, node: &Peer, purpose: Purpose) -> Client {
+        let client = match purpose {
+            Purpose::Snapshots => self.dialer.connect_for_snapshot(node),
+            Purpose::EntriesOrVotes | Purpose::Heartbeats => self.dialer.connect(node),
+        };
+        let client = client.inspect_err(|status| {
             let reason = status.message();
             tracing::error!(raft.peer = target, reason, "cannot connect to a Raft member");
         });
-        Client { target, peer: node.clone(), factory: self.clone(), client, response_timeout: None }
+        Client { target, peer: node.clone(), factory: self.clone(), client, purpose }
     }
 
     /// Returns a member's entry if it differs from `known`.
@@ -100,16 +125,14 @@ pub(crate) struct Client {
     peer: Peer,
     factory: ClientFactory,
     client: Result<Arc<dyn Rpcs>, Status>,
-    /// How long to wait for the first response of a stream, if it carries only a heartbeat.
-    response_timeout: Option<Duration>,
+    purpose: Purpose,
 }
 
 impl Client {
     /// openraft keeps a member's clients when its address changes, so they follow it themselves.
     fn client(&mut self) -> Result<Arc<dyn Rpcs>, RpcError> {
         if let Some(peer) = self.factory.moved(self.target, &self.peer) {
-            let response_timeout = self.response_timeout;
-            *self = Self { response_timeout, ..self.factory.client(self.target, &peer) };
+            *self = self.factory.client(self.target, &peer, self.purpose);
         }
         self.client.clone().map_err(|status| rpc_error(&status))
     }
@@ -198,9 +221,12 @@ impl RaftNetworkV2<Types> for Client {
                 Pin::new(&mut answers).peek().await;
                 Ok(answers)
             };
-            let answers = match self.response_timeout {
-                Some(limit) => self.unary(RPCTypes::AppendEntries, limit, opening).await?,
-                None => opening.await.map_err(|status| rpc_error(&status))?,
+            // openraft sends no further heartbeat until this one ends, and a manager of release 0.2
+            // doesn't respond while its disk is busy. A response after the lease would be useless.
+            let lease = self.factory.timing.election_max();
+            let answers = match self.purpose {
+                Purpose::Heartbeats => self.unary(RPCTypes::AppendEntries, lease, opening).await?,
+                _ => opening.await.map_err(|status| rpc_error(&status))?,
             };
 
             let results = answers.map(|response| match response {
@@ -259,7 +285,13 @@ impl RaftNetworkV2<Types> for Client {
         };
         let progress = Progress::default();
         let sent = progress.clone();
-        let parts = ReceiverStream::new(parts).inspect(move |_| sent.record());
+        let catch_up = Arc::clone(&self.factory.catch_up);
+        let parts = ReceiverStream::new(parts).zip(futures::stream::iter(0..));
+        let parts = parts.map(move |(part, number): (pb::SnapshotPart, u64)| {
+            sent.record();
+            catch_up.note_snapshot(number * SNAPSHOT_CHUNK_BYTES as u64);
+            part
+        });
         let call = progress.timeout(SNAPSHOT_STALL_TIMEOUT, client.snapshot(parts.map(Ok).boxed()));
         let response = tokio::select! {
             biased;

@@ -1,11 +1,16 @@
-//! Remembers how long the log has had its newest entries, to tell which members are lagging.
+//! Tells which members are lagging, from the age of the log's newest entries, and whether they are
+//! catching up.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use streams::{Progress, Stalled};
+use tokio::time::{Instant, sleep};
 
 use crate::limits::LAG_TIME_MAX;
+use crate::machine::Machine;
+use crate::store::RaftStore;
 
 const RESOLUTION: Duration = Duration::from_secs(1);
 
@@ -41,6 +46,62 @@ impl EntryAges {
     pub(crate) fn is_lagging(&self, matched: Option<u64>, now: Instant) -> bool {
         let mut due = self.samples.iter().take_while(|sample| sample.at + LAG_TIME_MAX <= now);
         due.any(|sample| matched < Some(sample.index))
+    }
+}
+
+/// How far the latest transfers to a member that is behind have come. Both of their ends have one.
+#[derive(Debug, Default)]
+pub(crate) struct CatchUp {
+    entry: AtomicU64,
+    snapshot_bytes: AtomicU64,
+}
+
+impl CatchUp {
+    pub(crate) fn note_entry(&self, index: u64) {
+        self.entry.store(index, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_snapshot(&self, bytes: u64) {
+        self.snapshot_bytes.store(bytes, Ordering::Relaxed);
+    }
+}
+
+impl<M: Machine> RaftStore<M> {
+    /// Runs `work` with a timeout that starts again whenever this manager, or a learner that it
+    /// leads, gets further in catching up. A transfer that only repeats itself doesn't count.
+    pub async fn wait_while_catching_up<F: Future>(
+        &self,
+        limit: Duration,
+        work: F,
+    ) -> Result<F::Output, Stalled> {
+        let progress = Progress::default();
+        let watch = async {
+            // Until they change, these are the positions of earlier transfers.
+            let earlier = self.catch_up_positions();
+            let mut furthest = [0; 3];
+            loop {
+                sleep(RESOLUTION).await;
+                for (kind, position) in self.catch_up_positions().into_iter().enumerate() {
+                    if position != earlier[kind] && position > furthest[kind] {
+                        furthest[kind] = position;
+                        progress.record();
+                    }
+                }
+            }
+        };
+
+        tokio::select! {
+            biased;
+            result = progress.timeout(limit, work) => result,
+            never = watch => never,
+        }
+    }
+
+    fn catch_up_positions(&self) -> [u64; 3] {
+        let CatchUp { entry, snapshot_bytes } = &*self.core().catch_up;
+        let learners = self.members().into_iter().filter(|it| !it.voter && !it.caught_up);
+        let sent = learners.filter_map(|member| member.matched).sum();
+        [sent, entry.load(Ordering::Relaxed), snapshot_bytes.load(Ordering::Relaxed)]
     }
 }
 

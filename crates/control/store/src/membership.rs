@@ -85,12 +85,6 @@ impl<M: Machine> RaftStore<M> {
         voters.contains(&self.core().raft_id) && *config.log_id() <= metrics.last_applied
     }
 
-    /// The progress of this manager in receiving the entries that it has missed.
-    #[must_use]
-    pub fn catch_up(&self) -> &streams::Progress {
-        &self.core().catch_up
-    }
-
     /// `true` if this manager belongs to a cluster.
     #[must_use]
     pub fn is_initialized(&self) -> bool {

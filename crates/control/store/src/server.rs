@@ -161,7 +161,7 @@ impl<M: Machine> RaftService<M> {
         loop {
             match next_part(&mut parts).await? {
                 Part::Data(bytes) => {
-                    self.core.catch_up.record();
+                    self.core.catch_up.note_snapshot(writer.bytes());
                     let writing = tasks::blocking(move || writer.write(&bytes).map(|()| writer));
                     writer = writing.await.map_err(not_written)?;
                 }
@@ -295,8 +295,8 @@ impl<M: Machine> AppendCall<M> {
         })?;
 
         let last = request.entries.last().map(|entry| entry.log_id);
-        if last.is_some() && last < request.leader_commit {
-            core.catch_up.record();
+        if let Some(last) = last.filter(|last| Some(*last) < request.leader_commit) {
+            core.catch_up.note_entry(last.index);
         }
 
         // openraft never forgets a commit, and accepts it even from a request that it rejects. So

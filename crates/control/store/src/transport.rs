@@ -45,6 +45,12 @@ pub(crate) trait Dialer: Send + Sync {
     /// respond if the peer's node is zero.
     fn connect(&self, peer: &Peer) -> Result<Arc<dyn Rpcs>, Status>;
 
+    /// Like [`Self::connect`], but the connection outlasts a longer outage, because a snapshot has
+    /// to start again if it breaks.
+    fn connect_for_snapshot(&self, peer: &Peer) -> Result<Arc<dyn Rpcs>, Status> {
+        self.connect(peer)
+    }
+
     /// `true` if a connection is refused. It may never return if the host doesn't respond.
     async fn is_port_closed(&self, address: &str) -> bool;
 }

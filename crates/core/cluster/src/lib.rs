@@ -140,9 +140,7 @@ fn remove(
         });
     }
 
-    // A member that votes but refuses entries couldn't help to commit the change.
-    let taking_entries = |it: &RaftMember| RaftMember { reachable: it.takes_entries(), ..*it };
-    keeps_quorum_without(&Vec::from_iter(members.iter().map(taking_entries)), member.raft_id)
+    keeps_quorum_without(members, member.raft_id)
         .then_some(MembershipStep::Remove { raft_id: member.raft_id })
 }
 
@@ -164,12 +162,12 @@ pub fn may_campaign(view: &Snapshot, raft_id: u64) -> bool {
     view.managers().find(is_member).is_none_or(|node| !node.status.has(ConditionCode::ClockOff))
 }
 
-/// `true` if the voters that remain without `raft_id` have a quorum: a majority of them answers.
+/// `true` if the voters that remain without `raft_id` have a quorum that could commit a change.
 #[must_use]
 pub fn keeps_quorum_without(members: &[RaftMember], raft_id: u64) -> bool {
     let stay: Vec<&RaftMember> =
         members.iter().filter(|m| m.voter && m.raft_id != raft_id).collect();
-    let answer = stay.iter().filter(|member| member.reachable).count();
+    let answer = stay.iter().filter(|member| member.takes_entries()).count();
     !stay.is_empty() && answer > stay.len() / 2
 }
 
@@ -225,7 +223,7 @@ pub fn check_demotion(view: &Snapshot, node: &Node, members: &[RaftMember]) -> R
         return Ok(());
     }
     Err(refusal("can't remove member from the raft: this would result in a loss of quorum")
-        .hint("bring the other managers back first, or promote more nodes"))
+        .hint("bring the other managers back and let them catch up, or promote more nodes"))
 }
 
 /// Refuses a manager whose release can't read the cluster's log. `node_level` is zero for the first

@@ -12,12 +12,15 @@ use crate::{LiveFacts, Problem, ProblemKind, Subject, paths};
 const CERTIFICATE_SHARE: u64 = 10;
 const CERTIFICATE_WARNING_MAX: Millis = Millis::from_secs(7 * 86_400);
 const CA_WARNING: Millis = Millis::from_secs(90 * 86_400);
+const SLOW_LINK_HINT: &str =
+    "if a manager's link is slow or busy, set `raft_timing = \"wan\"` on all managers";
 pub(crate) const SESSION_TOPIC: &str = "session";
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
     let mut found = Vec::from_iter(quorum(view, facts));
     found.extend(delayed_replacement(view, facts));
-    found.extend(facts.stalled_leader.and_then(|id| view.node(id)).map(|node| stalled(node)));
+    found
+        .extend(facts.stalled_leader.and_then(|id| view.node(id)).map(|node| stalled(node, facts)));
     let has_sites = view.nodes().any(|node| node.site() != Some(DEFAULT_SITE));
     for node in view.nodes() {
         view.isolate("problems", node.id, || {
@@ -83,13 +86,22 @@ fn disconnected(node: &Node) -> Problem {
         .caused_by(Some(node.id))
 }
 
-fn stalled(leader: &Node) -> Problem {
+fn stalled(leader: &Node, facts: &LiveFacts) -> Problem {
     let name = leader.hostname();
-    let message = format!("the leader, {name}, is not storing changes: a manager's disk may hang");
-    let hint = format!(
-        "check the managers' disks; if only {name} is affected, stop its daemon so that another \
-         manager can lead"
-    );
+    let (cause, hint) = match facts.lagging_managers.is_subset(&facts.learners) {
+        true => (
+            "a manager's disk may hang",
+            format!(
+                "check the managers' disks; if only {name} is affected, stop its daemon so that \
+                 another manager can lead"
+            ),
+        ),
+        false => (
+            "it is probably waiting for a manager that is behind",
+            format!("keep {name} running until that manager has caught up"),
+        ),
+    };
+    let message = format!("the leader, {name}, is not storing changes: {cause}");
     Problem::new(ProblemKind::NodeUnhealthy, subject(leader), message, hint).about("stalled")
 }
 
@@ -170,15 +182,11 @@ fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
     if left > total / 2 + 1 {
         return None;
     }
-    let names: Vec<&str> = missing.iter().map(|node| node.hostname()).collect();
     let effect = match left > total / 2 {
         true => "so one more failure would lose the quorum",
         false => "which is not a quorum",
     };
-    let hint = match missing.iter().all(|node| is_behind(node)) {
-        true => format!("don't stop another manager until {} has caught up", names.join(", ")),
-        false => format!("bring back or replace {}", names.join(", ")),
-    };
+    let hint = quorum_hint(&missing, facts);
     let problem = Problem::new(
         ProblemKind::QuorumAtRisk,
         Subject::cluster(),
@@ -186,6 +194,24 @@ fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
         hint,
     );
     Some(problem.caused_by(Some(last.id)))
+}
+
+fn quorum_hint(missing: &[&Node], facts: &LiveFacts) -> String {
+    let names = |nodes: &[&Node]| Vec::from_iter(nodes.iter().map(|it| it.hostname())).join(", ");
+    let (behind, silent): (Vec<&Node>, Vec<&Node>) =
+        missing.iter().partition(|node| facts.lagging_managers.contains(&node.id));
+    if silent.is_empty() {
+        return format!("don't stop another manager until {} has caught up", names(&behind));
+    }
+
+    // A node's session tolerates much longer delays than Raft does.
+    let has_session =
+        |node: &&Node| !node.is_lost() && !facts.disconnected_nodes.contains(&node.id);
+    let hint = format!("bring back or replace {}", names(&silent));
+    match silent.iter().any(has_session) {
+        true => format!("{hint}; {SLOW_LINK_HINT}"),
+        false => hint,
+    }
 }
 
 fn lagging_manager(node: &Node, facts: &LiveFacts) -> Problem {
@@ -321,6 +347,26 @@ fn lacks_sites(node: &Node) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_manager_that_is_only_slow_is_not_taken_for_a_broken_one() {
+        let view = testkit::fixture("node a ready\nnode behind ready\nnode off down").view;
+        let node = |name| &**view.node(testkit::node_id(name)).unwrap();
+        let lagging_managers = [node("behind").id].into();
+        let facts = LiveFacts { lagging_managers, ..LiveFacts::default() };
+
+        let hint = |names: &[&str]| {
+            quorum_hint(
+                &Vec::from_iter(names.iter().map(|it| &**view.node(testkit::node_id(it)).unwrap())),
+                &facts,
+            )
+        };
+        assert_eq!(hint(&["behind"]), "don't stop another manager until behind has caught up");
+        assert_eq!(hint(&["behind", "off"]), "bring back or replace off");
+        assert!(hint(&["a"]).contains("raft_timing"));
+        assert!(stalled(node("a"), &facts).hint.starts_with("keep a running"));
+        assert!(stalled(node("a"), &LiveFacts::default()).hint.contains("stop its daemon"));
+    }
 
     #[test]
     fn only_the_doctors_condition_is_a_host_finding() {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use streams::Watched;
 use tonic::Status;
 
 pub(crate) use self::receive::{Destination, receive, request_queue};
@@ -85,9 +86,9 @@ fn modified_ns(meta: &Metadata) -> i64 {
 
 /// Waits for the peer's next packet, on a thread that may block.
 fn next_packet(incoming: &mut impl Packets) -> Result<Packet, Status> {
-    let next = tokio::runtime::Handle::current()
-        .block_on(tokio::time::timeout(IDLE_TIMEOUT, incoming.next()));
-    let packet = next.ok().flatten().ok_or_else(connection_lost)??;
+    let next = async { Watched::new(incoming, IDLE_TIMEOUT).next().await };
+    let next = tokio::runtime::Handle::current().block_on(next);
+    let packet = next.and_then(Result::ok).ok_or_else(connection_lost)??;
     if packet.kind() == PacketKind::Error {
         return Err(Status::unknown(String::from_utf8_lossy(&packet.data)));
     }

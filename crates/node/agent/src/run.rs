@@ -114,16 +114,6 @@ struct Session {
     network_map: Option<NetworkMapUpdate>,
 }
 
-impl Session {
-    /// Returns when to give up on a silent manager. That leaves two thirds of a lease to find the
-    /// next leader before tasks are stopped.
-    fn deadline(&self) -> Millis {
-        let settings = self.heartbeats.settings.borrow();
-        let share = settings.lease.map_or(u64::MAX, |lease| lease.0 / 3);
-        Millis(self.last_received.0 + share.min(settings.period.0 * 3))
-    }
-}
-
 /// The agent of one node.
 pub struct Agent<R, N, C, D> {
     node: Arc<TaskContext<R, N, C>>,
@@ -388,6 +378,7 @@ where
                 if let DialError::Refused { cause: types::FaultCause::NodeRemoved, .. } = error {
                     self.orders.send_modify(|orders| orders.removed = true);
                     self.dialer.keep_connected(&[]);
+                    self.slices.clear();
                 }
                 self.close_session(&error.to_string());
             }
@@ -456,7 +447,9 @@ where
         if !self.search.is_running() {
             self.leader_check.abort_all();
         }
-        self.orders.send_if_modified(|orders| std::mem::take(&mut orders.connected));
+        if self.orders.send_if_modified(|orders| std::mem::take(&mut orders.connected)) {
+            tracing::info!(why, "lost the connection to the manager");
+        }
     }
 
     fn handle_message(&mut self, message: ManagerMessage) -> Result<(), DbError> {

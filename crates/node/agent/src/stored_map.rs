@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use base::{Millis, chain};
 use slices::stored::{self, Header, StoredMapError};
 use slices::{Inventory, SliceReader, SliceUpdate};
+use supervision::{FailingRepairs, Repair};
 use types::{Fault, NetworkMapUpdate, NodeId};
 
 /// The file is rewritten once it has doubled and grown by this much more.
@@ -26,6 +27,7 @@ const RETRY_PERIOD: Millis = Millis::from_secs(5);
 pub struct MapFile {
     dir: PathBuf,
     boot_id: String,
+    repairs: FailingRepairs,
 }
 
 /// What the node's other records say, which a stored map has to agree with.
@@ -70,6 +72,7 @@ enum FileState {
     /// The last write has failed.
     Failed {
         retry_at: Millis,
+        repair: Repair,
     },
 }
 
@@ -83,7 +86,17 @@ struct OpenLog {
 impl MapFile {
     #[must_use]
     pub fn new(run_dir: &Path, boot_id: &str) -> Self {
-        Self { dir: run_dir.join("network-map"), boot_id: boot_id.to_owned() }
+        Self {
+            dir: run_dir.join("network-map"),
+            boot_id: boot_id.to_owned(),
+            repairs: FailingRepairs::default(),
+        }
+    }
+
+    /// Records failed writes in this list, so that they are reported if they last.
+    #[must_use]
+    pub fn reporting_to(self, repairs: FailingRepairs) -> Self {
+        Self { repairs, ..self }
     }
 
     /// Returns the stored map as a full update, without the HTTP proxy's parts. A map that can't be
@@ -231,7 +244,7 @@ impl NodeMap {
 
     /// Writes the map again if the last attempt has failed, and was long enough ago.
     pub(crate) fn retry(&mut self, now: Millis) {
-        if matches!(self.state, FileState::Failed { retry_at } if retry_at <= now) {
+        if matches!(self.state, FileState::Failed { retry_at, .. } if retry_at <= now) {
             self.rewrite(now);
         }
     }
@@ -246,14 +259,17 @@ impl NodeMap {
     }
 
     fn fail(&mut self, error: &io::Error, now: Millis) {
-        if !matches!(self.state, FileState::Failed { .. }) {
-            tracing::warn!(
-                %error,
-                "cannot store the network map in the run directory; until that works, a restarted \
-                 daemon needs a manager to repair its networks"
-            );
+        let Some(repairs) = self.file.as_ref().map(|file| file.repairs.clone()) else { return };
+        let retry_at = Millis(now.0 + RETRY_PERIOD.0);
+        if let FileState::Failed { retry_at: next, repair } = &mut self.state {
+            *next = retry_at;
+            repair.fail(error);
+            return self.file.iter().for_each(MapFile::discard);
         }
-        self.discard(FileState::Failed { retry_at: Millis(now.0 + RETRY_PERIOD.0) });
+
+        let repair = repairs.add("store the network map in the run directory");
+        repair.fail(error);
+        self.discard(FileState::Failed { retry_at, repair });
     }
 
     fn discard(&mut self, next: FileState) {

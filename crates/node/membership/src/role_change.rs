@@ -76,7 +76,17 @@ impl Membership {
             }
         };
 
-        tokio::time::timeout(JOIN_TIMEOUT, promoted).await.map_err(|_| {
+        let store = {
+            let active = self.active.lock().await;
+            let manager = active.member.as_ref().and_then(|member| member.manager.as_ref());
+            manager.map(|manager| manager.store().raft().clone())
+        };
+        let has_vote = match store {
+            Some(store) => store.wait_while_catching_up(JOIN_TIMEOUT, promoted).await.ok(),
+            None => None,
+        };
+
+        has_vote.ok_or_else(|| {
             let message =
                 format!("node {} is being promoted, but cannot vote yet", node.hostname());
             Fault::new(ErrorCode::TimedOut, message)

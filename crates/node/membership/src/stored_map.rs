@@ -14,6 +14,7 @@ impl Membership {
     pub(super) fn map_file(&self) -> MapFile {
         let runtime = &self.parts.runtime;
         MapFile::new(&runtime.options().run_dir, runtime.boot_id())
+            .reporting_to(self.network().path().repairs().clone())
     }
 
     /// Does nothing if the data path already has a map. The agent must not be running.

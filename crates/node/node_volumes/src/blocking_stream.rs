@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use interfaces::peers::PeerStream;
 use replication::{DirectoryWriters, MetadataChanges, WrittenRanges};
+use streams::Watched;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -17,7 +18,7 @@ use types::NodeId;
 use crate::worker::VolumeWorker;
 
 pub(crate) struct BlockingStream {
-    stream: BufStream<PeerStream>,
+    stream: BufStream<Watched<PeerStream>>,
     worker: VolumeWorker,
     breaks: watch::Receiver<()>,
 }
@@ -45,6 +46,7 @@ impl BlockingStream {
         worker: &VolumeWorker,
         breaks: watch::Receiver<()>,
     ) -> Self {
+        let stream = Watched::new(stream, SILENCE_MAX);
         let stream = BufStream::with_capacity(BUFFER_BYTES, BUFFER_BYTES, stream);
         Self { stream, worker: worker.clone(), breaks }
     }
@@ -62,13 +64,13 @@ impl BlockingStream {
 
     fn wait<T>(
         &mut self,
-        work: impl AsyncFnOnce(&mut BufStream<PeerStream>) -> io::Result<T>,
+        work: impl AsyncFnOnce(&mut BufStream<Watched<PeerStream>>) -> io::Result<T>,
     ) -> io::Result<T> {
         let done = Handle::current().block_on(self.worker.unless_superseded(async {
             tokio::select! {
                 biased;
                 _ = self.breaks.changed() => Err(aborted("the other node abandoned this stream")),
-                done = with_timeout(SILENCE_MAX, work(&mut self.stream)) => done,
+                done = work(&mut self.stream) => done.map_err(aborted),
             }
         }))??;
         self.worker.shared.status().stream_progress_at = crate::now();

@@ -203,7 +203,9 @@ impl RunningManager {
                 tokio::time::sleep(ANSWER_POLL).await;
             }
         };
-        Box::pin(async move { self.store().raft().catch_up().timeout(wait, answers).await.is_ok() })
+        Box::pin(
+            async move { self.store().raft().wait_while_catching_up(wait, answers).await.is_ok() },
+        )
     }
 }
 

@@ -1,5 +1,5 @@
-//! Runs each kind of transfer over a link of 1 Mbit/s with a one-second queue, with a reader that
-//! pauses, and with a peer that hangs.
+//! Runs each kind of transfer over a link of 1 Mbit/s with a one-second queue. Some also have a
+//! reader that pauses, or a peer that hangs.
 
 mod commands;
 mod data;

@@ -79,8 +79,9 @@ pub(super) async fn exec(daemon: &mut Daemon, args: &Exec) -> Result<(), CliErro
     let (_, taken) = daemon.hijack(&format!("{path}/start"), Some(&start)).await?;
     let streams = Streams { stdin: args.interactive, stdout: true, stderr: true, tty: args.tty };
     let session = Session::new(&path, streams, &args.detach_keys, &[]);
+    let unknown = |error: CliError| error.hint("the command has started, and may still be running");
     session.run(daemon, taken, async { Ok(0) }).await?;
-    let ended: ExecStatus = daemon.get(&format!("{path}/json")).await?;
+    let ended: ExecStatus = daemon.get(&format!("{path}/json")).await.map_err(unknown)?;
     // Detaching leaves the command running.
     exit_with(ended.exit_code.unwrap_or_default())
 }

@@ -7,7 +7,6 @@ use arc_swap::ArcSwap;
 use openraft::{Instant as _, RaftMetrics};
 use parking_lot::Mutex;
 use pki::DataKey;
-use streams::Progress;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -20,7 +19,7 @@ use crate::halt::Halt;
 use crate::health::{Damage, Health};
 use crate::history::History;
 use crate::identity::Owner;
-use crate::lag::EntryAges;
+use crate::lag::{CatchUp, EntryAges};
 use crate::machine::Machine;
 use crate::options::StoreTuning;
 use crate::raft_types::{Ballot, Peer, Types};
@@ -51,8 +50,7 @@ pub(crate) struct Core<M: Machine> {
     /// When a leader or candidate last called.
     pub(crate) last_leader_contact: Mutex<Option<Instant>>,
     pub(crate) last_heartbeat: Mutex<Option<LeaderCall>>,
-    /// When this manager last received a part of what it has missed.
-    pub(crate) catch_up: Progress,
+    pub(crate) catch_up: Arc<CatchUp>,
     pub(crate) entry_ages: Mutex<EntryAges>,
     /// Whether this manager may start an election.
     pub(crate) may_campaign: AtomicBool,

@@ -162,15 +162,7 @@ impl Parts {
     ) -> Result<Arc<Core<M>>, OpenError> {
         let Self { owner, peer, tuning, dialer, disk, key, files, progress, halt } = self;
         let config = tuning.config().map_err(|it| OpenError::Timing { reason: it.to_string() })?;
-        let network = ClientFactory {
-            own: owner.raft_id,
-            own_address: peer.address.clone(),
-            dialer: Arc::clone(&dialer),
-            timing: tuning.timing,
-            reversion: Arc::default(),
-            scrub_requests: Arc::default(),
-            metrics: Arc::default(),
-        };
+        let network = ClientFactory::new(owner.raft_id, &peer, Arc::clone(&dialer), tuning.timing);
         let mut log = LogStore::new(files.wal.clone(), last_served);
         let end = log.get_log_state().await.map_err(raft_error)?.last_log_id;
 
@@ -207,7 +199,7 @@ impl Parts {
             view,
             last_leader_contact: Mutex::default(),
             last_heartbeat: Mutex::default(),
-            catch_up: streams::Progress::default(),
+            catch_up: network.catch_up,
             entry_ages: Mutex::default(),
             may_campaign: AtomicBool::new(true),
             halt,

@@ -10,7 +10,10 @@ use std::task::{Context, Poll};
 
 use base::Id;
 use futures::{Stream, StreamExt};
-use pki::{AllowedRoles, DivertedConnection, ExpectedPeer, NodeIdentity, NodeTls, ProtocolDivert};
+use pki::{
+    AllowedRoles, DivertedConnection, ExpectedPeer, NodeIdentity, NodeTls, ProtocolDivert,
+    TlsDialer,
+};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tonic::service::interceptor::InterceptedService;
@@ -38,19 +41,33 @@ pub(crate) struct GrpcDialer {
     pub(crate) timing: RaftTiming,
 }
 
-#[tonic::async_trait]
-impl Dialer for GrpcDialer {
-    fn connect(&self, peer: &Peer) -> Result<Arc<dyn Rpcs>, Status> {
+impl GrpcDialer {
+    fn open(
+        &self,
+        peer: &Peer,
+        configure: impl FnOnce(TlsDialer) -> TlsDialer,
+    ) -> Result<Arc<dyn Rpcs>, Status> {
         let expected = ExpectedPeer { node: Id::from_u128(peer.node) };
         let connector = pki::connector_for(&self.tls, expected, PROTOCOL)
             .map_err(|error| Status::internal(base::chain(&error).to_string()))?;
-        let channel = pki::channel(&peer.address, connector.urgent(self.timing.election_max()))
+        let channel = pki::channel(&peer.address, configure(connector))
             .map_err(|error| Status::internal(error.to_string()))?;
 
         let client = RaftClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         Ok(Arc::new(Connection(client)))
+    }
+}
+
+#[tonic::async_trait]
+impl Dialer for GrpcDialer {
+    fn connect(&self, peer: &Peer) -> Result<Arc<dyn Rpcs>, Status> {
+        self.open(peer, |dialer| dialer.urgent(self.timing.election_max()))
+    }
+
+    fn connect_for_snapshot(&self, peer: &Peer) -> Result<Arc<dyn Rpcs>, Status> {
+        self.open(peer, std::convert::identity)
     }
 
     async fn is_port_closed(&self, address: &str) -> bool {

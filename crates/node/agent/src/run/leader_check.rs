@@ -29,6 +29,14 @@ pub(super) enum NamedLeader {
 }
 
 impl Session {
+    /// Returns when to give up on a silent manager. That leaves two thirds of a lease to find the
+    /// next leader before tasks are stopped.
+    pub(super) fn deadline(&self) -> Millis {
+        let settings = self.heartbeats.settings.borrow();
+        let share = settings.lease.map_or(u64::MAX, |lease| lease.0 / 3);
+        Millis(self.last_received.0 + share.min(settings.period.0 * 3))
+    }
+
     pub(super) fn record_reply(&mut self, at: Millis) {
         let delay = self.heartbeat_sent.take().map_or(0, |sent| at.0.saturating_sub(sent.0));
         self.slowest_reply = Millis(delay.max(self.slowest_reply.0 * 7 / 8));
@@ -83,9 +91,6 @@ where
 
     pub(super) fn session_ended(&mut self) {
         let Connection::Up(session) = &self.connection else { return };
-        if let Some(cause) = session.failure.get() {
-            tracing::info!(manager = session.address, cause, "lost the connection to the manager");
-        }
         let why = session.failure.get().cloned();
         self.close_session(why.as_deref().unwrap_or("closed by the manager"));
     }

@@ -167,6 +167,27 @@ fn a_failed_write_leaves_no_older_map_and_is_retried() {
     assert_eq!(host.stored_names().unwrap(), ["first", "second", "third"]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn writes_that_keep_failing_are_reported_until_one_succeeds() {
+    let mut host = Host::new();
+    let FileState::Current(log) = &mut host.map.state else { panic!("nothing was stored") };
+    log.file = File::open(host.file.path()).unwrap();
+    host.send(slice(1, "second"));
+
+    // A dangling link takes the place of the run directory.
+    let run_dir = host.run_dir.path().to_owned();
+    fs::remove_dir(&run_dir).unwrap();
+    std::os::unix::fs::symlink("missing/run", &run_dir).unwrap();
+    tokio::time::advance(RETRY_PERIOD.as_duration() * 2).await;
+    host.map.retry(RETRY_PERIOD);
+    assert!(host.file.repairs.lasting()[0].starts_with("cannot store the network map"));
+
+    fs::remove_file(&run_dir).unwrap();
+    fs::create_dir(&run_dir).unwrap();
+    host.map.retry(RETRY_PERIOD.saturating_mul(2));
+    assert!(host.file.repairs.lasting().is_empty());
+}
+
 #[test]
 fn a_map_that_the_agent_has_dropped_is_removed() {
     let mut host = Host::new();

@@ -71,6 +71,7 @@ fn followed_logs_resume_after_their_upload_breaks() {
         );
         lab.host(1).inside("nft", &[&rule]).unwrap().ok().unwrap();
     });
+    assert!(worker.log().contains("a log upload was interrupted"));
 }
 
 #[test]
@@ -159,5 +160,7 @@ fn commands_fail_if_the_node_hangs_during_their_transfer() {
         let status = eventually(line, LONG, || Ok(child.try_wait()?)).unwrap();
         let error = child.wait_with_output().unwrap().stderr;
         assert!(!status.success() && !error.is_empty(), "{line}: {status}");
+        let is_exec = line.starts_with("exec");
+        assert_eq!(String::from_utf8_lossy(&error).contains("may still be running"), is_exec);
     }
 }

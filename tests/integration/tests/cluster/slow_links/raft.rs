@@ -87,3 +87,17 @@ fn a_manager_joins_from_a_snapshot_over_a_busy_link() {
     first.run("config rm c0").unwrap();
     assert_eq!(second.run("config ls -q").unwrap().lines().count(), 5);
 }
+
+#[test]
+fn a_promotion_waits_for_the_transfer() {
+    if !testkit::is_long_run() {
+        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    }
+    let lab = joined(2, 1).unwrap();
+    create_configs(&lab, 8);
+    lab.host(3).limit_link(FAST, SLOW).unwrap();
+    sleep(Duration::from_secs(10));
+
+    lab.host(1).run("node promote h3").unwrap();
+    assert_catches_up(&lab);
+}
