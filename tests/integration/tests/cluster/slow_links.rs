@@ -8,6 +8,7 @@ mod raft;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use integration::{Host, Lab};
 
@@ -27,6 +28,15 @@ fn create_configs(lab: &Lab, count: usize) {
         let file = noise(&lab.folder().join("config"), 500_000);
         lab.host(1).run(&format!("config create c{number} {}", file.display())).unwrap();
     }
+}
+
+/// Lets a transfer get under way, and then stops the host's daemon for longer than a connection
+/// waits.
+fn hang_midway(host: &Host) {
+    std::thread::sleep(Duration::from_secs(5));
+    host.freeze().unwrap();
+    std::thread::sleep(Duration::from_secs(35));
+    host.thaw().unwrap();
 }
 
 /// Fails if the worker has lost its session, or the manager has taken it for dead.

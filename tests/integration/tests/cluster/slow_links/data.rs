@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use integration::steps::{busybox, images};
 use integration::{IMAGE, LONG, booted, eventually, joined, program};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
-use super::{FAST, SLOW, assert_never_lost, assert_same, create_configs, noise};
+use super::{FAST, SLOW, assert_never_lost, assert_same, create_configs, hang_midway, noise};
 
 #[test]
 fn large_assignments_reach_a_node_that_stays_ready() {
@@ -27,6 +29,49 @@ fn large_assignments_reach_a_node_that_stays_ready() {
     manager.run(&format!("service create {options} {IMAGE}")).unwrap();
     assert_eq!(manager.tasks("app").unwrap().len(), 1);
     assert_never_lost(manager, worker);
+}
+
+#[test]
+fn assignments_are_sent_again_after_their_node_has_hung() {
+    if !testkit::is_long_run() {
+        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    }
+    let lab = joined(1, 1).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    create_configs(&lab, 6);
+    worker.limit_link(FAST, SLOW).unwrap();
+    let configs: String = (0..6).map(|number| format!("--config c{number} ")).collect();
+    let options = format!("--name app --constraint node.hostname==h2 {configs}");
+    manager.run(&format!("service create -d {options} {IMAGE}")).unwrap();
+
+    hang_midway(worker);
+    assert!(manager.running_tasks("app").unwrap().is_empty());
+    manager.wait_for_running("app", 1, LONG).unwrap();
+}
+
+#[test]
+fn a_volume_is_copied_although_its_standby_hangs_for_a_while() {
+    if !testkit::is_long_run() {
+        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    }
+    let lab = joined(1, 2).unwrap();
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    let file = |host: &integration::Host| host.data_dir().join("volumes/data/_data/file");
+    manager.run("node update --availability drain h1").unwrap();
+    manager.run("node update --availability pause h3").unwrap();
+    let mount = "--mount source=data,target=/data,volume-label=shoal.copies=1";
+    let options = format!("--name app --stop-signal KILL {mount}");
+    busybox::create(manager, &options, "exec /bin/busybox sleep 999");
+    manager.wait_for_running("app", 1, LONG).unwrap();
+
+    let original = noise(&lab.folder().join("file"), 3_000_000);
+    standby.limit_link(FAST, SLOW).unwrap();
+    fs::copy(&original, file(primary)).unwrap();
+    manager.run("node update --availability active h3").unwrap();
+    hang_midway(standby);
+
+    eventually("the move", LONG, || manager.run("volume move data h3").map(|_| true)).unwrap();
+    assert_same(&original, &file(standby));
 }
 
 #[test]
@@ -140,7 +185,16 @@ fn a_remote_client_sends_a_build_context_and_fetches_a_backup() {
             shoal.display(),
             host.address()
         );
-        client.inside("env", &Vec::from_iter(line.split(' '))).unwrap().ok().unwrap()
+        let mut child = client.command().arg("env").args(line.split(' ')).spawn().unwrap();
+
+        // The client pauses in the middle of its transfer.
+        let pid = Pid::from_raw(child.id().try_into().unwrap());
+        for (after, signal) in [(5, Signal::SIGSTOP), (35, Signal::SIGCONT)] {
+            sleep(Duration::from_secs(after));
+            assert_eq!(child.try_wait().unwrap(), None, "{command}");
+            kill(pid, signal).unwrap();
+        }
+        assert!(eventually(command, LONG, || Ok(child.try_wait()?)).unwrap().success());
     };
     run("swarm backup --key-file key backup");
     assert!(fs::metadata(dir.join("backup")).unwrap().len() > 3_000_000);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use integration::{Host, LONG, Lab, booted, eventually, joined};
 
-use super::{FAST, SLOW, create_configs};
+use super::{FAST, SLOW, create_configs, hang_midway};
 
 fn problems(manager: &Host) -> anyhow::Result<String> {
     Ok(manager.attempt("status --format {{.Kind}}")?.out)
@@ -19,6 +19,17 @@ fn with_lagging_manager(configs: usize) -> Lab {
     lab.host(3).limit_link(FAST, SLOW).unwrap();
     lab.host(3).start().unwrap();
     lab
+}
+
+/// Stores three megabytes that a new manager can only get from a snapshot.
+fn fill_snapshot(lab: &Lab) {
+    lab.host(1).run("swarm update --snapshot-interval 20").unwrap();
+    create_configs(lab, 6);
+
+    // The log keeps 500 entries behind its snapshot.
+    for number in 0..560 {
+        lab.host(1).run(&format!("node update --label-add n={number} h1")).unwrap();
+    }
 }
 
 fn assert_catches_up(lab: &Lab) {
@@ -72,13 +83,7 @@ fn a_manager_joins_from_a_snapshot_over_a_busy_link() {
         host.start().unwrap();
     }
     first.run(&format!("swarm init --advertise-addr {}", first.address())).unwrap();
-    first.run("swarm update --snapshot-interval 20").unwrap();
-    create_configs(&lab, 6);
-
-    // The log keeps 500 entries behind its snapshot.
-    for number in 0..560 {
-        first.run(&format!("node update --label-add n={number} h1")).unwrap();
-    }
+    fill_snapshot(&lab);
     second.limit_link(FAST, SLOW).unwrap();
     let _busy = first.fill_queue_to(second).unwrap();
 
@@ -100,4 +105,22 @@ fn a_promotion_waits_for_the_transfer() {
 
     lab.host(1).run("node promote h3").unwrap();
     assert_catches_up(&lab);
+}
+
+#[test]
+fn a_snapshot_is_sent_again_after_its_receiver_has_hung() {
+    if !testkit::is_long_run() {
+        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    }
+    let lab = joined(3, 0).unwrap();
+    let slow = lab.host(3);
+    slow.stop().unwrap();
+    fill_snapshot(&lab);
+    slow.limit_link(FAST, SLOW).unwrap();
+    slow.start().unwrap();
+
+    hang_midway(slow);
+    assert!(!slow.log().contains("snapshot installed"));
+    assert_catches_up(&lab);
+    assert!(slow.log().contains("snapshot installed"));
 }
