@@ -15,10 +15,10 @@ use types::delivery::{LoadReport, ServiceUse};
 use types::floating_ip::{FloatingOrder, FloatingReport};
 use types::{Attachment, BadPath, DnsConfig, NetworkCheck, NetworkId, NetworkMapUpdate};
 
+use crate::runtime::RuntimeError;
+
 /// Managers keep this much of the text of a condition that a node reports.
 pub const CONDITION_BYTES_MAX: usize = 256;
-
-use crate::runtime::RuntimeError;
 
 /// Network settings that one container needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -227,7 +227,7 @@ impl NodeMap {
     pub(crate) fn clear(&mut self) {
         self.reader = SliceReader::default();
         if !matches!(self.state, FileState::Empty) {
-            self.discard(FileState::Empty);
+            self.discard();
         }
     }
 
@@ -260,24 +260,23 @@ impl NodeMap {
 
     fn fail(&mut self, error: &io::Error, now: Millis) {
         let Some(repairs) = self.file.as_ref().map(|file| file.repairs.clone()) else { return };
-        let retry_at = Millis(now.0 + RETRY_PERIOD.0);
-        if let FileState::Failed { retry_at: next, repair } = &mut self.state {
-            *next = retry_at;
-            repair.fail(error);
-            return self.file.iter().for_each(MapFile::discard);
-        }
-
-        let repair = repairs.add("store the network map in the run directory");
+        let repair = match self.discard() {
+            FileState::Failed { repair, .. } => repair,
+            _ => repairs.add("store the network map in the run directory"),
+        };
         repair.fail(error);
-        self.discard(FileState::Failed { retry_at, repair });
+        self.state = FileState::Failed { retry_at: Millis(now.0 + RETRY_PERIOD.0), repair };
     }
 
-    fn discard(&mut self, next: FileState) {
-        if let FileState::Current(log) = std::mem::replace(&mut self.state, next) {
+    /// Removes the file, and returns the state that it was in.
+    fn discard(&mut self) -> FileState {
+        let before = std::mem::take(&mut self.state);
+        if let FileState::Current(log) = &before {
             // This works even if the directory can't be changed.
             let _ = log.file.set_len(0);
         }
         self.file.iter().for_each(MapFile::discard);
+        before
     }
 }
 

@@ -92,10 +92,10 @@ impl ClusterApi {
             let members = self.store.members();
             let managers = |is_wanted: fn(&RaftMember) -> bool| {
                 let wanted = |id: u64| members.iter().any(|it| it.raft_id == id && is_wanted(it));
-                let nodes = view.nodes();
-                let nodes =
-                    nodes.filter(|it| it.manager.as_ref().is_some_and(|it| wanted(it.raft_id)));
-                nodes.map(|node| node.id).collect()
+                let found = view
+                    .managers()
+                    .filter(|node| node.manager.as_ref().is_some_and(|it| wanted(it.raft_id)));
+                found.map(|node| node.id).collect()
             };
             facts.unreachable_managers = managers(|it| it.voter && !it.reachable);
             facts.lagging_managers = managers(|it| it.reachable && it.lagging);

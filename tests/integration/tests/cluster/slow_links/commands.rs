@@ -7,6 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use integration::steps::busybox;
+use integration::steps::sites::is_long_run;
 use integration::{Host, LONG, Lab, eventually, joined};
 
 use super::{FAST, SLOW, assert_never_lost, assert_same, noise};
@@ -76,8 +77,8 @@ fn followed_logs_resume_after_their_upload_breaks() {
 
 #[test]
 fn followed_logs_arrive_over_a_busy_link() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = with_task(20_000);
     let _busy = lab.host(2).fill_queue_to(lab.host(1)).unwrap();
@@ -87,8 +88,8 @@ fn followed_logs_arrive_over_a_busy_link() {
 
 #[test]
 fn readers_may_pause_and_streams_may_be_idle() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = with_task(30_000);
     let manager = lab.host(1);
@@ -122,8 +123,8 @@ fn readers_may_pause_and_streams_may_be_idle() {
 
 #[test]
 fn files_are_copied_in_both_directions() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = with_task(0);
     let [manager, worker] = [1, 2].map(|number| lab.host(number));
@@ -141,8 +142,8 @@ fn files_are_copied_in_both_directions() {
 
 #[test]
 fn commands_fail_if_the_node_hangs_during_their_transfer() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = with_task(30_000);
     let manager = lab.host(1);

@@ -4,6 +4,7 @@ use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
+use integration::steps::sites::is_long_run;
 use integration::steps::{busybox, images};
 use integration::{IMAGE, LONG, booted, eventually, joined, program};
 use nix::sys::signal::{Signal, kill};
@@ -13,8 +14,8 @@ use super::{FAST, SLOW, assert_never_lost, assert_same, create_configs, hang_mid
 
 #[test]
 fn large_assignments_reach_a_node_that_stays_ready() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = joined(1, 1).unwrap();
     let [manager, worker] = [1, 2].map(|number| lab.host(number));
@@ -33,8 +34,8 @@ fn large_assignments_reach_a_node_that_stays_ready() {
 
 #[test]
 fn assignments_are_sent_again_after_their_node_has_hung() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = joined(1, 1).unwrap();
     let [manager, worker] = [1, 2].map(|number| lab.host(number));
@@ -51,8 +52,8 @@ fn assignments_are_sent_again_after_their_node_has_hung() {
 
 #[test]
 fn a_volume_is_copied_although_its_standby_hangs_for_a_while() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = joined(1, 2).unwrap();
     let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
@@ -76,8 +77,8 @@ fn a_volume_is_copied_although_its_standby_hangs_for_a_while() {
 
 #[test]
 fn an_image_arrives_although_its_sender_hangs_for_a_while() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = joined(1, 1).unwrap();
     let [manager, worker] = [1, 2].map(|number| lab.host(number));
@@ -95,8 +96,8 @@ fn an_image_arrives_although_its_sender_hangs_for_a_while() {
 
 #[test]
 fn a_volume_is_copied_and_moved_without_losing_its_lease() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = joined(1, 1).unwrap();
     let [manager, worker] = [1, 2].map(|number| lab.host(number));
@@ -121,8 +122,8 @@ fn a_volume_is_copied_and_moved_without_losing_its_lease() {
 
 #[test]
 fn a_backup_reaches_s3_and_is_restored() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);
@@ -155,8 +156,8 @@ fn a_backup_reaches_s3_and_is_restored() {
 
 #[test]
 fn a_remote_client_sends_a_build_context_and_fetches_a_backup() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = booted(2).unwrap();
     let [host, client] = [1, 2].map(|number| lab.host(number));

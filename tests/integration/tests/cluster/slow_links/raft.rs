@@ -3,6 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use integration::steps::sites::is_long_run;
 use integration::{Host, LONG, Lab, booted, eventually, joined};
 
 use super::{FAST, SLOW, create_configs, hang_midway};
@@ -55,8 +56,8 @@ fn a_manager_catches_up_and_is_reported_until_it_has() {
 
 #[test]
 fn a_manager_catches_up_after_it_has_hung_during_the_transfer() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = with_lagging_manager(4);
     sleep(Duration::from_secs(4));
@@ -70,8 +71,8 @@ fn a_manager_catches_up_after_it_has_hung_during_the_transfer() {
 
 #[test]
 fn a_manager_joins_from_a_snapshot_over_a_busy_link() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = booted(2).unwrap();
     let [first, second] = [1, 2].map(|number| lab.host(number));
@@ -95,8 +96,8 @@ fn a_manager_joins_from_a_snapshot_over_a_busy_link() {
 
 #[test]
 fn a_promotion_waits_for_the_transfer() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = joined(2, 1).unwrap();
     create_configs(&lab, 8);
@@ -109,8 +110,8 @@ fn a_promotion_waits_for_the_transfer() {
 
 #[test]
 fn a_snapshot_is_sent_again_after_its_receiver_has_hung() {
-    if !testkit::is_long_run() {
-        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    if !is_long_run() {
+        return;
     }
     let lab = joined(3, 0).unwrap();
     let slow = lab.host(3);
