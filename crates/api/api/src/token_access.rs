@@ -98,17 +98,8 @@ fn rule(route: &Route) -> Option<Rule> {
         "/configs/{}" | "/configs/{}/update" | "/shoal/configs/{}/compare" => {
             Rule::File(SecretOrConfigKind::Config)
         }
-        "/shoal/stacks/{}/rollback"
-        | "/shoal/stacks/{}"
-        | "/shoal/stacks/{}/source"
-        | "/shoal/stacks/{}/specs"
-        | "/shoal/stacks/{}/follow"
-        | "/shoal/stacks/{}/unfollow"
-        | "/shoal/stacks/{}/sync"
-        | "/shoal/stacks/{}/check"
-        | "/shoal/stacks/{}/begin"
-        | "/shoal/explain/stack/{}"
-        | "/shoal/stacks/{}/finish" => Rule::Stack,
+        "/shoal/explain/stack/{}" => Rule::Stack,
+        pattern if pattern.starts_with("/shoal/stacks/{}") => Rule::Stack,
         _ => return None,
     })
 }
@@ -320,7 +311,9 @@ mod tests {
         deploy GET /containers/json /shoal/stacks/{}/source /shoal/stacks/{}/specs
         deploy POST /auth /shoal/web/{}/renew /shoal/stacks/{}/begin /shoal/stacks/{}/finish
         deploy DELETE /shoal/stacks/{}
-        view GET /shoal/stacks/{}/follow
+        view GET /shoal/stacks/{}/follow /shoal/stacks/{}/history
+        deploy GET /shoal/stacks/{}/inputs /shoal/stacks/{}/rollback
+        deploy POST /shoal/stacks/{}/restore
         deploy POST /shoal/stacks/{}/sync /shoal/stacks/{}/unfollow
         deploy PUT /containers/{}/archive
         deploy POST /containers/{}/exec /exec/{}/start /exec/{}/resize

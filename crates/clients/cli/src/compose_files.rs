@@ -37,7 +37,7 @@ impl ProjectOptions {
         name: Option<&str>,
     ) -> Result<LoadOptions, CliError> {
         let here = match supplied_inputs::get() {
-            Some(_) => Ok(Path::new(types::limits::CONFINED_DIR).to_owned()),
+            Some(supplied) => Ok(Path::new(&supplied.directory).to_owned()),
             None => std::env::current_dir(),
         };
         let here = here.map_err(|error| {
@@ -90,9 +90,16 @@ fn default_files(dir: &Path) -> Option<Vec<String>> {
         let names =
             ["compose{}.yaml", "compose{}.yml", "docker-compose{}.yml", "docker-compose{}.yaml"];
         let mut paths = names.into_iter().map(|name| dir.join(name.replace("{}", part)));
-        paths.find(|path| path.is_file()).map(|path| path.to_string_lossy().into_owned())
+        paths.find(|path| is_file(path)).map(|path| path.to_string_lossy().into_owned())
     };
     Some([find("")?].into_iter().chain(find(".override")).collect())
+}
+
+fn is_file(path: &Path) -> bool {
+    match supplied_inputs::get() {
+        Some(inputs) => inputs.file(&path.to_string_lossy()).is_some(),
+        None => path.is_file(),
+    }
 }
 
 pub(crate) fn require_files(options: &LoadOptions) -> Result<(), CliError> {
@@ -128,7 +135,7 @@ pub(crate) fn reject_unsupported(
 
 pub(crate) fn is_missing(path: &str) -> bool {
     match supplied_inputs::get() {
-        Some(inputs) => supplied_inputs::file(inputs, path).is_none(),
+        Some(inputs) => inputs.file(path).is_none(),
         None => matches!(Path::new(path).try_exists(), Ok(false)),
     }
 }
@@ -136,7 +143,7 @@ pub(crate) fn is_missing(path: &str) -> bool {
 /// `-` means standard input. A directory counts as missing, since Python's `.env` often is one.
 pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
     if let Some(inputs) = supplied_inputs::get() {
-        let content = supplied_inputs::file(inputs, path);
+        let content = inputs.file(path);
         if content.is_some() || !path.ends_with("/-") {
             return content.map(|it| crate::decryption::decrypt(path, it.to_vec())).transpose();
         }

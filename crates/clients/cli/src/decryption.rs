@@ -45,6 +45,12 @@ pub(crate) fn decrypt(path: &str, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
+/// The paths of the files that this command has decrypted so far.
+pub(crate) fn decrypted_paths() -> BTreeSet<String> {
+    let has_keys = matches!(KEYS.get(), Some(Some(_)));
+    if has_keys { ENCRYPTED_PATHS.lock().clone() } else { BTreeSet::new() }
+}
+
 /// Compose files are stored in the cluster as they were read, which would reveal their content.
 pub(crate) fn reject_encrypted_documents(project: &compose::Project) -> Result<(), CliError> {
     let paths = ENCRYPTED_PATHS.lock();

@@ -134,7 +134,11 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ),
     ("shoal port-forward", &["shoal port-forward db 5432", "shoal port-forward web 8080:80"]),
     ("shoal stack status", &["shoal stack status shop"]),
-    ("shoal stack rollback", &["shoal stack rollback shop"]),
+    ("shoal stack history", &["shoal stack history shop"]),
+    (
+        "shoal stack rollback",
+        &["shoal stack rollback shop", "shoal stack rollback --to 3 --dry-run shop"],
+    ),
     ("shoal stack logs", &["shoal stack logs --follow shop", "shoal stack logs shop web db"]),
     (
         "shoal swarm set-address",

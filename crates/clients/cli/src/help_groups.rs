@@ -53,7 +53,7 @@ const COMMANDS: &[(&str, &[Group])] = &[
         "shoal stack",
         &[
             ("Deploy", "deploy diff check rollback rm"),
-            ("Look at stacks", "ls status services ps logs config"),
+            ("Look at stacks", "ls status history services ps logs config"),
             ("Deploy from Git", "follow sync unfollow"),
         ],
     ),

@@ -41,7 +41,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("stack diff -c - _", STACK_OPTIONS),
     ("stack diff _ -c _", STACK_OPTIONS),
     ("stack rm _", &[]),
-    ("stack rollback _", &[]),
+    ("stack rollback _", &["--to _", "--if-version _", "--force"]),
     ("stack sync _", &[]),
     ("swarm join-token _", &[]),
     ("token create _ --role _", TOKEN_OPTIONS),
@@ -92,7 +92,7 @@ pub(crate) fn read(segments: &[&str]) -> Option<Read> {
         | ["shoal", "alerts" | "stacks" | "tokens" | "volumes" | "web"]
         | ["shoal", "nodes", _, "paths"]
         | ["shoal", "services", _, "history"]
-        | ["shoal", "stacks", _, "source"]
+        | ["shoal", "stacks", _, "history" | "rollback" | "source"]
         | ["shoal", "swarm", "backup", "schedule"]
         | ["shoal", "volumes", _, "backups"]
         | ["shoal", "web", "logs" | "stats"]
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn routes_that_return_keys_cannot_be_read() {
         assert_eq!(read(&["shoal", "stacks", "shop", "source"]), Some(Read::Whole));
-        for path in ["swarm", "swarm/unlockkey", "shoal/backup-key"] {
+        for path in ["swarm", "swarm/unlockkey", "shoal/backup-key", "shoal/stacks/shop/inputs"] {
             assert_eq!(read(&path.split('/').collect::<Vec<_>>()), None, "{path}");
         }
     }

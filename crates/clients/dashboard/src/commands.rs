@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use docker_api::dashboard::{CliRun, OutputSink};
+use docker_api::object::StoredInputs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -16,9 +17,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use types::Fault;
 
-use crate::deployed::LastDeploy;
 use crate::output::Transcript;
 use crate::site::Backend;
+use crate::stored_inputs::{KeptInputs, LastDeploy};
 use crate::{allowed, unavailable};
 
 /// The program `shoal`, and the value of its `--host`.
@@ -31,10 +32,13 @@ pub struct CliProgram {
 /// The only files and variables that a command with `--supplied-inputs` may use. They are the first
 /// line of its standard input, so they are never on a disk or in a real environment.
 #[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
 pub struct SuppliedInputs {
-    /// The contents, by relative path.
+    /// The contents, by their paths from the stack's directory. No such path is ever opened.
     pub files: BTreeMap<String, String>,
     pub variables: BTreeMap<String, String>,
+    /// What the stack's last deploy used. The fields above take precedence.
+    pub stored: StoredInputs,
 }
 
 #[derive(Default, Deserialize)]
@@ -86,15 +90,12 @@ impl Invocation {
             return Ok(CheckedCommand { args, input, supplied: None, keep: None });
         }
 
-        let variables = variables.unwrap_or_default();
-        let mut supplied = SuppliedInputs { files: BTreeMap::new(), variables };
-        for File { name, content } in files.unwrap_or_default() {
-            if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
-                let message = format!("`{name}`: use a relative path without `.` or `..`");
-                return Err(Fault::invalid("files", message));
-            }
-            supplied.files.insert(name, content);
-        }
+        let files = files.into_iter().flatten().map(|File { name, content }| (name, content));
+        let supplied = SuppliedInputs {
+            files: files.collect(),
+            variables: variables.unwrap_or_default(),
+            stored: StoredInputs::default(),
+        };
         Ok(CheckedCommand { args, input, supplied: Some(supplied), keep })
     }
 }
@@ -102,7 +103,10 @@ impl Invocation {
 impl CheckedCommand {
     async fn run(mut self, backend: Backend, transcript: &Transcript) -> Result<i32, Fault> {
         if let (Some(last), Some(supplied)) = (self.keep.take(), &mut self.supplied) {
-            transcript.hide(last.complete(&backend, supplied).await?)?;
+            let KeptInputs { stored, hidden } = last.fetch(&backend.daemon).await?;
+            transcript.hide(hidden)?;
+            transcript.shorten_paths(&stored.directory, supplied.files.keys());
+            supplied.stored = stored;
         }
         (backend.runner)(self.into_cli_run(transcript)).await
     }
@@ -204,13 +208,5 @@ mod tests {
         assert_eq!(first_arg(json!({}), true), "--supplied-inputs");
         assert_eq!(first_arg(json!({ "files": [] }), false), "--supplied-inputs");
         assert_eq!(first_arg(json!({ "variables": {} }), false), "--supplied-inputs");
-    }
-
-    #[test]
-    fn file_names_must_be_relative() {
-        for name in ["", "/a.yml", "../a.yml", "a/../../b.yml"] {
-            let fields = json!({ "files": [{ "name": name, "content": "" }] });
-            assert_eq!(prepare(fields, true).err().unwrap().field, "files");
-        }
     }
 }

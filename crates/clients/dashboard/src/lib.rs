@@ -8,7 +8,6 @@ mod assets;
 mod auth;
 mod commands;
 mod daemon;
-mod deployed;
 mod output;
 mod screen;
 mod server;
@@ -16,10 +15,10 @@ mod sessions;
 mod shared;
 mod shells;
 mod site;
+mod stored_inputs;
 
 pub use commands::{CliProgram, SuppliedInputs};
 pub use daemon::Dialer;
-pub use deployed::template::fuzz as fuzz_template;
 pub use server::{DashboardOptions, DashboardServer};
 pub use shared::shared_handler;
 

@@ -15,6 +15,12 @@ use types::limits::CONFINED_DIR;
 #[derive(Clone, Default)]
 pub(crate) struct Transcript(Arc<Mutex<State>>);
 
+/// The value of a variable, which the browser must not see.
+pub(crate) struct HiddenValue {
+    pub(crate) name: String,
+    pub(crate) value: String,
+}
+
 #[derive(Default)]
 struct State {
     shown: Vec<u8>,
@@ -27,9 +33,9 @@ struct State {
 
 impl Transcript {
     /// Shows `${NAME}` wherever the output has the value of one of these variables.
-    pub(crate) fn hide(&self, variables: BTreeMap<String, String>) -> Result<(), Fault> {
+    pub(crate) fn hide(&self, variables: Vec<HiddenValue>) -> Result<(), Fault> {
         let mut placeholders = BTreeMap::new();
-        for (name, value) in variables {
+        for HiddenValue { name, value } in variables {
             // A difference shows values as JSON, and an error shows them as they are.
             let quoted = json!(value).to_string();
             let spellings = value.lines().chain([&quoted[1..quoted.len() - 1]]);
@@ -44,6 +50,23 @@ impl Transcript {
 
         self.0.lock().placeholders = placeholders;
         Ok(())
+    }
+
+    /// Shows the editor's files, and those that are missing, by their names in `directory`. Other
+    /// paths stay whole, since they are those of bind mounts.
+    pub(crate) fn shorten_paths<'a>(
+        &self,
+        directory: &str,
+        names: impl Iterator<Item = &'a String>,
+    ) {
+        const MISSING: &str = "no such file: ";
+
+        let directory = directory.trim_end_matches('/');
+        let placeholders = &mut self.0.lock().placeholders;
+        placeholders.insert(format!("{MISSING}{directory}/"), MISSING.to_owned());
+        for name in names.take(HIDDEN_MAX) {
+            placeholders.insert(format!("{directory}/{name}:"), format!("{name}:"));
+        }
     }
 
     /// Returns the sinks for standard output and standard error.
@@ -137,9 +160,9 @@ mod tests {
     #[test]
     fn values_and_the_internal_directory_never_reach_the_browser() {
         let transcript = Transcript::default();
-        transcript
-            .hide([("KEY".into(), "hun\"ter".into()), ("COUNT".into(), "4".into())].into())
-            .unwrap();
+        let hidden = [("KEY", "hun\"ter"), ("COUNT", "4")]
+            .map(|(name, value)| HiddenValue { name: name.into(), value: value.into() });
+        transcript.hide(hidden.into()).unwrap();
         let [stdout, stderr] = transcript.sinks();
 
         stdout(b"    Env: - \"OLD=se");
@@ -152,5 +175,17 @@ mod tests {
         let shown = "compose.yaml:4:5: `${KEY}` is no port\n    Env: - \"OLD=••••••\"\n    \
                      Args: [\"${KEY}\"] -> []";
         assert_eq!(transcript.status(), json!({ "output": shown, "code": 1 }));
+    }
+
+    #[test]
+    fn the_editors_files_lose_their_directory_but_bind_mounts_keep_it() {
+        let transcript = Transcript::default();
+        transcript.shorten_paths("/srv/shop", ["a.yml".to_owned()].iter());
+        transcript.end(1, "/srv/shop/a.yml:4:5: no such file: /srv/shop/b.env or /srv/shop/html");
+
+        assert_eq!(
+            transcript.status()["output"],
+            "a.yml:4:5: no such file: b.env or /srv/shop/html"
+        );
     }
 }

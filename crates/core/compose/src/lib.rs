@@ -31,7 +31,7 @@ mod yaml;
 
 pub use base::path;
 pub use error::{ComposeError, Location};
-pub use inputs::ProjectInputs;
+pub use inputs::{ProjectInputs, ReusableInputs};
 pub use interpolate::Variable;
 pub use load::{LoadOptions, NAME_VARIABLE, ReadFile, environment, load, project_name};
 pub use node::{YamlNode, YamlValue};

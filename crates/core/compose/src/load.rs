@@ -55,6 +55,8 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     let dir = project_dir(options)?;
     let mut loader = Loader::with_options(options, read);
     let mut environment = loader.environment(&options.environment, &options.env_files, &dir)?;
+    // Of the project's own env files, only the variables that it uses count as inputs.
+    loader.inputs = ProjectInputs::default();
     let name = loader.name(options, &environment, &dir)?;
     if !options.uses_swarm_rules {
         environment.insert(NAME_VARIABLE.to_owned(), name.clone());
@@ -109,6 +111,7 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         loader.add_variables(service, &project.environment)?;
     }
     project.warnings.extend(loader.warnings.iter().map(ToString::to_string));
+    loader.inputs.add_secrets(&project.root["secrets"], &project.environment);
     project.inputs = ProjectInputs { unset: loader.unset, ..loader.inputs };
     validate::validate_project(&project)?;
     if !options.is_stack {
@@ -254,6 +257,7 @@ impl<'a> Loader<'a> {
             _ => Some(self.required_text(path, &entry.location)?),
         };
         self.inputs.env_files.insert(path.to_owned(), text.is_some());
+        self.inputs.env_texts.extend(text.clone().map(|text| (path.to_owned(), text)));
 
         let text = dotenv::normalize_file(path, &text.unwrap_or_default())?;
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
@@ -288,9 +292,12 @@ impl<'a> Loader<'a> {
             && let Some(text) = self.text(&default, &nowhere)?
         {
             dotenv::parse(&default, &text, &lookup, &mut all)?;
+            self.inputs.add_env_file(&default, text, outer);
         }
         for file in files {
-            dotenv::parse(file, &self.required_text(file, &nowhere)?, &lookup, &mut all)?;
+            let text = self.required_text(file, &nowhere)?;
+            dotenv::parse(file, &text, &lookup, &mut all)?;
+            self.inputs.add_env_file(file, text, outer);
         }
         all.extend(outer.clone());
         self.budget.spend(all.values().map(|value| value.len() + 1).sum(), &nowhere)?;

@@ -25,6 +25,7 @@ mod respread;
 mod restart;
 mod scaling;
 mod single_writer;
+pub mod stack_history;
 mod stack_rollback;
 mod update;
 mod volumes;
@@ -40,7 +41,8 @@ use types::ServiceId;
 pub use drain_and_rebalance::rebalance_moves;
 pub use single_writer::writer_warnings;
 pub use stack_rollback::{
-    StackRollbackError, StackRollbackStep, left_by_unfinished_deploys, plan_stack_rollback,
+    StackRollbackError, StackRollbackPlan, StackRollbackStep, VersionForgotten,
+    left_by_unfinished_deploys, plan_stack_restore, plan_stack_rollback,
 };
 
 /// The decider for the tasks of each service.

@@ -1,4 +1,4 @@
-//! Works out which versions undo the last deploy of a stack.
+//! Works out which versions undo the last deploy of a stack, or restore an earlier one.
 //!
 //! An automatic rollback is not a deploy, so a service that has already returned is left alone.
 //! Every other service returns to its last good version, as it would in an automatic rollback.
@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use base::Millis;
 use state::Snapshot;
-use types::{Service, ServiceVersion, VersionCause, labels};
+use types::stack::DeployEntry;
+use types::{Service, ServiceVersion, VersionCause};
 
 /// Docker's CLI doesn't mark its requests as one deploy. Changes by one caller that are this close
 /// to the last one count as part of it.
 const UNMARKED_DEPLOY_SPAN: Millis = Millis::from_secs(5);
 
-/// What a stack's rollback does to one service that the last deploy changed.
+/// What a stack's rollback does to one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StackRollbackStep {
     Restore {
@@ -23,7 +24,7 @@ pub enum StackRollbackStep {
     AlreadyAt {
         version: u64,
     },
-    /// The deploy created the service. It is not removed, because that could lose data.
+    /// An undone deploy created the service. It is not removed, because that could lose data.
     Created,
 }
 
@@ -38,6 +39,34 @@ pub enum StackRollbackError {
     OnlyFailed(String),
 }
 
+/// The history of this service no longer has the version that a deploy left it with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionForgotten(pub String);
+
+/// The services of a stack that a rollback concerns, each with its step.
+pub type StackRollbackPlan<'a> = Vec<(&'a Arc<Service>, StackRollbackStep)>;
+
+/// Returns a step for each of the stack's services, which gives it the version that `entry` left.
+///
+/// # Errors
+/// Fails if any of those versions is no longer kept.
+pub fn plan_stack_restore<'a>(
+    view: &'a Snapshot,
+    stack: &str,
+    entry: &DeployEntry,
+) -> Result<StackRollbackPlan<'a>, VersionForgotten> {
+    let step = |service: &'a Arc<Service>| {
+        let Some(mark) = entry.services.get(&service.id).and_then(|it| it.after) else {
+            return Ok((service, StackRollbackStep::Created));
+        };
+        let history = view.history(service);
+        let version = history.version(mark.version);
+        let version = version.ok_or_else(|| VersionForgotten(service.spec.name.clone()))?;
+        Ok((service, step_to(view, service, version)))
+    };
+    view.members_of_stack(stack).map(step).collect()
+}
+
 /// Returns a step for each service that the stack's last deploy changed.
 ///
 /// # Errors
@@ -45,12 +74,8 @@ pub enum StackRollbackError {
 pub fn plan_stack_rollback<'a>(
     view: &'a Snapshot,
     stack: &str,
-) -> Result<Vec<(&'a Arc<Service>, StackRollbackStep)>, StackRollbackError> {
-    let is_member = |service: &&Arc<Service>| {
-        service.spec.labels.get(labels::STACK).is_some_and(|s| s == stack)
-            && !service.spec.is_one_off()
-    };
-    let members = || view.services().filter(is_member);
+) -> Result<StackRollbackPlan<'a>, StackRollbackError> {
+    let members = || view.members_of_stack(stack);
     let deployed: Vec<(&Arc<Service>, Arc<ServiceVersion>)> =
         members().filter_map(|service| Some((service, last_requested(view, service)?))).collect();
     let newest = deployed.iter().max_by_key(|(_, version)| version.created);
@@ -137,10 +162,14 @@ fn step(
 
     let good = view.last_good_version(service, deployed.number);
     let good = good.ok_or_else(|| StackRollbackError::OnlyFailed(service.spec.name.clone()))?;
-    Ok(match good.matches(&service.spec, &view.history(service).files()) {
-        true => StackRollbackStep::AlreadyAt { version: good.number },
-        false => StackRollbackStep::Restore { version: good.number },
-    })
+    Ok(step_to(view, service, &good))
+}
+
+fn step_to(view: &Snapshot, service: &Service, target: &ServiceVersion) -> StackRollbackStep {
+    match target.matches(&service.spec, &view.history(service).files()) {
+        true => StackRollbackStep::AlreadyAt { version: target.number },
+        false => StackRollbackStep::Restore { version: target.number },
+    }
 }
 
 /// `true` if `deployed` has only returned from a failed version to the last good one.

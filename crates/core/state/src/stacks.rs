@@ -1,9 +1,10 @@
 //! Stack records, and how they follow the changes that any client makes to a stack's objects.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use types::stack::{RECORDS_MAX, StackExpiry, StackRecord};
-use types::{ErrorCode, Fault, Record, RecordKind, labels};
+use types::stack::{RECORDS_MAX, ServiceMark, StackExpiry, StackRecord};
+use types::{ErrorCode, Fault, Record, RecordKind, Service, ServiceMode, VersionCause, labels};
 
 use crate::apply::{ChangeOrigin, check_version};
 use crate::{ApplyError, Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, StateEvent};
@@ -120,8 +121,78 @@ impl Snapshot {
             }
             self.store_stack(StackRecord { version: stamp.index, ..stack }, events);
         }
+
+        let changes = change_set.changes.iter();
+        for name in BTreeSet::from_iter(changes.filter_map(|it| touched_stack(old, self, it))) {
+            self.track_deploy(old, stamp, origin.deploy, &name, events);
+        }
         Ok(())
     }
+
+    /// The service's present version and scale.
+    #[must_use]
+    pub fn mark_of(&self, service: &Service) -> ServiceMark {
+        let version = self.history(service).current().map_or(0, |version| version.number);
+        let replicas = match service.spec.mode {
+            ServiceMode::Replicated(replicas) => replicas,
+            _ => 0,
+        };
+        ServiceMark { version, replicas }
+    }
+
+    /// A stack's services, without its one-off commands.
+    pub fn members_of_stack(&self, name: &str) -> impl Iterator<Item = &Arc<Service>> + use<'_> {
+        self.services_of_stack(name).filter(|service| !service.spec.is_one_off())
+    }
+
+    /// Notes in the history what the stack's current deploy has done to its services since `old`.
+    fn track_deploy(
+        &mut self,
+        old: &Self,
+        stamp: EntryStamp,
+        deploy: &str,
+        name: &str,
+        events: &mut Vec<StateEvent>,
+    ) {
+        let Some(mut stack) = self.stack(name).cloned() else { return };
+        let current = stack.current.as_mut().filter(|current| current.id == deploy);
+        let Some(entry) = current.and_then(|current| current.entry.as_mut()) else { return };
+
+        let mut is_changed = false;
+        for service in old.members_of_stack(name).chain(self.members_of_stack(name)) {
+            let [before, after] =
+                [old, &*self].map(|view| view.service(service.id).map(|it| view.mark_of(it)));
+            // A change to one service can make another one return from its update.
+            let is_automatic = self.history.services.get(&service.id).is_some_and(|history| {
+                history.current().is_some_and(|it| it.cause == VersionCause::AutomaticRollback)
+                    && before.map(|it| it.version) != after.map(|it| it.version)
+            });
+            if before == after || is_automatic {
+                continue;
+            }
+
+            let known = Arc::make_mut(entry).services.entry(service.id).or_default();
+            if known.before == known.after {
+                known.before = before;
+            }
+            known.name.clone_from(&service.spec.name);
+            known.after = after;
+            is_changed = true;
+        }
+
+        if is_changed {
+            self.store_stack(StackRecord { version: stamp.index, ..stack }, events);
+        }
+    }
+}
+
+/// The stack whose services a change may have given other versions, even with the same specs.
+fn touched_stack(old: &Snapshot, new: &Snapshot, change: &Change) -> Option<String> {
+    let name = match change {
+        Change::RestoreVersion { id, .. } => new.service(*id)?.spec.stack(),
+        _ => changed_stack(old, new, change),
+    };
+    name.map(str::to_owned)
 }
 
 /// The stack whose definition a change has altered, if any.

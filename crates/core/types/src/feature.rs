@@ -158,6 +158,8 @@ features! {
         StandbySuccessor,
         /// A loss says whether its copy was verified, and a deploy from Git keeps its warnings.
         DataWarnings,
+        /// A stack's record has its earlier deploys, and the variables and env files of each.
+        StackHistory,
     }
 }
 

@@ -1,18 +1,23 @@
-//! What the cluster stores about a stack besides its objects: the files that it was deployed from,
-//! and when it expires.
+//! What the cluster stores about a stack besides its objects: the files and inputs that it was
+//! deployed from, its history, and when it expires.
 
-use std::collections::BTreeSet;
+mod history;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 
+pub use self::history::{
+    DeployEntry, DeployResult, DeployedService, HISTORY_ENTRIES_MAX, ServiceMark,
+};
 use crate::{NodeId, RedactedString};
 
 pub const RECORDS_MAX: usize = 10_000;
-/// The limit for the source of one deploy.
+/// The limit for the source and the inputs of one deploy.
 pub const SOURCE_BYTES_MAX: usize = 256 * 1024;
-/// The limit for the sources of all stacks together.
+/// The limit for the latest deploys of all stacks together. Their earlier ones get as much again.
 pub const ALL_SOURCES_BYTES_MAX: usize = 64 * 1024 * 1024;
 const GRACE_MAX: Millis = Millis::from_secs(600);
 
@@ -26,6 +31,8 @@ pub struct StackRecord {
     pub current: Option<StackDeploy>,
     /// The deploy that a rollback returns to.
     pub previous: Option<StackDeploy>,
+    /// The rest of the history, oldest first.
+    pub earlier: Vec<StackDeploy>,
     /// Something other than the latest deploy has changed the stack since that began.
     pub is_modified: bool,
     pub expiry: Option<StackExpiry>,
@@ -35,10 +42,24 @@ pub struct StackRecord {
 pub struct StackDeploy {
     /// The ID that its requests carry.
     pub id: String,
+    /// Who has sent the source and the inputs.
     pub caller: String,
     pub source: Arc<StackSource>,
+    /// `None` if they were too large, or if an older release has made the deploy.
+    pub inputs: Option<Arc<StackInputs>>,
     /// The client has reported success.
     pub is_finished: bool,
+    /// `None` if an older release has stored the deploy.
+    pub entry: Option<Arc<DeployEntry>>,
+}
+
+/// The values that a deploy's files used, which let the dashboard deploy an edit of those files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackInputs {
+    pub variables: BTreeMap<String, RedactedString>,
+    /// The contents of env and label files, named like a [`SourceFile`].
+    pub files: BTreeMap<String, RedactedString>,
 }
 
 /// A stack's Compose files as they were written, and the names of their other inputs.
@@ -125,7 +146,7 @@ impl StackQuota {
 }
 
 impl StackRecord {
-    /// The stored deploys, the latest first.
+    /// The deploys whose files `stack config` can print, the latest first.
     pub fn deploys(&self) -> impl Iterator<Item = &StackDeploy> {
         [&self.pending, &self.current, &self.previous].into_iter().flatten()
     }
@@ -142,18 +163,29 @@ impl StackRecord {
             expiry.before = None;
         }
 
+        let Some(replaced) = self.current.replace(pending) else { return };
         // A rollback skips versions that have failed.
-        if let Some(replaced) = self.current.replace(pending).filter(|it| it.is_finished) {
-            self.previous = Some(replaced);
-        }
+        let retired = match replaced.is_finished {
+            true => self.previous.replace(replaced),
+            false => Some(replaced),
+        };
+        self.retire(retired);
     }
 
     /// Records that the latest deploy has succeeded.
     pub fn finish(&mut self) {
-        if let Some(pending) = self.pending.take() {
-            // It changed nothing, so a rollback still undoes the deploy before it.
-            let id = self.current.take().map_or(pending.id, |current| current.id);
-            self.current = Some(StackDeploy { id, ..pending });
+        if let Some(mut pending) = self.pending.take() {
+            let replaced = self.current.take();
+            if let Some(current) = &replaced {
+                // It changed nothing, so a rollback still undoes the deploy before it.
+                pending.id.clone_from(&current.id);
+                // A pipeline that deploys the same files again must not fill the history.
+                if let Some(entry) = current.entry_confirmed_by(&pending) {
+                    pending.entry = Some(Arc::new(entry));
+                }
+            }
+            self.current = Some(pending);
+            self.retire(replaced);
         }
         if let Some(current) = &mut self.current {
             current.is_finished = true;
@@ -192,11 +224,29 @@ impl StackRecord {
         self.relax_expiry(before, now);
     }
 
-    /// Returns to the previous source, which is empty if it isn't known.
-    pub fn roll_back(&mut self, id: String) {
-        let restored = self.previous.take().unwrap_or_default();
+    /// Records a rollback, which has the source and inputs of the deploy that it returns to.
+    pub fn roll_back(&mut self, rollback: StackDeploy) {
         self.pending = None;
-        self.previous = self.current.replace(StackDeploy { id, is_finished: true, ..restored });
+        let undone = self.current.replace(StackDeploy { is_finished: true, ..rollback });
+        let retired = std::mem::replace(&mut self.previous, undone);
+        self.retire(retired);
+    }
+}
+
+impl StackDeploy {
+    /// Roughly the memory that its source and inputs take.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.source.size() + self.inputs.as_ref().map_or(0, |inputs| inputs.size())
+    }
+}
+
+impl StackInputs {
+    /// Roughly the memory that they take.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let pairs = self.variables.iter().chain(&self.files);
+        pairs.map(|(name, value)| name.len() + value.0.len() + 2 * size_of::<String>()).sum()
     }
 }
 
@@ -270,7 +320,7 @@ mod tests {
         }
         assert!(record.is_latest("new"));
 
-        record.roll_back("undo".into());
+        record.roll_back(StackDeploy { id: "undo".into(), ..record.previous.clone().unwrap() });
         assert!(record.deploys().map(|it| it.caller.as_str()).eq(["good", "unchanged"]));
     }
 

@@ -106,7 +106,6 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "path_message" => path_messages(),
         "web_labels" | "web_request" => texts(&crate::web::SEEDS),
         "web_stream" => texts(&crate::web_stream::SEEDS),
-        "deployed_value" => texts(&["db://${A:?}:$B@${C:-db}/$$\ndb://ada:secret@db/$"]),
         "checksum_list" => texts(&CHECKSUM_LISTS),
         "encrypted_file" => crate::encrypted::SEEDS.map(<[u8]>::to_vec).to_vec(),
         "supplied_ca" => vec![crate::ca::seed()],

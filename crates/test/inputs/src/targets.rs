@@ -65,7 +65,6 @@ pub const TARGETS: [Target; 47] = [
     Target { name: "web_request", run: crate::web::request },
     Target { name: "web_stream", run: crate::web_stream::stream },
     Target { name: "path_message", run: path_message },
-    Target { name: "deployed_value", run: dashboard::fuzz_template },
     Target { name: "checksum_list", run: checksum_list },
     Target { name: "encrypted_file", run: crate::encrypted::decrypt },
     Target { name: "supplied_ca", run: crate::ca::supplied },

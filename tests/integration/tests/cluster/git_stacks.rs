@@ -180,6 +180,8 @@ fn check_encrypted_files(site: &Site) {
     wait_for_state(host, "synced", &site.push(&compose("env_file: [a.env, b.env]")));
     assert!(spec(host).contains("A=from-age") && spec(host).contains("B=from-sops"));
     assert_eq!(status(host)["Drift"], json!({}));
+    let inputs = integration::steps::web::get_json(host, "/shoal/stacks/shop/inputs").unwrap();
+    assert_eq!(inputs["Files"], json!({}));
 
     let dir = site.lab.folder().display();
     shell(&site.lab, "age-keygen -o age.key; echo C=local | age -e -i age.key >c.env");

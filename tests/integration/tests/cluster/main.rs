@@ -92,6 +92,7 @@ mod sites;
 mod slow_links;
 mod slow_manager;
 mod ssh;
+mod stack_history;
 mod standalone;
 mod standalone_networks;
 mod store_repair;

@@ -157,6 +157,38 @@ fn a_preview_is_edited_within_its_quota_and_expires_with_its_volume() {
 }
 
 #[test]
+fn a_tokens_stored_values_never_get_an_administrators_permissions() {
+    let lab = lab_with_client(2, 0);
+    let address = serve_api(&lab);
+    let ci = Remote::new(&lab, address, "ci --role deploy --stack shop");
+    let text = format!("services: {{web: {{image: '{IMAGE}', volumes: ['${{DATA}}:/data']}}}}");
+    let record = r#"{"Source": {"Directory": "/srv"}, "Inputs": {"Variables": {"DATA": "/etc"}}}"#;
+    ci.curl("/shoal/stacks/shop/begin", &["-HShoal-Deploy: 1", "--json", record]).ok().unwrap();
+
+    let stored = ci.curl("/shoal/stacks/shop/inputs", &[]).ok().unwrap();
+    assert!(stored.contains("/etc"), "{stored}");
+    for token in ["viewer --role view --stack shop", "other --role deploy --stack bank"] {
+        let refused = Remote::new(&lab, address, token).curl("/shoal/stacks/shop/inputs", &[]).out;
+        assert!(refused.contains("Permission denied"), "{refused}");
+    }
+
+    // This is how the dashboard previews an edit.
+    let preview = |typed: &str| {
+        let files = serde_json::json!({"shop.yaml": text});
+        let line = format!(r#"{{"files": {files}, "variables": {{{typed}}}, "stored": {stored}}}"#);
+        let input = lab.folder().join("input");
+        std::fs::write(&input, line.replace('\n', "")).unwrap();
+        let mut command = lab.host(1).cli().unwrap();
+        command.args("--supplied-inputs stack diff -c shop.yaml shop".split(' '));
+        command.stdin(std::fs::File::open(input).unwrap()).output().unwrap()
+    };
+    let refused = preview("");
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && error.contains("token:ci stored"), "{error}");
+    assert!(preview(r#""DATA": "/srv/data""#).status.success());
+}
+
+#[test]
 fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
     if !std::path::Path::new(CURRENT_CLI).is_file() {
         return testkit::skip("the current Docker CLI is missing: run tests/compat/clients/docker");

@@ -8,6 +8,7 @@ mod data_order;
 mod deploy;
 mod files;
 mod follow;
+mod history;
 mod plan;
 mod record;
 mod redeploy;
@@ -45,7 +46,9 @@ pub(crate) enum Command {
     Deploy(deploy::Deploy),
     /// Show what a deploy would change
     Diff(deploy::Diff),
-    /// Undo the last deploy of a stack, and wait until it is running
+    /// List the deploys of a stack, with who made them, what changed and whether they worked
+    History(history::History),
+    /// Undo the last deploy of a stack or return to an earlier one, and wait until it is running
     Rollback(rollback::Rollback),
     /// Deploy a stack from a Git repository, and again whenever its files there change
     Follow(follow::Follow),
@@ -133,6 +136,7 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
         Command::Sync(args) => follow::sync(&mut connect(host).await?, &args).await,
         Command::Status(args) => status::run(&mut connect(host).await?, &args).await,
         Command::Unfollow { stack } => follow::unfollow(&mut connect(host).await?, &stack).await,
+        Command::History(args) => history::run(&mut connect(host).await?, &args).await,
         Command::Rollback(args) => rollback::run(&mut connect(host).await?, &args).await,
         Command::Logs(args) => logs(&mut connect(host).await?, args).await,
         Command::Diff(args) => deploy::diff(&mut connect(host).await?, &args).await,

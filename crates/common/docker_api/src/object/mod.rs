@@ -77,7 +77,10 @@ pub use service::{
     Endpoint, JobStatus, Reason, Service, ServiceStatus, UpdateStatus, VirtualIp, with_defaults,
 };
 pub use shared_image::SharedImageSummary;
-pub use stack::{DeployedSpecs, Stack, StackCheck, StackDeployRequest, StackFiles};
+pub use stack::{
+    DeployedSpecs, ServiceChanges, Stack, StackAction, StackCheck, StackDeployRequest, StackFiles,
+    StackHistoryEntry, StackRollbackPreview, StoredInputs,
+};
 pub use swarm::{
     FloatingIpInfo, FloatingIpState, InitRequest, JoinRequest, JoinTokens, KeyLag,
     KeyRotationStatus, Swarm, SwarmSpec, UnlockKey, shown_pem,

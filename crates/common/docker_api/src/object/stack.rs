@@ -1,7 +1,8 @@
 //! The bodies of `/shoal/stacks`.
 
+use base::Timestamp;
 use serde::{Deserialize, Serialize};
-use types::stack::StackSource;
+use types::stack::{DeployResult, StackInputs, StackSource};
 
 /// A stack's record without its files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -27,6 +28,66 @@ pub struct StackFiles {
     pub deployed_by: String,
     pub is_finished: bool,
     pub is_modified: bool,
+    /// The cluster has the values of the variables and env files that `source` names.
+    pub has_inputs: bool,
+}
+
+/// The inputs of one deploy. They must never be passed on to a browser.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StoredInputs {
+    /// The project's directory on the client.
+    pub directory: String,
+    #[serde(flatten)]
+    pub inputs: StackInputs,
+}
+
+/// One deploy or rollback in a stack's history.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackHistoryEntry {
+    pub number: u64,
+    /// Zero if it is unknown.
+    pub created_at: Timestamp,
+    pub caller: String,
+    pub action: StackAction,
+    /// The entry that a rollback has returned to, if that is known.
+    pub restored_from: Option<u64>,
+    pub result: DeployResult,
+    /// One line for each service that it has changed, without the values of variables.
+    pub changes: Vec<String>,
+    pub is_current: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StackAction {
+    Rollback,
+    #[default]
+    #[serde(other)]
+    Deploy,
+}
+
+/// What a rollback of a stack would do.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackRollbackPreview {
+    /// The stack's present version, which pins the rollback to this preview.
+    pub version: u64,
+    /// The entry in the history that has the same effect as a target, if there is one.
+    pub to: Option<u64>,
+    /// It would return to something that has failed, and so has to be forced.
+    pub has_failed: bool,
+    /// The services that would change.
+    pub services: Vec<ServiceChanges>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ServiceChanges {
+    pub name: String,
+    pub changes: Vec<String>,
 }
 
 /// The specs that the last deploy gave a stack's services. If it is uncertain which one a service
@@ -46,6 +107,7 @@ pub struct DeployedSpecs {
 #[serde(rename_all = "PascalCase", default)]
 pub struct StackDeployRequest {
     pub source: StackSource,
+    pub inputs: Option<StackInputs>,
     /// 0 stands for a stack without a record.
     pub if_version: Option<u64>,
     /// 0 cancels the expiry. Without a value, the present lifetime starts again.

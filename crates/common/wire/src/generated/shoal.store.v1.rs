@@ -989,7 +989,7 @@ pub struct StackRecord {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackDeployRecord {
-    /// 0: pending, 1: current, 2: previous
+    /// 0: pending, 1: current, 2: previous, 3: earlier (needs format level 7)
     #[prost(uint32, tag = "1")]
     pub place: u32,
     #[prost(string, tag = "2")]
@@ -1006,6 +1006,59 @@ pub struct StackDeployRecord {
     pub variables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "8")]
     pub env_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// needs format level 7
+    #[prost(message, optional, tag = "9")]
+    pub inputs: ::core::option::Option<StackInputsRecord>,
+    /// needs format level 7
+    #[prost(message, optional, tag = "10")]
+    pub entry: ::core::option::Option<StackEntryRecord>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackInputsRecord {
+    #[prost(message, repeated, tag = "1")]
+    pub variables: ::prost::alloc::vec::Vec<StackInputRecord>,
+    #[prost(message, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<StackInputRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackInputRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackEntryRecord {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(uint64, tag = "2")]
+    pub created: u64,
+    #[prost(string, tag = "3")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "4")]
+    pub restored: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "5")]
+    pub services: ::prost::alloc::vec::Vec<DeployedServiceRecord>,
+    #[prost(bool, tag = "6")]
+    pub failed: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeployedServiceRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub before: ::core::option::Option<ServiceMarkRecord>,
+    #[prost(message, optional, tag = "4")]
+    pub after: ::core::option::Option<ServiceMarkRecord>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceMarkRecord {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(uint64, tag = "2")]
+    pub replicas: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StackFileRecord {

@@ -1,18 +1,24 @@
 //! The stored form of a stack's record.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use types::stack::{
-    ExpiryTerms, SourceFile, StackDeploy, StackExpiry, StackRecord, StackRemoval, StackSource,
+    DeployEntry, DeployedService, ExpiryTerms, ServiceMark, SourceFile, StackDeploy, StackExpiry,
+    StackInputs, StackRecord, StackRemoval, StackSource,
 };
 use types::{Fault, RedactedString};
 
 use super::stored_fault;
 use crate::{id, id_bytes, store_v1 as form};
 
+/// The place of every deploy after the pending, the current and the previous one.
+const EARLIER: u32 = 3;
+
 pub(super) fn to_wire(stack: StackRecord) -> form::StackRecord {
     let deploys = [stack.pending, stack.current, stack.previous].into_iter().zip(0..);
+    let deploys = deploys.chain(stack.earlier.into_iter().map(|it| (Some(it), EARLIER)));
     form::StackRecord {
         name: stack.name,
         version: stack.version,
@@ -24,10 +30,15 @@ pub(super) fn to_wire(stack: StackRecord) -> form::StackRecord {
 
 pub(super) fn from_wire(stack: form::StackRecord) -> Result<StackRecord, Fault> {
     let mut deploys = [None, None, None];
+    let mut earlier = Vec::new();
     for deploy in stack.deploys {
+        if deploy.place == EARLIER {
+            earlier.push(deploy_from_wire(deploy)?);
+            continue;
+        }
         let place = deploys.get_mut(deploy.place as usize);
         let place = place.ok_or_else(|| stored_fault("has an unknown kind of deploy"))?;
-        *place = Some(deploy_from_wire(deploy));
+        *place = Some(deploy_from_wire(deploy)?);
     }
 
     let [pending, current, previous] = deploys;
@@ -37,6 +48,7 @@ pub(super) fn from_wire(stack: form::StackRecord) -> Result<StackRecord, Fault> 
         pending,
         current,
         previous,
+        earlier,
         is_modified: stack.modified,
         expiry: stack.expiry.map(expiry_from_wire).transpose()?,
     })
@@ -59,10 +71,12 @@ fn deploy_to_wire(deploy: StackDeploy, place: u32) -> form::StackDeployRecord {
         directory,
         variables,
         env_files,
+        inputs: deploy.inputs.map(|inputs| inputs_to_wire(Arc::unwrap_or_clone(inputs))),
+        entry: deploy.entry.map(|entry| entry_to_wire(Arc::unwrap_or_clone(entry))),
     }
 }
 
-fn deploy_from_wire(deploy: form::StackDeployRecord) -> StackDeploy {
+fn deploy_from_wire(deploy: form::StackDeployRecord) -> Result<StackDeploy, Fault> {
     let file = |it: form::StackFileRecord| SourceFile {
         name: it.name,
         content: RedactedString(it.content),
@@ -74,7 +88,64 @@ fn deploy_from_wire(deploy: form::StackDeployRecord) -> StackDeploy {
         variables: deploy.variables,
         env_files: deploy.env_files,
     });
-    StackDeploy { id: deploy.id, caller: deploy.caller, source, is_finished: deploy.finished }
+    Ok(StackDeploy {
+        id: deploy.id,
+        caller: deploy.caller,
+        source,
+        inputs: deploy.inputs.map(inputs_from_wire).map(Arc::new),
+        is_finished: deploy.finished,
+        entry: deploy.entry.map(entry_from_wire).transpose()?.map(Arc::new),
+    })
+}
+
+fn inputs_to_wire(inputs: StackInputs) -> form::StackInputsRecord {
+    let list = |values: BTreeMap<String, RedactedString>| {
+        values.into_iter().map(|(name, it)| form::StackInputRecord { name, value: it.0 }).collect()
+    };
+    form::StackInputsRecord { variables: list(inputs.variables), files: list(inputs.files) }
+}
+
+fn inputs_from_wire(inputs: form::StackInputsRecord) -> StackInputs {
+    let map = |values: Vec<form::StackInputRecord>| {
+        values.into_iter().map(|it| (it.name, RedactedString(it.value))).collect()
+    };
+    StackInputs { variables: map(inputs.variables), files: map(inputs.files) }
+}
+
+fn entry_to_wire(entry: DeployEntry) -> form::StackEntryRecord {
+    let mark = |ServiceMark { version, replicas }| form::ServiceMarkRecord { version, replicas };
+    let services = entry.services.into_iter().map(|(id, it)| form::DeployedServiceRecord {
+        id: id_bytes(id.0),
+        name: it.name,
+        before: it.before.map(mark),
+        after: it.after.map(mark),
+    });
+    form::StackEntryRecord {
+        number: entry.number,
+        created: entry.created.0,
+        caller: entry.caller,
+        restored: entry.restored,
+        services: services.collect(),
+        failed: entry.has_failed,
+    }
+}
+
+fn entry_from_wire(entry: form::StackEntryRecord) -> Result<DeployEntry, Fault> {
+    let mark = |form::ServiceMarkRecord { version, replicas }| ServiceMark { version, replicas };
+    let mut services = BTreeMap::new();
+    for form::DeployedServiceRecord { id: bytes, name, before, after } in entry.services {
+        let service = DeployedService { name, before: before.map(mark), after: after.map(mark) };
+        services.insert(id(&bytes, "stack.entry.services")?, service);
+    }
+
+    Ok(DeployEntry {
+        number: entry.number,
+        created: Timestamp(entry.created),
+        caller: entry.caller,
+        restored: entry.restored,
+        services,
+        has_failed: entry.failed,
+    })
 }
 
 fn expiry_to_wire(expiry: StackExpiry) -> form::StackExpiryRecord {

@@ -235,7 +235,13 @@ fn stack_record() -> types::stack::StackRecord {
         variables: vec!["TAG".into()],
         env_files: vec!["a.env".into()],
     });
-    let deploy = StackDeploy { id: "1".into(), caller: "ann".into(), source, is_finished: true };
+    let deploy = StackDeploy {
+        id: "1".into(),
+        caller: "ann".into(),
+        source,
+        is_finished: true,
+        ..Default::default()
+    };
     let removal = StackRemoval { volumes: ["pr-1_db".into()].into(), nodes: [node_id("a")].into() };
     let expiry = StackExpiry {
         at: Timestamp(1),
@@ -256,6 +262,7 @@ fn stack_record() -> types::stack::StackRecord {
         pending: Some(StackDeploy::default()),
         current: None,
         previous: Some(deploy),
+        earlier: Vec::new(),
         is_modified: true,
         expiry: Some(expiry),
     }

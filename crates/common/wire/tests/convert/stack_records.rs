@@ -4,7 +4,10 @@ use std::path::Path;
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
-use types::Record;
+use types::stack::{
+    DeployEntry, DeployedService, ServiceMark, StackDeploy, StackInputs, StackRecord,
+};
+use types::{Record, RedactedString};
 use wire::{decode_proposal, encode_proposal};
 
 use super::log;
@@ -16,7 +19,7 @@ fn recorded_stacks_and_quotas_are_read_whole() {
         let Change::SetRecord(record) = change else { return false };
         matches!(**record, Record::Stack(_) | Record::GitFollow(_) | Record::Token(_))
     });
-    check_recording("stack-records", changes);
+    check_recording("level-5/stack-records", changes);
 }
 
 #[test]
@@ -27,7 +30,39 @@ fn a_recorded_token_still_requires_a_user_namespace() {
         token.quota.requires_userns = true;
         Some(Change::SetRecord(std::sync::Arc::new(Record::Token(token))))
     });
-    check_recording("userns-token", changes.collect());
+    check_recording("level-5/userns-token", changes.collect());
+}
+
+#[test]
+fn a_recorded_stack_keeps_its_history_and_inputs() {
+    let service = DeployedService {
+        name: "shop_web".into(),
+        before: Some(ServiceMark { version: 1, replicas: 2 }),
+        after: Some(ServiceMark { version: 3, replicas: 4 }),
+    };
+    let inputs = StackInputs {
+        variables: [("TAG".into(), RedactedString("v1".into()))].into(),
+        files: [("a.env".into(), RedactedString("A=1".into()))].into(),
+    };
+    let deploy = |number, restored| StackDeploy {
+        inputs: Some(inputs.clone().into()),
+        entry: Some(std::sync::Arc::new(DeployEntry {
+            number,
+            created: Timestamp(6),
+            caller: "ann".into(),
+            restored,
+            services: [(testkit::service_id("shop_web"), service.clone())].into(),
+            has_failed: true,
+        })),
+        ..Default::default()
+    };
+    let record = StackRecord {
+        name: "shop".into(),
+        current: Some(deploy(3, Some(0))),
+        earlier: vec![deploy(1, None), deploy(2, Some(1))],
+        ..Default::default()
+    };
+    check_recording("level-7/stack-history", vec![Change::set_stack(record)]);
 }
 
 fn check_recording(file: &str, changes: Vec<Change>) {
@@ -35,10 +70,14 @@ fn check_recording(file: &str, changes: Vec<Change>) {
     let proposal = Proposal::new(Timestamp(5), vec![set]);
 
     if let Ok(dir) = std::env::var("SHOAL_RECORD_DIR") {
-        std::fs::write(Path::new(&dir).join(file), encode_proposal(&proposal)).unwrap();
+        std::fs::write(
+            Path::new(&dir).join(Path::new(file).file_name().unwrap()),
+            encode_proposal(&proposal),
+        )
+        .unwrap();
         return testkit::skip("it has written a new recording instead");
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded/level-5").join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded").join(file);
     let stored = std::fs::read(path).unwrap();
     assert_eq!(decode_proposal(&stored).unwrap(), proposal);
     assert_eq!(encode_proposal(&proposal), stored);

@@ -2,7 +2,7 @@
 
 use std::slice;
 
-use orchestrator::{StackRollbackStep, plan_stack_rollback};
+use orchestrator::{StackRollbackPlan, StackRollbackStep};
 use state::{RollbackTarget, Snapshot};
 use types::{Fault, Mount, ServiceSpec};
 use volumes::{ServiceEdit, VolumeInput};
@@ -55,11 +55,14 @@ impl ClusterRequest {
 
     /// Checks a stack's rollback like a deploy of the earlier files, which lack the services that
     /// the undone deploy has created.
-    pub async fn check_stack_rollback(&self, stack: &str) -> Result<Vec<String>, Fault> {
+    pub(super) async fn check_stack_rollback(
+        &self,
+        plan: &StackRollbackPlan<'_>,
+    ) -> Result<Vec<String>, Fault> {
         let mut specs = Vec::new();
         let mut orphans = Vec::new();
-        for (service, step) in plan_stack_rollback(&self.view, stack).unwrap_or_default() {
-            match step {
+        for (service, step) in plan {
+            match *step {
                 StackRollbackStep::Restore { version } => {
                     let target = RollbackTarget::Version(version);
                     let resolved = self.view.resolve_rollback(service, target).ok();

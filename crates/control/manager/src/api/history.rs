@@ -1,12 +1,10 @@
-//! Rolls services and stacks back, and describes what a version changed.
+//! Rolls services back, and describes what a version changed.
 
-use orchestrator::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
 use state::{Change, RollbackTarget};
 use types::delivery::HoldPhase;
 use types::{
     ErrorCode, Fault, Feature, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateCause,
     UpdateState, UpdateStatus, VersionCause, describe_runtime_changes, describe_version_changes,
-    labels,
 };
 
 use super::ClusterRequest;
@@ -65,22 +63,6 @@ impl ClusterRequest {
         rollout::rollback_warning(service, &spec).into_iter().chain(taken).collect()
     }
 
-    /// Warns if the rollback of a stack leaves it with a mix of versions.
-    #[must_use]
-    pub fn unfinished_deploy_warning(&self, stack: &str) -> Option<String> {
-        let left = orchestrator::left_by_unfinished_deploys(&self.view, stack);
-        let has_bad_previous = left.iter().any(|service| self.view.is_previous_bad(service));
-        let option = if has_bad_previous { " --to VERSION" } else { "" };
-        let names = Vec::from_iter(left.iter().map(|service| service.spec.name.as_str()));
-        (!names.is_empty()).then(|| {
-            format!(
-                "this doesn't undo an earlier deploy that didn't finish: to do that, run `shoal \
-                 service rollback{option}` for {}",
-                names.join(", ")
-            )
-        })
-    }
-
     /// Returns a service to a version in its history. `expect` is the version of the object that
     /// the user has seen.
     pub async fn restore_version(
@@ -102,76 +84,11 @@ impl ClusterRequest {
         self.confirm_switch(service.id, HoldPhase::Switched).await
     }
 
-    /// Undoes a stack's last deploy in all of its services or in none. Returns each affected
-    /// service's ID and name with its step.
-    pub async fn roll_back_stack(
-        &mut self,
-        stack: &str,
-    ) -> Result<Vec<(ServiceId, String, StackRollbackStep)>, Fault> {
-        self.require(Feature::History, "`stack rollback`")?;
-        // A further rollback undoes exactly this one.
-        self.deploy = self.api.new_id().to_string();
-        let is_member = |service: &Service| {
-            service.spec.labels.get(labels::STACK).is_some_and(|label| label == stack)
-        };
-        if !self.view.services().any(|service| is_member(service)) {
-            return Err(Fault::new(
-                ErrorCode::NotFound,
-                format!("nothing found in stack: {stack}"),
-            ));
-        }
-        let plan = plan_stack_rollback(&self.view, stack).map_err(|it| refusal(stack, it))?;
-        let mut changes = Vec::new();
-        for (service, step) in &plan {
-            let StackRollbackStep::Restore { version: number } = *step else { continue };
-            let target = RollbackTarget::Version(number);
-            self.view.resolve_rollback(service, target).map_err(|error| {
-                let fault = error.to_fault();
-                let name = &service.spec.name;
-                let message = format!("cannot roll {name} back, so nothing was changed: {fault}");
-                Fault::new(ErrorCode::FailedPrecondition, message)
-            })?;
-            let expect = service.meta.spec_version;
-            let status = self.rollback_status();
-            changes.push(Change::RestoreVersion { id: service.id, expect, number, status });
-        }
-        changes.extend(self.roll_back_source(stack));
-        if !changes.is_empty() {
-            self.write(changes).await?;
-        }
-        for (service, _) in &plan {
-            self.confirm_switch(service.id, HoldPhase::Switched).await?;
-        }
-        Ok(plan.into_iter().map(|(it, step)| (it.id, it.spec.name.clone(), step)).collect())
-    }
-
-    fn rollback_status(&self) -> UpdateStatus {
+    pub(super) fn rollback_status(&self) -> UpdateStatus {
         let message = "manually requested rollback";
         UpdateStatus::new(UpdateState::RollbackStarted, self.api.now(), UpdateCause::Other, message)
             .at_level(self.view.format_level())
     }
-}
-
-fn refusal(stack: &str, error: StackRollbackError) -> Fault {
-    const HINT: &str = "deploy the earlier files, or use `shoal service rollback --to VERSION`";
-
-    let (reason, hint) = match error {
-        StackRollbackError::NoVersions => {
-            ("it only created, scaled or removed services".to_owned(), HINT.to_owned())
-        }
-        StackRollbackError::ChangedSince(name) => {
-            (format!("{name} has changed since"), HINT.to_owned())
-        }
-        StackRollbackError::OnlyFailed(name) => (
-            format!("{name} would return to a version that failed, so nothing was changed"),
-            format!(
-                "choose a version from `shoal service history {name}`, and run `shoal service \
-                 rollback --to VERSION {name}`"
-            ),
-        ),
-    };
-    let message = format!("cannot undo the last deploy of stack {stack}: {reason}");
-    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
 }
 
 /// Describes how a version came about, in a few words.

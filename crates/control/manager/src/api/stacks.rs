@@ -1,12 +1,15 @@
-//! Records the start and the end of a stack's deploys, and returns their files.
+//! Records the start and the end of a stack's deploys, and returns their files and inputs.
 
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
-use docker_api::object::{StackDeployRequest, StackFiles};
+use docker_api::object::{StackDeployRequest, StackFiles, StoredInputs};
+use orchestrator::stack_history;
 use state::Change;
-use types::stack::{self, ExpiryTerms, StackDeploy, StackExpiry, StackRecord, StackSource};
-use types::{ErrorCode, Fault, Feature, RecordKind, limits};
+use types::stack::{self, ExpiryTerms, StackDeploy, StackExpiry, StackRecord};
+use types::{
+    AccessRole, Caller, CallerTransport, ErrorCode, Fault, Feature, Permission, RecordKind, limits,
+};
 
 use super::tokens::LIFETIME_MAX;
 use super::{ClusterRequest, cluster_record};
@@ -28,25 +31,20 @@ impl ClusterRequest {
             lifetime: Millis(lifetime),
             removes_volumes: request.removes_volumes,
         });
-        let deploy = StackDeploy {
-            id: self.deploy.clone(),
-            caller: self.caller.name.clone(),
-            source: Arc::new(self.fit_source(&request.source)),
-            is_finished: false,
-        };
+        let deploy = self.fit_deploy(request);
 
         self.edit_stack(name, |record| {
             self.view.check_not_expired(record)?;
-            let version = record.version;
-            if let Some(expected) = request.if_version.filter(|expected| *expected != version) {
-                let message = format!("stack {name} is at version {version}, not {expected}");
-                let hint = format!("nothing was changed; see `shoal stack config --stored {name}`");
-                return Err(Fault::new(ErrorCode::Conflict, message).hint(hint));
-            }
+            check_stack_version(record, request.if_version)?;
 
-            record.pending = Some(deploy.clone());
+            let view = self.api.snapshot();
+            *record = stack_history::updated(&view, record, self.api.now());
+            let entry = stack_history::next_entry(&view, record, &deploy.caller, self.api.now());
+            record.pending = Some(StackDeploy { entry: entry.map(Arc::new), ..deploy.clone() });
+            stack_history::trim(&view, record);
+
             record.is_modified = false;
-            if self.api.snapshot().services_of_stack(name).next().is_none() {
+            if view.services_of_stack(name).next().is_none() {
                 record.expiry.clone_from(&requested);
             } else {
                 record.relax_expiry(terms, self.api.now());
@@ -87,50 +85,61 @@ impl ClusterRequest {
         .await
     }
 
-    /// The files may contain passwords, so the caller must be allowed to change the whole stack.
     pub fn stack_files(&self, name: &str, is_previous: bool) -> Result<StackFiles, Fault> {
-        access::authorize_whole_stack(&self.view, &self.caller, name)?;
-        let record = self.view.stack(name).ok_or_else(|| no_record(name))?;
-        let deploy = record.deploys().nth(usize::from(is_previous)).cloned().unwrap_or_default();
+        let (record, deploy) = self.stored_deploy(name, is_previous)?;
         Ok(StackFiles {
             version: record.version,
             source: Arc::unwrap_or_clone(deploy.source),
             deployed_by: deploy.caller,
             is_finished: deploy.is_finished,
             is_modified: record.is_modified,
+            has_inputs: deploy.inputs.is_some(),
         })
+    }
+
+    pub fn stack_inputs(&self, name: &str, is_previous: bool) -> Result<StoredInputs, Fault> {
+        let (_, deploy) = self.stored_deploy(name, is_previous)?;
+        let inputs = Arc::unwrap_or_clone(deploy.inputs.unwrap_or_default());
+        Ok(StoredInputs { directory: deploy.source.directory.clone(), inputs })
+    }
+
+    /// Returns the token that has stored the stack's inputs, if it has fewer permissions than an
+    /// administrator and isn't the caller.
+    #[must_use]
+    pub fn author_of_inputs(&self, name: &str) -> Option<Caller> {
+        let author = &self.view.stack(name)?.deploys().next()?.caller;
+        let caller = match self.view.token(author.strip_prefix(Caller::TOKEN_PREFIX)?) {
+            Some(token) => Caller::with_token(token),
+            // A token that was removed counts as an ordinary one for this stack.
+            None => Caller {
+                name: author.clone(),
+                groups: Vec::new(),
+                via: CallerTransport::Token,
+                role: AccessRole {
+                    permission: Permission::Deploy,
+                    stacks: Some([name.to_owned()].into()),
+                },
+            },
+        };
+        (!caller.is_admin() && caller.name != self.caller.name).then_some(caller)
+    }
+
+    /// Files and inputs may contain passwords, so the caller must be allowed to change the whole
+    /// stack.
+    fn stored_deploy(
+        &self,
+        name: &str,
+        is_previous: bool,
+    ) -> Result<(&StackRecord, StackDeploy), Fault> {
+        access::authorize_whole_stack(&self.view, &self.caller, name)?;
+        let record = self.view.stack(name).ok_or_else(|| no_record(name))?;
+        Ok((record, record.deploys().nth(usize::from(is_previous)).cloned().unwrap_or_default()))
     }
 
     pub async fn remove_stack_record(&self, name: &str) -> Result<(), Fault> {
         self.view.stack(name).ok_or_else(|| no_record(name))?;
         access::authorize_whole_stack(&self.view, &self.caller, name)?;
         self.write(vec![Change::RemoveRecord((RecordKind::Stack, name.to_owned()))]).await.map(drop)
-    }
-
-    /// The change that returns to the previous files, if a rollback undoes the recorded deploy.
-    pub(super) fn roll_back_source(&self, name: &str) -> Option<Change> {
-        let mut record = self.view.stack(name)?.clone();
-        let StackDeploy { id, is_finished, .. } = record.current.as_ref()?;
-        // A deploy that only tried a failed one again has no versions of its own.
-        let is_retry = !is_finished
-            && self.view.services_of_stack(name).any(|service| {
-                self.view
-                    .history(service)
-                    .unversioned_deploy
-                    .as_ref()
-                    .is_some_and(|it| it.id == *id)
-            });
-        let histories = self.view.services_of_stack(name).map(|it| self.view.history(it));
-        let undone: Vec<_> =
-            histories.filter(|it| it.versions.iter().any(|it| it.deploy == *id)).collect();
-        let mut marks = undone.iter().filter_map(|it| it.unversioned_deploy.as_ref());
-        let has_pruned = marks.any(|mark| mark.id == *id);
-
-        // Removed services don't come back, so the stack won't match the previous files.
-        record.is_modified |= has_pruned;
-        record.roll_back_expiry(self.api.now());
-        record.roll_back(self.deploy.clone());
-        (is_retry || !undone.is_empty()).then(|| Change::set_stack(record))
     }
 
     async fn edit_stack(
@@ -202,16 +211,38 @@ impl ClusterRequest {
         }))
     }
 
-    /// A deploy goes ahead without its source if there is no space for it.
-    fn fit_source(&self, source: &StackSource) -> StackSource {
+    /// If there is no space, a deploy goes ahead without its inputs, or also without its source.
+    fn fit_deploy(&self, request: &StackDeployRequest) -> StackDeploy {
         let stored = self.view.stacks().flat_map(StackRecord::deploys);
-        let used: usize = stored.map(|deploy| deploy.source.size()).sum();
-        if used + source.size() <= stack::ALL_SOURCES_BYTES_MAX {
-            source.clone()
-        } else {
-            StackSource::default()
+        let used: usize = stored.map(StackDeploy::size).sum();
+        let room = stack::ALL_SOURCES_BYTES_MAX.saturating_sub(used).min(stack::SOURCE_BYTES_MAX);
+
+        let inputs = request.inputs.clone().filter(|_| self.view.supports(Feature::StackHistory));
+        let mut deploy = StackDeploy {
+            id: self.deploy.clone(),
+            caller: self.caller.name.clone(),
+            source: Arc::new(request.source.clone()),
+            inputs: inputs.map(Arc::new),
+            ..StackDeploy::default()
+        };
+        if deploy.size() > room {
+            deploy.inputs = None;
         }
+        if deploy.size() > room {
+            deploy.source = Arc::default();
+        }
+        deploy
     }
+}
+
+/// Fails unless the stack is at the version that the caller has seen.
+pub(super) fn check_stack_version(record: &StackRecord, seen: Option<u64>) -> Result<(), Fault> {
+    let StackRecord { name, version, .. } = record;
+    let Some(expected) = seen.filter(|expected| expected != version) else { return Ok(()) };
+
+    let message = format!("stack {name} is at version {version}, not {expected}");
+    let hint = format!("nothing was changed; see `shoal stack history {name}`");
+    Err(Fault::new(ErrorCode::Conflict, message).hint(hint))
 }
 
 fn no_record(name: &str) -> Fault {

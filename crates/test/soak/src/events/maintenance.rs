@@ -1,6 +1,6 @@
 //! Planned changes to the application and the cluster. None of them may lose a write.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use integration::program;
 use integration::steps::own_ca::{Cfssl, KeyPair, NODE_USAGES, P384_SEC1, RSA_PKCS1};
 
@@ -35,7 +35,12 @@ pub(super) const EVENTS: &[Event] = &[
 
 fn deploy_and_roll_back(world: &World) -> Result<()> {
     routine::deploy(world)?;
-    world.run("stack rollback -q shop")?;
+    let results = world.run("stack history --format {{.Result}} shop")?;
+    ensure!(results.starts_with("succeeded"), "the history doesn't show the deploy: {results}");
+
+    let preview = world.run("stack rollback --dry-run shop")?;
+    let (_, pinned) = preview.rsplit_once("run: shoal ").context("the preview has no command")?;
+    world.run(&format!("{} -q", pinned.trim()))?;
     world.release.lock().version -= 1;
     routine::expect_release(world)
 }

@@ -1,10 +1,10 @@
-//! A service's version history, and rollbacks of services and stacks to versions in it.
+//! The histories of services and stacks, and rollbacks to the versions in them.
 
-use docker_api::object::{Decision, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
+use docker_api::object::{Decision, FileRevision, ServiceHistory, ServiceVersion};
 use docker_api::{ApiRequest, ApiResult, Body};
 use http::Response;
 use manager::ClusterRequest;
-use manager::api::{StackRollbackStep, find, last_scaling, version_changes};
+use manager::api::{StackRollback, StackRollbackRequest, find, last_scaling, version_changes};
 use state::RollbackTarget;
 use types::Fault;
 use types::delivery::HoldPhase;
@@ -78,35 +78,56 @@ pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> Api
     Ok(with_warnings(docker_api::no_content(), &warnings))
 }
 
-pub(crate) async fn roll_back_stack(mut cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    for service in cluster.view.services() {
-        if service.spec.labels.get(types::labels::STACK) == Some(&request.parameter) {
-            super::imports::check_rollback(&cluster.view, &service.spec)?;
-        }
+pub(crate) async fn list_stack(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&cluster.stack_history(&request.parameter)?))
+}
+
+pub(crate) async fn preview_stack_rollback(
+    mut cluster: ClusterRequest,
+    request: ApiRequest,
+) -> ApiResult {
+    let options = rollback_options(&request)?;
+    Ok(docker_api::json(&prepare(&mut cluster, &request.parameter, options).await?.preview))
+}
+
+/// Takes no options, because a leader of an older release would ignore them.
+pub(crate) async fn roll_back_stack(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    perform(cluster, &request.parameter, StackRollbackRequest::default()).await
+}
+
+pub(crate) async fn restore_stack(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let options = rollback_options(&request)?;
+    perform(cluster, &request.parameter, options).await
+}
+
+fn rollback_options(request: &ApiRequest) -> Result<StackRollbackRequest, Fault> {
+    Ok(StackRollbackRequest {
+        to: request.query.number("to")?,
+        if_version: request.query.number("version")?,
+        is_forced: request.query.flag("force"),
+    })
+}
+
+async fn prepare<'a>(
+    cluster: &'a mut ClusterRequest,
+    stack: &str,
+    options: StackRollbackRequest,
+) -> Result<StackRollback<'a>, Fault> {
+    for service in cluster.view.services_of_stack(stack) {
+        super::imports::check_rollback(&cluster.view, &service.spec)?;
     }
+    cluster.deploy = cluster.api.new_id().to_string();
+    cluster.prepare_stack_rollback(stack, options).await
+}
 
-    let mut warnings = cluster.check_stack_rollback(&request.parameter).await?;
-
-    // The request's view stays as it was before the rollback.
-    let steps = cluster.roll_back_stack(&request.parameter).await?;
-    warnings.extend(cluster.unfinished_deploy_warning(&request.parameter));
-    for (id, _, step) in &steps {
-        if let (Some(service), StackRollbackStep::Restore { version }) =
-            (cluster.view.service(*id), step)
-        {
-            warnings.extend(cluster.rollback_warnings(service, RollbackTarget::Version(*version)));
-        }
-    }
-
-    let response = docker_api::list(steps.into_iter().map(|(id, name, step)| {
-        let (version, changed) = match step {
-            StackRollbackStep::Restore { version } => (Some(version), true),
-            StackRollbackStep::AlreadyAt { version } => (Some(version), false),
-            StackRollbackStep::Created => (None, false),
-        };
-        StackRollback { id: id.to_string(), name, version, changed }
-    }));
-    Ok(with_warnings(response, &warnings))
+async fn perform(
+    mut cluster: ClusterRequest,
+    stack: &str,
+    options: StackRollbackRequest,
+) -> ApiResult {
+    let rollback = prepare(&mut cluster, stack, options).await?;
+    let warnings = rollback.preview.warnings.clone();
+    Ok(with_warnings(docker_api::json(&rollback.perform().await?), &warnings))
 }
 
 /// Clients limit the size of a header.

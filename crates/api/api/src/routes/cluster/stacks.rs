@@ -1,4 +1,4 @@
-//! `/shoal/stacks`: the files, version and expiry of stacks.
+//! `/shoal/stacks`: the files, inputs, version and expiry of stacks.
 
 use docker_api::object::{DeploySteps, Stack, StackCheck, StackDeployRequest};
 use docker_api::{ApiRequest, ApiResult};
@@ -27,6 +27,10 @@ pub(crate) async fn source(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     Ok(docker_api::json(&cluster.stack_files(&request.parameter, request.query.flag("previous"))?))
 }
 
+pub(crate) async fn inputs(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    Ok(docker_api::json(&cluster.stack_inputs(&request.parameter, request.query.flag("previous"))?))
+}
+
 pub(crate) async fn specs(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&cluster.deployed_specs(&request.parameter)?))
 }
@@ -48,7 +52,26 @@ pub(crate) async fn check(cluster: ClusterRequest, mut request: ApiRequest) -> A
     let plan: DeploySteps = request.json().await?;
     let skipped = cluster.caller.role.permission < Permission::Deploy;
     let warnings = if skipped { Vec::new() } else { check_plan(&cluster, &plan).await? };
+    if request.query.flag("stored") {
+        check_as_author(&cluster, &request.parameter, &plan).await?;
+    }
     Ok(docker_api::json(&StackCheck { skipped, warnings }))
+}
+
+/// Nobody sees stored values, so a token could use them to get a host mount past an administrator.
+async fn check_as_author(
+    cluster: &ClusterRequest,
+    stack: &str,
+    plan: &DeploySteps,
+) -> Result<(), Fault> {
+    let Some(author) = cluster.author_of_inputs(stack) else { return Ok(()) };
+    let hint = format!(
+        "{} stored this stack's variables and env files, so its permissions apply to them: to \
+         use your own, enter all of them again",
+        author.name
+    );
+    let checked = dry_run::check(&cluster.api, author, plan).await;
+    checked.map(drop).map_err(|it| Fault::new(ErrorCode::PermissionDenied, it.message).hint(hint))
 }
 
 async fn check_plan(cluster: &ClusterRequest, plan: &DeploySteps) -> Result<Vec<String>, Fault> {

@@ -34,7 +34,9 @@ pub(super) async fn on_managers(
         return Ok(Some(Skipped::TooLarge));
     }
 
-    match daemon.post::<StackCheck>(&record::path(stack, "/check"), &plan).await {
+    let is_stored = crate::supplied_inputs::get().is_some_and(|it| it.has_stored_values);
+    let path = record::path(stack, if is_stored { "/check?stored=1" } else { "/check" });
+    match daemon.post::<StackCheck>(&path, &plan).await {
         Ok(check) => {
             check.warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
             Ok(check.skipped.then_some(Skipped::Permission))

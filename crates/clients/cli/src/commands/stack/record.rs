@@ -1,10 +1,10 @@
-//! Stores a deploy's files and expiry in the cluster, and reads them back.
+//! Stores a deploy's files, inputs and expiry in the cluster, and reads them back.
 
-use compose::Project;
+use compose::{Project, ReusableInputs};
 use docker_api::object::{DeploySteps, Stack, StackDeployRequest, StackFiles};
 use docker_api::percent_encode;
 use http::Method;
-use types::stack::{SOURCE_BYTES_MAX, SourceFile, StackSource};
+use types::stack::{SOURCE_BYTES_MAX, SourceFile, StackInputs, StackSource};
 use types::{ErrorCode, RedactedString};
 
 use crate::client::Daemon;
@@ -38,6 +38,19 @@ pub(super) fn path(stack: &str, rest: &str) -> String {
     format!("/shoal/stacks/{}{rest}", percent_encode(stack))
 }
 
+/// If the stack exists, "not found" means that the daemon or the leader is too old for `usage`.
+pub(super) async fn explain_absence(
+    daemon: &mut Daemon,
+    stack: &str,
+    usage: &str,
+    error: CliError,
+) -> CliError {
+    if error.is_unknown_route() && super::services(daemon, stack).await.is_ok() {
+        return CliError::failed(format!("upgrade all managers before you use {usage}"));
+    }
+    error
+}
+
 /// Returns `None` if the record doesn't exist, or the cluster can't store one.
 fn optional<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
     let absent = [ErrorCode::NotFound, ErrorCode::Unimplemented, ErrorCode::FailedPrecondition];
@@ -56,6 +69,8 @@ pub(super) async fn begin(
     options: &RecordOptions,
 ) -> Result<bool, CliError> {
     let mut source = source_of(project);
+    let inputs =
+        Some(inputs_of(project)).filter(|it| source.size() + it.size() <= SOURCE_BYTES_MAX);
     if source.size() > SOURCE_BYTES_MAX {
         source = StackSource::default();
     }
@@ -65,6 +80,7 @@ pub(super) async fn begin(
     steps.services.retain(|(_, is_changed)| *is_changed);
     let request = StackDeployRequest {
         source,
+        inputs,
         if_version: options.if_version,
         lifetime_ms: options.expires,
         removes_volumes: options.expire_volumes,
@@ -195,19 +211,30 @@ pub(super) fn source_of(project: &Project) -> StackSource {
         is_included: !project.files.contains(path),
     });
 
-    let mut variables = inputs.variables.clone();
-    variables.retain(|_, is_set| *is_set);
-    for (name, value) in project.services().flat_map(|(_, it)| it["environment"].entries()) {
-        if project.environment.get(name).is_some_and(|outer| outer == value.text()) {
-            variables.insert(name.to_owned(), true);
-        }
-    }
-
     let env_files = inputs.env_files.iter().filter(|(_, exists)| **exists);
     StackSource {
         files: files.collect(),
         directory: project.dir.clone(),
-        variables: variables.into_keys().collect(),
+        variables: project.used_variables().into_iter().map(str::to_owned).collect(),
         env_files: env_files.map(|(path, _)| relative_name(project, path)).collect(),
+    }
+}
+
+/// Leaves out everything that may have been decrypted.
+fn inputs_of(project: &Project) -> StackInputs {
+    let ReusableInputs { mut variables, mut files } = project.reusable_inputs();
+    let decrypted = crate::decryption::decrypted_paths();
+    files.retain(|path, _| !decrypted.contains(path));
+    if !decrypted.is_empty() {
+        // The others come from env files, which can refer to each other's values.
+        let outer = crate::compose_files::process_environment();
+        variables.retain(|name, _| outer.contains_key(name));
+    }
+
+    let file =
+        |(path, text): (String, String)| (relative_name(project, &path), RedactedString(text));
+    StackInputs {
+        variables: variables.into_iter().map(|(name, it)| (name, RedactedString(it))).collect(),
+        files: files.into_iter().map(file).collect(),
     }
 }

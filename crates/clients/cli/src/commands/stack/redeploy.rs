@@ -98,7 +98,9 @@ fn missing_inputs(project: &Project, last: Option<&StackSource>) -> BTreeSet<Str
         let path = mount["source"].text();
         let dotted = format!(".{path}");
         let is_absolute = |text: &String| text.contains(path) && !text.contains(&dotted);
-        if has_moved
+        if path.split('/').any(|part| part == "~") && !project.environment.contains_key("HOME") {
+            missing.insert("variable HOME".to_owned());
+        } else if has_moved
             && mount["type"].text() == "bind"
             && !inputs.documents.values().any(is_absolute)
         {

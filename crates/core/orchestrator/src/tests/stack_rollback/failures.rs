@@ -3,9 +3,13 @@
 use base::Millis;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use testkit::{fixture, service_id};
+use types::stack::{StackDeploy, StackRecord};
 use types::{Service, ServiceSpec, UpdateCause, UpdateState, UpdateStatus, labels};
 
-use crate::{StackRollbackError, StackRollbackStep, plan_stack_rollback};
+use crate::{
+    StackRollbackError, StackRollbackStep, VersionForgotten, plan_stack_restore,
+    plan_stack_rollback, stack_history,
+};
 
 const GOOD: UpdateState = UpdateState::Completed;
 const BAD: UpdateState = UpdateState::Paused;
@@ -228,4 +232,30 @@ fn before_format_level_7_an_open_update_still_returns_to_its_baseline() {
 
     let delivery = &stack.service("web").delivery;
     assert!(delivery.failed_versions.is_empty() && delivery.unproven_versions.is_empty());
+}
+
+#[test]
+fn the_last_deploy_of_an_older_release_can_be_restored_while_its_versions_are_kept() {
+    let mut stack = Stack::new();
+    stack.deploy("web", "v2", GOOD);
+    stack.edit("", "web", |spec| spec.task.container.image = "by-hand".into());
+    let current = Some(StackDeploy { id: "v2".into(), is_finished: true, ..Default::default() });
+    let stored = StackRecord { name: "shop".into(), current, ..Default::default() };
+
+    let record = stack_history::updated(&stack.view, &stored, stack.view.time());
+    let (_, entry) = record.history()[0];
+    assert_eq!(stack_history::changes(&stack.view, entry), ["web: image v1 -> v2"]);
+
+    let plan = plan_stack_restore(&stack.view, "shop", entry).unwrap();
+    let restored = plan.iter().filter_map(|(service, step)| {
+        let StackRollbackStep::Restore { version } = *step else { return None };
+        Some(stack.view.history(service).version(version)?.spec.task.container.image.clone())
+    });
+    assert_eq!(Vec::from_iter(restored), ["v2"]);
+
+    for version in 3..15 {
+        stack.deploy("web", &format!("v{version}"), GOOD);
+    }
+    let forgotten = plan_stack_restore(&stack.view, "shop", entry).err();
+    assert_eq!(forgotten, Some(VersionForgotten("web".into())));
 }

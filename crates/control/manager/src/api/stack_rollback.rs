@@ -1,0 +1,306 @@
+//! Rolls a stack back, in all of its services or in none.
+//!
+//! A preview and the rollback itself come from the same [`StackRollback`], so they can't disagree.
+
+use std::sync::Arc;
+
+use docker_api::object::{self, ServiceChanges, StackRollbackPreview};
+use orchestrator::{
+    StackRollbackError, StackRollbackPlan, StackRollbackStep, VersionForgotten, plan_stack_restore,
+    plan_stack_rollback, stack_history,
+};
+use state::{Change, RollbackTarget};
+use types::delivery::HoldPhase;
+use types::stack::{DeployEntry, DeployResult, ServiceMark, StackDeploy, StackRecord};
+use types::{ErrorCode, Fault, Feature, Service};
+
+use super::ClusterRequest;
+use super::stack_history::nothing_found;
+use super::stacks::check_stack_version;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StackRollbackRequest {
+    /// An entry in the stack's history. Without one, the rollback undoes the last deploy.
+    pub to: Option<u64>,
+    /// The version of the stack that the caller has seen.
+    pub if_version: Option<u64>,
+    /// The caller accepts a return to something that has failed.
+    pub is_forced: bool,
+}
+
+/// A rollback that has been checked, and hasn't changed anything yet.
+pub struct StackRollback<'a> {
+    cluster: &'a ClusterRequest,
+    request: StackRollbackRequest,
+    stack: String,
+    plan: StackRollbackPlan<'a>,
+    changes: Vec<Change>,
+    pub preview: StackRollbackPreview,
+}
+
+/// A rollback's steps, and what it does to the stack's record.
+#[derive(Default)]
+struct Target<'a> {
+    plan: StackRollbackPlan<'a>,
+    /// The deploy whose files describe the stack afterwards. `None` if the rollback only undoes
+    /// changes that the record doesn't have.
+    restored: Option<StackDeploy>,
+    /// The stack will differ from those files.
+    is_modified: bool,
+    has_failed: bool,
+    warnings: Vec<String>,
+}
+
+impl ClusterRequest {
+    /// The request needs its own deploy ID, so that a further rollback undoes exactly this one.
+    pub async fn prepare_stack_rollback(
+        &self,
+        stack: &str,
+        request: StackRollbackRequest,
+    ) -> Result<StackRollback<'_>, Fault> {
+        debug_assert!(!self.deploy.is_empty());
+        self.require(Feature::History, "`stack rollback`")?;
+        self.view.services_of_stack(stack).next().ok_or_else(|| nothing_found(stack))?;
+        let record = self.stack_with_history(stack)?;
+        check_stack_version(&record, request.if_version)?;
+        let mut target = match request.to {
+            Some(number) => self.target_entry(&record, number)?,
+            None => self.target_before_last_deploy(&record)?,
+        };
+
+        let mut preview = StackRollbackPreview {
+            version: record.version,
+            to: request.to.or_else(|| self.equivalent_entry(&record, &target)),
+            has_failed: target.has_failed,
+            services: Vec::new(),
+            warnings: self.check_stack_rollback(&target.plan).await?,
+        };
+        preview.warnings.append(&mut target.warnings);
+
+        let mut changes = Vec::new();
+        for (service, step) in &target.plan {
+            let StackRollbackStep::Restore { version } = *step else { continue };
+            changes.push(self.restoring_change(service, version)?);
+
+            let present = self.view.mark_of(service);
+            let restored = ServiceMark { version, ..present };
+            let changes = stack_history::describe_step(&self.view, service.id, present, restored);
+            preview.services.push(ServiceChanges { name: service.spec.name.clone(), changes });
+            preview.has_failed |= self.view.is_recorded_as_failed(service, version);
+            let target = RollbackTarget::Version(version);
+            preview.warnings.extend(self.rollback_warnings(service, target));
+        }
+        preview.services.sort_by(|a, b| a.name.cmp(&b.name));
+
+        // Writing the record makes the rollback fail if the stack has changed meanwhile.
+        if target.restored.is_some() || request.if_version.is_some() {
+            self.require(Feature::Stacks, "--if-version")?;
+            changes.push(Change::set_stack(self.rolled_back(record, &target)));
+        }
+        access::authorize_changes(&self.view, &self.caller, &changes)?;
+
+        let stack = stack.to_owned();
+        Ok(StackRollback { cluster: self, request, stack, plan: target.plan, changes, preview })
+    }
+
+    fn target_entry(&self, record: &StackRecord, number: u64) -> Result<Target<'_>, Fault> {
+        self.require(Feature::StackHistory, "--to")?;
+        let stack = &record.name;
+        let refuse = |message: String| {
+            let hint = format!("choose a deploy from `shoal stack history {stack}`");
+            Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+        };
+        let found = record.history().into_iter().find(|(_, entry)| entry.number == number);
+        let (deploy, entry) = found.ok_or_else(|| {
+            refuse(format!("the history of stack {stack} has no deploy {number}"))
+        })?;
+        let plan =
+            plan_stack_restore(&self.view, stack, entry).map_err(|VersionForgotten(name)| {
+                refuse(format!("service {name} no longer has its version from deploy {number}"))
+            })?;
+
+        let restores = plan.iter().any(|(_, it)| matches!(it, StackRollbackStep::Restore { .. }));
+        if !restores && number + 1 == record.next_number() && record.pending.is_none() {
+            return Err(refuse(format!("stack {stack} is already at deploy {number}")));
+        }
+
+        let mut warnings = self.lasting_differences(&plan, entry);
+        let is_modified = !warnings.is_empty();
+        let result = stack_history::result(&self.view, deploy, entry, self.api.now());
+        if result == DeployResult::Unknown {
+            warnings.push(format!("deploy {number} didn't finish, so it may never have worked"));
+        }
+        let has_failed = result == DeployResult::Failed;
+        Ok(Target { plan, restored: Some(deploy.clone()), is_modified, has_failed, warnings })
+    }
+
+    /// A rollback doesn't create, remove or scale services.
+    fn lasting_differences(
+        &self,
+        plan: &StackRollbackPlan<'_>,
+        entry: &DeployEntry,
+    ) -> Vec<String> {
+        let number = entry.number;
+        let mut warnings = Vec::new();
+        for (id, mark) in entry.outcome() {
+            let name = &entry.services[&id].name;
+            match self.view.service(id).map(|service| self.view.mark_of(service).replicas) {
+                None => warnings.push(format!(
+                    "service {name} was removed after deploy {number}, and isn't restored"
+                )),
+                Some(replicas) if replicas != mark.replicas => warnings.push(format!(
+                    "service {name} keeps its scale: to undo that too, run `shoal service scale \
+                     {name}={}`",
+                    mark.replicas
+                )),
+                Some(_) => {}
+            }
+        }
+        warnings.extend(created_warnings(plan, &format!("after deploy {number}")));
+        warnings
+    }
+
+    fn target_before_last_deploy(&self, record: &StackRecord) -> Result<Target<'_>, Fault> {
+        let stack = &record.name;
+        let plan = plan_stack_rollback(&self.view, stack).map_err(|it| refusal(stack, it))?;
+        let mut warnings = created_warnings(&plan, "by the last deploy");
+        warnings.extend(self.unfinished_deploy_warning(stack));
+        let mut target = Target { plan, warnings, ..Target::default() };
+        let Some(StackDeploy { id, is_finished, .. }) = &record.current else { return Ok(target) };
+
+        let histories = self.view.services_of_stack(stack).map(|it| self.view.history(it));
+        let (undone, others): (Vec<_>, Vec<_>) =
+            histories.partition(|history| history.versions.iter().any(|it| it.deploy == *id));
+        let is_marked = |history: &Arc<types::ServiceHistory>| {
+            history.unversioned_deploy.as_ref().is_some_and(|mark| mark.id == *id)
+        };
+        // A deploy that only tried a failed one again has no versions of its own.
+        let is_retry = !is_finished && others.iter().any(is_marked);
+        if undone.is_empty() && !is_retry {
+            return Ok(target);
+        }
+
+        // Removed services don't come back, so the stack won't match the earlier files.
+        target.is_modified = record.is_modified || undone.iter().any(is_marked);
+        let found =
+            stack_history::deploy_restored_by(&self.view, record, &target.plan, self.api.now());
+        target.restored = Some(found.or(record.previous.as_ref()).cloned().unwrap_or_default());
+        Ok(target)
+    }
+
+    /// The entry that `--to` could name to change the same services in the same way.
+    fn equivalent_entry(&self, record: &StackRecord, target: &Target<'_>) -> Option<u64> {
+        let entry = target.restored.as_ref()?.entry.as_ref()?;
+        let restored_specs = |plan: &StackRollbackPlan<'_>| {
+            let resolve = |(service, step): &(&Arc<Service>, StackRollbackStep)| {
+                let StackRollbackStep::Restore { version } = *step else { return None };
+                self.view.resolve_rollback(service, RollbackTarget::Version(version)).ok()
+            };
+            Vec::from_iter(plan.iter().filter_map(resolve))
+        };
+        let other = self.target_entry(record, entry.number).ok().filter(|it| !it.has_failed)?;
+        (restored_specs(&other.plan) == restored_specs(&target.plan)).then_some(entry.number)
+    }
+
+    fn restoring_change(&self, service: &Service, number: u64) -> Result<Change, Fault> {
+        self.view.resolve_rollback(service, RollbackTarget::Version(number)).map_err(|error| {
+            let fault = error.to_fault();
+            let name = &service.spec.name;
+            let message = format!("cannot roll {name} back, so nothing was changed: {fault}");
+            Fault::new(ErrorCode::FailedPrecondition, message)
+        })?;
+
+        let expect = service.meta.spec_version;
+        Ok(Change::RestoreVersion {
+            id: service.id,
+            expect,
+            number,
+            status: self.rollback_status(),
+        })
+    }
+
+    fn rolled_back(&self, mut record: StackRecord, target: &Target<'_>) -> StackRecord {
+        let Some(restored) = &target.restored else { return record };
+        let now = self.api.now();
+        let entry = stack_history::next_entry(&self.view, &record, &self.caller.name, now)
+            .map(|entry| DeployEntry { restored: restored.number().or(Some(0)), ..entry });
+
+        record.is_modified = target.is_modified;
+        record.roll_back_expiry(now);
+        let id = self.deploy.clone();
+        record.roll_back(StackDeploy { id, entry: entry.map(Arc::new), ..restored.clone() });
+        stack_history::trim(&self.view, &mut record);
+        record
+    }
+
+    /// Warns if the rollback of a stack leaves it with a mix of versions.
+    fn unfinished_deploy_warning(&self, stack: &str) -> Option<String> {
+        let left = orchestrator::left_by_unfinished_deploys(&self.view, stack);
+        let has_bad_previous = left.iter().any(|service| self.view.is_previous_bad(service));
+        let option = if has_bad_previous { " --to VERSION" } else { "" };
+        let names = Vec::from_iter(left.iter().map(|service| service.spec.name.as_str()));
+        (!names.is_empty()).then(|| {
+            format!(
+                "this doesn't undo an earlier deploy that didn't finish: to do that, run `shoal \
+                 service rollback{option}` for {}",
+                names.join(", ")
+            )
+        })
+    }
+}
+
+impl StackRollback<'_> {
+    /// Returns what has happened to each service that the rollback concerns.
+    pub async fn perform(self) -> Result<Vec<object::StackRollback>, Fault> {
+        let Self { cluster, request, stack, plan, changes, preview } = self;
+        if let Some(number) = request.to.filter(|_| preview.has_failed && !request.is_forced) {
+            let message =
+                format!("deploy {number} of stack {stack} failed, so nothing was changed");
+            let hint = format!(
+                "choose another deploy from `shoal stack history {stack}`, or add --force to \
+                 return to this one anyway"
+            );
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
+        if !changes.is_empty() {
+            cluster.write(changes).await?;
+        }
+        for (service, _) in &plan {
+            cluster.confirm_switch(service.id, HoldPhase::Switched).await?;
+        }
+
+        let outcome = plan.into_iter().map(|(service, step)| {
+            let (version, changed) = match step {
+                StackRollbackStep::Restore { version } => (Some(version), true),
+                StackRollbackStep::AlreadyAt { version } => (Some(version), false),
+                StackRollbackStep::Created => (None, false),
+            };
+            let name = service.spec.name.clone();
+            object::StackRollback { id: service.id.to_string(), name, version, changed }
+        });
+        Ok(outcome.collect())
+    }
+}
+
+fn created_warnings(plan: &StackRollbackPlan<'_>, when: &str) -> Vec<String> {
+    let created = plan.iter().filter(|(_, step)| *step == StackRollbackStep::Created);
+    let names = created.map(|(service, _)| &service.spec.name);
+    names.map(|name| format!("service {name} was created {when}, and keeps running")).collect()
+}
+
+fn refusal(stack: &str, error: StackRollbackError) -> Fault {
+    let reason = match error {
+        StackRollbackError::NoVersions => "it only created, scaled or removed services".to_owned(),
+        StackRollbackError::ChangedSince(name) => format!("{name} has changed since"),
+        StackRollbackError::OnlyFailed(name) => {
+            format!("{name} would return to a version that failed, so nothing was changed")
+        }
+    };
+    let message = format!("cannot undo the last deploy of stack {stack}: {reason}");
+    let hint = format!(
+        "deploy the earlier files, or choose a deploy from `shoal stack history {stack}` and run \
+         `shoal stack rollback --to NUMBER {stack}`"
+    );
+    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+}

@@ -1,4 +1,0 @@
-//! See the target of this name in crates/test/inputs.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| (inputs::target("deployed_value").run)(bytes));

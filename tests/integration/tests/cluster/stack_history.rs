@@ -1,0 +1,123 @@
+//! Tests a stack's history, the rollbacks to its entries, and the inputs that a deploy stores.
+
+use std::fs;
+
+use integration::steps::web::get_json;
+use integration::{CommandOutput, Host, IMAGE, LONG, Lab, eventually, joined};
+use serde_json::json;
+
+/// Deploys `shop`, whose service `web` only starts if the port is a number.
+fn deploy(lab: &Lab, options: &str, port: &str, rest: &str) -> CommandOutput {
+    let file = lab.folder().join("shop.yaml");
+    let settings = "deploy: {update_config: {monitor: 500ms}}";
+    let web = format!("web: {{image: {IMAGE}, environment: [PORT={port}], {settings}}}");
+    fs::write(&file, format!("services:\n  {web}\n{rest}")).unwrap();
+    lab.host(1).attempt(&format!("stack deploy {options} -c {} shop", file.display())).unwrap()
+}
+
+fn history(host: &Host) -> Vec<String> {
+    let format = "{{.Number}} {{.Result}} {{.Changes}}";
+    host.shoal(&["stack", "history", "--format", format, "shop"]).unwrap().lines().unwrap()
+}
+
+fn assert_runs(host: &Host, port: &str) {
+    for command in ["service inspect -f {{.Spec}} shop_web", "stack config --stored shop"] {
+        let shown = host.run(command).unwrap();
+        assert!(shown.contains(&format!("PORT={port}")), "{command}: {shown}");
+    }
+}
+
+fn assert_refused(host: &Host, command: &str, reason: &str) {
+    let error = host.attempt(command).unwrap().failure().unwrap();
+    assert!(error.contains(reason), "{error}");
+}
+
+#[test]
+fn a_rollback_does_what_its_preview_showed_and_only_once() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let extra = format!("  extra: {{image: {IMAGE}, deploy: {{replicas: 0}}}}");
+    deploy(&lab, "", "80", "").ok().unwrap();
+    deploy(&lab, "", "80", "# a comment").ok().unwrap();
+    deploy(&lab, "", "81", &extra).ok().unwrap();
+    deploy(&lab, "", "none", &extra).failure().unwrap();
+    let deploys = [
+        "3 failed shop_web: environment (PORT)",
+        "2 succeeded shop_extra: created; shop_web: environment (PORT)",
+        "1 succeeded shop_web: created",
+    ];
+    assert_eq!(history(host), deploys);
+
+    let preview = host.attempt("stack rollback --to 1 --dry-run shop").unwrap();
+    assert!(preview.err.contains("shop_extra was created after deploy 1"), "{}", preview.err);
+    assert!(preview.out.starts_with("~ service shop_web\n    environment (PORT)\n"));
+    assert_runs(host, "none");
+
+    // Two people respond to the same failure.
+    let pinned = preview.out.trim().rsplit_once("run: shoal ").unwrap().1;
+    host.run(pinned).unwrap();
+    assert_refused(host, pinned, "is at version");
+    assert_runs(host, "80");
+
+    assert_refused(host, "stack rollback --to 3 shop", "deploy 3 of stack shop failed");
+    assert_refused(host, "stack rollback --to 4 shop", "already at deploy 4");
+    assert_refused(host, "stack rollback --to 9 shop", "has no deploy 9");
+    assert_refused(host, "stack history other", "nothing found in stack");
+
+    host.kill().unwrap();
+    host.start().unwrap();
+    lab.settle().unwrap();
+    let after = history(host);
+    assert_eq!(after[0], "4 succeeded rollback to 1 (shop_web: environment (PORT))");
+    assert_eq!(after[1..], deploys);
+    host.run("stack rollback -d --to 3 --force shop").unwrap();
+    assert_runs(host, "none");
+}
+
+#[test]
+fn a_rollback_skips_the_files_of_a_detached_deploy_that_failed() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    deploy(&lab, "", "80", "").ok().unwrap();
+    for port in ["bad", "worse"] {
+        deploy(&lab, "-d", port, "").ok().unwrap();
+        let is_paused = || Ok(host.run("service inspect shop_web")?.contains("paused"));
+        eventually("the failure", LONG, is_paused).unwrap();
+    }
+
+    host.run("stack rollback shop").unwrap();
+    assert_runs(host, "80");
+    let results = host.run("stack history --format {{.Result}} shop").unwrap();
+    assert_eq!(results, "succeeded\nfailed\nfailed\nsucceeded\n");
+}
+
+#[test]
+fn a_deploy_stores_the_inputs_that_it_used_and_a_shell_never_reuses_them() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let dir = lab.folder();
+    let web = "environment: ['URL=db://${PASSWORD}'], env_file: app.env, secrets: [a, b]";
+    let text = format!(
+        "services: {{web: {{image: {IMAGE}, {web}, deploy: {{replicas: 0}}}}}}\n\
+         secrets: {{a: {{file: a.txt}}, b: {{environment: KEY}}}}"
+    );
+    let variables = "PASSWORD=hunter2\nKEY=secret-b\nUNUSED=1";
+    let files =
+        [("shop.yaml", &*text), (".env", variables), ("app.env", "A=1"), ("a.txt", "secret-a")];
+    for (name, content) in files {
+        fs::write(dir.join(name), content).unwrap();
+    }
+    let deploy = format!("stack deploy -d -c {}/shop.yaml shop", dir.display());
+    host.run(&deploy).unwrap();
+
+    let stored = json!({
+        "Directory": dir,
+        "Variables": {"PASSWORD": "hunter2"},
+        "Files": {"app.env": "A=1"},
+    });
+    assert_eq!(get_json(host, "/shoal/stacks/shop/inputs").unwrap(), stored);
+    assert!(!host.run("stack config --json shop").unwrap().contains("hunter2"));
+
+    fs::remove_file(dir.join(".env")).unwrap();
+    assert_refused(host, &format!("{deploy} --keep-missing"), "variable PASSWORD");
+}
