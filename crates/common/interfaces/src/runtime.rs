@@ -256,6 +256,10 @@ pub enum StepCause {
     DownloadMissing,
     /// A registry has rejected the credentials.
     LoginRejected,
+    /// A task's image can't be fetched, although it may exist.
+    PullFailed,
+    InvalidUser,
+    InvalidMount,
 }
 
 /// One effect of removing an image. It is displayed as the line that Docker prints.

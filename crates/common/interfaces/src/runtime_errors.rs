@@ -23,6 +23,16 @@ impl RuntimeError {
             Self::ImageDenied { .. } | Self::Classified { cause: StepCause::LoginRejected, .. } => {
                 TaskCause::RegistryDenied
             }
+            Self::ImageMissing { .. } => TaskCause::ImageMissing,
+            Self::Classified { cause: StepCause::PullFailed, .. } => TaskCause::PullFailed,
+            Self::NotExecutable { .. } | Self::Invalid { field: "command", .. } => {
+                TaskCause::InvalidCommand
+            }
+            Self::Invalid { field: "user", .. }
+            | Self::Classified { cause: StepCause::InvalidUser, .. } => TaskCause::InvalidUser,
+            Self::Invalid { field: "workdir", .. } => TaskCause::InvalidWorkdir,
+            Self::Invalid { field: "--mount", .. }
+            | Self::Classified { cause: StepCause::InvalidMount, .. } => TaskCause::InvalidMount,
             _ => TaskCause::Other,
         }
     }

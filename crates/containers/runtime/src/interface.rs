@@ -7,9 +7,10 @@ use futures::TryStreamExt;
 use interfaces::runtime::{
     BoxStream, ContainerBackend, ContainerConfig, ContainerObservation, ContainerState,
     HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions, MountedSecretOrConfig, PullItem,
-    RegistryAuth, RuntimeError,
+    RegistryAuth, RuntimeError, StepCause,
 };
-use interfaces::runtime_errors::{blocking, io_failed, refused};
+use interfaces::runtime_errors::{blocking, io_failed};
+use shim::preflight::StartProblem;
 use shim::proto::ShimRequest;
 use types::ContainerSpec;
 use types::sandbox::Sandbox;
@@ -89,8 +90,10 @@ impl ContainerBackend for ContainerRuntime {
             let names = container.record.volume_names();
             let are_volumes_mounted = !names.iter().any(|name| inner.volumes.is_from_plugin(name));
             let problem = shim::preflight::find_problem(&container.dir, are_volumes_mounted);
+            let failed = |problem, cause| RuntimeError::Classified { step: STEP, problem, cause };
             match problem.map_err(io_failed(STEP, &container.dir))? {
-                Some(problem) => Err(refused(STEP, problem)),
+                Some(StartProblem::User(problem)) => Err(failed(problem, StepCause::InvalidUser)),
+                Some(StartProblem::Mount(problem)) => Err(failed(problem, StepCause::InvalidMount)),
                 None => Ok(()),
             }
         })

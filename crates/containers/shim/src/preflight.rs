@@ -15,22 +15,29 @@ use crate::oci::{Mount, OciConfig};
 use crate::view::{FilesystemView, ViewScope};
 use crate::{files, start, volumes};
 
+/// Why a container could not start.
+pub enum StartProblem {
+    User(String),
+    Mount(String),
+}
+
 /// Describes why the container in `dir` could not start, if it finds a reason. Blocks.
-pub fn find_problem(dir: &Path, are_volumes_mounted: bool) -> io::Result<Option<String>> {
+pub fn find_problem(dir: &Path, are_volumes_mounted: bool) -> io::Result<Option<StartProblem>> {
     let launch: LaunchRecord =
         safefs::read_record(&dir.join(files::LAUNCH))?.ok_or(io::ErrorKind::NotFound)?;
     let config: OciConfig =
         safefs::read_record(&dir.join(files::SPEC))?.ok_or(io::ErrorKind::NotFound)?;
     let image = FilesystemView::of_stopped(dir, ViewScope::Rootfs)?;
     if let Err(failure) = start::find_user(&image.root, &launch, &config) {
-        return Ok(Some(failure.message));
+        return Ok(Some(StartProblem::User(failure.message)));
     }
 
     let all = &launch.more.volumes;
     let mut volumes = all.iter().filter(|it| are_volumes_mounted && !will_be_filled(it, all));
     let mut mounts = config.mounts.iter().filter(|mount| !is_nested(mount, &config));
     let problem = volumes.find_map(missing_subpath);
-    Ok(problem.or_else(|| mounts.find_map(|mount| wrong_kind(&image.root, mount))))
+    let problem = problem.or_else(|| mounts.find_map(|mount| wrong_kind(&image.root, mount)));
+    Ok(problem.map(StartProblem::Mount))
 }
 
 /// `true` if another mount of the same volume will copy the image's files into it.

@@ -73,6 +73,17 @@ causes! {
         SecretsAvailable = 10, "secrets-available";
         /// The task's image is on its node, but its predecessor still has its host ports.
         AwaitsPorts = 11, "awaits-ports";
+        /// Neither the node nor the registry has the image.
+        ImageMissing = 12, "image-missing";
+        /// The image can't be fetched for another reason, such as an unreachable registry.
+        PullFailed = 13, "pull-failed";
+        /// The command is missing, or can't be executed.
+        InvalidCommand = 14, "invalid-command";
+        /// The image doesn't know the user or group.
+        InvalidUser = 15, "invalid-user";
+        InvalidWorkdir = 16, "invalid-workdir";
+        /// A mount can't be set up, usually because the node lacks a bind mount's source.
+        InvalidMount = 17, "invalid-mount";
     }
 }
 

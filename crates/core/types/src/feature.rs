@@ -160,6 +160,8 @@ features! {
         DataWarnings,
         /// A stack's record has its earlier deploys, and the variables and env files of each.
         StackHistory,
+        /// The causes of a task that can't start, from [`crate::TaskCause::ImageMissing`] on.
+        StartCauses,
     }
 }
 

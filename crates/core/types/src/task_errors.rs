@@ -12,6 +12,22 @@ pub const NOT_LISTENING: &str = "started, but it did not listen on all of its pu
 /// The start of the message of a task that failed its health check. The check's output follows.
 pub const HEALTH_CHECK_FAILED: &str = "the last health check";
 
+impl TaskCause {
+    /// `true` for the causes that came with [`Feature::StartCauses`].
+    #[must_use]
+    pub const fn is_of_start(self) -> bool {
+        matches!(
+            self,
+            Self::ImageMissing
+                | Self::PullFailed
+                | Self::InvalidCommand
+                | Self::InvalidUser
+                | Self::InvalidWorkdir
+                | Self::InvalidMount
+        )
+    }
+}
+
 impl TaskStatus {
     #[must_use]
     pub fn cause(&self) -> TaskCause {
@@ -21,8 +37,11 @@ impl TaskStatus {
     /// Returns the status as a cluster at this format level may store it.
     #[must_use]
     pub fn at_level(self, level: u32) -> Self {
+        // An older manager would store `Other`, and its state would differ from ours.
+        let is_known = |cause: TaskCause| !cause.is_of_start() || Feature::StartCauses.is_in(level);
+        let cause = self.stated_cause.map(|it| if is_known(it) { it } else { TaskCause::Other });
         Self {
-            stated_cause: self.stated_cause.filter(|_| Feature::Causes.is_in(level)),
+            stated_cause: cause.filter(|_| Feature::Causes.is_in(level)),
             missing_binds: self.missing_binds.filter(|_| Feature::BindSources.is_in(level)),
             has_closed_connections: self.has_closed_connections
                 && Feature::ClosedConnections.is_in(level),
@@ -76,6 +95,14 @@ impl Task {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cause_of_a_failed_start_is_stored_from_level_7() {
+        let stated_cause = Some(TaskCause::InvalidUser);
+        let status = TaskStatus { stated_cause, ..TaskStatus::default() };
+        assert_eq!(status.clone().at_level(7).stated_cause, stated_cause);
+        assert_eq!(status.at_level(6).stated_cause, Some(TaskCause::Other));
+    }
 
     #[test]
     fn the_messages_keep_their_causes_in_a_cluster_with_older_managers() {

@@ -17,7 +17,7 @@ use interfaces::Clock;
 use interfaces::images::{self, ImageLinks};
 use interfaces::network::{NetworkSandbox, NodeNetworking};
 use interfaces::runtime::{
-    ContainerBackend, ContainerState, HealthCounts, RegistryAuth, RuntimeError,
+    ContainerBackend, ContainerState, HealthCounts, RegistryAuth, RuntimeError, StepCause,
 };
 use lifecycle::{DesiredTask, Health, TaskObservation, TaskStep, decide_failure, decide_step};
 use supervision::{Backoff, Restarts};
@@ -347,7 +347,12 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     async fn image(&self) -> Result<String, RuntimeError> {
         let reference = self.spec.container.image.clone();
         let login = secrets::login(self.identity.id, self.identity.service, &self.secrets.borrow());
-        self.node.provide_image(reference, login).await
+        self.node.provide_image(reference, login).await.map_err(|error| match error {
+            RuntimeError::Failed { step, problem } => {
+                RuntimeError::Classified { step, problem, cause: StepCause::PullFailed }
+            }
+            other => other,
+        })
     }
 
     async fn start(&mut self) -> StepOutcome {

@@ -30,7 +30,7 @@ fn update() -> UpdateStatus {
 fn recorded_causes_are_read_whole() {
     // Later samples have these causes.
     let later = [TaskCause::AwaitsSecrets, TaskCause::SecretsAvailable, TaskCause::AwaitsPorts];
-    let causes = TaskCause::ALL.iter().filter(|cause| !later.contains(cause));
+    let causes = TaskCause::ALL.iter().filter(|it| !later.contains(it) && !it.is_of_start());
     let reports = causes.map(|cause| (TaskId::MAX, task(*cause))).collect();
     let update = Change::SetUpdateStatus { id: ServiceId::MAX, expect: 2, status: Some(update()) };
     let changes = vec![

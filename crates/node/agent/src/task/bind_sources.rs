@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::Millis;
 use interfaces::Clock;
 use interfaces::network::NodeNetworking;
-use interfaces::runtime::{ContainerBackend, RuntimeError};
+use interfaces::runtime::{ContainerBackend, RuntimeError, StepCause};
 use types::{Mount, MountKind, TaskStatus};
 use wire::v1;
 
@@ -110,5 +110,6 @@ fn missing_data(source: &str) -> RuntimeError {
         "{source} (it existed when the stack first used it, so Shoal doesn't create it: mount it, \
          or create it yourself to start without its data)"
     );
-    RuntimeError::Failed { step: "bind source path does not exist", problem }
+    let step = "bind source path does not exist";
+    RuntimeError::Classified { step, problem, cause: StepCause::InvalidMount }
 }
