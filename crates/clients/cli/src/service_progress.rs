@@ -5,18 +5,19 @@ use std::io::{self, IsTerminal};
 use std::time::Instant;
 
 use base::Millis;
-use docker_api::object::{ServiceProgress, TaskExit};
+use docker_api::object::ServiceProgress;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget};
-use types::TaskState;
-use types::delivery::{ProgressState, WaitIntent};
+use types::delivery::WaitIntent;
+use types::{Diagnosis, TaskState};
 
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
 use crate::commands::{now, print_line, service_logs};
 use crate::error::CliError;
+use crate::output::printable;
 use crate::output::status::one_line;
 use crate::polling::Poller;
-use crate::wait::{Outcome, ServiceWatch};
+use crate::wait::{NOT_LISTENING, Outcome, ServiceWatch};
 
 /// Waits for the service `id`, called `name` in the output that Docker's CLI has too.
 pub(crate) async fn wait(
@@ -40,8 +41,9 @@ pub(crate) async fn wait_with(
     let follow = async {
         loop {
             let progress = watch.poll(daemon, poller, id).await?;
-            screen.show(&progress);
-            match (watch.judge(&progress, Instant::now()), poller.exceeded()) {
+            let outcome = watch.judge(&progress, Instant::now());
+            screen.show(&progress, outcome);
+            match (outcome, poller.exceeded()) {
                 (Outcome::Wait, None) => poller.pause().await,
                 (Outcome::Wait, Some(limit)) => {
                     return Err(timed_out(&progress, limit));
@@ -65,7 +67,7 @@ pub(crate) async fn wait_with(
         return Err(failed(daemon, &progress, waiting).await);
     }
 
-    if let Some(note) = &progress.note {
+    if let Some(note) = note(&progress) {
         eprintln!("{note}");
     }
     if outcome == Outcome::Converged && !waiting.quiet {
@@ -74,61 +76,68 @@ pub(crate) async fn wait_with(
         }
         print_line(format!("verify: Service {name} converged"))?;
     }
-    if let Some(hint) = port_hint(&progress) {
-        eprintln!("hint: {hint}");
+    if let Some(diagnosis) = &progress.diagnosis {
+        eprintln!("{}\nhint: {}", printable(&diagnosis.cause), hint(diagnosis));
     }
     Ok(())
 }
 
-const LOGIN: &str = "check the image's name. If the image is private, run `shoal login` for its \
-                     registry, then `shoal service update --with-registry-auth` to send your \
-                     credentials to the nodes";
+/// The note on a finished wait, unless its diagnosis says the same.
+pub(crate) fn note(progress: &ServiceProgress) -> Option<&String> {
+    progress
+        .note
+        .as_ref()
+        .filter(|_| progress.diagnosis.is_none() || progress.cause != NOT_LISTENING)
+}
 
-/// Includes the last log lines of the task that has failed.
+/// `true` if the progress message is a failure that the command's error will report. A log would
+/// otherwise have it once for each attempt.
+pub(crate) fn is_reported_later(progress: &ServiceProgress) -> bool {
+    progress.diagnosis.is_some() && progress.cause != NOT_LISTENING
+}
+
+/// The next step, with the further evidence below it.
+pub(crate) fn hint(diagnosis: &Diagnosis) -> String {
+    Vec::from_iter(diagnosis.lines_after_cause().map(printable)).join("\n  ")
+}
+
 pub(crate) async fn failed(
     daemon: &mut Daemon,
     progress: &ServiceProgress,
     waiting: &Waiting,
 ) -> CliError {
-    let name = &progress.name;
-    let exit = progress.last_exit.as_ref();
-    let replica = exit.filter(|exit| !exit.is_rejected && !waiting.omits_logs);
-    let task = progress.failed_task_id.as_ref().or(replica.map(|exit| &exit.task_id));
-
-    let mut message = format!("service {name}: {}", progress.message);
-    if let Some(task) = task.and_then(|id| id.parse().ok()) {
-        message += &service_logs::excerpt(daemon, task).await;
+    if let Some(diagnosis) = &progress.diagnosis {
+        return CliError::failed(printable(&diagnosis.cause)).hint(hint(diagnosis));
     }
 
-    // An image with a digest was found when the service was deployed.
-    let unresolved = exit.filter(|exit| exit.is_rejected && !exit.image.contains('@'));
-    CliError::failed(message).hint(match unresolved {
-        _ if progress.is_held => format!("to see how to continue, run `shoal explain {name}`"),
-        _ if progress.is_login_missing => LOGIN.to_owned(),
-        Some(TaskExit { image, .. }) => format!(
-            "no container has started: fix the error above; if {image} is the wrong image, run \
-             `shoal service update --image IMAGE {name}`"
-        ),
-        None => port_hint(progress).map_or_else(
-            || format!("for the details and what to do, run `shoal explain {name}`"),
-            str::to_owned,
-        ),
-    })
+    // An older manager has no diagnosis, and leaves it to us to read the log.
+    let name = &progress.name;
+    let exited = progress.last_exit.as_ref().filter(|exit| !exit.is_rejected);
+    let task = progress.failed_task_id.as_ref().or(exited.map(|exit| &exit.task_id));
+    let mut hint = match progress.is_login_missing {
+        true => "check the image's name. If it is private, run `shoal login`, and try again with \
+                 --with-registry-auth"
+            .to_owned(),
+        false => format!("for the details and what to do, run `shoal explain {name}`"),
+    };
+    if let Some(task) = task.filter(|_| !waiting.omits_logs).and_then(|id| id.parse().ok()) {
+        hint += &service_logs::excerpt(daemon, task).await;
+    }
+    CliError::failed(format!("service {name}: {}", progress.message)).hint(hint)
 }
 
 pub(crate) fn timed_out(progress: &ServiceProgress, limit: Millis) -> CliError {
+    const CONTINUES: &str = "the operation continues in the background";
+
     let ServiceProgress { name, message, .. } = progress;
     let waited = crate::output::human::format_go_duration(limit);
-    CliError::timed_out(format!("service {name} did not converge within {waited}: {message}"))
-        .hint(format!("the operation continues in the background: see `shoal explain {name}`"))
-}
-
-/// A service counts as running even if nothing listens on its port.
-pub(crate) fn port_hint(progress: &ServiceProgress) -> Option<&'static str> {
-    (progress.cause == crate::wait::NOT_LISTENING).then_some(
-        "requests will fail until the container port in --publish, --http or the Compose file is \
-         the port on which the process listens",
-    )
+    let timeout = format!("service {name} did not converge within {waited}");
+    match &progress.diagnosis {
+        Some(diagnosis) => CliError::timed_out(printable(&diagnosis.cause))
+            .hint(format!("{}\n{timeout}, and {CONTINUES}", hint(diagnosis))),
+        None => CliError::timed_out(format!("{timeout}: {message}"))
+            .hint(format!("{CONTINUES}: see `shoal explain {name}`")),
+    }
 }
 
 /// Where progress is drawn: bars on a terminal, lines elsewhere, nothing when quiet.
@@ -152,18 +161,21 @@ impl Screen {
         Self { bars, overall, countdown, slots: BTreeMap::new(), last: String::new(), quiet }
     }
 
-    fn show(&mut self, progress: &ServiceProgress) {
+    fn show(&mut self, progress: &ServiceProgress, outcome: Outcome) {
         if self.quiet {
             return;
         }
         let mut text =
             format!("overall progress: {} out of {} tasks", progress.ready, progress.wanted);
         let mut countdown = None;
+        // A terminal's line is overwritten, so it can show a failure until the error does.
+        let is_live = self.bars.is_some() && outcome == Outcome::Wait;
+        let omits_message = outcome == Outcome::Failed || !is_live && is_reported_later(progress);
         if let Some(seconds) = progress.verifying_ms.map(|left| left.div_ceil(1_000)) {
             countdown = (seconds > 0).then(|| {
                 format!("verify: Waiting {seconds} seconds to verify that tasks are stable...")
             });
-        } else if !progress.cause.is_empty() && progress.state != ProgressState::Failed {
+        } else if !progress.cause.is_empty() && !omits_message {
             text = format!("{text}: {}", progress.message);
         }
         match (&self.overall, countdown) {

@@ -40,8 +40,7 @@ pub(crate) struct ServiceWatch {
     version: Option<u64>,
     blocked_since: Option<Instant>,
     most_ready: u64,
-    /// At the last poll, a new task was not listening on its ports yet.
-    awaits_port: bool,
+    quotes_logs: bool,
     trial: Option<Trial>,
     /// Only set if the leader is too old to give a verdict.
     legacy: Option<Box<ConvergenceTracker>>,
@@ -60,10 +59,15 @@ impl ServiceWatch {
             version: None,
             blocked_since: None,
             most_ready: 0,
-            awaits_port: false,
+            quotes_logs: true,
             trial: None,
             legacy: None,
         }
+    }
+
+    /// Keeps the tasks' logs out of the diagnosis.
+    pub(crate) fn omit_logs(&mut self) {
+        self.quotes_logs = false;
     }
 
     pub(crate) async fn poll(
@@ -76,10 +80,7 @@ impl ServiceWatch {
             match poller.get(daemon, &self.path(service)).await {
                 // If it is the service that is missing, the next request says so.
                 Err(error) if error.is_unknown_route() => {}
-                progress => {
-                    let progress = self.with_port(progress?);
-                    return Ok(self.with_trial(progress));
-                }
+                progress => return Ok(self.with_trial(progress?)),
             }
         }
 
@@ -124,17 +125,9 @@ impl ServiceWatch {
         let period =
             if io::stdout().is_terminal() { TERMINAL_TRIAL_PERIOD } else { LOG_TRIAL_PERIOD };
         let trial = u8::from(self.trial.as_ref().is_none_or(|it| it.fetched.elapsed() >= period));
-        let query = format!("intent={intent}&waited={waited}&trial={trial}{version}");
+        let logs = u8::from(self.quotes_logs);
+        let query = format!("intent={intent}&waited={waited}&trial={trial}&logs={logs}{version}");
         format!("/shoal/services/{service}/progress?{query}")
-    }
-
-    /// A failed update has its own cause, which would hide that it was waiting for a port.
-    fn with_port(&mut self, mut progress: ServiceProgress) -> ServiceProgress {
-        let awaited = std::mem::replace(&mut self.awaits_port, progress.cause == NOT_LISTENING);
-        if awaited && progress.state == ProgressState::Failed && progress.last_exit.is_none() {
-            NOT_LISTENING.clone_into(&mut progress.cause);
-        }
-        progress
     }
 
     /// Appends the latest request counts of a held update to its message.

@@ -1,4 +1,4 @@
-//! The problems of held updates and autoscaled services.
+//! The problems of autoscaled services.
 
 use base::{Millis, Timestamp};
 use types::Service;
@@ -8,21 +8,6 @@ use crate::{Problem, ProblemKind, Subject};
 
 /// A shorter peak is over before anyone could react.
 const OVERLOAD_PATIENCE: Millis = Millis::from_secs(600);
-
-/// Says how to continue a held update that has paused.
-#[must_use]
-pub fn paused_hold_hint(service: &Service) -> String {
-    let name = &service.spec.name;
-    let retry = format!("`shoal service update --force {name}` to try again");
-    if service.is_command_lost() {
-        format!(
-            "check whether the command has finished, then run `shoal service promote {name}` to \
-             continue without it, or {retry}"
-        )
-    } else {
-        format!("read `shoal service logs {name}`, then deploy a fix or run {retry}")
-    }
-}
 
 pub(crate) fn overloaded(service: &Service, now: Timestamp) -> Option<Problem> {
     let since = service.delivery.scale?.overloaded_since?;

@@ -1,11 +1,13 @@
 //! Derives the cluster's current problems, and decides when they become alerts.
 //!
 //! [`find_problems`] defines what is wrong. `shoal status`, the dashboard, the
-//! metrics and the alerts all use it.
+//! metrics and the alerts all use it. [`diagnose`] says why a service has a problem, and what to
+//! do about it.
 
 mod certificates;
 mod csi;
 mod delivery;
+mod diagnosis;
 mod floating_ips;
 mod imports;
 mod maintenance;
@@ -34,7 +36,7 @@ use types::{
     VolumeId,
 };
 
-pub use delivery::paused_hold_hint;
+pub use diagnosis::{Finding, Topic, diagnose};
 pub use notify::ProblemTimeline;
 pub use stacks::{expiry_obstacle, runs_pre_deploy};
 

@@ -13,7 +13,7 @@ use crate::{LiveFacts, Problem, ProblemKind, Subject};
 /// A rolling update always lacks the tasks that it is replacing. Each gets this long to start.
 const REPLACEMENT_ALLOWANCE: Millis = Millis::from_secs(60);
 /// The service works again after a rollback, so it stops being a problem eventually.
-const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
+pub(crate) const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
 /// The problems that mean that the service has too few tasks. They are one alert.
 pub(crate) const AVAILABILITY: &str = "availability";
 
@@ -89,29 +89,17 @@ impl ServiceCheck<'_> {
         let name = self.name;
         let update = self.service.update.as_ref()?;
         if update.state.is_paused() {
-            let explain = self.explain();
-            let hint = match (self.service.hold(), self.view.rollback_command(self.service)) {
-                (Some(_), _) => crate::paused_hold_hint(self.service),
-                (None, Some(command)) => format!("{explain}, then fix it or run `{command}`"),
-                (None, None) => format!("{explain}, then deploy a fix"),
-            };
             let message = format!("service {name}: {}", update.message);
-            return Some(
-                self.problem(ProblemKind::UpdatePaused, message, hint).about(AVAILABILITY),
-            );
+            let problem = self.problem(ProblemKind::UpdatePaused, message, self.explain());
+            return Some(problem.about(AVAILABILITY));
         }
         let is_recent = self.now.since(update.started) < ROLLBACK_NOTICE;
         (update.is_automatic_rollback() && is_recent).then(|| {
-            let message = format!("the last update of service {name} failed and was rolled back");
-            if rollout::hold_failure(self.service).is_some() {
-                let summary = update.detail().summary;
-                let reason = summary.strip_prefix("update rolled back: ").unwrap_or(&summary);
-                let message = format!("{message}: {reason}");
-                return self.problem(ProblemKind::UpdateRolledBack, message, self.explain());
-            }
-
-            let hint = format!("find the error with `shoal service ps {name}`, and deploy a fix");
-            self.problem(ProblemKind::UpdateRolledBack, message, hint)
+            let verdict = rollout::hold_failure(self.service);
+            let reason = verdict.map(|verdict| format!(": {verdict}")).unwrap_or_default();
+            let message =
+                format!("the last update of service {name} failed and was rolled back{reason}");
+            self.problem(ProblemKind::UpdateRolledBack, message, self.explain())
         })
     }
 

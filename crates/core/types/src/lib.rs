@@ -19,6 +19,7 @@ pub mod csi;
 pub mod daemon;
 pub mod delivery;
 mod device;
+mod diagnosis;
 mod duration;
 mod encryption;
 mod external_endpoint;
@@ -97,6 +98,7 @@ pub use container_id::{
     container_id, container_id_for_name, endpoint_id, short_container_id, task_of_container,
 };
 pub use device::DeviceRequest;
+pub use diagnosis::{Diagnosis, NextStep};
 pub use duration::{format_go_duration, parse_decimal, parse_duration, parse_go_duration};
 pub use encryption::{
     EncryptionBackend, LocalEncryption, NetworkKey, NetworkKeys, NodeEncryption, PeerEncryption,

@@ -108,7 +108,8 @@ fn a_failed_migration_or_job_leaves_the_stable_tasks_alone() {
     let first = task_ids(host, "web", 2);
     assert_eq!(runs(), "1\n");
 
-    assert_fails(update(host, "web", 2, ""), &["the pre-deploy command failed", "migrating to 2"]);
+    let cause = "the pre-deploy command of service web exited with code 1: migrating to 2";
+    assert_fails(update(host, "web", 2, ""), &[cause]);
     assert_eq!(task_ids(host, "web", 2), first);
 
     update(host, "web", 3, "").ok().unwrap();

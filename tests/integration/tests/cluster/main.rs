@@ -23,6 +23,7 @@ mod daemon_guards;
 mod damaged_files;
 mod delivery;
 mod deploy_cycles;
+mod diagnoses;
 mod disk_full;
 mod dns;
 mod docker;

@@ -106,7 +106,7 @@ fn an_update_that_fails_is_rolled_back_and_says_why() {
     // None of the old tasks had to be stopped.
     assert_eq!(manager.running_tasks("web").unwrap(), before);
     let reason = manager.shoal(&["explain", "service", "web"]).unwrap().ok().unwrap();
-    assert!(reason.contains("rollback completed"), "{reason}");
+    assert!(reason.contains("update rolled back, with 3 of 3 tasks running"), "{reason}");
 
     manager.shoal(&["service", "update", "--env-add", "A=1", "web"]).unwrap().ok().unwrap();
     manager.shoal(&["service", "rollback", "web"]).unwrap().ok().unwrap();

@@ -393,7 +393,7 @@ pub(crate) struct Waiting {
     /// Stop waiting after this time, print the reason and exit with code 124
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) wait_timeout: Option<Millis>,
-    /// The error is stored and sent in alerts, so it must not quote a replica's logs.
+    /// The error is stored and sent in alerts, so it must not quote a task's logs.
     #[arg(skip)]
     pub(crate) omits_logs: bool,
 }

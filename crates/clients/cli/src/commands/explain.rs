@@ -9,6 +9,7 @@ use super::{print_line, print_one};
 use crate::args::ReportFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
+use crate::output::printable;
 
 const KINDS: [&str; 6] = ["service", "task", "node", "stack", "volume", "host"];
 
@@ -39,6 +40,6 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Explain) -> Result<(), CliEr
     let explanation: Explanation = daemon.get(&path).await?;
     match &args.format.format {
         Some(format) => print_one(format, &json!(explanation)),
-        None => explanation.lines.iter().try_for_each(print_line),
+        None => explanation.lines.iter().map(|line| printable(line)).try_for_each(print_line),
     }
 }

@@ -1,7 +1,10 @@
 //! `shoal status`: lists the cluster's current problems, and exits with 1 if there are any.
 
+use std::collections::BTreeSet;
+
 use docker_api::object::{Problem, ServiceProgress};
 use serde_json::json;
+use types::Diagnosis;
 use types::delivery::ProgressState;
 
 use super::{print_line, terminal};
@@ -9,6 +12,7 @@ use crate::args::ListFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
 use crate::output::{ListLayout, Row, printable, row_of};
+use crate::service_progress::hint;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Status {
@@ -49,15 +53,20 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Status) -> Result<(), CliErr
 }
 
 fn describe(problems: &[Problem]) -> String {
-    let heading = match problems.len() {
+    let items = list_items(problems.iter().map(Problem::to_diagnosis));
+    let heading = match items.len() {
         0 => return "No problems.".to_owned(),
         1 => "1 problem:".to_owned(),
         count => format!("{count} problems:"),
     };
-    let lines = problems
-        .iter()
-        .map(|it| format!("- {}\n  {}", printable(&it.message), printable(&it.hint)));
-    std::iter::once(heading).chain(lines).collect::<Vec<_>>().join("\n")
+    format!("{heading}\n{}", items.join("\n"))
+}
+
+/// Lists each cause once, although a paused update and its crashing tasks are two problems.
+pub(super) fn list_items(diagnoses: impl Iterator<Item = Diagnosis>) -> Vec<String> {
+    let mut causes = BTreeSet::new();
+    let distinct = diagnoses.filter(|diagnosis| causes.insert(diagnosis.cause.clone()));
+    distinct.map(|it| format!("- {}\n  {}", printable(&it.cause), hint(&it))).collect()
 }
 
 fn describe_update(progress: &ServiceProgress) -> Option<String> {

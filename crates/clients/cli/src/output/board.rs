@@ -34,6 +34,11 @@ impl ProgressBoard {
         Self { screen, is_quiet: progress == Progress::Quiet, lines: RefCell::default() }
     }
 
+    /// `true` if each line is overwritten by the next state of its item.
+    pub(crate) fn is_live(&self) -> bool {
+        self.screen.is_some()
+    }
+
     /// Shows a step in progress, or the reason for a wait.
     pub(crate) fn working(&self, name: &str, text: &str) {
         self.show(name, "{spinner:.yellow}", text);

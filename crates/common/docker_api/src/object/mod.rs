@@ -50,7 +50,9 @@ pub use image::{
 };
 pub use info::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
 pub use log::{log_attributes, log_details};
-pub use monitoring::{AlertRequest, AlertSummary, DrainStatus, Explanation, Problem};
+pub use monitoring::{
+    AlertRequest, AlertSummary, DrainStatus, Explanation, ObjectDiagnosis, Problem,
+};
 pub use network::{
     ConfigFrom, Connect, Disconnect, EndpointConfig, FixedAddresses, Ipam, IpamConfig, Network,
     NetworkContainerInfo, NetworkPeer, NetworkRequest, NetworkService, NetworkTask, PeerKeys,

@@ -1,6 +1,7 @@
 //! Shoal's own objects for problems, explanations and alerts.
 
 use serde::{Deserialize, Serialize};
+use types::{Diagnosis, NextStep};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -16,6 +17,9 @@ pub struct Problem {
     pub hint: String,
     /// The same for problems that are sent as one alert.
     pub cause: String,
+    /// Replaces the message and the hint for people, if the managers know more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diagnosis: Option<Diagnosis>,
 }
 
 /// The body of `POST /shoal/alerts/create`.
@@ -52,11 +56,35 @@ pub struct AlertSummary {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Explanation {
-    /// Text for people.
+    /// The diagnoses and then the details, as text for a terminal.
     pub lines: Vec<String>,
+    pub diagnoses: Vec<ObjectDiagnosis>,
+    /// The facts that the diagnoses leave out.
+    pub details: Vec<String>,
     /// Only for a drained node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ObjectDiagnosis {
+    /// The name of the service or other object that has the problem.
+    pub object: String,
+    #[serde(flatten)]
+    pub diagnosis: Diagnosis,
+}
+
+impl Problem {
+    /// The diagnosis, or else the message and the hint in that form.
+    #[must_use]
+    pub fn to_diagnosis(&self) -> Diagnosis {
+        self.diagnosis.clone().unwrap_or_else(|| Diagnosis {
+            cause: self.message.clone(),
+            evidence: Vec::new(),
+            next_step: NextStep { text: self.hint.clone(), command: Vec::new() },
+        })
+    }
 }
 
 /// What a drained node still holds.

@@ -1,6 +1,7 @@
 //! The managers' verdict on a service, which waiting commands and `status` show.
 
 use serde::{Deserialize, Serialize};
+use types::Diagnosis;
 use types::delivery::ProgressState;
 
 /// The fields are those of `rollout::Progress`, unless they say otherwise.
@@ -13,6 +14,9 @@ pub struct ServiceProgress {
     pub cause: String,
     pub message: String,
     pub note: Option<String>,
+    /// What is wrong, if anything. It only quotes logs if they were asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diagnosis: Option<Diagnosis>,
     pub ready: u64,
     pub wanted: u64,
     pub summary: Option<String>,

@@ -1,39 +1,88 @@
 //! `shoal explain`: why a service, task or node is in its current state, and what would fix it.
 //!
 //! It reports the reasons that the deciders have stored instead of recomputing them, so it can't
-//! disagree with them.
+//! disagree with them. The cause of a service's failure comes from `problems::diagnose`, and the
+//! lines here are the remaining facts.
 
-use std::future::ready;
-
-use base::{Millis, Timestamp};
-use docker_api::object::DrainStatus;
-use futures::StreamExt;
-use interfaces::Clock;
-use state::{ChangeAuthor, SetAsideReasons, Snapshot};
+use base::Timestamp;
+use docker_api::object::{DrainStatus, ObjectDiagnosis};
+use problems::Topic;
+use state::{SetAsideReasons, Snapshot};
 use types::{
-    Availability, ConditionCode, Constraint, Node, Service, ServiceMode, ServiceReason, Task,
+    Availability, ConditionCode, Diagnosis, Node, Service, ServiceMode, ServiceReason, Task,
     TaskState, UpdateState,
 };
 
-use super::explain_delivery::{hold_lines, scale_lines};
-use super::logs::{LogItem, LogRequest};
+use super::explain_delivery::{hold_lines, last_decision, scale_lines};
 use super::tasks::{pending_reason, role};
 use super::{ClusterRequest, find, task_counts};
 
 /// Tasks that are named one by one; of more a number is enough.
 const TASKS_SHOWN: usize = 5;
 
+pub struct ServiceExplanation {
+    pub diagnosis: Option<ObjectDiagnosis>,
+    /// The first line names the service.
+    pub details: Vec<String>,
+}
+
+/// What a service's diagnosis has said already, so that its details don't repeat it.
+#[derive(Clone, Copy, Default)]
+struct Covered<'a> {
+    topic: Option<Topic>,
+    diagnosis: Option<&'a Diagnosis>,
+}
+
+impl Covered<'_> {
+    fn has_text(self, text: &str) -> bool {
+        let mut lines = self.diagnosis.iter().flat_map(|it| it.evidence.iter().chain([&it.cause]));
+        !text.is_empty() && lines.any(|line| line.contains(text))
+    }
+
+    fn has_update(self) -> bool {
+        matches!(self.topic, Some(Topic::PausedUpdate | Topic::RolledBackUpdate))
+    }
+
+    fn has_reason(self, reason: &ServiceReason) -> bool {
+        match (reason.code.as_str(), self.topic) {
+            ("task-failing" | "update-paused", Some(Topic::PausedUpdate | Topic::Tasks))
+            | ("not-listening", Some(Topic::PausedUpdate | Topic::Listening)) => true,
+            _ => self.has_text(&reason.message),
+        }
+    }
+}
+
 impl ClusterRequest {
-    /// Explains a service, line by line.
-    pub async fn explain_service(&self, service: &Service) -> Vec<String> {
+    pub async fn explain_service(&self, service: &Service) -> ServiceExplanation {
         let reasons = self.reachability_problems().reasons(service);
-        let mut lines = service_lines(&self.view, service, reasons, self.api.now());
+        let Some(finding) = self.diagnose(service, &reasons, Topic::ALL) else {
+            let details = self.service_details(service, &reasons, Covered::default());
+            return ServiceExplanation { diagnosis: None, details };
+        };
+
+        let topic = Some(finding.topic);
+        let object = finding.object.clone();
+        let diagnosis = self.quote_log(finding).await;
+        let covered = Covered { topic, diagnosis: Some(&diagnosis) };
+        let details = self.service_details(service, &reasons, covered);
+        ServiceExplanation { diagnosis: Some(ObjectDiagnosis { object, diagnosis }), details }
+    }
+
+    fn service_details(
+        &self,
+        service: &Service,
+        reasons: &[ServiceReason],
+        covered: Covered<'_>,
+    ) -> Vec<String> {
+        let mut lines = service_lines(&self.view, service, reasons, covered, self.api.now());
         lines.extend(self.state_line(service));
         let live = self.api.live_load(service.id);
+        let is_verdict_covered = covered.has_update() && rollout::hold_failure(service).is_some();
+        lines.extend(last_decision(service).filter(|_| !is_verdict_covered));
         lines.extend(hold_lines(&self.view, service, &live));
         lines.extend(scale_lines(service, &live));
         let set_aside = SetAsideReasons::all(&self.view).of(service.id);
-        let set_aside = set_aside.filter(|line| !lines.contains(line));
+        let set_aside = set_aside.filter(|line| !lines.contains(line) && !covered.has_text(line));
         lines.extend(set_aside);
         lines.extend(self.explain_volumes(|volume| volume.services.contains(&service.id)));
         lines.extend(self.explain_csi_service(service));
@@ -49,11 +98,7 @@ impl ClusterRequest {
                     .into(),
             );
         }
-        lines.extend(last_failure(&self.view, service));
         lines.extend(shared_host(&self.view, service));
-        if let Some(task) = task_to_blame(&self.view, service) {
-            lines.extend(self.last_log_lines(task).await);
-        }
         lines
     }
 
@@ -85,58 +130,6 @@ impl ClusterRequest {
         }));
         lines
     }
-
-    async fn last_log_lines(&self, task: &Task) -> Vec<String> {
-        let targets = vec![task.id.to_string()];
-        let tail = Some(LOG_LINES_MAX);
-        let request = LogRequest { targets, tail, ..LogRequest::default() };
-        let Ok(items) = self.logs(request).await else { return Vec::new() };
-        let clock = &self.api.clock;
-        let late = clock.sleep_until(Millis(clock.monotonic().0 + LOG_WAIT.0));
-        let text = |item| match item {
-            Ok(LogItem::Line(line)) => {
-                Some(format!("  {}", String::from_utf8_lossy(&line.data).trim_end()))
-            }
-            _ => None,
-        };
-        let items = items.take_until(late);
-        let mut lines: Vec<String> =
-            items.filter_map(|item| ready(text(item))).take(LOG_LINES_MAX as usize).collect().await;
-        if !lines.is_empty() {
-            lines.insert(0, format!("last log lines of {}:", find::task_name(&self.view, task)));
-        }
-        lines
-    }
-}
-
-/// Lines of a failed task that are shown, and how long its node may take to send them.
-const LOG_LINES_MAX: u64 = 5;
-const LOG_WAIT: Millis = Millis::from_secs(3);
-
-/// The task whose logs explain why the service is failing, or why its update was rejected.
-fn task_to_blame<'a>(view: &'a Snapshot, service: &Service) -> Option<&'a Task> {
-    if service.reasons.iter().any(|reason| reason.code == "task-failing") {
-        let failed = view.tasks_of_service(service.id).filter(|task| task.status.has_failed());
-        return failed.max_by_key(|task| task.status.at).map(|task| &**task);
-    }
-    view.task(rollout::hold_failure(service)?.task?).map(|task| &**task)
-}
-
-/// Says what the service's reasons leave out about its last failed task, while that still matters.
-fn last_failure(view: &Snapshot, service: &Service) -> Option<String> {
-    let is_failing = service.reasons.iter().any(|reason| reason.code == "task-failing");
-    let has_failed_update = service
-        .update
-        .as_ref()
-        .is_some_and(|it| it.state.is_paused() || it.is_automatic_rollback());
-    let failed = view.tasks_of_service(service.id).filter(|task| task.status.has_failed());
-    let task = failed.max_by_key(|task| task.status.at)?;
-
-    // A slot whose old task still runs isn't failing, so no reason has the new task's error.
-    let error = task.status.error.as_deref().filter(|_| !is_failing);
-    let cause = task.status.failed_health_check().or(error)?;
-    (is_failing || has_failed_update)
-        .then(|| format!("task {}: {cause}", find::task_name(view, task)))
 }
 
 /// Points out replicas that one host failure would take down together.
@@ -152,31 +145,11 @@ fn shared_host(view: &Snapshot, service: &Service) -> Option<String> {
     })
 }
 
-/// The constraints that no node satisfies individually, which says more than that no node satisfies
-/// them all.
-fn unsatisfiable_constraints(view: &Snapshot, service: &Service) -> Option<String> {
-    let constraints = &service.spec.task.placement.constraints;
-    let is_impossible = |text: &&String| match Constraint::parse(text) {
-        Ok(constraint) if !constraint.refers_to_services() => {
-            !view.nodes().any(|node| constraint.matches(&**node))
-        }
-        _ => false,
-    };
-    let none: Vec<&str> = constraints.iter().filter(is_impossible).map(String::as_str).collect();
-
-    let label = none.iter().find_map(|text| text.strip_prefix("node.labels.")?.split_once("=="));
-    let fix = label.map(|(key, value)| {
-        let label = format!("{}={}", key.trim(), value.trim());
-        format!("; to label one, run `shoal node update --label-add {label} NODE`")
-    });
-    (!none.is_empty())
-        .then(|| format!("no node matches {}{}", none.join(", or "), fix.unwrap_or_default()))
-}
-
 fn service_lines(
     view: &Snapshot,
     service: &Service,
-    more: Vec<ServiceReason>,
+    more: &[ServiceReason],
+    covered: Covered<'_>,
     now: Timestamp,
 ) -> Vec<String> {
     let name = &service.spec.name;
@@ -199,30 +172,19 @@ fn service_lines(
             lines.push(format!("its next run is at {next}"));
         }
     }
-    let no_node = global_without_node(view, service, now);
-    for reason in service.reasons.iter().chain(&more).chain(&no_node) {
-        lines.push(reason.message.clone());
-        if reason.code == "no-suitable-node" {
-            lines.extend(unsatisfiable_constraints(view, service));
-            lines.extend(suitable_down_nodes(view, service));
-        }
-        lines.extend(advice(view, service, reason));
-    }
+    let reasons = service.reasons.iter().chain(more).filter(|it| !covered.has_reason(it));
+    lines.extend(reasons.map(|reason| reason.message.clone()));
     if let Some(update) = &service.update {
         let since = match update.state.is_in_progress() {
             true => format!(", since {}", update.started),
             false => String::new(),
         };
         let known = service.reasons.iter().any(|reason| reason.message == update.message);
-        if !known {
+        if !known && !covered.has_update() {
             lines.push(format!("{}{since}", update.message));
         }
-        if update.state.is_paused() && service.hold().is_none() {
-            let undo = match view.rollback_command(service) {
-                Some(command) => format!("`{command}` to roll back"),
-                None => format!("`shoal service history {name}` to find a version to roll back to"),
-            };
-            lines.push(format!("run `shoal service update {name}` to resume, or {undo}"));
+        if update.state.is_paused() && service.hold().is_none() && spec.stack().is_none() {
+            lines.push(format!("`shoal service update {name}` would resume it unchanged"));
         }
         if update.state == UpdateState::Updating && service.hold().is_none() {
             let old = view
@@ -236,69 +198,12 @@ fn service_lines(
     }
     let waits = view
         .tasks_of_service(service.id)
-        .filter(|task| task.is_active() && task.status.state != TaskState::Running);
+        .filter(|task| task.is_active() && task.status.state != TaskState::Running)
+        .filter(|task| task.node.is_some() || !covered.has_text(&pending_reason(view, task)));
     lines.extend(
         waits.take(TASKS_SHOWN).flat_map(|task| task_lines(view, task).into_iter().take(1)),
     );
     lines
-}
-
-/// A global service gets no task unless a node suits it, so the scheduler has stored no reason.
-fn global_without_node(
-    view: &Snapshot,
-    service: &Service,
-    now: Timestamp,
-) -> Option<ServiceReason> {
-    let spec = &service.spec;
-    let is_done = !spec.is_scheduled() && service.run.as_ref().is_some_and(|run| run.has_ended());
-    let has_task = || view.tasks_of_service(service.id).any(|task| task.is_active());
-    if !spec.mode.is_global() || spec.is_stopped() || is_done || has_task() {
-        return None;
-    }
-
-    Some(ServiceReason {
-        decider: ChangeAuthor::Scheduler.name().to_owned(),
-        code: "no-suitable-node".to_owned(),
-        message: scheduler::why_no_node_fits(view, view.revision(service.id, service.revision)?)?,
-        count: 0,
-        since: now,
-    })
-}
-
-fn suitable_down_nodes(view: &Snapshot, service: &Service) -> Vec<String> {
-    let Some(revision) = view.revision(service.id, service.revision) else { return Vec::new() };
-    let down = view.nodes().filter(|it| it.is_lost() && !it.is_drained() && revision.allows(it));
-    let line = |name: &str| format!("node {name} meets its constraints, but is down");
-    down.take(TASKS_SHOWN).map(|node| line(node.hostname())).collect()
-}
-
-fn advice(view: &Snapshot, service: &Service, reason: &ServiceReason) -> Option<String> {
-    let blamed = task_to_blame(view, service).filter(|_| reason.code == "task-failing");
-    match blamed.map(|task| task.status.state) {
-        // It has never had a container, and so has no logs.
-        Some(TaskState::Rejected) => Some(format!(
-            "no container has started: fix the cause above, or correct the service with `shoal \
-             service update {}`",
-            service.spec.name
-        )),
-        _ => remedy(&reason.code).map(str::to_owned),
-    }
-}
-
-/// Returns advice for the user on a reason, by its code; `None` if there is none.
-fn remedy(code: &str) -> Option<&'static str> {
-    Some(match code {
-        "no-suitable-node" => {
-            "to get it scheduled, add a node, free up resources, or relax the service's \
-             requirements"
-        }
-        "task-failing" => "run `shoal service logs` to see the task's output before it exited",
-        ServiceReason::SET_ASIDE => "this is a bug in Shoal: run `shoal status` to see what to do",
-        "waits-for-service" | ServiceReason::WAITS_FOR_EXIT => {
-            "it will start automatically when that condition is met"
-        }
-        _ => return None,
-    })
 }
 
 fn task_lines(view: &Snapshot, task: &Task) -> Vec<String> {
@@ -399,45 +304,5 @@ fn removal_lines(view: &Snapshot, node: &Node) -> Option<String> {
         (Some(at), None) => Some(format!("it will be removed at {at} unless it returns")),
         (Some(_), Some(reason)) => Some(format!("it will not be removed automatically: {reason}")),
         (None, _) => cluster::sole_copies(view, node),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use testkit::fixture;
-
-    use super::*;
-
-    #[test]
-    fn a_global_service_without_a_suitable_node_says_why() {
-        let explain = |node: &str, service: &str| {
-            let found = fixture(&format!("node a {node}\nservice web {service}"));
-            let service = found.view.service_by_name("web").unwrap();
-            service_lines(&found.view, service, Vec::new(), found.now).join("\n")
-        };
-
-        for mode in ["global", "global-job"] {
-            let text = explain("ready", &format!("{mode} constraint=node.labels.disk==ssd"));
-            assert!(text.contains("no node matches node.labels.disk==ssd"), "{text}");
-        }
-        assert!(explain("ready", "global platform=arm64").contains("unsupported platform"));
-        assert!(explain("ready drain", "global").contains("1 node not available"));
-        assert!(explain("down", "global").contains("node a meets its constraints, but is down"));
-        assert!(!explain("ready", "global").contains("no suitable node"));
-    }
-
-    #[test]
-    fn the_constraint_that_no_node_fits_is_named() {
-        let view = fixture("node a ready\nservice web replicas=1").view;
-        let mut service = Service::clone(view.service_by_name("web").unwrap());
-        let mut with = |constraints: &[&str]| {
-            let spec = std::sync::Arc::make_mut(&mut service.spec);
-            spec.task.placement.constraints = constraints.iter().map(|&text| text.into()).collect();
-            unsatisfiable_constraints(&view, &service)
-        };
-        assert_eq!(with(&["node.hostname==a", "node.role==worker"]), None);
-        let named = with(&["node.hostname==a", "node.labels.disk==ssd"]).unwrap();
-        assert!(named.starts_with("no node matches node.labels.disk==ssd; "), "{named}");
-        assert!(named.ends_with("--label-add disk=ssd NODE`"), "{named}");
     }
 }

@@ -6,12 +6,13 @@ use types::delivery::{HoldDecision, HoldPhase, ScaleCause, ScaleTarget, TrafficC
 
 use super::LiveLoad;
 
+pub(super) fn last_decision(service: &Service) -> Option<String> {
+    let HoldDecision { version, at, phase, verdict } = service.delivery.decisions.last()?;
+    Some(format!("version {version}, phase {}, at {at}: {verdict}", phase.name()))
+}
+
 pub(super) fn hold_lines(view: &Snapshot, service: &Service, live: &LiveLoad) -> Vec<String> {
     let mut lines = Vec::new();
-    if let Some(HoldDecision { version, at, phase, verdict }) = service.delivery.decisions.last() {
-        lines.push(format!("version {version}, phase {}, at {at}: {verdict}", phase.name()));
-    }
-
     let Some(hold) = service.hold() else { return lines };
     lines.push(format!("the update is in phase {} since {}", hold.phase.name(), hold.since));
     if hold.phase.has_new_tasks() {
@@ -30,7 +31,6 @@ pub(super) fn hold_lines(view: &Snapshot, service: &Service, live: &LiveLoad) ->
     let promote = format!("`shoal service promote {name}`");
     let rollback = format!("`shoal service rollback {name}`");
     match hold.phase {
-        HoldPhase::Paused => lines.push(problems::paused_hold_hint(service)),
         HoldPhase::Switched => {
             lines
                 .push(format!("run {rollback} to switch back, or {promote} to stop the old tasks"));

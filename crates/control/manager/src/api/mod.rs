@@ -7,6 +7,7 @@ mod cluster_backup;
 pub mod containers;
 mod csi;
 mod data_check;
+mod diagnosis;
 mod drain;
 mod events;
 mod explain;
@@ -69,10 +70,11 @@ use crate::leader::{LeaderClient, not_leader};
 
 pub use self::problems::{RecoveryAdvice, add_volume_facts};
 pub use ::alerts::{DeliveryStatus, url_origin};
-pub use ::problems::{Problem, ProblemKind, runs_pre_deploy};
+pub use ::problems::{Finding, Problem, ProblemKind, Topic, runs_pre_deploy};
 pub use cluster::{sole_images, sole_volumes};
 pub use dispatch::LiveLoad;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};
+pub use explain::ServiceExplanation;
 pub use explain_delivery::{last_scaling, trial_lines};
 pub use follow_tags::CALLER as FOLLOW_TAG_CALLER;
 pub use history::{RollbackPreview, version_changes};
@@ -106,6 +108,7 @@ pub struct ClusterApi {
     is_store_stalled: watch::Sender<bool>,
     recovery_advice: watch::Sender<Option<RecoveryAdvice>>,
     one_off_leases: Arc<one_off::Leases>,
+    log_tails: Arc<diagnosis::LogTails>,
     certificate_writes: Arc<tokio::sync::Mutex<()>>,
     host_locks: Arc<host_claims::HostLocks>,
     signer: Arc<CertificateSigner>,
@@ -179,6 +182,7 @@ impl ClusterApi {
             is_store_stalled: watch::Sender::default(),
             recovery_advice: watch::Sender::default(),
             one_off_leases: Arc::default(),
+            log_tails: Arc::default(),
             certificate_writes: Arc::default(),
             host_locks: Arc::default(),
             deliveries,

@@ -3,19 +3,62 @@
 use base::Millis;
 use docker_api::object::{AlertRequest, AlertSummary, Problem};
 use docker_api::{ApiRequest, ApiResult};
+use futures::future::join_all;
 use manager::ClusterRequest;
-use manager::api::url_origin;
-use types::{Alert, AlertFormat, AlertTarget, Fault, RedactedString, limits};
+use manager::api::{Finding, Topic, url_origin};
+use types::{Alert, AlertFormat, AlertTarget, Diagnosis, Fault, RedactedString, limits};
 
 use crate::server::set_object_name;
 
+/// Each may read a log, and the dashboard asks every few seconds. Later problems keep their message
+/// and hint.
+const DIAGNOSES_MAX: usize = 20;
+
 pub(crate) async fn problems(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     cluster.api.wait_for_sessions().await;
-    Ok(docker_api::list(current_problems(&cluster).into_iter()))
+    Ok(docker_api::list(diagnosed_problems(&cluster).await.into_iter()))
+}
+
+/// The caller's problems, with a diagnosis for those of services.
+pub(super) async fn diagnosed_problems(cluster: &ClusterRequest) -> Vec<Problem> {
+    let found = visible_problems(cluster);
+    let mut findings = Vec::new();
+    {
+        let reachability = cluster.reachability_problems();
+        let diagnosable = found.iter().enumerate().filter_map(|(index, problem)| {
+            let topics = Topic::of_problem(problem.kind);
+            let is_diagnosable = problem.subject.kind == "service" && !topics.is_empty();
+            let service = cluster.view.service_by_name(&problem.subject.name);
+            Some((index, service.filter(|_| is_diagnosable)?, topics))
+        });
+        for (index, service, topics) in diagnosable.take(DIAGNOSES_MAX) {
+            let finding = cluster.diagnose(service, &reachability.reasons(service), topics);
+            findings.extend(finding.map(|finding| complete(cluster, index, finding)));
+        }
+    }
+
+    let mut shown = Vec::from_iter(found.into_iter().map(show));
+    for (index, diagnosis) in join_all(findings).await {
+        shown[index].hint.clone_from(&diagnosis.next_step.text);
+        shown[index].diagnosis = Some(diagnosis);
+    }
+    shown
+}
+
+async fn complete(cluster: &ClusterRequest, index: usize, finding: Finding) -> (usize, Diagnosis) {
+    // Only the leader has sessions with the nodes.
+    match cluster.api.is_leader() {
+        true => (index, cluster.quote_log(finding).await),
+        false => (index, finding.with_log(&[])),
+    }
+}
+
+pub(super) fn current_problems(cluster: &ClusterRequest) -> Vec<Problem> {
+    visible_problems(cluster).into_iter().map(show).collect()
 }
 
 /// A follower only answers by itself if it can't reach a leader.
-pub(super) fn current_problems(cluster: &ClusterRequest) -> Vec<Problem> {
+fn visible_problems(cluster: &ClusterRequest) -> Vec<manager::api::Problem> {
     let sees =
         |problem: &manager::api::Problem| crate::token_access::sees_problem(cluster, problem);
     let all = cluster.api.problems(&cluster.view, !cluster.api.is_leader());
@@ -25,8 +68,11 @@ pub(super) fn current_problems(cluster: &ClusterRequest) -> Vec<Problem> {
     found.extend(hidden.into_iter().flat_map(|problem| problem.effects).filter(sees));
     found.sort();
     found.dedup();
+    found
+}
 
-    let shown = found.into_iter().map(|problem| Problem {
+fn show(problem: manager::api::Problem) -> Problem {
+    Problem {
         kind: problem.kind.name().to_owned(),
         object_type: problem.subject.kind.to_owned(),
         object: problem.subject.name,
@@ -34,8 +80,8 @@ pub(super) fn current_problems(cluster: &ClusterRequest) -> Vec<Problem> {
         message: problem.message,
         hint: problem.hint,
         cause: problem.cause,
-    });
-    shown.collect()
+        diagnosis: None,
+    }
 }
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {

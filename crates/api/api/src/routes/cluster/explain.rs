@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use base::Millis;
-use docker_api::object::{ClusterVolume, Explanation, Problem, WebRouteSummary};
+use docker_api::object::{ClusterVolume, Explanation, ObjectDiagnosis, Problem, WebRouteSummary};
 use docker_api::{ApiRequest, ApiResult, human_duration};
 use futures::future::try_join_all;
 use manager::ClusterRequest;
-use manager::api::{find, trial_lines};
+use manager::api::{ServiceExplanation, find, trial_lines};
 use rollout::Wait;
 use types::delivery::ProgressState;
 use types::{ErrorCode, Fault, Service};
@@ -66,9 +66,10 @@ pub(crate) async fn any(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
 pub(crate) async fn service(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let service = find::service(&cluster.view, &request.parameter)?;
     if request.query.flag("trial") {
-        return respond(trial_lines(&cluster.api.live_load(service.id)));
+        return respond(Vec::new(), trial_lines(&cluster.api.live_load(service.id)));
     }
-    respond(service_lines(&cluster, service).await?)
+    let ServiceExplanation { diagnosis, details } = explain_service(&cluster, service).await?;
+    respond(Vec::from_iter(diagnosis), details)
 }
 
 pub(crate) async fn task(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -76,13 +77,20 @@ pub(crate) async fn task(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
         Some(task) => task,
         None => find::task(&cluster.view, &request.parameter)?,
     };
-    respond(cluster.explain_task(task))
+    respond(Vec::new(), cluster.explain_task(task))
 }
 
 pub(crate) async fn node(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let node = find::node(&cluster.view, &request.parameter)?;
     let drain = cluster.drain_status(node);
-    Ok(docker_api::json(&Explanation { lines: cluster.explain_node(node, drain.as_ref()), drain }))
+    let mut details = cluster.explain_node(node, drain.as_ref());
+
+    // A drain polls this route, and has its own account of what is in its way.
+    let problems = if drain.is_some() { Vec::new() } else { current_problems(&cluster) };
+    let id = node.id.to_string();
+    let diagnoses = diagnoses_of(&problems, |problem| problem.object_id == id);
+    details.retain(|line| !diagnoses.iter().any(|it| it.diagnosis.cause.contains(line)));
+    Ok(docker_api::json(&Explanation { drain, ..explanation(diagnoses, details) }))
 }
 
 /// Only the services that need attention are explained.
@@ -116,13 +124,12 @@ pub(crate) async fn stack(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
         let volume = cluster.view.volume(&problem.object_id);
         volume.is_some_and(|volume| services.iter().any(|it| volume.services.contains(&it.id)))
     };
-    lines.extend(problem_lines(&problems, |problem| match problem.object_type.as_str() {
+    let diagnoses = diagnoses_of(&problems, |problem| match problem.object_type.as_str() {
         "stack" => problem.object == *name,
         "volume" => is_own_volume(problem),
         _ => false,
-    }));
-    lines.extend(lines_of_services(&cluster, &unwell).await?);
-    respond(lines)
+    });
+    respond_with_services(&cluster, &unwell, diagnoses, lines).await
 }
 
 pub(crate) async fn host(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -133,15 +140,15 @@ pub(crate) async fn host(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
 
     let mut lines: Vec<String> = routes.iter().map(route_line).collect();
     lines.push(certificate_line(first));
-    lines.extend(problem_lines(&current_problems(&cluster), |problem| {
+    let diagnoses = diagnoses_of(&current_problems(&cluster), |problem| {
         problem.object_type == "certificate"
             && [&first.host, &first.certificate].contains(&&problem.object)
-    }));
+    });
 
     let names: BTreeSet<&str> = routes.iter().map(|route| route.service.as_str()).collect();
     let services = names.into_iter().filter_map(|name| cluster.view.service_by_name(name));
-    lines.extend(lines_of_services(&cluster, &Vec::from_iter(services.map(|it| &**it))).await?);
-    respond(lines)
+    let services = Vec::from_iter(services.map(|it| &**it));
+    respond_with_services(&cluster, &services, diagnoses, lines).await
 }
 
 /// Several nodes can each have a volume with the name.
@@ -158,14 +165,25 @@ pub(crate) async fn volume(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     let users = users.filter_map(|id| Some(view.service(*id)?.spec.name.as_str()));
     let users: BTreeSet<&str> = users.collect();
     lines.extend(users.into_iter().map(|service| format!("service {service} uses it")));
-    lines.extend(problem_lines(&current_problems(&cluster), |problem| {
+    let diagnoses = diagnoses_of(&current_problems(&cluster), |problem| {
         problem.object_type == "volume" && problem.object == *name
-    }));
-    respond(lines)
+    });
+    respond(diagnoses, lines)
 }
 
-fn respond(lines: Vec<String>) -> ApiResult {
-    Ok(docker_api::json(&Explanation { lines, drain: None }))
+fn respond(diagnoses: Vec<ObjectDiagnosis>, details: Vec<String>) -> ApiResult {
+    Ok(docker_api::json(&explanation(diagnoses, details)))
+}
+
+/// Clients of every release print `lines`, so they all show the causes first.
+fn explanation(diagnoses: Vec<ObjectDiagnosis>, details: Vec<String>) -> Explanation {
+    let mut lines = Vec::new();
+    for ObjectDiagnosis { diagnosis, .. } in &diagnoses {
+        lines.push(diagnosis.cause.clone());
+        lines.extend(diagnosis.lines_after_cause().map(|line| format!("  {line}")));
+    }
+    lines.extend_from_slice(&details);
+    Explanation { lines, diagnoses, details, drain: None }
 }
 
 fn not_found(kind: &str, name: &str) -> Fault {
@@ -190,37 +208,52 @@ fn volumes_named(cluster: &ClusterRequest, name: &str) -> Vec<ClusterVolume> {
     local.chain(cluster.csi_volume_rows()).filter(|volume| volume.name == name).collect()
 }
 
-async fn service_lines(cluster: &ClusterRequest, service: &Service) -> Result<Vec<String>, Fault> {
-    let mut lines = cluster.explain_service(service).await;
-    lines.extend(web_logs::recent_errors(cluster, service).await?);
-    Ok(lines)
+async fn explain_service(
+    cluster: &ClusterRequest,
+    service: &Service,
+) -> Result<ServiceExplanation, Fault> {
+    let mut explanation = cluster.explain_service(service).await;
+    explanation.details.extend(web_logs::recent_errors(cluster, service).await?);
+    Ok(explanation)
 }
 
-/// Each service's details are indented below its first line.
-async fn lines_of_services(
+/// Adds the services' diagnoses and details. The details are indented below their first line.
+async fn respond_with_services(
     cluster: &ClusterRequest,
     services: &[&Service],
-) -> Result<Vec<String>, Fault> {
+    mut diagnoses: Vec<ObjectDiagnosis>,
+    mut lines: Vec<String>,
+) -> ApiResult {
     let (explained, others) = services.split_at(services.len().min(SERVICES_EXPLAINED_MAX));
     let mut requests = Vec::new();
     for service in explained {
-        requests.push(service_lines(cluster, service));
+        requests.push(explain_service(cluster, service));
     }
 
-    let mut lines = Vec::new();
-    for explanation in try_join_all(requests).await? {
-        let mut explanation = explanation.into_iter();
-        lines.extend(explanation.next());
-        lines.extend(explanation.map(|line| format!("  {line}")));
+    for ServiceExplanation { diagnosis, details } in try_join_all(requests).await? {
+        // A service that waits for a broken one has the same cause.
+        let is_new = |new: &ObjectDiagnosis| {
+            diagnoses.iter().all(|known| known.diagnosis.cause != new.diagnosis.cause)
+        };
+        let diagnosis = diagnosis.filter(is_new);
+        diagnoses.extend(diagnosis);
+
+        let mut details = details.into_iter();
+        lines.extend(details.next());
+        lines.extend(details.map(|line| format!("  {line}")));
     }
     let names = others.iter().map(|service| &service.spec.name);
     lines.extend(names.map(|name| format!("{name}: see `shoal explain service {name}`")));
-    Ok(lines)
+    respond(diagnoses, lines)
 }
 
-fn problem_lines(problems: &[Problem], is_meant: impl Fn(&Problem) -> bool) -> Vec<String> {
+fn diagnoses_of(problems: &[Problem], is_meant: impl Fn(&Problem) -> bool) -> Vec<ObjectDiagnosis> {
     let meant = problems.iter().filter(|problem| is_meant(problem));
-    meant.flat_map(|problem| [problem.message.clone(), format!("  {}", problem.hint)]).collect()
+    let diagnoses = meant.map(|problem| ObjectDiagnosis {
+        object: problem.object.clone(),
+        diagnosis: problem.to_diagnosis(),
+    });
+    diagnoses.collect()
 }
 
 fn route_line(route: &WebRouteSummary) -> String {

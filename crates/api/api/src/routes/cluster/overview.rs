@@ -22,6 +22,7 @@ use types::{
 use crate::token_access::{check_stack, check_task, is_visible, is_visible_or_shared};
 
 pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let diagnosed = super::alerts::diagnosed_problems(&cluster).await;
     let view = &cluster.view;
     let problems = cluster.reachability_problems();
     let caller = &cluster.caller;
@@ -42,7 +43,7 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
     Ok(docker_api::json(&Overview {
         caller: identity,
         now: cluster.api.now().0,
-        problems: super::alerts::current_problems(&cluster),
+        problems: diagnosed,
         services: services.collect(),
         nodes: nodes.collect(),
         networks: networks.map(|item| network(&cluster, item)).collect(),

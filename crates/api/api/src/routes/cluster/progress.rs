@@ -6,7 +6,7 @@ use docker_api::object::{ServiceProgress, SlotProgress, TaskExit};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::{find, trial_lines};
-use rollout::Wait;
+use rollout::{Progress, Wait};
 use state::Snapshot;
 use types::delivery::{ProgressState, WaitIntent};
 use types::{Fault, Service, Slot, TaskState};
@@ -28,7 +28,16 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
     let since = waited.map(|waited| cluster.api.now() - waited).unwrap_or_default();
     let wait = Wait { intent, since, version: request.query.number("version")? };
 
-    let mut shown = show(&cluster, service, wait);
+    let progress = cluster.progress(service, wait);
+    let finding = cluster.diagnose_progress(service, &progress);
+    let mut shown = convert(&cluster, service, progress, wait);
+    // A command asks several times a second, but only prints the diagnosis when it stops waiting.
+    let quotes_log = request.query.flag("logs") && shown.state != ProgressState::Working;
+    shown.diagnosis = match finding {
+        Some(finding) if quotes_log => Some(cluster.quote_log(finding).await),
+        finding => finding.map(|finding| finding.with_log(&[])),
+    };
+
     let is_on_trial = service.hold().is_some_and(|hold| hold.phase.serves_new_tasks());
     if is_on_trial && request.query.flag("trial") {
         shown.trial = trial_lines(&cluster.api.live_load(service.id));
@@ -50,7 +59,15 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
 }
 
 pub(super) fn show(cluster: &ClusterRequest, service: &Service, wait: Wait) -> ServiceProgress {
-    let progress = cluster.progress(service, wait);
+    convert(cluster, service, cluster.progress(service, wait), wait)
+}
+
+fn convert(
+    cluster: &ClusterRequest,
+    service: &Service,
+    progress: Progress,
+    wait: Wait,
+) -> ServiceProgress {
     let is_failing = matches!(progress.state, ProgressState::Blocked | ProgressState::Failed);
     ServiceProgress {
         name: service.spec.name.clone(),
@@ -58,6 +75,7 @@ pub(super) fn show(cluster: &ClusterRequest, service: &Service, wait: Wait) -> S
         cause: progress.cause.name().to_owned(),
         message: progress.message,
         note: progress.note,
+        diagnosis: None,
         ready: progress.ready,
         wanted: progress.wanted,
         summary: progress.summary,

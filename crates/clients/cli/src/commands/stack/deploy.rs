@@ -283,7 +283,7 @@ pub(super) async fn deploy(
         let outcome = interruptible(wait::wait(daemon, &board, awaited, &waiting)).await;
         bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
         if let Err(error) = outcome {
-            return Err(sender.applied.explain_failure(daemon, &project.name, error).await);
+            return Err(sender.applied.explain_failure(daemon, error).await);
         }
     }
     if let Some(names) = left_alone.filter(|names| !names.is_empty()) {

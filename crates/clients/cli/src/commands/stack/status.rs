@@ -4,10 +4,12 @@
 use docker_api::object::{self, FollowStatus, Problem};
 use serde::Serialize;
 use serde_json::json;
+use types::Diagnosis;
 use types::delivery::ProgressState;
 
 use super::{nothing_in, record, stack_filter};
 use crate::client::Daemon;
+use crate::commands::status::list_items;
 use crate::commands::{print, print_line, print_one};
 use crate::error::CliError;
 use crate::output::{align, printable};
@@ -46,6 +48,8 @@ struct ServiceHealth {
     ready: u64,
     wanted: u64,
     message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    diagnosis: Option<Diagnosis>,
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Status) -> Result<(), CliError> {
@@ -74,7 +78,7 @@ async fn observe(daemon: &mut Daemon, stack: &str) -> Result<StackStatus, CliErr
 
     let mut services = Vec::new();
     for service in &all {
-        let path = format!("/shoal/services/{}/progress", service.id);
+        let path = format!("/shoal/services/{}/progress?logs=1", service.id);
         let progress: object::ServiceProgress = match daemon.get(&path).await {
             // It has just been removed, or the leader is too old to give a verdict.
             Err(error) if error.is_unknown_route() => continue,
@@ -87,6 +91,7 @@ async fn observe(daemon: &mut Daemon, stack: &str) -> Result<StackStatus, CliErr
             ready: progress.ready,
             wanted: progress.wanted,
             message: progress.note.or((!is_done).then_some(progress.message)).unwrap_or_default(),
+            diagnosis: progress.diagnosis,
         });
     }
 
@@ -130,21 +135,27 @@ fn describe(status: StackStatus) -> String {
     let mut fields = status.git.map(git_fields).unwrap_or_default();
     fields.extend([("Expires:", status.expires), ("Health:", status.health.to_owned())]);
     let fields = fields.iter().filter(|(_, value)| !value.is_empty());
-    let mut parts =
-        vec![String::from_iter(fields.map(|(label, value)| format!("{label:<12}{value}\n")))];
+    let fields = String::from_iter(fields.map(|(label, value)| format!("{label:<12}{value}\n")));
+
+    // The problems come first, because only their diagnoses always quote the log.
+    let has_problem =
+        |name: &str| status.problems.iter().any(|it| it.object == name && it.diagnosis.is_some());
+    let others = status.services.iter().filter(|service| !has_problem(&service.name));
+    let others = others.filter_map(|service| service.diagnosis.clone());
+    let items = list_items(status.problems.iter().map(Problem::to_diagnosis).chain(others));
+    let mut parts = Vec::from_iter(items.into_iter().map(|item| item + "\n"));
+    parts.push(fields);
 
     if !status.services.is_empty() {
         let rows = status.services.iter().map(|service| {
-            let ServiceHealth { name, state, ready, wanted, message } = service;
+            let ServiceHealth { name, state, ready, wanted, message, diagnosis } = service;
             let state = if *state == ProgressState::Done { "ready" } else { state.description() };
-            format!("{name}\t{ready}/{wanted}\t{state}\t{}", printable(message))
+            let reason = if diagnosis.is_some() { "see above" } else { message };
+            format!("{name}\t{ready}/{wanted}\t{state}\t{}", printable(reason))
         });
         let head = "SERVICE\tTASKS\tSTATE\tREASON".to_owned();
         parts.push(align(&Vec::from_iter([head].into_iter().chain(rows))));
     }
-    parts.extend(status.problems.iter().map(|problem| {
-        format!("- {}\n  {}\n", printable(&problem.message), printable(&problem.hint))
-    }));
     parts.join("\n")
 }
 

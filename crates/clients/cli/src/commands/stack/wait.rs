@@ -10,6 +10,7 @@ use crate::args::service_options::Waiting;
 use crate::client::Daemon;
 use crate::error::CliError;
 use crate::output::board::ProgressBoard;
+use crate::output::printable;
 use crate::polling::Poller;
 use crate::service_progress;
 use crate::wait::{Outcome, ServiceWatch};
@@ -31,13 +32,26 @@ impl AwaitedService {
         format!("{}, {}/{} {state}", self.result, progress.ready, progress.wanted)
     }
 
-    fn while_waiting(&self, progress: &ServiceProgress) -> String {
+    fn while_waiting(&self, progress: &ServiceProgress, board: &ProgressBoard) -> String {
+        let omits_message = !board.is_live() && service_progress::is_reported_later(progress);
         match &progress.summary {
             _ if progress.verifying_ms.is_some() => format!("{}: verifying", self.count(progress)),
-            Some(summary) if progress.cause.is_empty() => summary.clone(),
+            Some(summary) if progress.cause.is_empty() || omits_message => summary.clone(),
+            None if omits_message => self.count(progress),
             Some(summary) => format!("{summary}: {}", progress.message),
             None => format!("{}: {}", self.count(progress), progress.message),
         }
+    }
+}
+
+/// A service counts as running even if clients can't reach it.
+fn warn(board: &ProgressBoard, progress: &ServiceProgress) {
+    if let Some(note) = service_progress::note(progress) {
+        board.warn(note);
+    }
+    if let Some(diagnosis) = &progress.diagnosis {
+        let cause = printable(&diagnosis.cause);
+        board.warn(&format!("{cause}\nhint: {}", service_progress::hint(diagnosis)));
     }
 }
 
@@ -49,6 +63,10 @@ pub(super) async fn wait(
     waiting: &Waiting,
 ) -> Result<(), CliError> {
     let poller = Poller::new(waiting.wait_timeout);
+    if waiting.omits_logs {
+        open.iter_mut().for_each(|service| service.watch.omit_logs());
+    }
+
     loop {
         for mut service in std::mem::take(&mut open) {
             let name = &service.name;
@@ -65,19 +83,20 @@ pub(super) async fn wait(
                     let detail = held.or(progress.accepted.as_ref());
                     let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
                     board.done(&line, &format!("{}{detail}", service.count(&progress)));
-                    progress.note.iter().for_each(|note| board.warn(note));
-                    service_progress::port_hint(&progress).iter().for_each(|hint| board.warn(hint));
+                    warn(board, &progress);
                 }
                 // A later service may be stuck behind an earlier one.
                 (Outcome::Failed, _) if open.is_empty() => {
-                    board.failed(&line, &progress.message);
+                    if board.is_live() {
+                        board.failed(&line, "Failed");
+                    }
                     return Err(service_progress::failed(daemon, &progress, waiting).await);
                 }
                 (_, Some(limit)) => {
                     return Err(service_progress::timed_out(&progress, limit));
                 }
                 (_, None) => {
-                    board.working(&line, &service.while_waiting(&progress));
+                    board.working(&line, &service.while_waiting(&progress, board));
                     open.push(service);
                 }
             }

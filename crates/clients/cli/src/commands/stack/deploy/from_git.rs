@@ -23,6 +23,7 @@ pub(in crate::commands::stack) async fn run(host: &Host, args: &Deploy) -> Resul
     // The leader stores the error.
     Box::pin(run_job(host, args)).await.map_err(|mut error| {
         error.message = crate::decryption::redact(&error.message);
+        error.hint = crate::decryption::redact(&error.hint);
         error
     })
 }
