@@ -103,12 +103,12 @@ impl DockerConfig {
                 .hint("fix the file, or set DOCKER_CONFIG to another directory")
         };
         let text = match std::fs::read(path) {
-            Ok(text) => text,
+            Ok(bytes) => base::decode_text(&bytes).map_err(|it| problem(&format!("it {it}")))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(problem(&error)),
         };
         // Report only the position, since the text may be part of a secret.
-        serde_json::from_slice(&text).map(Some).map_err(|error| {
+        serde_json::from_str(&text).map(Some).map_err(|error| {
             let line = error.line();
             let column = error.column();
             problem(&format!("invalid Docker configuration at line {line}, column {column}"))

@@ -56,7 +56,7 @@ pub fn decrypt(keys: &AgeKeys, file: &[u8]) -> Result<Vec<u8>, DecryptError> {
 fn as_written(file: &[u8]) -> Cow<'_, [u8]> {
     match file {
         [0xef | 0xfe | 0xff, ..] => {
-            base::decode_text(file).map_or(file.into(), |text| text.into_bytes().into())
+            base::decode_verbatim(file).map_or(file.into(), |text| text.into_bytes().into())
         }
         _ => file.into(),
     }

@@ -123,9 +123,15 @@ fn with_path(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {error}", path.display()))
 }
 
+fn read_pem(path: &Path) -> io::Result<String> {
+    let bytes = std::fs::read(path).map_err(|error| with_path(path, &error))?;
+    Ok(base::decode_lossy(&bytes))
+}
+
 fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(path).map_err(|error| with_path(path, &error))?;
-    let found: Vec<_> = read.filter_map(Result::ok).collect();
+    let text = read_pem(path)?;
+    let found: Vec<_> =
+        CertificateDer::pem_slice_iter(text.as_bytes()).filter_map(Result::ok).collect();
     if found.is_empty() {
         return Err(with_path(path, &"contains no PEM certificate"));
     }
@@ -136,7 +142,8 @@ fn read_client_identity(
     certificate: &Path,
     key: &Path,
 ) -> io::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
-    let client_files = PrivateKeyDer::from_pem_file(key).map_err(|error| with_path(key, &error))?;
+    let client_files = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes());
+    let client_files = client_files.map_err(|error| with_path(key, &error))?;
     Ok((read_certificates(certificate)?, client_files))
 }
 

@@ -51,7 +51,8 @@ pub enum ClientTlsError {
 
 fn read(path: &Path) -> Result<String, ClientTlsError> {
     let failed = |source| ClientTlsError::Read { path: path.display().to_string(), source };
-    std::fs::read_to_string(path).map_err(failed)
+    let bytes = std::fs::read(path).map_err(failed)?;
+    base::decode_text(&bytes).map_err(|error| failed(std::io::Error::other(error)))
 }
 
 fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientTlsError> {

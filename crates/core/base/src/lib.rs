@@ -13,5 +13,8 @@ pub mod time;
 
 pub use chain::chain;
 pub use id::{Id, IdGenerator, ParseIdError};
-pub use text::{EncodingError, LineEndError, decode_document, decode_text, with_unix_line_ends};
+pub use text::{
+    EncodingError, LineEndError, decode_document, decode_lossy, decode_text, decode_verbatim,
+    with_unix_line_ends,
+};
 pub use time::{Millis, Nanos, Timestamp};

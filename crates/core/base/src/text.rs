@@ -13,11 +13,37 @@ pub struct LineEndError {
     pub line: usize,
 }
 
-/// Decodes a text file and strips its byte order mark.
+/// Reads a text input: any encoding that editors save, and any line ends, which become LF. In a
+/// file with LF line ends, a CR inside a line stays.
 ///
 /// # Errors
-/// When it is something else.
+/// The bytes aren't text.
 pub fn decode_text(bytes: &[u8]) -> Result<String, EncodingError> {
+    decode_verbatim(bytes).map(|text| unify_line_ends(&text))
+}
+
+/// Like [`decode_text`], for a file that can't contain NUL. That character means UTF-32, or UTF-16
+/// without a byte order mark, and parsers would take it for the end of the file.
+///
+/// # Errors
+/// The file isn't such a text.
+pub fn decode_document(bytes: &[u8]) -> Result<String, EncodingError> {
+    decode_text(bytes).ok().filter(|text| !text.contains('\0')).ok_or(EncodingError)
+}
+
+/// Like [`decode_text`], for files that Docker never rejects: old Dockerfiles and CA bundles have
+/// comments in Latin-1. CRLF stays, because a heredoc copies its line ends into the image.
+#[must_use]
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    let text = decode_verbatim(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into());
+    if has_lf_line_ends(&text) { text } else { unify_line_ends(&text) }
+}
+
+/// Only decodes, for a value in which every character counts, such as a password.
+///
+/// # Errors
+/// The bytes aren't text.
+pub fn decode_verbatim(bytes: &[u8]) -> Result<String, EncodingError> {
     let wide = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes.as_chunks::<2>();
         let text = String::from_utf16(&units.iter().map(|unit| read(*unit)).collect::<Vec<_>>());
@@ -32,30 +58,28 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, EncodingError> {
     }
 }
 
-/// Like [`decode_text`], for a file that can't contain NUL. That character means UTF-32, or UTF-16
-/// without a byte order mark, and parsers would take it for the end of the file.
-///
-/// # Errors
-/// The file isn't such a text.
-pub fn decode_document(bytes: &[u8]) -> Result<String, EncodingError> {
-    decode_text(bytes).ok().filter(|text| !text.contains('\0')).ok_or(EncodingError)
-}
-
-/// Converts CRLF and CR line ends to LF.
+/// Converts CRLF and CR line ends to LF, for a format in which a CR has no other meaning.
 ///
 /// # Errors
 /// The text has LF line ends, and a CR inside a line.
 pub fn with_unix_line_ends(text: &str) -> Result<String, LineEndError> {
-    // Tools that only know LF, such as SOPS, append one to a file with CR line ends.
-    if !text.trim_end().contains('\n') {
-        return Ok(text.replace("\r\n", "\n").replace('\r', "\n"));
-    }
-
-    let lines: Vec<&str> = text.split('\n').map(|line| line.trim_matches('\r')).collect();
-    match lines.iter().position(|line| line.contains('\r')) {
+    let text = unify_line_ends(text);
+    match text.split('\n').position(|line| line.contains('\r')) {
         Some(index) => Err(LineEndError { line: index + 1 }),
-        None => Ok(lines.join("\n")),
+        None => Ok(text),
     }
+}
+
+fn unify_line_ends(text: &str) -> String {
+    if !has_lf_line_ends(text) {
+        return text.replace("\r\n", "\n").replace('\r', "\n");
+    }
+    Vec::from_iter(text.split('\n').map(|line| line.trim_matches('\r'))).join("\n")
+}
+
+/// Tools that only know LF, such as SOPS, append one to a file with CR line ends.
+fn has_lf_line_ends(text: &str) -> bool {
+    text.trim_end().contains('\n')
 }
 
 #[cfg(test)]
@@ -74,11 +98,20 @@ mod tests {
             wide([0xff, 0xfe], u16::to_le_bytes),
             wide([0xfe, 0xff], u16::to_be_bytes),
         ] {
-            assert_eq!(decode_text(&saved), Ok(text.to_owned()));
+            assert_eq!(decode_text(&saved), Ok("GRÖSSE=1\n".to_owned()));
+            assert_eq!(decode_verbatim(&saved), Ok(text.to_owned()));
         }
         for wrong in [&b"a\xffb"[..], b"\xff\xfea", b"\xfe\xff\xd8\x00"] {
             assert_eq!(decode_text(wrong), Err(EncodingError));
         }
+    }
+
+    #[test]
+    fn a_build_file_with_lf_line_ends_keeps_every_carriage_return() {
+        for text in ["FROM a\nRUN echo a\rb\n", "FROM a\r\nCOPY <<E /a\r\nb\r\nE\r\n"] {
+            assert_eq!(decode_lossy(text.as_bytes()), text);
+        }
+        assert_eq!(decode_lossy(b"# \xe4\rFROM a\r"), "# \u{fffd}\nFROM a\n");
     }
 
     #[test]
@@ -96,8 +129,11 @@ mod tests {
             let mut line = |_| ["# note", "A=1", "B= "][random.random_below(3) as usize];
             let lines: Vec<&str> = (0..count).map(&mut line).collect();
             for end in ["\n", "\r\n", "\r"] {
-                let text = with_unix_line_ends(&(lines.join(end) + end));
-                assert_eq!(text, Ok(lines.join("\n") + "\n"), "{end:?}");
+                let saved = lines.join(end) + end;
+                let expected = lines.join("\n") + "\n";
+                assert_eq!(with_unix_line_ends(&saved).as_ref(), Ok(&expected), "{end:?}");
+                assert_eq!(decode_text(saved.as_bytes()), Ok(expected), "{end:?}");
+                assert_eq!(Vec::from_iter(decode_lossy(saved.as_bytes()).lines()), lines);
             }
         }
         assert_eq!(with_unix_line_ends("A=1\n# note\rB=2\n"), Err(LineEndError { line: 2 }));

@@ -167,7 +167,8 @@ pub(crate) fn security_options(
     let item = |option: &YamlNode| match option.text().split_once(['=', ':']) {
         Some(("seccomp", file)) if !matches!(file, "unconfined" | "builtin") => {
             let bytes = read_file(&option.with_value(path::join(&project.dir, file)), read)?;
-            let text = base::decode_text(&bytes)
+            // The profile is part of the spec, so other line ends would replace the tasks.
+            let text = base::decode_verbatim(&bytes)
                 .map_err(|reason| option.error(format!("{file} {reason}")))?;
             Ok(format!("seccomp={text}"))
         }

@@ -17,7 +17,7 @@ pub struct IgnorePatterns {
 /// The patterns of a `.dockerignore`.
 #[must_use]
 pub fn parse_ignore_file(bytes: &[u8]) -> Vec<String> {
-    let text = base::decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into());
+    let text = base::decode_lossy(bytes);
     let pattern = |line: &str| {
         if line == "!" {
             return line.to_owned();

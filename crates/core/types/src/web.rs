@@ -33,7 +33,7 @@ pub use self::parts::{
 pub use self::settings::{PerCa, WebSettings};
 pub use self::traefik::file::{TlsOptions, TraefikFile};
 pub use self::traefik::middlewares::{MiddlewareDefinition, reachable_names};
-pub use self::users::{PasswordHash, parse_users};
+pub use self::users::{PasswordHash, check_users, parse_users};
 pub use crate::labels::{
     ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, DASHBOARD, HTTP, HTTP_ALLOW, HTTP_AUTH,
     HTTP_CERT, HTTP_CLIENTS, HTTP_COMPRESS, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS,

@@ -53,6 +53,7 @@ pub fn check_service(
     }
     check_conflicts(view, &plan, id, &web)?;
     crate::delegation::check_running_updates(view, id, spec, &web)?;
+    check_new_users(view, known.map(|it| &*it.spec), spec, &web)?;
     check_names_and_secrets(view, spec, &mut web)?;
 
     let changed = Owner { id: id.unwrap_or(ServiceId::MAX), spec };
@@ -61,6 +62,28 @@ pub fn check_service(
         web.warnings.extend(proxy_warnings(view, id, spec));
     }
     Ok(web)
+}
+
+/// A list that the service already uses isn't checked again, because it may be from a release that
+/// accepted more.
+fn check_new_users(
+    view: &Snapshot,
+    stored: Option<&ServiceSpec>,
+    spec: &ServiceSpec,
+    web: &WebSpec,
+) -> Result<(), Fault> {
+    let label = spec.labels.get(HTTP_AUTH).filter(|_| !web.routes.is_empty());
+    let is_new = |name: &&String| stored.and_then(|it| it.labels.get(HTTP_AUTH)) != Some(name);
+    let Some(secret) = label.filter(is_new).and_then(|name| view.secret_for(spec, name.trim()))
+    else {
+        return Ok(());
+    };
+    let Ok(Ok(text)) = secret.spec.stored_content().map(base::decode_text) else { return Ok(()) };
+
+    types::web::check_users(&text).map_err(|reason| {
+        Fault::invalid(HTTP_AUTH, format!("secret {}: {reason}", secret.spec.name))
+            .hint("correct the secret's content: `htpasswd -nB USER` prints a valid line")
+    })
 }
 
 fn check_names_and_secrets(
@@ -93,7 +116,10 @@ fn check_names_and_secrets(
             let label = [HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS].into_iter().find(names_it);
             let fault = Fault::invalid(label.unwrap_or(HTTP), problem);
             return Err(match label {
-                _ if name != types::OFF => fault,
+                _ if view.secret_for(spec, name).is_some() => fault,
+                _ if name != types::OFF => fault.hint(format!(
+                    "correct the name, or create the secret with `shoal secret create {name} FILE`"
+                )),
                 Some(HTTP_CERT) => fault.hint(format!("for plain HTTP, use {HTTP_CERT}=none")),
                 _ => fault.hint("this label names a secret: to turn it off, remove it"),
             });

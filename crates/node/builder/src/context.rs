@@ -36,7 +36,11 @@ impl UploadedContext {
             return Err(format!("the Dockerfile ({name}) cannot be empty").into());
         }
 
-        let parsed = Dockerfile::parse(&decode(&bytes), &options.plan.args, &mut Linter::default());
+        let parsed = Dockerfile::parse(
+            &base::decode_lossy(&bytes),
+            &options.plan.args,
+            &mut Linter::default(),
+        );
         parsed.map(drop).map_err(|error| redacted(&error.message).into())
     }
 }
@@ -135,11 +139,6 @@ impl<'a> Contexts<'a> {
     }
 }
 
-/// Old Dockerfiles have comments in Latin-1.
-fn decode(bytes: &[u8]) -> String {
-    base::decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into())
-}
-
 /// A client that packs the context sends these two even when they are ignored.
 fn remove_if_ignored(tree: &Tree, names: [&str; 2]) -> Result<()> {
     let ignored =
@@ -215,7 +214,7 @@ impl<'a> Build<'a> {
             || format!("failed to read dockerfile: open {name}: no such file or directory");
         let bytes = tree.read(name)?.or(tree.read(&names[1])?).ok_or_else(missing)?;
         Ok((
-            DockerfileSource { name: name.to_owned(), text: decode(&bytes) },
+            DockerfileSource { name: name.to_owned(), text: base::decode_lossy(&bytes) },
             tree.read(&names[2])?.as_deref().map(parse_ignore_file),
         ))
     }

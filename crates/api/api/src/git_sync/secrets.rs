@@ -46,7 +46,7 @@ fn read(option: &str, view: &Snapshot, name: &str) -> Result<String, Fault> {
     }
 
     let content = spec.stored_content().map_err(|problem| Fault::invalid(option, problem))?;
-    String::from_utf8(content.to_vec()).map_err(|_| invalid("must be UTF-8 text"))
+    base::decode_text(content).map_err(|_| invalid("must be UTF-8 text"))
 }
 
 pub(crate) fn recipients(view: &Snapshot, settings: &FollowSettings) -> Result<Vec<String>, Fault> {
@@ -66,8 +66,8 @@ pub(crate) fn check_update(view: &Snapshot, spec: &SecretOrConfigSpec) -> Result
         return Err(in_use(stack, "it can't be shared or belong to a stack"));
     }
 
-    let text = std::str::from_utf8(&spec.content.0).unwrap_or_default();
-    let new = AgeKeys::parse(text).map(|keys| keys.recipients()).unwrap_or_default();
+    let text = base::decode_text(&spec.content.0).unwrap_or_default();
+    let new = AgeKeys::parse(&text).map(|keys| keys.recipients()).unwrap_or_default();
     for follow in view.git_follows().filter(|it| it.settings.age_secret.eq_ignore_ascii_case(name))
     {
         let old = recipients(view, &follow.settings).unwrap_or_default();

@@ -59,7 +59,7 @@ fn from_stdin() -> Result<String, CliError> {
     let mut bytes = Vec::new();
     let read = io::stdin().take(PASSWORD_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(|error| CliError::failed(format!("cannot read the password: {error}")))?;
-    let password = base::decode_text(&bytes)
+    let password = base::decode_verbatim(&bytes)
         .map_err(|reason| CliError::failed(format!("standard input {reason}")))?;
     Ok(password.trim_end_matches(['\r', '\n']).to_owned())
 }

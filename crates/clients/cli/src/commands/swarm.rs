@@ -11,6 +11,7 @@ mod network_key;
 mod replace_tasks;
 mod settings;
 
+use std::io::Read as _;
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
@@ -371,10 +372,13 @@ async fn unlock(daemon: &mut Daemon) -> Result<(), CliError> {
 
 /// Other users of the host can see a command's arguments, but not its input.
 fn read_token() -> Result<String, CliError> {
-    let text = std::io::read_to_string(std::io::Read::take(std::io::stdin(), 1_024));
-    let text =
-        text.map_err(|error| CliError::usage("--token", format!("cannot read it: {error}")))?;
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+    let wrong = |reason: String| CliError::usage("--token", reason);
+    let mut bytes = Vec::new();
+    let read = std::io::stdin().take(1_024).read_to_end(&mut bytes);
+    read.map_err(|error| wrong(format!("cannot read it: {error}")))?;
+
+    let text = base::decode_text(&bytes).map_err(|it| wrong(format!("standard input {it}")))?;
+    Ok(text.trim().to_owned())
 }
 
 fn join_text(role: Role, token: &str, address: &str) -> String {

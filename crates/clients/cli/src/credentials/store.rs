@@ -85,7 +85,10 @@ fn change(
         CliError::failed(format!("cannot update {}: {problem}", path.display()))
     };
     let mut config = match std::fs::read(path) {
-        Ok(text) => serde_json::from_slice(&text).map_err(|_| failed(&"it is not valid JSON"))?,
+        Ok(bytes) => {
+            let text = base::decode_text(&bytes).unwrap_or_default();
+            serde_json::from_str(&text).map_err(|_| failed(&"it is not valid JSON"))?
+        }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => json!({}),
         Err(error) => return Err(failed(&error)),
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use state::{Change, EntryStamp, Snapshot};
-use types::web::{CertificateSource, HTTP_CERT, TRAEFIK_LABELS, WebPreview, key_id};
+use types::web::{CertificateSource, HTTP_CERT, TRAEFIK_LABELS, WebPreview, check_users, key_id};
 use types::{
     ClusterSpec, ErrorCode, Fault, Feature, Record, RecordKind, SecretOrConfigId, ServiceId,
     ServiceSpec, WebCertificate, labels,
@@ -127,7 +127,7 @@ impl ClusterRequest {
                     (Some(text), _) if route.client_ca.as_deref().is_some_and(is_this) => {
                         ::web::check_client_ca(text).map_err(|reason| format!("it {reason}"))
                     }
-                    (Some(text), _) => types::web::parse_users(text).map(drop),
+                    (Some(text), _) => check_users(text),
                 };
                 checked.map_err(|reason| {
                     let user = format!("{} of service {}", route.host, spec.name);

@@ -194,7 +194,8 @@ impl<'a> Filter<'a> {
         let dir = Path::new(build["context"].text());
         let names = [build["dockerfile"].text(), ""].map(|name| format!("{name}.dockerignore"));
         let mut files = names.iter().filter(|_| build.is_present()).map(|name| dir.join(name));
-        let file = files.find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+        let file = files.find_map(|path| std::fs::read(path).ok()).unwrap_or_default();
+        let file = base::decode_lossy(&file);
         Ok(Self {
             rule,
             ignored: patterns(rule["ignore"].texts().chain(ALWAYS_IGNORED), &rule["ignore"])?,

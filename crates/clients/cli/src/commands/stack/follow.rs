@@ -12,6 +12,7 @@ use super::record::{self, path};
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
 use crate::error::CliError;
+use crate::flags::spec::environment::read_text;
 use crate::output::board::{Progress, ProgressBoard};
 use crate::polling::Poller;
 
@@ -66,8 +67,8 @@ pub(crate) struct SyncOptions {
 }
 
 pub(super) async fn follow(daemon: &mut Daemon, args: Follow) -> Result<(), CliError> {
-    let known_hosts = args.known_hosts.map(std::fs::read_to_string).transpose();
-    let known_hosts = known_hosts.map_err(|it| CliError::usage("--known-hosts", it.to_string()))?;
+    let known_hosts =
+        args.known_hosts.map(|path| read_text("--known-hosts", path.as_ref())).transpose()?;
     let settings = FollowSettings {
         url: args.url,
         period_ms: args.every.0,

@@ -97,10 +97,12 @@ fn apply_security_option(privileges: &mut Privileges, option: &str) -> Result<()
         }
         ("seccomp", "unconfined") => privileges.seccomp_mode = "unconfined".into(),
         ("seccomp", path) => {
-            let profile = std::fs::read(path);
-            privileges.seccomp_profile = profile.map_err(|error| {
+            let bytes = std::fs::read(path).map_err(|error| {
                 wrong(format!("opening seccomp profile ({path}) failed: {error}"))
             })?;
+            let profile =
+                base::decode_verbatim(&bytes).map_err(|it| wrong(format!("{path} {it}")))?;
+            privileges.seccomp_profile = profile.into_bytes();
             privileges.seccomp_mode = "custom".into();
         }
         ("apparmor", "unconfined") => privileges.apparmor_mode = "disabled".into(),
