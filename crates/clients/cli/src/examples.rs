@@ -6,6 +6,7 @@ use clap::Command;
 
 const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal daemon", &["shoal daemon --metrics-addr 127.0.0.1:9323"]),
+    ("shoal help", &["shoal help stack deploy", "shoal help labels"]),
     ("shoal doctor", &["shoal doctor", "shoal doctor --report report.tar.gz"]),
     ("shoal swarm init", &["shoal swarm init --advertise-addr 192.0.2.10"]),
     ("shoal swarm join", &["shoal swarm join --token TOKEN 192.0.2.10:2377"]),
@@ -150,6 +151,18 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal completion", &["shoal completion bash"]),
 ];
 
+/// The commands in whose help people look for a feature that is a label.
+const WITH_LABELS: [&str; 6] = [
+    "shoal secret create",
+    "shoal service create",
+    "shoal service update",
+    "shoal stack deploy",
+    "shoal volume create",
+    "shoal web",
+];
+const LABELS_NOTE: &str = "Many features are labels, such as shoal.http-auth to put a password on \
+                           a site.\nTo list them, run `shoal help labels`.";
+
 /// Returns the examples for a command such as `shoal service create`.
 pub(crate) fn of(path: &str) -> &'static [&'static str] {
     let found = EXAMPLES.iter().find(|(command, _)| *command == path);
@@ -163,9 +176,17 @@ pub(crate) fn heading(examples: &[&str]) -> &'static str {
 /// Appends the examples to the help of the command at `path` and of its subcommands.
 pub(crate) fn with_examples(mut command: Command, path: &str) -> Command {
     let examples = of(path);
+    let mut parts = Vec::new();
     if !examples.is_empty() {
-        command = command.after_help(format!("{}\n  {}", heading(examples), examples.join("\n  ")));
+        parts.push(format!("{}\n  {}", heading(examples), examples.join("\n  ")));
     }
+    if WITH_LABELS.contains(&path) {
+        parts.push(LABELS_NOTE.to_owned());
+    }
+    if !parts.is_empty() {
+        command = command.after_help(parts.join("\n\n"));
+    }
+
     command.mut_subcommands(|child| {
         let path = format!("{path} {}", child.get_name());
         with_examples(child, &path)

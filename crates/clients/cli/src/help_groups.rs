@@ -16,7 +16,10 @@ const COMMANDS: &[(&str, &[Group])] = &[
     (
         "shoal",
         &[
-            ("Everyday commands", "status explain ui stack service node web secret config volume"),
+            (
+                "Everyday commands",
+                "status explain ui stack service node web secret config volume help",
+            ),
             ("Look inside a service or container", "logs exec cp port-forward top stats"),
             ("Set up the cluster", "swarm network token alert plugin"),
             ("This node", "daemon doctor info version events inspect system completion"),
@@ -172,8 +175,7 @@ fn help_template(command: &Command, path: &str) -> Option<String> {
     let groups = command_groups(command, path);
     let commands = groups.iter().flat_map(|group| &group.commands);
     let name_width = commands.map(|child| child.get_name().len()).max()?;
-    let columns = console::Term::stdout().size_checked().map(|(_, columns)| usize::from(columns));
-    let width = columns.unwrap_or(WIDTH_MAX).clamp(WIDTH_MIN, WIDTH_MAX);
+    let width = help_width();
     let header = command.get_styles().get_header();
     let literal = command.get_styles().get_literal();
     let indent = " ".repeat(name_width + 4);
@@ -200,7 +202,12 @@ fn summary(command: &Command) -> String {
     }
 }
 
-fn wrap(text: &str, width: usize) -> Vec<String> {
+pub(crate) fn help_width() -> usize {
+    let columns = console::Term::stdout().size_checked().map(|(_, columns)| usize::from(columns));
+    columns.unwrap_or(WIDTH_MAX).clamp(WIDTH_MIN, WIDTH_MAX)
+}
+
+pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
         match lines.last_mut().filter(|line| line.len() + word.len() < width) {

@@ -88,6 +88,10 @@ fn misplaced(object: LabelObject, label: &Label) -> String {
     }
 
     let home = match label.objects[0] {
+        // `compose up` ignores `deploy.labels` too, so moving the label isn't enough.
+        LabelObject::Service if object == LabelObject::StandaloneContainer => {
+            "a service, with --label, or with `deploy.labels` and `shoal stack deploy`"
+        }
         LabelObject::Service => "a service, with --label or `deploy.labels`",
         LabelObject::TaskContainer | LabelObject::StandaloneContainer => {
             "a service's containers, with --container-label or `labels` outside `deploy`"

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::labels::PREFIX;
+use types::labels::{self, LabelObject, PREFIX};
 use types::web::{HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS};
 
 use crate::error::suggestion;
@@ -241,21 +241,50 @@ impl Project {
         });
         all.extend(crate::csi::unused_specs(self));
         if target == DeployTarget::Containers {
-            all.extend(self.ignored_service_labels());
+            all.extend(self.ignored_labels());
         }
         all
     }
 
-    /// Shoal's labels in `deploy` configure a service, and a standalone container has none.
-    fn ignored_service_labels(&self) -> impl Iterator<Item = ComposeError> {
-        self.services().flat_map(|(name, service)| {
-            let labels = service["deploy"]["labels"].entries();
-            labels.filter(|(label, _)| label.starts_with(PREFIX)).map(move |(label, value)| {
-                value.error(format!(
-                    "the label {label} of service {name} is ignored: it needs `shoal stack deploy`"
-                ))
-            })
-        })
+    /// Shoal's labels that only act in a stack. The daemon warns of those that are unknown to it,
+    /// or that belong on another kind of object.
+    fn ignored_labels(&self) -> Vec<ComposeError> {
+        let mut all = Vec::new();
+        fields::visit(&self.root, &PROJECT, "", &mut |path, field, parent| {
+            if field.name != "labels" {
+                return;
+            }
+            let (kind, rest) = path.split_once('.').unwrap_or_default();
+            let key = self.root[kind].keys().filter(|key| rest.starts_with(&format!("{key}.")));
+            let key = key.max_by_key(|key| key.len()).unwrap_or_default();
+            let place = &rest[key.len()..];
+
+            for (label, value) in parent["labels"].entries() {
+                let Some(advice) = label_advice(kind, place, parent, label) else { continue };
+                let owner = format!("{} {key}", kind.trim_end_matches('s'));
+                all.push(value.error(format!("the label {label} of {owner} is ignored: {advice}")));
+            }
+        });
+        all
+    }
+}
+
+/// Says what a label needs if `compose up` ignores it. `place` is its map's path in the object.
+fn label_advice(kind: &str, place: &str, parent: &YamlNode, label: &str) -> Option<&'static str> {
+    const NEEDS_STACK: &str = "it needs `shoal stack deploy`";
+
+    label.strip_prefix(PREFIX)?;
+    let is_for = |object| labels::find(label).is_some_and(|it| it.objects.contains(&object));
+    match (kind, place) {
+        ("services", ".labels") => None,
+        ("services", ".build.labels") => Some("it has no effect on an image"),
+        _ if parent["external"].is_set() => Some("an external object keeps its own labels"),
+        // The cluster backs up any of its nodes' volumes, but only moves those of services.
+        ("volumes", _) if label.starts_with(labels::BACKUP) || label == labels::TIME_ZONE => None,
+        ("volumes", _) => is_for(LabelObject::Volume).then_some(NEEDS_STACK),
+        ("networks", _) if parent["driver"].text() == "overlay" => None,
+        ("networks", _) => is_for(LabelObject::Network).then_some(NEEDS_STACK),
+        _ => Some(NEEDS_STACK),
     }
 }
 

@@ -152,6 +152,8 @@ pub(crate) enum Command {
     Info(system::InfoArgs),
     /// Show the client and daemon versions
     Version(system::VersionArgs),
+    /// Show the help of a command, or list Shoal's labels with `shoal help labels`
+    Help(crate::commands::help::Help),
     /// Print a shell completion script
     Completion(system::Completion),
     /// Show this node's state and disk usage, and prepare it for shutdown

@@ -15,6 +15,7 @@ mod disk_details;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod explain;
+pub(crate) mod help;
 pub(crate) mod image;
 pub(crate) mod inspect;
 mod legacy_output;
@@ -81,6 +82,7 @@ pub(crate) async fn run(
     match command {
         Command::Daemon(_) => Err(CliError::failed("`shoal daemon` is not a client command")),
         Command::Doctor(_) => Err(CliError::failed("`shoal doctor` is not a client command")),
+        Command::Help(args) => help::run(build, &args),
         Command::Completion(args) => system::completion(args.shell),
         Command::System(System::DialStdio) => system::dial(host),
         Command::Compose(command) => compose::run(host, *command).await,

@@ -36,6 +36,17 @@ pub enum LabelObject {
     Cluster,
 }
 
+/// A group of labels in the reference and in `shoal help labels`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LabelSection {
+    Services,
+    Http,
+    Volumes,
+    Nodes,
+    Cluster,
+    Reserved,
+}
+
 /// Something without which a service's label has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LabelNeed {
@@ -98,6 +109,18 @@ impl Label {
     #[must_use]
     pub fn is_prefix(&self) -> bool {
         self.name.ends_with('.')
+    }
+
+    #[must_use]
+    pub fn section(&self) -> LabelSection {
+        match self.objects[0] {
+            _ if self.is_reserved() => LabelSection::Reserved,
+            _ if self.name.starts_with(super::HTTP) => LabelSection::Http,
+            LabelObject::Volume | LabelObject::CsiVolume => LabelSection::Volumes,
+            LabelObject::Node => LabelSection::Nodes,
+            LabelObject::Cluster => LabelSection::Cluster,
+            _ => LabelSection::Services,
+        }
     }
 
     /// The name as the manual writes it.

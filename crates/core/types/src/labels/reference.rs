@@ -1,6 +1,6 @@
 //! Writes the tables of the manual's reference of labels, for `cargo xtask docs`.
 
-use super::{HTTP, Label, LabelObject, all};
+use super::{Label, LabelSection, all};
 
 /// Returns the page with a current table after each line `<!-- labels: SECTION -->`.
 #[must_use]
@@ -20,13 +20,13 @@ pub fn fill_reference(page: &str) -> String {
 }
 
 fn section_of(label: &Label) -> &'static str {
-    match label.objects[0] {
-        _ if label.is_reserved() => "reserved",
-        _ if label.name.starts_with(HTTP) => "http",
-        LabelObject::Volume | LabelObject::CsiVolume => "volumes",
-        LabelObject::Node => "nodes",
-        LabelObject::Cluster => "cluster",
-        _ => "services",
+    match label.section() {
+        LabelSection::Services => "services",
+        LabelSection::Http => "http",
+        LabelSection::Volumes => "volumes",
+        LabelSection::Nodes => "nodes",
+        LabelSection::Cluster => "cluster",
+        LabelSection::Reserved => "reserved",
     }
 }
 
