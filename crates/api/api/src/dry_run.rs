@@ -24,7 +24,8 @@ pub(crate) async fn check(
 
     remove_services(&mut request, &plan.pruned).await?;
     for (kind, body) in &plan.resources {
-        store_resource(request.next_dry_step(), kind, body.clone()).await?;
+        let stored = store_resource(request.next_dry_step(), kind, body.clone()).await;
+        stored.map_err(|it| it.in_object(kind, body["Name"].as_str().unwrap_or_default()))?;
         // A dry step never waits, so a long plan would block the thread.
         tokio::task::yield_now().await;
     }
@@ -33,7 +34,7 @@ pub(crate) async fn check(
             let stored = store_service(request.next_dry_step(), spec.clone()).await;
             stored.map_err(|it| {
                 let message = format!("service {}: {it}", spec.name);
-                Fault { field: String::new(), message, ..it }
+                Fault { field: String::new(), message, ..it.in_object("services", &spec.name) }
             })?;
             tokio::task::yield_now().await;
         }

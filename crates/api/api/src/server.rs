@@ -177,6 +177,8 @@ impl ApiServer {
             return legacy_grpc::handle(self, caller, forwarded, request).await;
         }
         let method = request.method().clone();
+        let shows_only_message =
+            matches!(from, RequestSource::Client) && docker_api::is_docker_cli(request.headers());
         let object = ObjectName::default();
         request.extensions_mut().insert(object.clone());
         // Backups and promotions run on the leader, and need more of it than the cluster's state.
@@ -228,7 +230,7 @@ impl ApiServer {
             RequestSource::Client => add_headers(headers),
             RequestSource::Follower(_) | RequestSource::Leader => headers.extend(object.header()),
         }
-        response
+        if shows_only_message { docker_api::with_hint_in_message(response).await } else { response }
     }
 
     async fn route_client_request(

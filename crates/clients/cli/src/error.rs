@@ -4,7 +4,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use types::{ErrorCode, Fault, FaultCause};
+use types::{ErrorCode, Fault, FaultCause, RejectedObject};
 
 use crate::hints::missing::MissingObject;
 use crate::object_kind::ObjectKind;
@@ -52,6 +52,10 @@ pub struct CliError {
     pub(crate) is_disconnected: bool,
     /// The object that wasn't found, from which a hint is derived.
     pub(crate) missing: Option<Box<MissingObject>>,
+    /// Where the daemon has found the fault, if `field` doesn't say so.
+    pub(crate) object: Option<Box<RejectedObject>>,
+    /// The message starts with a position in a file, which editors expect to come first.
+    pub(crate) is_located: bool,
 }
 
 impl CliError {
@@ -65,6 +69,8 @@ impl CliError {
             field: String::new(),
             is_disconnected: false,
             missing: None,
+            object: None,
+            is_located: false,
         }
     }
 
@@ -88,6 +94,7 @@ impl CliError {
             code: Some(fault.code),
             cause: fault.cause,
             field: fault.field,
+            object: fault.object,
             ..Self::failed(message).hint(fault.hint)
         }
     }

@@ -4,8 +4,8 @@
 
 pub(crate) mod after_failure;
 mod command_line;
+mod in_files;
 pub(crate) mod missing;
-mod refusals;
 pub(crate) mod usage;
 
 pub(crate) use self::command_line::CommandLine;

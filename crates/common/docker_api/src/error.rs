@@ -3,11 +3,11 @@
 //! The same response carries Docker's `message` for Docker's clients, and the full fault for
 //! Shoal's.
 
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode, header};
 use serde::{Deserialize, Serialize};
-use types::{ErrorCode, Fault, FaultCause, legacy_text};
+use types::{ErrorCode, Fault, FaultCause, RejectedObject, legacy_text};
 
-use crate::response::{Body, json_with};
+use crate::response::{Body, full, json_with, read_body};
 
 /// Which part of Docker would have responded. Swarm errors start with a gRPC code, which tools
 /// match on.
@@ -35,6 +35,8 @@ struct FaultDetails {
     cause: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     subject: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    object: Option<Box<RejectedObject>>,
 }
 
 /// Builds the response for a fault.
@@ -61,8 +63,41 @@ pub fn error_response(fault: &Fault, origin: ErrorOrigin) -> Response<Body> {
         hint: fault.hint.clone(),
         cause: fault.cause.name().to_owned(),
         subject: fault.subject.to_string(),
+        object: fault.object.clone(),
     };
     json_with(status, &ErrorBody { message, whole })
+}
+
+/// `true` for Docker's command line, which shows nothing of an error but its `message`.
+#[must_use]
+pub fn is_docker_cli(request: &HeaderMap) -> bool {
+    let agent = request.get(header::USER_AGENT);
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"))
+}
+
+/// Appends an error's hint to its `message`, as a line of its own. Libraries don't get that line,
+/// because programs may compare the whole message.
+pub async fn with_hint_in_message(response: Response<Body>) -> Response<Body> {
+    if !response.status().is_client_error() && !response.status().is_server_error() {
+        return response;
+    }
+
+    let (mut head, body) = response.into_parts();
+    let bytes = match read_body(body).await {
+        Ok(bytes) => bytes,
+        Err(fault) => return error_response(&fault, ErrorOrigin::Node),
+    };
+    let mut error: ErrorBody = serde_json::from_slice(&bytes).unwrap_or_default();
+    let FaultDetails { hint, cause, .. } = &error.whole;
+    // The hint of that cause is an address, and no advice.
+    if hint.is_empty() || cause == FaultCause::NotLeader.name() {
+        return Response::from_parts(head, full(bytes));
+    }
+
+    error.message += &format!("\nhint: {hint}");
+    head.headers.remove(header::CONTENT_LENGTH);
+    let body = json_with(head.status, &error).into_body();
+    Response::from_parts(head, body)
 }
 
 /// Returns the fault in a response, or builds one from its status and message.
@@ -77,6 +112,7 @@ pub fn parse_error_response(status: StatusCode, body: &[u8]) -> Fault {
             hint: rejection.whole.hint,
             cause: FaultCause::Other,
             subject: rejection.whole.subject.into(),
+            object: rejection.whole.object,
         },
         None if rejection.message.is_empty() => {
             Fault::new(code_of(status), String::from_utf8_lossy(body).trim())
@@ -142,7 +178,7 @@ mod tests {
     async fn a_fault_round_trips_and_has_dockers_message() {
         for code in ErrorCode::ALL {
             let fault = Fault::invalid("--name", "ask \"shoal swarm init\"").hint("do it");
-            let fault = Fault { code, ..fault };
+            let fault = Fault { code, ..fault }.in_object("services", "shop_web");
             let (status, message, back) = answered(&fault, ErrorOrigin::Cluster).await;
             assert_eq!(back, fault);
             assert!(status.is_client_error() || status.is_server_error());
@@ -157,6 +193,22 @@ mod tests {
         let (status, message, _) = answered(&fault, ErrorOrigin::Cluster).await;
         assert_eq!(status, 500);
         assert_eq!(message, "rpc error: code = Unknown desc = update out of sequence");
+    }
+
+    #[tokio::test]
+    async fn a_hint_follows_dockers_message_on_its_own_line() {
+        let fault = Fault::new(ErrorCode::Conflict, "volume is in use");
+        for (hint, expected) in
+            [("", "volume is in use"), ("stop it", "volume is in use\nhint: stop it")]
+        {
+            let fault = fault.clone().hint(hint);
+            let response = with_hint_in_message(error_response(&fault, ErrorOrigin::Node)).await;
+            let (head, body) = response.into_parts();
+            let bytes = read_body(body).await.unwrap();
+
+            assert_eq!(serde_json::from_slice::<ErrorBody>(&bytes).unwrap().message, expected);
+            assert_eq!(parse_error_response(head.status, &bytes), fault);
+        }
     }
 
     #[test]

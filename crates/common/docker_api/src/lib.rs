@@ -27,7 +27,9 @@ mod unread_body;
 pub use client::Transport;
 pub use client::{HttpConnection, SendError};
 pub use decode::{JsonError, decode_json, decode_value};
-pub use error::{ErrorOrigin, error_response, parse_error_response};
+pub use error::{
+    ErrorOrigin, error_response, is_docker_cli, parse_error_response, with_hint_in_message,
+};
 pub use frame::{BadFrame, StdStream, StreamDemuxer, frame, output, output_content_type};
 pub use hijack::{Hijack, HijackedStream};
 pub use human::human_duration;

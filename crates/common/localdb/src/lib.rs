@@ -32,7 +32,7 @@ pub enum DbError {
     },
     /// This version cannot interpret the content. Remove the file, which loses its records.
     #[error("database {path} has invalid content: {fault}")]
-    Invalid { path: PathBuf, fault: types::Fault },
+    Invalid { path: PathBuf, fault: Box<types::Fault> },
 }
 
 /// Opens or creates a database after verifying the checksums of all its pages. A damaged file is

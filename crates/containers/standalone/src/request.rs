@@ -34,14 +34,15 @@ pub fn check(request: &mut CreateRequest, features: &HostFeatures) -> Result<Vec
     let mut warnings = discard_unused(host);
     check_modes(host)?;
     check_network_mode(config, host)?;
-    check_restart_policy(&host.restart_policy)?;
+    check_restart_policy(&host.restart_policy)
+        .map_err(|it| it.concerning("HostConfig.RestartPolicy"))?;
     warnings.extend(resources::check(host, features)?);
     defaults::fill_host(host, features);
     check_host(host)?;
-    check_logs(host)?;
+    check_logs(host).map_err(|it| it.concerning("HostConfig.LogConfig"))?;
     check_as_task(host)?;
-    ports::requests(config, host)?;
-    mounts::resolve(config, host, Vec::new())?;
+    ports::requests(config, host).map_err(|it| it.concerning("HostConfig.PortBindings"))?;
+    mounts::resolve(config, host, Vec::new()).map_err(|it| it.concerning("HostConfig.Mounts"))?;
     for (network, endpoint) in endpoints {
         endpoints::parse(network, endpoint)?;
     }
@@ -116,7 +117,7 @@ fn check_config(config: &ContainerCreateConfig) -> Result<(), Fault> {
         }
     }
     if !config.stop_signal.is_empty() {
-        parse_signal(&config.stop_signal)?;
+        parse_signal(&config.stop_signal).map_err(|it| it.concerning("StopSignal"))?;
     }
     let health = config.healthcheck.clone().unwrap_or_default();
     match health.test.as_slice() {
@@ -277,7 +278,10 @@ fn check_as_task(host: &HostConfig) -> Result<(), Fault> {
     let log_driver = Some(spec::log_driver(host));
     let checked =
         TaskSpec { container, log_driver, ..TaskSpec::default() }.validate(limits::FORMAT_LEVEL);
-    checked.map_err(|fault| if fault.field == "--log-opt" { invalid(fault.message) } else { fault })
+    checked.map_err(|fault| match fault.field.as_str() {
+        "--log-opt" => invalid(fault.message).concerning("HostConfig.LogConfig"),
+        _ => fault,
+    })
 }
 
 /// Docker's error, after the name of the network mode.

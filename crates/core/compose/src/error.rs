@@ -16,6 +16,8 @@ pub struct Location {
 pub struct ComposeError {
     pub location: Location,
     pub message: String,
+    /// Advice on what to do next, which is shown on a second line; may be empty.
+    pub hint: String,
     pub(crate) kind: ErrorKind,
 }
 
@@ -34,18 +36,24 @@ impl Location {
     }
 
     pub fn error(&self, message: impl Into<String>) -> ComposeError {
-        ComposeError { location: self.clone(), message: message.into(), kind: ErrorKind::Invalid }
+        ComposeError {
+            location: self.clone(),
+            message: message.into(),
+            hint: String::new(),
+            kind: ErrorKind::Invalid,
+        }
     }
 }
 
 impl Display for ComposeError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { location: Location { file, line, column }, message, .. } = self;
+        let Self { location: Location { file, line, column }, message, hint, .. } = self;
         match (file, line) {
             (None, _) => f.write_str(message),
             (Some(file), 0) => write!(f, "{file}: {message}"),
             (Some(file), _) => write!(f, "{file}:{line}:{column}: {message}"),
-        }
+        }?;
+        if hint.is_empty() { Ok(()) } else { write!(f, "\nhint: {hint}") }
     }
 }
 

@@ -16,6 +16,7 @@ pub mod fields;
 mod inputs;
 mod interpolate;
 mod load;
+mod locate;
 mod merge;
 mod node;
 mod pre_start;

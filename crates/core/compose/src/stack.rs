@@ -33,7 +33,7 @@ pub fn service_request(
         "Name": format!("{}_{name}", project.name),
         "Labels": deploy["labels"].to_json(),
         "TaskTemplate": {
-            "ContainerSpec": container(project, service, read)?,
+            "ContainerSpec": container(project, name, read)?,
             "Resources": resources(service),
             "RestartPolicy": restart_policy(service, &mode)?,
             "Placement": placement(service),
@@ -70,11 +70,8 @@ pub fn service_request(
     Ok(spec)
 }
 
-fn container(
-    project: &Project,
-    service: &YamlNode,
-    read: ReadFile<'_>,
-) -> Result<Json, ComposeError> {
+fn container(project: &Project, name: &str, read: ReadFile<'_>) -> Result<Json, ComposeError> {
+    let service = project.service(name)?;
     if !service["image"].is_set() {
         return Err(service["build"].error(
             "a stack deploy does not build images: set `image`, and build it with `shoal compose \
@@ -110,7 +107,10 @@ fn container(
     spec["Mounts"] = mounts(project, service)?;
     if service["security_opt"].is_set() {
         let privileges = Privileges::parse(&translate::security_options(project, service, read)?);
-        let wrong = |fault: types::Fault| service["security_opt"].error(fault.message);
+        let wrong = |fault: types::Fault| {
+            let fault = types::Fault { field: "--security-opt".to_owned(), ..fault };
+            project.locate("services", name, &fault)
+        };
         spec["Privileges"] = json!(privileges.map_err(wrong)?);
     }
     for (kind, noun) in [("secrets", "Secret"), ("configs", "Config")] {

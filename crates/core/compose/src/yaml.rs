@@ -31,7 +31,7 @@ pub(crate) fn parse(
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| {
             let marker = error.marker();
-            at(marker.line(), marker.col()).error(with_fix(&error.info(), text, marker.line()))
+            syntax_error(&error.info(), text, at(marker.line(), marker.col()))
         })?;
         let location = at(span.start.line(), span.start.col());
         let is_map = matches!(event, Event::MappingStart { .. });
@@ -165,16 +165,29 @@ fn number(text: &str) -> Option<YamlValue> {
 
 const DEPTH_MAX: usize = 100;
 
-/// Adds advice to a syntax error, if its line has a common mistake.
-fn with_fix(problem: &str, text: &str, line: usize) -> String {
-    let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
-    let line = line.split(" #").next().unwrap_or_default();
-    let fix = match () {
-        () if line.trim_start_matches(' ').starts_with('\t') => ": indent with spaces",
-        () if line.matches(": ").count() > 1 && !line.contains(['{', '"', '\'']) => {
-            ": quote a value that contains a colon"
-        }
-        () => "",
-    };
-    format!("{problem}{fix}")
+/// Adds advice to a syntax error, for the most common mistakes.
+fn syntax_error(problem: &str, text: &str, at: Location) -> ComposeError {
+    // The parser reports a tab after a plain value at the start of that value.
+    let mut lines = text.lines().zip(1..).skip(at.line.saturating_sub(1));
+    let current = lines.clone().next().map_or("", |(line, _)| line);
+    let is_tab = problem.contains("tab") || tab_column(current).is_some();
+    let tab = lines.find_map(|(line, number)| Some((number, tab_column(line)?)));
+    if let Some((line, column)) = tab.filter(|_| is_tab) {
+        let at = if line == at.line { at } else { Location { line, column, ..at } };
+        return at.error(format!("{problem}: indent with spaces"));
+    }
+
+    let current = current.split(" #").next().unwrap_or_default();
+    if current.matches(": ").count() > 1 && !current.contains(['{', '"', '\'']) {
+        return at.error(format!("{problem}: quote a value that contains a colon"));
+    }
+    let hint = "in this line and the one above, check the indentation, that each key is followed \
+                by a colon and a space, and that quotes and brackets are closed";
+    ComposeError { hint: hint.to_owned(), ..at.error(problem) }
+}
+
+/// The column of the first tab in a line's indentation.
+fn tab_column(line: &str) -> Option<usize> {
+    let rest = line.trim_start_matches(' ');
+    rest.starts_with('\t').then(|| line.len() - rest.len() + 1)
 }

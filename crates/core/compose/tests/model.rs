@@ -257,6 +257,10 @@ fn errors_give_the_position_and_a_suggestion() {
         ("extends: web", "4:5: cycle detected"),
         ("env_file: no.env", "4:5: no such file: /p/no.env"),
         ("volumes: [{target: /a}]", "4:15: services.web.volumes.type is missing"),
+        (
+            "user: a\n\n  \tinit: true",
+            "6:3: while scanning a plain scalar, found a tab: indent with",
+        ),
         ("x-a: &a [*a]", "4:14: an anchor cannot contain itself"),
     ] {
         let text = format!("services:\n  web:\n    image: a\n    {line}\n");
@@ -410,6 +414,35 @@ fn only_containers_warn_of_shoals_service_labels() {
     let warnings = project.field_warnings(DeployTarget::Containers);
     let expected = "the label shoal.http of service web is ignored: it needs `shoal stack deploy`";
     assert_eq!(Vec::from_iter(warnings.iter().map(|it| &it.message)), [expected]);
+}
+
+#[test]
+fn containers_warn_of_shoals_labels_wherever_the_daemon_would_not() {
+    let text = "services:
+      web.a:
+        build: {context: ., labels: [shoal.http=a]}
+        labels: [shoal.userns=auto]
+        volumes: [{type: volume, target: /a, volume: {labels: [shoal.copies=1]}}]
+volumes: {data: {labels: [shoal.backup=/b, shoal.copies=1, shoal.typo=a]}}
+networks:
+      back: {labels: [shoal.shared=true]}
+      wide: {driver: overlay, labels: [shoal.shared=true]}
+      other: {external: true, labels: [shoal.shared=true]}
+secrets: {key: {file: key, labels: [shoal.shared=true]}}
+configs: {page: {content: a, labels: [shoal.shared=true]}}";
+    let warnings = of_text(text.as_bytes()).unwrap().field_warnings(DeployTarget::Containers);
+
+    let labels = warnings.iter().map(|it| it.message.split(" is ignored").next().unwrap());
+    let expected = [
+        "shoal.shared of config page",
+        "shoal.shared of network back",
+        "shoal.shared of network other",
+        "shoal.shared of secret key",
+        "shoal.http of service web.a",
+        "shoal.copies of service web.a",
+        "shoal.copies of volume data",
+    ];
+    assert_eq!(Vec::from_iter(labels), expected.map(|it| format!("the label {it}")));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod bind_sources;
 mod claims;
+pub(crate) mod conflicts;
 mod connection;
 pub(crate) mod encryption;
 mod hold_revisions;

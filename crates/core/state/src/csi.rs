@@ -301,6 +301,7 @@ impl Snapshot {
         let Some(volume) = self.csi_volumes_with_secret(name).next() else { return Ok(()) };
 
         let message = format!("secret '{name}' is in use by cluster volume {}", volume.name());
-        Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message)))
+        let hint = "remove that volume first; to change the content, use `shoal secret update`";
+        Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message).hint(hint)))
     }
 }

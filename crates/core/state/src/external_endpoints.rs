@@ -9,7 +9,8 @@ use types::{
     is_valid_endpoint_name, limits,
 };
 
-use crate::apply::network::{Cursors, check_no_overlap, conflict};
+use crate::apply::conflicts::network_in_use;
+use crate::apply::network::{Cursors, check_no_overlap};
 use crate::apply::{EntryStamp, missing};
 use crate::{ApplyError, Quarantined, Snapshot, StateEvent};
 
@@ -163,7 +164,7 @@ impl Snapshot {
                 let node = self.node_name(endpoint.node);
                 let message =
                     format!("network {name} is in use by container {container} on node {node}");
-                return Err(conflict("", message));
+                return Err(network_in_use(message));
             }
             let mut rest = ExternalEndpoint::clone(&endpoint);
             rest.connections.retain(|item| item.attachment.network != network.id);

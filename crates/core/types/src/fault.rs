@@ -5,6 +5,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use serde::{Deserialize, Serialize};
+
 use crate::FaultCause;
 
 /// The kind of a [`Fault`].
@@ -73,6 +75,21 @@ pub struct Fault {
     pub cause: FaultCause,
     /// The name of the object that the cause is about, if that cause has one.
     pub subject: Box<str>,
+    /// Where the fault is, if `field` can't say so, as in the check of a whole deploy.
+    pub object: Option<Box<RejectedObject>>,
+}
+
+/// A fault in one object, in parts that let a client find its place in a Compose file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RejectedObject {
+    /// `services`, `networks`, `secrets`, `configs` or `volumes`. This and the name are empty if
+    /// the request has only one object.
+    pub kind: String,
+    /// The object's name in the cluster.
+    pub name: String,
+    pub field: String,
+    pub message: String,
 }
 
 impl Fault {
@@ -84,6 +101,7 @@ impl Fault {
             hint: String::new(),
             cause: FaultCause::Other,
             subject: Box::default(),
+            object: None,
         }
     }
 
@@ -100,6 +118,29 @@ impl Fault {
     #[must_use]
     pub fn cause(mut self, cause: FaultCause) -> Self {
         self.cause = cause;
+        self
+    }
+
+    /// Names the field of a message that must stay exactly Docker's, and so can't start with it.
+    #[must_use]
+    pub fn concerning(mut self, field: &str) -> Self {
+        if self.field.is_empty() {
+            let message = self.message.clone();
+            let object = RejectedObject { field: field.to_owned(), message, ..<_>::default() };
+            self.object = Some(Box::new(object));
+        }
+        self
+    }
+
+    /// Records which object of a deploy has this fault.
+    #[must_use]
+    pub fn in_object(mut self, kind: &str, name: &str) -> Self {
+        self.object = Some(Box::new(RejectedObject {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            field: self.field.clone(),
+            message: self.message.clone(),
+        }));
         self
     }
 }

@@ -105,7 +105,7 @@ pub use encryption::{
     encryption_port,
 };
 pub use external_endpoint::{ExternalEndpoint, is_valid_endpoint_name};
-pub use fault::{ErrorCode, Fault};
+pub use fault::{ErrorCode, Fault, RejectedObject};
 pub use feature::Feature;
 pub use generic_resources::GenericResources;
 pub use history::{DeployMark, FileRevisions, ServiceHistory, ServiceVersion, VersionCause};
@@ -147,7 +147,7 @@ pub use service::{
     JobRun, Rebalance, Revision, Service, ServiceReason, UpdateDetail, UpdateState, UpdateStatus,
 };
 pub use shared_image::{ImageKey, ImageOrigin, SharedImage};
-pub use size::{format_memory, format_size, parse_size};
+pub use size::{format_memory, format_size, parse_size, small_size_hint};
 pub use spec::{
     EndpointSpec, FailureAction, LogDriver, NetworkAttachment, Placement, PortSpec, ReplicatedJob,
     Resources, RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, TaskResources,
@@ -157,10 +157,10 @@ pub use spec_changes::{SpecWithFiles, describe_runtime_changes, describe_version
 pub use switch::{OFF, parse_switch};
 pub use task::{ResourceClaims, RestartHistory, Slot, SlotKey, Task, TaskState, TaskStatus};
 pub use validate::{
-    POOL_DEFAULT, POOL_MASK, merge_config_network, validate_address_pools, validate_aliases,
-    validate_cluster_spec, validate_labels, validate_local_network_spec, validate_network_spec,
-    validate_node_spec, validate_secret_or_config, validate_secret_value, validate_udp_ports,
-    validate_volume_name,
+    POOL_DEFAULT, POOL_MASK, merge_config_network, network_name_taken, validate_address_pools,
+    validate_aliases, validate_cluster_spec, validate_labels, validate_local_network_spec,
+    validate_network_spec, validate_node_spec, validate_secret_or_config, validate_secret_value,
+    validate_udp_ports, validate_volume_name,
 };
 pub use volume::{
     HandoverKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus,

@@ -16,7 +16,11 @@ impl Privileges {
     pub fn parse(options: &[String]) -> Result<Self, Fault> {
         let mut all = Self::default();
         for option in options {
-            let wrong = || Fault::invalid("", format!("invalid --security-opt 2: \"{option}\""));
+            let wrong = || {
+                Fault::invalid("", format!("invalid --security-opt 2: \"{option}\"")).hint(
+                    "use no-new-privileges, seccomp=PROFILE, apparmor=PROFILE or label=OPTION",
+                )
+            };
             // The colon is the older notation, which Compose files still have.
             let (key, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
             match (key, value) {

@@ -1,6 +1,16 @@
 //! Parses sizes such as `512m` and `1.5GiB`. Units are binary, as in Docker's memory flags. It also
 //! formats sizes, with Docker's units and rounding.
 
+/// The advice for an amount of memory that is too small, which usually lacks its unit.
+#[must_use]
+pub fn small_size_hint(bytes: u64) -> String {
+    match u16::try_from(bytes) {
+        Ok(number @ 6..) => format!("a number without a unit means bytes: did you mean {number}m?"),
+        Ok(number) => format!("a number without a unit means bytes: did you mean {number}g?"),
+        Err(_) => "use a larger size, such as 512m".to_owned(),
+    }
+}
+
 /// Returns the size in bytes, or `None` if the text is invalid or too large.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {

@@ -16,7 +16,8 @@ use base::Millis;
 pub use container::validate_volume_name;
 pub use local_network::{merge_config_network, validate_local_network_spec};
 pub use network::{
-    POOL_DEFAULT, POOL_MASK, validate_address_pools, validate_aliases, validate_network_spec,
+    POOL_DEFAULT, POOL_MASK, network_name_taken, validate_address_pools, validate_aliases,
+    validate_network_spec,
 };
 pub use secret_or_config::{validate_secret_or_config, validate_secret_value};
 
@@ -312,10 +313,14 @@ fn validate_resources(kind: &str, resources: &Resources) -> Result<(), Fault> {
     if (1..MEMORY_BYTES_MIN).contains(&resources.memory_bytes) {
         let message =
             format!("invalid memory value {}: Must be at least 4MiB", resources.memory_bytes);
-        return Err(Fault::invalid(format!("--{kind}-memory"), message));
+        let hint = crate::small_size_hint(resources.memory_bytes);
+        return Err(Fault::invalid(format!("--{kind}-memory"), message).hint(hint));
     }
-    if resources.cpu_nanos > 1_000_000_000_000_000 || resources.memory_bytes > 1 << 60 {
-        return Err(Fault::invalid(format!("--{kind}-cpu or --{kind}-memory"), "is too large"));
+    if resources.cpu_nanos > 1_000_000_000_000_000 {
+        return Err(Fault::invalid(format!("--{kind}-cpu"), "is too large"));
+    }
+    if resources.memory_bytes > 1 << 60 {
+        return Err(Fault::invalid(format!("--{kind}-memory"), "is too large"));
     }
     Ok(())
 }

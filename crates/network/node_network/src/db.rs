@@ -69,7 +69,9 @@ impl NetworkDb {
             return Err(DbError::Format { path: path(), found: stored.format, supported: FORMAT });
         }
         let network = stored.network.unwrap_or_default();
-        network.try_into().map_err(|fault| DbError::Invalid { path: path(), fault })
+        network
+            .try_into()
+            .map_err(|fault| DbError::Invalid { path: path(), fault: Box::new(fault) })
     }
 
     /// Writes a network durably.

@@ -342,7 +342,5 @@ impl NodeNetwork {
 }
 
 pub fn name_taken(name: &str) -> Fault {
-    let message = format!("network with name {name} already exists");
-    Fault { code: ErrorCode::Conflict, ..Fault::invalid("name", message) }
-        .cause(FaultCause::LocalNetworkExists)
+    types::network_name_taken(name).cause(FaultCause::LocalNetworkExists)
 }

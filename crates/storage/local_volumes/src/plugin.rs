@@ -221,7 +221,8 @@ impl PluginVolumes {
                 return Err(Fault::new(
                     ErrorCode::Conflict,
                     format!("remove {name}: volume is in use"),
-                ));
+                )
+                .hint("first stop and remove the containers that mount it"));
             }
             match self.0.registry.find(&volume.driver, PluginKind::Volume).await {
                 Ok(plugin) => {

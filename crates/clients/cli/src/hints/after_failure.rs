@@ -20,14 +20,11 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn with_hint(mut error: CliError, host: &Host, line: &CommandLine) -> CliError {
     name_the_option(&mut error, line);
-    if let Some(hint) = from_arguments(&error, line) {
+    if let Some(hint) = from_arguments(line) {
         return error.hint(hint);
     }
     if !error.hint.is_empty() {
         return error;
-    }
-    if let Some(hint) = super::refusals::hint(&error, line) {
-        return error.hint(hint);
     }
 
     let looked_up = tokio::time::timeout(LOOKUP_TIMEOUT, from_daemon(&error, host, line)).await;
@@ -48,18 +45,11 @@ fn name_the_option(error: &mut CliError, line: &CommandLine) {
 }
 
 /// For mistakes that the daemon can't see, because it doesn't get the command line.
-fn from_arguments(error: &CliError, line: &CommandLine) -> Option<String> {
-    if let Some(file) = line.value("stack").filter(|name| is_compose_file(name))
-        && find_option(line.command(), "--compose-file").is_some()
-        && line.value("compose_file").is_none()
-    {
-        return Some(compose_file_hint(&line.path(), file));
-    }
-
-    let option = find_option(line.command(), &error.field)?;
-    let is_size = matches!(option.get_value_names()?.first()?.as_str(), "BYTES" | "SIZE");
-    let number = line.value(option.get_id().as_str())?.parse::<u16>().ok().filter(|_| is_size)?;
-    Some(format!("a number without a unit means bytes: did you mean {number}m?"))
+fn from_arguments(line: &CommandLine) -> Option<String> {
+    let file = line.value("stack").filter(|name| is_compose_file(name))?;
+    let lacks_file = find_option(line.command(), "--compose-file").is_some()
+        && line.value("compose_file").is_none();
+    lacks_file.then(|| compose_file_hint(&line.path(), file))
 }
 
 async fn from_daemon(error: &CliError, host: &Host, line: &CommandLine) -> Option<String> {

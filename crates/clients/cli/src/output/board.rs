@@ -62,7 +62,10 @@ impl ProgressBoard {
         self.working(name, during);
         work.await.inspect(|_| self.done(name, after)).map_err(|error| {
             self.failed(name, "Failed");
-            CliError { message: format!("{name}: {error}"), ..error }
+            match error.is_located {
+                true => error,
+                false => CliError { message: format!("{name}: {error}"), ..error },
+            }
         })
     }
 

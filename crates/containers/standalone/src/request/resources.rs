@@ -71,13 +71,22 @@ fn check_values(host: &mut HostConfig, features: &HostFeatures) -> Result<Vec<St
 
 fn check_memory(host: &HostConfig) -> Result<(), Fault> {
     let HostConfig { memory, memory_swap: swap, memory_reservation: reservation, .. } = *host;
+    for (bytes, setting, field) in [
+        (memory, "limit", "HostConfig.Memory"),
+        (reservation, "reservation", "HostConfig.MemoryReservation"),
+    ] {
+        if bytes != 0 && bytes < MEMORY_MIN {
+            let fault =
+                invalid(format!("Minimum memory {setting} allowed is 6MB")).concerning(field);
+            return Err(fault.hint(types::small_size_hint(bytes.cast_unsigned())));
+        }
+    }
+
     check_rules(&[
-        (memory != 0 && memory < MEMORY_MIN, "Minimum memory limit allowed is 6MB"),
         (
             swap < -1 || (swap > 0 && swap < memory),
             "Minimum memoryswap limit should be larger than memory limit, see usage",
         ),
-        (reservation != 0 && reservation < MEMORY_MIN, "Minimum memory reservation allowed is 6MB"),
         (
             memory > 0 && memory < reservation,
             "Minimum memory limit can not be less than memory reservation limit, see usage",
@@ -101,6 +110,9 @@ fn check_cpu(host: &HostConfig, cpus: usize) -> Result<(), Fault> {
                 "range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available"
             ),
         ),
+    ])
+    .map_err(|fault| fault.concerning("HostConfig.NanoCpus"))?;
+    check_rules(&[
         (
             cpu_shares < 0,
             &format!("invalid CPU shares ({cpu_shares}): value must be a positive integer"),

@@ -286,7 +286,8 @@ fn check_unused(view: &Snapshot, volume: &CsiVolume) -> Result<(), Fault> {
 
     let message =
         format!("remove {}: volume is in use by service {}", volume.name(), user.spec.name);
-    Err(Fault::new(ErrorCode::Conflict, message))
+    Err(Fault::new(ErrorCode::Conflict, message)
+        .hint("remove it from the service with `shoal service update --mount-rm`"))
 }
 
 /// A service may come back to any volume of its group, to the volumes of slots that it had before

@@ -9,7 +9,8 @@ use types::{
     limits,
 };
 
-use crate::apply::network::{Cursors, check_no_overlap, conflict};
+use crate::apply::conflicts::conflict;
+use crate::apply::network::{Cursors, check_no_overlap};
 use crate::apply::{EntryStamp, missing};
 use crate::{ApplyError, Quarantined, Snapshot, StateEvent};
 

@@ -14,6 +14,7 @@ use types::{
     TaskStatus, limits, nets_overlap,
 };
 
+use crate::apply::conflicts::{conflict, conflict_with_hint, network_in_use};
 use crate::apply::{EntryStamp, missing, new_meta, touch};
 use crate::network_index::nets_of;
 use crate::{AddressOwner, ApplyError, Change, Quarantined, ServiceClass, Snapshot, StateEvent};
@@ -67,8 +68,7 @@ impl Snapshot {
         }
         let name: Arc<str> = spec.name.to_lowercase().into();
         if self.net.names.contains_key(&name) {
-            let message = format!("network with name {} already exists", spec.name);
-            return Err(conflict("name", message));
+            return Err(ApplyError::Invalid(types::network_name_taken(&spec.name)));
         }
         if let (true, Some(known)) = (spec.ingress, self.net.ingress) {
             let message = format!("ingress network ({known}) is already present");
@@ -110,7 +110,8 @@ impl Snapshot {
                     let name = &network.spec.name;
                     let message =
                         format!("subnet {wanted} overlaps with subnet {other} of network {name}");
-                    return Err(conflict("--subnet", message));
+                    let hint = "choose another range, or leave the subnet out to get a free one";
+                    return Err(conflict_with_hint("--subnet", message, hint));
                 }
             }
             let theirs = network.spec.vni().or((network.vni != 0).then_some(network.vni));
@@ -149,12 +150,12 @@ impl Snapshot {
                 ),
                 false => format!("network {name} is in use by service {service}"),
             };
-            return Err(conflict("", message));
+            return Err(network_in_use(message));
         }
         if let Some(task) =
             self.tasks_on_network(id).find(|task| !self.is_stopping_on_lost_node(task))
         {
-            return Err(conflict("", self.network_in_use_error(name, id, task)));
+            return Err(network_in_use(self.network_in_use_error(name, id, task)));
         }
         self.evict_external_endpoints(stamp, &network, events)?;
         let left: Vec<TaskId> = self.tasks_on_network(id).map(|task| task.id).collect();
@@ -545,7 +546,9 @@ impl Snapshot {
         let number = port.published;
         let title = self.service_label(other);
         let message = format!("port '{number}' is already in use by service {title} {how}");
-        Err(conflict("--publish", message))
+        let hint = "publish another port, or free this one with `shoal service update \
+                    --publish-rm TARGET_PORT SERVICE`";
+        Err(conflict_with_hint("--publish", message, hint))
     }
 
     fn service_label(&self, id: ServiceId) -> String {
@@ -583,8 +586,4 @@ pub(crate) fn check_no_overlap<'a>(
             Err(conflict("--network", message))
         }
     }
-}
-
-pub(crate) fn conflict(field: &str, message: String) -> ApplyError {
-    ApplyError::Invalid(Fault { field: field.into(), ..Fault::new(ErrorCode::Conflict, message) })
 }

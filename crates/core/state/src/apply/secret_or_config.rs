@@ -192,7 +192,12 @@ impl Snapshot {
             let plural = if users.len() == 1 { "service" } else { "services" };
             let users = users.join(", ");
             let message = format!("{word} '{name}' is in use by the following {plural}: {users}");
-            return Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message)));
+            let option = format!("--{word}-rm");
+            let hint = format!(
+                "to remove it from a service, use `shoal service update {option}`; to change its \
+                 content, use `shoal {word} update`"
+            );
+            return Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message).hint(hint)));
         }
         self.data.remove(&id);
         self.imports.remove(&id);

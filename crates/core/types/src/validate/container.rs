@@ -420,7 +420,8 @@ fn validate_host_options(host: &HostOptions) -> Result<(), Fault> {
     host.layer_size()?;
     match host.shm_size {
         0 | 4_096..=0x1000_0000_0000 => Ok(()),
-        size => Err(Fault::invalid("--shm-size", format!("{size} bytes: must be at least 4096"))),
+        size => Err(Fault::invalid("--shm-size", format!("{size} bytes: must be at least 4096"))
+            .hint(if size < 4_096 { crate::small_size_hint(size) } else { String::new() })),
     }
 }
 

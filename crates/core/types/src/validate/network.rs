@@ -80,6 +80,14 @@ pub fn validate_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
     validate_pools(spec, &CLUSTER_SUBNETS)
 }
 
+/// Docker's error for a network whose name another one has, on this node or in the cluster.
+#[must_use]
+pub fn network_name_taken(name: &str) -> Fault {
+    let message = format!("network with name {name} already exists");
+    Fault { code: ErrorCode::Conflict, ..Fault::invalid("name", message) }
+        .hint("choose another name, or remove that network with `shoal network rm`")
+}
+
 /// Validates a cluster network that each node creates locally.
 fn validate_per_node_network(spec: &NetworkSpec) -> Result<(), Fault> {
     let driver = spec.driver_name();
@@ -459,8 +467,11 @@ fn validate_ports(spec: &ServiceSpec) -> Result<(), Fault> {
             || (host.is_empty() && published(&taken, key, port.mode));
         if clash {
             let message = "EndpointSpec: duplicate published ports provided";
-            let hint =
-                format!("port {}/{} is published twice", port.published, port.protocol.name());
+            let hint = format!(
+                "port {}/{} is published twice: change or remove one of the two",
+                port.published,
+                port.protocol.name()
+            );
             return Err(Fault::invalid("--publish", message).hint(hint));
         }
         taken.insert((key, port.mode, host));

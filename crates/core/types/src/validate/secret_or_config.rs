@@ -72,7 +72,10 @@ fn validate_size(kind: SecretOrConfigKind, content: &[u8]) -> Result<(), Fault> 
     if content.is_empty() || content.len() >= max {
         let message =
             format!("{} data must be larger than 0 and less than {max} bytes", kind.name());
-        return Err(Fault::invalid("Data", message));
+        return Err(Fault::invalid("Data", message).hint(
+            "check the file or the pipe that the content comes from; large files belong in the \
+             image or in a volume",
+        ));
     }
     Ok(())
 }

@@ -233,8 +233,7 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
         let known = known.map(|view| to_api(&view));
         let is_same = |own: &Network| own.name.eq_ignore_ascii_case(&wanted.name);
         if known.is_some_and(|own| own.scope == "local" && is_same(&own)) {
-            let message = format!("network with name {} already exists", wanted.name);
-            return Err(Fault::new(ErrorCode::Conflict, message));
+            return Err(types::network_name_taken(&wanted.name));
         }
         let question = (Method::POST, "/networks/create");
         let body = docker_api::json(&wanted).into_body();

@@ -211,7 +211,10 @@ async fn remove_local(node: Arc<Node>, volume: Volume, force: bool) -> ApiResult
             "remove {name}: volume is in use - [{}]",
             types::container_id_for_name(&container)
         );
-        return Err(Fault::new(ErrorCode::Conflict, message));
+        return Err(Fault::new(ErrorCode::Conflict, message).hint(format!(
+            "remove it from its service with `shoal service update --mount-rm`, and then remove \
+             the containers that `shoal ps -a --filter volume={name}` lists, even stopped ones"
+        )));
     }
     let permit = DeletionPermit::named_by_user();
     run_to_completion(async move { node.runtime.remove_volume(&volume, force, permit).await })

@@ -283,11 +283,13 @@ impl ComposeContext<'_> {
         self.dry_run.iter().for_each(|changes| changes.create(name, body));
         let platform = percent_encode(self.service(service)["platform"].text());
         let path = format!("/containers/create?name={}&platform={platform}", percent_encode(name));
-        let created = self.post(&path, body).await?;
-        let warnings =
-            created["Warnings"].as_array().into_iter().flatten().filter_map(Json::as_str);
+        let created = self.post(&path, body).await;
+        let created = created.map_err(|it| it.locate_by_key(&self.project, "services", service))?;
+        let created: docker_api::object::Created =
+            docker_api::decode_value(created).map_err(|it| CliError::invalid_response(&it))?;
+        let warnings = created.warnings.iter().flatten();
         warnings.for_each(|text| self.board.warn(&format!("{service}: {text}")));
-        Ok(format!("/containers/{}", created["Id"].as_str().unwrap_or_default()))
+        Ok(format!("/containers/{}", created.id))
     }
 
     async fn replace(

@@ -139,8 +139,8 @@ impl ComposeContext<'_> {
     pub(super) async fn check_external(&self, used: &Project) -> Result<(), CliError> {
         // A worker knows an overlay only while it has a container there.
         let is_in_swarm = async || {
-            let info: Json = self.get("/info").await.unwrap_or_default();
-            info["Swarm"]["LocalNodeState"] == "active"
+            let info: docker_api::object::Info = self.get("/info").await.unwrap_or_default();
+            info.swarm.local_node_state == "active"
         };
         for kind in ["networks", "volumes"] {
             for (_, node) in used.root[kind].entries().filter(|it| it.1["external"].is_set()) {
@@ -150,7 +150,11 @@ impl ComposeContext<'_> {
                     let kind = kind.trim_end_matches('s');
                     let problem =
                         format!("{kind} {name} is declared as external but does not exist");
-                    return Err(node.error(problem).into());
+                    let hint = format!(
+                        "create it with `shoal {kind} create {name}`, or remove `external` from \
+                         the file"
+                    );
+                    return Err(CliError::from(node.error(problem)).hint(hint));
                 }
             }
         }
@@ -203,7 +207,9 @@ impl ComposeContext<'_> {
             self.board.step(&line, ("Removing", "Removed"), self.delete(&path)).await?;
         }
         let path = format!("/{kind}/create");
-        let created = self.board.step(&line, ("Creating", "Created"), self.post(&path, &body));
+        let locate = |error: CliError| error.locate_by_key(&self.project, kind, key);
+        let request = async { self.post(&path, &body).await.map_err(locate) };
+        let created = self.board.step(&line, ("Creating", "Created"), request);
         self.board.warn_from_response(&line, &created.await?);
         Ok(())
     }

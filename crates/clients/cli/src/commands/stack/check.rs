@@ -1,5 +1,6 @@
 //! Checks a whole deploy before anything changes.
 
+use compose::Project;
 use docker_api::object::{DeploySteps, StackCheck};
 use types::web::LabelDialect;
 use types::{Fault, ServiceSpec, limits};
@@ -26,7 +27,7 @@ pub(super) enum Skipped {
 /// reason if they haven't tried it.
 pub(super) async fn on_managers(
     daemon: &mut Daemon,
-    stack: &str,
+    project: &Project,
     steps: &DeploySteps,
 ) -> Result<Option<Skipped>, CliError> {
     let plan = serde_json::json!(steps);
@@ -35,14 +36,14 @@ pub(super) async fn on_managers(
     }
 
     let is_stored = crate::supplied_inputs::get().is_some_and(|it| it.has_stored_values);
-    let path = record::path(stack, if is_stored { "/check?stored=1" } else { "/check" });
+    let path = record::path(&project.name, if is_stored { "/check?stored=1" } else { "/check" });
     match daemon.post::<StackCheck>(&path, &plan).await {
         Ok(check) => {
             check.warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
             Ok(check.skipped.then_some(Skipped::Permission))
         }
         Err(error) if error.is_unknown_route() => Ok(Some(Skipped::OlderRelease)),
-        Err(error) => Err(error),
+        Err(error) => Err(error.locate(project)),
     }
 }
 
@@ -62,3 +63,6 @@ pub(super) fn labels(spec: &ServiceSpec) -> Result<(), Fault> {
     // Whether Traefik's labels count is a setting of the cluster.
     spec.web(LabelDialect::Shoal).map(drop)
 }
+
+#[cfg(test)]
+mod tests;

@@ -123,7 +123,7 @@ pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliErro
         super::redeploy::keep_missing(daemon, &mut project).await?;
     }
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
-    let skipped = check::on_managers(daemon, &project.name, &plan.steps(&args.plan)).await?;
+    let skipped = check::on_managers(daemon, &project, &plan.steps(&args.plan)).await?;
     skipped.iter().for_each(|reason| check::warn_of_skipped(reason));
 
     let changes = planned_changes(&plan, &args.plan);
@@ -306,11 +306,10 @@ async fn check_plan(
     project: &Project,
     steps: DeploySteps,
 ) -> Result<Option<DeploySteps>, CliError> {
-    let skipped =
-        check::on_managers(daemon, &project.name, &steps).await.map_err(|mut error| {
-            error.message += "; nothing was changed";
-            error
-        })?;
+    let skipped = check::on_managers(daemon, project, &steps).await.map_err(|mut error| {
+        error.message += "; nothing was changed";
+        error
+    })?;
     if skipped == Some(Skipped::TooLarge) {
         check::warn_of_skipped(&Skipped::TooLarge);
     }

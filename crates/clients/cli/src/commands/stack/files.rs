@@ -286,9 +286,7 @@ pub(super) async fn check(host: &Host, args: &Check) -> Result<(), CliError> {
 
 fn check_offline(project: &Project) -> Result<(), CliError> {
     plan::specs(project)?.iter().try_for_each(|(name, spec)| {
-        let error =
-            |fault| project.root["services"][*name].error(format!("service {name}: {fault}"));
-        check::labels(spec).map_err(|fault| error(fault).into())
+        check::labels(spec).map_err(|fault| project.locate("services", name, &fault).into())
     })
 }
 
@@ -320,7 +318,7 @@ async fn check_in_cluster(
 
     let options = plan::PlanOptions::without_registry(args.prune);
     let plan = plan::DeployPlan::new(daemon, &project, &options, &[]).await?;
-    let skipped = check::on_managers(daemon, &project.name, &plan.steps(&options)).await?;
+    let skipped = check::on_managers(daemon, &project, &plan.steps(&options)).await?;
     skipped.iter().for_each(|reason| check::warn_of_skipped(reason));
     Ok(())
 }

@@ -11,7 +11,7 @@ use docker_api::{object, percent_encode};
 use http::HeaderValue;
 use serde_json::{Value as Json, json};
 use types::labels::{STACK_RULES, STACK_RULES_COMPOSE, STACK_RULES_SWARM};
-use types::{ServiceMode, ServiceSpec};
+use types::{Fault, ServiceMode, ServiceSpec};
 
 use crate::client::Daemon;
 use crate::commands::{image, pin_image};
@@ -82,21 +82,15 @@ pub(super) fn name_of(object: &Json) -> &str {
 /// The checked specs by their names in the files, or every fault that keeps them from a cluster.
 pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliError> {
     let spec = |name: &str| {
-        let wrong = |reason: String| {
-            project.root["services"][name].error(format!("service {name}: {reason}"))
-        };
-        let spec = docker_api::decode_value::<ServiceSpec>(stack::service_request(
-            project, name, &read_file,
-        )?);
-        let mut spec = spec.map_err(|reason| wrong(reason.to_string()))?;
+        let wrong = |fault: Fault| project.locate("services", name, &fault);
+        let request = stack::service_request(project, name, &read_file)?;
+        let spec = docker_api::decode_value::<ServiceSpec>(request);
+        let mut spec = spec.map_err(|error| wrong(error.into()))?;
         let order = &project.root["services"][name]["deploy"]["update_config"]["order"];
         spec.set_order_given(Some(!order.text().is_empty()));
         // Otherwise the spec would never equal the stored one.
-        spec.respell_labels(None, types::limits::FORMAT_LEVEL)
-            .map_err(|it| wrong(it.to_string()))?;
-        spec.validate(types::limits::FORMAT_LEVEL)
-            .map(|()| spec)
-            .map_err(|reason| wrong(reason.to_string()))
+        spec.respell_labels(None, types::limits::FORMAT_LEVEL).map_err(wrong)?;
+        spec.validate(types::limits::FORMAT_LEVEL).map(|()| spec).map_err(wrong)
     };
     let mut specs = Vec::new();
     let mut faults = Vec::new();
@@ -325,8 +319,10 @@ fn keep_live_settings(
 ) -> Result<(), CliError> {
     if spec.mode.name() != old.mode.name() {
         let text = format!("service {name} is {}, and its mode cannot be changed", old.mode.name());
-        let error = CliError::from(project.service(name)?.error(text));
-        return Err(error.hint(format!("remove it first: shoal service rm {}", spec.name)));
+        let hint = format!("keep the mode, or remove it first: shoal service rm {}", spec.name);
+        return Err(project
+            .locate("services", name, &Fault::invalid("--mode", text).hint(hint))
+            .into());
     }
     spec.task.force_update = old.task.force_update;
     // The managers keep this label unless an update gives it another value.

@@ -56,7 +56,9 @@ impl<'a> PlanSender<'a> {
             let line = change.line();
             let path = update.clone().unwrap_or_else(|| format!("/{kind}/create"));
             let words = if update.is_some() { UPDATE } else { CREATE };
-            let created: Json = self.board.step(&line, words, daemon.post(&path, body)).await?;
+            let locate = |error: CliError| error.locate_by_name(project, kind, name_of(body));
+            let request = async { daemon.post(&path, body).await.map_err(locate) };
+            let created: Json = self.board.step(&line, words, request).await?;
             self.applied.add(format!("{} {line}", words.1.to_lowercase()));
             self.board.warn_from_response(&line, &created);
             let key = (*kind, name_of(body).to_owned());
@@ -72,7 +74,8 @@ impl<'a> PlanSender<'a> {
                     .any(|it| it.update.is_some() && name_of(&it.body) == file.name)
             };
             let has_new_content = change.spec.task.container.files().any(is_new);
-            let result = self.send_service(daemon, &plan.ids, change, has_new_content).await?;
+            let result =
+                self.send_service(daemon, project, &plan.ids, change, has_new_content).await?;
             awaited.push(AwaitedService::new(name, result.to_owned(), since, WaitIntent::Update));
         }
         for id in &plan.relabelled {
@@ -85,6 +88,7 @@ impl<'a> PlanSender<'a> {
     async fn send_service(
         &mut self,
         daemon: &mut Daemon,
+        project: &Project,
         ids: &Ids,
         ServiceChange { mut spec, old, differences, login }: ServiceChange,
         has_new_content: bool,
@@ -131,7 +135,9 @@ impl<'a> PlanSender<'a> {
         };
 
         let path = with_order_source(&path, &spec);
-        let request = daemon.post_with_login(&path, &spec, login.as_ref());
+        let locate = |error: CliError| error.locate_by_name(project, "services", &spec.name);
+        let request =
+            async { daemon.post_with_login(&path, &spec, login.as_ref()).await.map_err(locate) };
         let response: Created = self.board.step(&line, words, request).await?;
         if words == CREATE {
             self.applied.add(format!("created {line}"));
