@@ -27,6 +27,8 @@ pub enum Topic {
     PausedUpdate,
     /// Tasks that have no node, keep exiting, or wait for another service.
     Tasks,
+    /// A global service that no node suits. It counts as converged, since it wants no tasks.
+    NoNode,
     SlowStart,
     Listening,
     Publishing,
@@ -39,6 +41,7 @@ impl Topic {
         Self::SetAside,
         Self::PausedUpdate,
         Self::Tasks,
+        Self::NoNode,
         Self::SlowStart,
         Self::Listening,
         Self::Publishing,
@@ -64,7 +67,7 @@ impl Topic {
     #[must_use]
     pub fn of_progress(progress: &Progress) -> &'static [Self] {
         match (progress.state, progress.cause) {
-            (ProgressState::Done, _) => &[Self::Listening, Self::Publishing],
+            (ProgressState::Done, _) => &[Self::NoNode, Self::Listening, Self::Publishing],
             (_, ProgressCause::Verifying | ProgressCause::Withdrawn | ProgressCause::Stopped) => {
                 &[]
             }
@@ -74,7 +77,7 @@ impl Topic {
             (_, ProgressCause::NotListening) => &[Self::Listening],
             (_, ProgressCause::None) => &[Self::SlowStart],
             (_, ProgressCause::Held | ProgressCause::Obstacle | ProgressCause::TasksFailing) => {
-                &[Self::Tasks, Self::SlowStart]
+                &[Self::Tasks, Self::NoNode, Self::SlowStart]
             }
         }
     }
@@ -175,6 +178,7 @@ impl<'a> Examiner<'a> {
                     own(symptom.or_else(|| self.unallocated()))
                         .or_else(|| self.unready_dependency())
                 }
+                Topic::NoNode => own(self.global_without_node()),
                 Topic::SlowStart => own(self.slow_start()),
                 Topic::Listening => own(self.silent_port()),
                 Topic::Publishing => own(self.taken_port()),

@@ -2,7 +2,8 @@
 //! and a next step.
 
 use anyhow::{Context, Result, ensure};
-use integration::{CommandOutput, Host, IMAGE, LONG, Lab, eventually, joined};
+use integration::steps::login::{PASSWORD_HASH, USER};
+use integration::{CommandOutput, Host, IMAGE, LONG, Lab, Registry, eventually, joined};
 use serde_json::Value as Json;
 
 const LANES: usize = 6;
@@ -53,12 +54,19 @@ const COMMON: [Breakage; 3] = [
     },
 ];
 
-const OTHERS: [Breakage; 14] = [
+const OTHERS: [Breakage; 16] = [
     Breakage {
         name: "pull",
         fields: "image: '127.0.0.1:1/absent:1'",
         cause: "cannot pull the image",
         step: "`image` of service web",
+        ..NOTHING
+    },
+    Breakage {
+        name: "private",
+        fields: "image: '127.0.0.1:5000/team/app:1'",
+        cause: "cannot start",
+        step: "run `shoal login` and deploy with --with-registry-auth",
         ..NOTHING
     },
     Breakage {
@@ -96,6 +104,14 @@ const OTHERS: [Breakage; 14] = [
         deploy: "placement: {constraints: [node.labels.disk==ssd]}",
         cause: "no node matches node.labels.disk==ssd",
         step: "--label-add disk=ssd",
+        ..NOTHING
+    },
+    Breakage {
+        name: "global",
+        other: "agent: {image: $IMAGE, \
+                deploy: {mode: global, placement: {constraints: [node.hostname==none]}}}",
+        cause: "no node matches node.hostname==none",
+        step: "`deploy.placement.constraints` of service agent",
         ..NOTHING
     },
     Breakage {
@@ -215,6 +231,8 @@ fn check(lab: &Lab, breakage: &Breakage, is_update: bool) -> Result<()> {
 fn a_failed_deploy_starts_with_its_cause_and_a_next_step() {
     let lab = &joined(1, 0).unwrap();
     let others = if testkit::is_long_run() { &OTHERS[..] } else { &[] };
+    let login = format!("{USER}:{PASSWORD_HASH}");
+    let _registry = testkit::is_long_run().then(|| Registry::serve(lab, Some(&login)).unwrap());
     let cases = COMMON.iter().chain(others).flat_map(|it| [(it, false), (it, true)]);
 
     let failures: Vec<String> = std::thread::scope(|scope| {

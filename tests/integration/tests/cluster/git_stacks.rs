@@ -278,6 +278,20 @@ fn a_sync_deploys_only_the_branch_and_only_what_exists() {
 }
 
 #[test]
+fn the_stored_error_of_a_crashing_commit_names_its_field_and_quotes_no_log() {
+    let site = Site::new(1);
+    let host = site.lab.host(1);
+    let commit = site.push(&format!("services: {{web: {{image: '{APP}', command: [--bogus]}}}}"));
+    host.attempt(&format!("{FOLLOW} {URL} --git-secret git")).unwrap();
+    wait_for_state(host, "failed", &commit);
+
+    let error = status(host)["Error"].to_string();
+    assert!(error.contains("service shop_web exited with code 125"), "{error}");
+    assert!(error.contains("`command` of service web in the stack's file and push it"), "{error}");
+    assert!(!error.contains("unknown arguments"), "{error}");
+}
+
+#[test]
 fn a_sync_reports_a_refused_login_and_retries_a_paused_update() {
     let site = Site::new(1);
     let host = site.lab.host(1);

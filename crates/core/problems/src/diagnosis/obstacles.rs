@@ -55,7 +55,7 @@ impl<'a> Examiner<'a> {
 
     /// `effect` says what the dependency's problem does to this service.
     pub(super) fn failing_dependency(&self, spec: &ServiceSpec, effect: &str) -> Option<Finding> {
-        let topics = [Topic::PausedUpdate, Topic::Tasks, Topic::SlowStart];
+        let topics = [Topic::PausedUpdate, Topic::Tasks, Topic::NoNode, Topic::SlowStart];
         let mut others = self.dependencies(spec).filter_map(|other| self.of_dependency(other));
         let mut finding = others.find_map(|other| other.examine(&topics))?;
         finding.diagnosis.evidence.push(effect.to_owned());

@@ -8,26 +8,29 @@ use super::{Examiner, Symptom};
 
 impl Examiner<'_> {
     pub(super) fn unplaced(&self) -> Option<Symptom> {
+        let reason = self.reason("no-suitable-node")?;
         let revision = self.view.revision(self.service.id, self.service.revision)?;
-        let stored = self.reason("no-suitable-node").map(|reason| reason.message.clone());
-        let message = stored.or_else(|| self.global_without_node(revision))?;
-
-        let fallback = || {
-            let remedy = Remedy::advice("add a node, or remove the obstacle that is named above");
-            Symptom::new(format!("{} cannot be scheduled: {message}", self.subject()), remedy)
-        };
-        Some(self.misfit(revision, &message).unwrap_or_else(fallback))
+        Some(self.no_suitable_node(revision, &reason.message))
     }
 
     /// A global service gets no task unless a node suits it, so the scheduler has stored no reason.
-    fn global_without_node(&self, revision: &Revision) -> Option<String> {
+    pub(super) fn global_without_node(&self) -> Option<Symptom> {
         let spec = &self.service.spec;
         let has_ended = self.service.run.as_ref().is_some_and(|run| run.has_ended());
         let is_done = has_ended && !spec.is_scheduled();
         if !spec.mode.is_global() || is_done || self.tasks().any(|task| task.is_active()) {
             return None;
         }
-        scheduler::why_no_node_fits(self.view, revision)
+
+        let revision = self.view.revision(self.service.id, self.service.revision)?;
+        Some(self.no_suitable_node(revision, &scheduler::why_no_node_fits(self.view, revision)?))
+    }
+
+    fn no_suitable_node(&self, revision: &Revision, message: &str) -> Symptom {
+        self.misfit(revision, message).unwrap_or_else(|| {
+            let remedy = Remedy::advice("add a node, or remove the obstacle that is named above");
+            Symptom::new(format!("{} cannot be scheduled: {message}", self.subject()), remedy)
+        })
     }
 
     /// Names the requirement that rules out the node which comes closest, or returns `None` if a
