@@ -7,7 +7,7 @@ use std::time::Duration;
 use docker_api::dashboard::{CliRun, DashboardHost, ROOT};
 use docker_api::{Body, ErrorOrigin, HttpConnection, error_response};
 use futures::future::BoxFuture;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use manager::ClusterApi;
 use manager::leader::ForwardOutcome;
 use tracing::Instrument as _;
@@ -16,7 +16,7 @@ use types::{Caller, ErrorCode, Fault};
 use crate::confined::ConfinedCli;
 use crate::server::{ApiServer, is_below};
 use crate::token_rejections::RejectionLog;
-use crate::{caller, forward, token_auth, token_connection};
+use crate::{caller, forward, hsts, token_auth, token_connection};
 
 /// Both are longer than the dashboard's own limits, which have better messages.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(65);
@@ -46,7 +46,7 @@ fn turned_off() -> Fault {
         .hint("an administrator can run `shoal swarm update --dashboard on`")
 }
 
-/// Handles a browser's request, and logs a failed sign-in like any other rejected token.
+/// Handles a browser's request, and logs sign-ins. A failed one counts as a rejected token.
 pub(crate) async fn handle_client(
     server: ApiServer,
     rejections: &RejectionLog,
@@ -55,10 +55,19 @@ pub(crate) async fn handle_client(
     let is_sign_in =
         request.method() == Method::POST && request.headers().contains_key("shoal-key");
     let sign_in = is_sign_in.then(|| forward::clone_request(&request));
-    let response = handle(server, request, false).await;
+    let mut response = handle(server.clone(), request, false).await;
 
-    if let Some(request) = sign_in.filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
-        rejections.record(&request, &Fault::new(ErrorCode::Unauthenticated, "sign-in failed"));
+    if let Some(request) = sign_in {
+        if let Some(caller) = response.extensions().get::<Caller>() {
+            let client = caller::client_address(request.headers());
+            tracing::info!(caller = caller.name, client, "signed in to the dashboard");
+        } else if response.status() == StatusCode::UNAUTHORIZED {
+            rejections.record(&request, &Fault::new(ErrorCode::Unauthenticated, "sign-in failed"));
+        }
+    }
+
+    if let Some(policy) = server.cluster().await.ok().and_then(|cluster| hsts::policy(&cluster)) {
+        response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, policy);
     }
     response
 }

@@ -11,6 +11,7 @@ mod dashboard;
 mod dry_run;
 mod forward;
 mod git_sync;
+mod hsts;
 mod legacy_grpc;
 mod router;
 mod routes;

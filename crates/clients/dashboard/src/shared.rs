@@ -82,7 +82,10 @@ async fn sign_in(sessions: &Sessions, host: Host, headers: &HeaderMap) -> ApiRes
     let value = format!("{}.{}", host.manager(), session.id);
     let seconds = LIFETIME.as_secs();
     let cookie = format!("{COOKIE_PREFIX}{value}; Max-Age={seconds}; {COOKIE_ATTRIBUTES}");
-    site::with_cookie(describe(&session, &caller, headers), &cookie)
+    let mut response = describe(&session, &caller, headers);
+    // The API server logs the sign-in, because it knows the client's address.
+    response.extensions_mut().insert(caller);
+    site::with_cookie(response, &cookie)
 }
 
 async fn serve_until_ended(session: Arc<Session>, host: Host, request: Request<Body>) -> ApiResult {

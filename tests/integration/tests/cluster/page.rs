@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use integration::steps::web::{curl, lab_with_client, wait_for_status};
 use integration::{IMAGE, LONG, eventually, joined, program};
 use serde_json::Value as Json;
 
@@ -41,6 +42,30 @@ fn run_script(script: &str) {
     let output = command.current_dir(lab.folder()).output().unwrap();
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn sign_ins_are_logged_and_the_clusters_own_ca_causes_no_hsts() {
+    let lab = lab_with_client(1, 0);
+    let manager = lab.host(1);
+    manager.run("swarm update --api-name api.test --dashboard on").unwrap();
+    let token = manager.run("token create ann --role view").unwrap();
+    wait_for_status(&lab, manager, "https://api.test/ui/", "200");
+
+    for (key, status) in [("not-a-token", " 401"), (token.trim(), " 200")] {
+        let request = format!("-i -XPOST -Hsec-fetch-site:same-origin -Hshoal-key:{key}");
+        let response = curl(&lab, manager, &format!("{request} https://api.test/ui/session"));
+        let response = response.unwrap().to_lowercase();
+        assert!(response.lines().next().unwrap().contains(status), "{response}");
+        assert!(!response.contains("strict-transport-security"), "{response}");
+    }
+
+    eventually("the sign-in's log line", LONG, || Ok(manager.log().contains("signed in"))).unwrap();
+    let log = manager.log();
+    let lines: Vec<&str> = log.lines().filter(|line| line.contains("signed in")).collect();
+    let fields = format!("caller=\"token:ann\" client=\"{}\"", lab.client().address());
+    assert!(matches!(lines[..], [line] if line.contains(&fields)), "{log}");
+    assert!(!log.contains(token.trim()) && !log.contains("not-a-token"));
 }
 
 #[test]
