@@ -11,7 +11,7 @@ async function looks(page) {
     await page.setViewportSize({ width, height: 800 });
     for (const [name, path] of screens('shop_checkout')) {
       await go(page, path);
-      const text = { volumes: 'shop_orders', node: 'shop_orders', secrets: 'shop_password', networks: 'shop_default', logs: 'paid', shell: '/ #', settings: '<img src=x>' }[name];
+      const text = { volumes: 'shop_orders', node: 'shop_orders', secrets: 'shop_password', networks: 'shop_default', logs: 'paid', 'stack-logs': 'paid', 'stack-history': 'Deploy 1', shell: '/ #', settings: '<img src=x>' }[name];
       if (text) await see(page, text);
       await inspect(page, `${look}-${name}`);
       assert(!(await page.content()).includes(PASSWORD));
@@ -90,9 +90,9 @@ async function changes(page) {
   shoal('node update --availability active h2');
   shoal('-H', `unix://${sockets[1]}`, 'swarm', 'leave');
   await go(page, '');
-  await see(page, 'Node h2 has been down');
+  await see(page, /Node h2 has been down/);
   await inspect(page, 'node-down');
-  await link(page, 'View details').click();
+  await page.getByRole('link', { name: /Node h2 has been down/ }).click();
   await button(page, 'Remove h2').click();
   await confirm(page, 'node rm h2', /was removed/);
 }
@@ -123,7 +123,7 @@ async function guard(page, address) {
   assert.equal((await answer).status(), 403);
   await page.waitForURL(action);
   await page.goto(new URL('/', address).href);
-  await link(page, 'shop_web').waitFor();
+  await link(page, 'shop').waitFor();
 }
 
 for (const socket of sockets) shoal('-H', `unix://${socket}`, 'image', 'tag', 'shoal/whoami', 'localhost/whoami');
@@ -131,7 +131,7 @@ deployShop();
 shoal('service update -d shop_checkout --label-add', 'note=<img src=x>');
 breakCheckout();
 await drive(async ({ page, browser, address, server }) => {
-  await see(page, /paused|keeps failing/);
+  await see(page.getByRole('list', { name: 'Problems' }), 'shop_checkout');
   for (const steps of [looks, namesAndSites, terminal, deploy, changes, guard]) await steps(page, address);
   const stranger = await browser.newPage();
   await stranger.goto(new URL('/#key=wrong', address).href);

@@ -67,7 +67,7 @@ await drive(async ({ page, browser, address }) => {
   await inspect(page, 'many-tasks');
   await go(page, '');
   await page.locator('.long').evaluate((box) => box.scrollTo(0, box.scrollHeight));
-  await link(page, 'team62_app995').waitFor();
+  await link(page, 'team62').waitFor();
   assert((await page.getByRole('row').count()) < 30, 'only rows in sight are drawn');
   await inspect(page, 'many-services');
 });

@@ -78,10 +78,13 @@ export async function signIn(page, address, token) {
 /** The paths of all screens, with a service and a node. */
 export const screens = (service) => Object.entries({
   overview: '', node: `nodes/${shoal('node inspect -f {{.ID}} h3')}`,
-  stack: `stacks/${service.split('_')[0]}`, files: `stacks/${service.split('_')[0]}/files`, tokens: 'admin/tokens', alerts: 'admin/alerts',
+  tokens: 'admin/tokens', alerts: 'admin/alerts',
+  ...Object.fromEntries(['services', 'logs', 'history', 'files'].map((tab) => [`stack-${tab}`, `stacks/${service.split('_')[0]}/${tab}`])),
   ...Object.fromEntries(['stacks', 'nodes', 'containers', 'images', 'networks', 'web', 'volumes', 'secrets', 'deploy'].map((name) => [name, name])),
   ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'versions', 'edit', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),
 });
+
+const fitsWidth = (page) => page.evaluate(() => document.documentElement.scrollWidth <= innerWidth);
 
 /** Keeps a picture; axe must find nothing, nothing may stick out at the side, and no name may break. */
 export async function inspect(page, name) {
@@ -91,10 +94,21 @@ export async function inspect(page, name) {
   const findings = await page.evaluate(async () => (await axe.run({ resultTypes: ['violations'], preload: false }))
     .violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`));
   assert.deepEqual(findings, [], name);
-  assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is too wide`);
+  assert(await fitsWidth(page), `${name} is too wide`);
   const broken = await page.locator('td :is(a, .name)').evaluateAll((all) =>
     all.filter((one) => new Set([...one.getClientRects()].map(({ top }) => top)).size > 1).map((one) => one.textContent));
   assert.deepEqual(broken, [], `${name} breaks names`);
+}
+
+/** Keeps a picture at phone width too. To save time, axe only checks the desktop's. */
+export async function inspectWidths(page, name) {
+  await page.setViewportSize({ width: 390, height: 800 });
+  await settled(page);
+  await screenshot(page, `${name}-phone`);
+  assert(await fitsWidth(page), `${name} is too wide for a phone`);
+
+  await page.setViewportSize({ width: 1280, height: 800 });
+  await inspect(page, `${name}-desktop`);
 }
 
 /** Confirms the open dialog, which must show `command`, and waits for `result`. */

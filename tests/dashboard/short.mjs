@@ -3,7 +3,9 @@
 import assert from 'node:assert/strict';
 import { checkEditing } from './editing.mjs';
 import { checkFormats } from './formats.mjs';
+import { checkIndentation } from './indentation.mjs';
 import { checkMerge } from './merge.mjs';
+import { checkOlderLeader } from './older-leader.mjs';
 import { checkRedraw } from './redraw.mjs';
 import { breakCheckout, button, confirm, deployShop, drive, go, inspect, link, screenshot, see, shoal, until } from './rig.mjs';
 
@@ -22,9 +24,11 @@ await drive(async ({ page, address }) => {
   assert.deepEqual(await page.evaluate(checkFormats), []);
 
   breakCheckout();
-  await see(alerts, /exit.*3/);
+  await see(alerts, /exited with code 3: error: database db-next not found/);
   await inspect(page, 'overview');
   await alerts.getByRole('link', { name: /shop_checkout/ }).click();
+  await see(page.getByRole('heading'), /^shop$/);
+  await link(page, 'shop_checkout').click();
   await see(page.getByRole('row').filter({ hasText: 'failed' }), /exit.*3/);
   await see(page, 'error: database db-next not found');
   await inspect(page, 'tasks');
@@ -65,4 +69,6 @@ await drive(async ({ page, address }) => {
   await see(page.getByRole('row').filter({ hasText: 'current' }), /rollback/);
   await inspect(page, 'versions');
   await checkEditing(page);
+  await checkIndentation(page);
+  await checkOlderLeader(page);
 });

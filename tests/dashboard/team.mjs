@@ -65,7 +65,7 @@ async function lifecycle(page, stack) {
   await deploy(page, stack, 'The command failed.');
   await link(page, 'Services').click();
   await see(page.getByRole('list', { name: 'Problems' }), `${stack}_app`);
-  await button(page, `Roll back ${stack}`).click();
+  await button(page.getByRole('list', { name: 'Problems' }), `Roll back ${stack}`).click();
   await confirm(page, `stack rollback ${stack}`, /was rolled back/);
   assert.equal(variables(stack), good);
   await link(page, 'Files').click();
@@ -238,7 +238,7 @@ async function browse(page) {
 /** The page offers no way to change the stack, and the cluster refuses the command that a button would send. */
 async function refused(page, stack) {
   const before = variables(stack);
-  for (const path of [`stacks/${stack}/files`, `services/${stack}_app/edit`, 'admin']) {
+  for (const path of [`stacks/${stack}/files`, `stacks/${stack}/history`, `services/${stack}_app/edit`, 'admin']) {
     await go(page, path);
     assert.equal(await page.locator('textarea, .heading button').count(), 0, path);
   }

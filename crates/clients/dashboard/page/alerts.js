@@ -1,11 +1,10 @@
-// The cluster's problems, as `shoal status` lists them, each with the step that helps.
+// The cluster's problems, as `shoal status` lists them.
 
-import { changeButton, rollBack, runJob } from './changes.js';
+import { diagnosisView } from './diagnosis.js';
 import { h } from './dom.js';
-import { href, localTimes, number } from './format.js';
-import { isAdmin, mayDeploy, seesCluster } from './roles.js';
+import { href, number } from './format.js';
+import { isAdmin, seesCluster } from './roles.js';
 import { update, use } from './store.js';
-import { command, prose } from './widgets.js';
 
 const PAGE_SIZE = 5;
 /** Problems that leave everything running. */
@@ -16,63 +15,45 @@ const WARNINGS = new Set([
   'import-unfinished', 'maintenance-unfinished', 'secret-unavailable',
 ]);
 
-/** @param {import('./changes.js').Change} change */
-const changeStep = (change) => mayDeploy() && [command(change.words()), changeButton(change, 'primary')];
-/** @type {(label: string, link: string) => Child} */
-const linkStep = (label, link) => h('a.button', { href: link }, label);
-
-/** @param {Problem} problem */
-function linkOf({ ObjectType, Object, ObjectID }) {
-  if (ObjectType === 'service') return href('services', Object);
+/** @param {Cluster} cluster @param {Problem} problem */
+function linkOf(cluster, { ObjectType, Object, ObjectID }) {
+  const stack = cluster.Services.find(({ ID }) => ID === ObjectID)?.Stack;
+  if (ObjectType === 'service') return stack ? href('stacks', stack) : href('services', Object);
   if (ObjectType === 'stack') return href('stacks', Object);
   if (ObjectType === 'certificate') return href('web');
   if (isAdmin() && ['token', 'alert'].includes(ObjectType)) return href('admin', `${ObjectType}s`);
-  if (!seesCluster()) return href('stacks');
+  if (!seesCluster()) return href('');
   if (ObjectType === 'node') return href('nodes', ObjectID);
   return href(ObjectType === 'volume' ? 'volumes' : 'nodes');
-}
-
-/** @type {(cluster: Cluster, problem: Problem) => Child} */
-function step(cluster, problem) {
-  const service = cluster.Services.find(({ ID }) => ID === problem.ObjectID);
-  if (!service) return problem.ObjectType === 'node' && linkStep('View details', linkOf(problem));
-  const isFailing = service.Reasons.some(({ Code }) => Code === 'task-failing');
-  // A second rollback would bring the bad version back.
-  const isBadDeploy = service.Update === 'paused' || (isFailing && /^(updating|completed)$/.test(service.Update) && service.TemplateChanged);
-  if (service.HasPrevious && isBadDeploy && !service.PreviousFailed) return changeStep(rollBack(service));
-  if (problem.Kind === 'update-rolled-back' || (isBadDeploy && service.PreviousFailed)) return linkStep('View versions', href('services', service.Name, 'versions'));
-  const logs = linkStep('View logs', href('services', service.Name, 'logs'));
-  if (problem.Kind === 'job-failed') return [logs, changeButton(runJob(service))];
-  return isFailing && service.HasFailedRun ? logs : linkStep('View details', linkOf(problem));
 }
 
 /** Problems with one cause are one entry, as they are one alert. @param {Cluster} cluster */
 export const findAlerts = (cluster) => [...Map.groupBy(cluster.Problems, (problem) => problem.Cause).values()];
 
-/** @param {Problem} problem */
-const isPause = ({ Kind }) => Kind === 'update-paused';
+/** @type {(cluster: Cluster, problems: Problem[]) => VNode} */
+function entry(cluster, problems) {
+  const first = problems.find(({ Diagnosis }) => Diagnosis) ?? problems[0];
+  const { Kind, Message, Hint, Diagnosis, Cause } = first;
+  // Only a service's problem has a diagnosis, and an older leader sends none.
+  const diagnosis = Diagnosis
+    ?? { Cause: Message, Evidence: [], NextStep: { Text: Hint, Command: [] } };
 
-/** @param {string} text */
-const sentence = (text) => localTimes(text[0].toUpperCase() + text.slice(1));
+  // A diagnosis covers all problems of its own object.
+  const others = problems
+    .filter((it) => (Diagnosis ? it.ObjectID !== first.ObjectID : it !== first));
+  const Evidence = [...diagnosis.Evidence, ...others.slice(0, PAGE_SIZE).map((it) => it.Message)];
+  if (others.length > PAGE_SIZE) Evidence.push(`and ${number(others.length - PAGE_SIZE)} more`);
+
+  return h('li', { key: Cause, class: WARNINGS.has(Kind) ? 'warn' : 'bad' },
+    diagnosisView(cluster, { ...diagnosis, Evidence }, linkOf(cluster, first)));
+}
 
 /** @param {Cluster} cluster @param {Problem[][]} alerts */
 export function alertList(cluster, alerts) {
   const list = use('alerts', { size: PAGE_SIZE });
   const rest = alerts.length - list.size;
-  /** @param {Problem[]} problems */
-  function entry(problems) {
-    // A paused update is only the consequence, so the failure behind it makes the better title.
-    const [first, ...others] = problems.toSorted((a, b) => Number(isPause(a)) - Number(isPause(b)));
-    const [title, ...details] = first.Message.split(': ');
-    return h('li', { key: first.Cause, class: WARNINGS.has(first.Kind) ? 'warn' : 'bad' },
-      h('div', {},
-        h('a.name', { href: linkOf(first) }, sentence(title)),
-        h('p', {}, details.length > 0 ? localTimes(details.join(': ')) : prose(sentence(first.Hint))),
-        others.slice(0, PAGE_SIZE).map((other) => h('p', {}, isPause(other) ? `The rollout of ${other.Object} is paused.` : sentence(other.Message))),
-        others.length > PAGE_SIZE && h('p', {}, `And ${number(others.length - PAGE_SIZE)} more.`)),
-      h('div.actions', {}, step(cluster, first) || (details.length > 0 && h('span', {}, prose(sentence(first.Hint))))));
-  }
-  return alerts.length > 0 && h('ul.panel.alerts', { 'aria-label': 'Problems' },
-    alerts.slice(0, list.size).map(entry),
-    rest > 0 && h('li', {}, h('button', { onclick: () => update(list, { size: list.size + 4 * PAGE_SIZE }) }, `Show more (${number(rest)})`)));
+  const onclick = () => update(list, { size: list.size + 4 * PAGE_SIZE });
+  return alerts.length > 0 && h('ul.panel.entries', { 'aria-label': 'Problems' },
+    alerts.slice(0, list.size).map((problems) => entry(cluster, problems)),
+    rest > 0 && h('li', {}, h('button', { onclick }, `Show more (${number(rest)})`)));
 }

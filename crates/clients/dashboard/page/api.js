@@ -57,8 +57,10 @@ export async function request(path, { body, signal, method = body ? 'POST' : 'GE
 
   if (isShared && answer.status === 401 && token === session.token) adopt({ ...session, token: '' });
   // A proxy's error page is not JSON.
-  const { message } = await answer.json().catch(() => ({}));
-  throw new Error(message ?? `the server responded with status ${answer.status}`, { cause: answer.status });
+  const { message, Shoal } = await answer.json().catch(() => ({}));
+  // `message` is worded for Docker's clients, and has no hint.
+  const own = Shoal?.Message && [Shoal.Field, Shoal.Message, Shoal.Hint].filter(Boolean).join(': ');
+  throw new Error((own || message) ?? `the server responded with status ${answer.status}`, { cause: answer.status });
 }
 
 /** @param {Response} answer */

@@ -19,13 +19,15 @@ import { heading, lazy, prose, staleWarning, warning } from './widgets.js';
 /** @type {<K extends string>(name: K, source: () => Promise<Record<NoInfer<K>, View>>) => View} */
 const deferred = (name, source) => (...args) => lazy(source, (module) => module[name](...args));
 
+const stackScreen = deferred('stackScreen', () => import('./stack.js'));
+
 /** A screen with a `label` is in the menu. `under` names the entry to highlight for the others.
  * @type {{ id: string, label?: string, under?: string, needs?: () => boolean, view: View }[]} */
 const SCREENS = [
   { id: '', label: 'Overview', view: overview },
-  { id: 'stacks', label: 'Stacks', view: deferred('stacks', () => import('./stacks.js')) },
-  { id: 'deploy', under: 'stacks', needs: mayDeploy, view: deferred('deploy', () => import('./deploy.js')) },
-  { id: 'services', view: serviceScreen },
+  { id: 'stacks', under: '', view: (cluster, name, tab) => (name ? stackScreen(cluster, name, tab) : overview(cluster)) },
+  { id: 'deploy', under: '', needs: mayDeploy, view: deferred('deploy', () => import('./deploy.js')) },
+  { id: 'services', under: '', view: serviceScreen },
   { id: 'nodes', label: 'Nodes', needs: seesCluster, view: nodes },
   { id: 'containers', under: 'nodes', needs: isAdmin, view: deferred('containers', () => import('./host.js')) },
   { id: 'images', under: 'nodes', needs: isAdmin, view: deferred('images', () => import('./host.js')) },

@@ -18,6 +18,8 @@ import { bound, command, commandLine, pairs, warning } from './widgets.js';
  * @property {string} [label] The text of its button and the title of its form, if the verb isn't enough.
  * @property {() => string} [input] Standard input, for values that must not be on the command line.
  * @property {RegExp} [copies] The part of the output to offer for copying.
+ * @property {() => unknown} [prepare] Runs whenever the question is asked.
+ * @property {() => boolean} [isBlocked] Whether it can't be confirmed yet.
  * @property {Run} [run]
  */
 
@@ -102,8 +104,8 @@ export const remove = (kind, name, effect, next) =>
   ({ ...simple('Remove', name, [kind, 'rm', name], `${effect} This cannot be undone.`, 'was removed'), next });
 
 /** @param {string} stack */
-export const rollBackStack = (stack) => simple('Roll back', stack, ['stack', 'rollback', stack],
-  'The services that the last deploy changed will return to their earlier versions. Data in volumes is not rolled back.', 'was rolled back');
+export const syncStack = (stack) => simple('Sync', stack, ['stack', 'sync', stack],
+  'The newest commit will be deployed now, which undoes manual changes to its services.', 'was synced');
 
 /** @param {string} stack */
 export const removeStack = (stack) => remove('stack', stack,
@@ -128,16 +130,22 @@ export function nodeChanges(cluster, { ID, Name, Role, OnlyCopies = [] }) {
   };
 }
 
+/** @param {Change} change */
+function ask(change) {
+  update(state, { open: { ...change, run: undefined } });
+  change.prepare?.();
+}
+
 /** @type {(change: Change, look?: string) => Child} */
 export const changeButton = (change, look) =>
   mayRun(change.words()) && h('button', {
     class: look, title: commandLine(change.words()), 'aria-label': change.label ?? `${change.verb} ${change.name}`,
-    onclick: () => update(state, { open: { ...change } }),
+    onclick: () => ask(change),
   }, change.label ?? change.verb);
 
 /** @param {Change} change */
 async function carryOut(change) {
-  if (change.run) return;
+  if (change.run || change.isBlocked?.()) return;
   /** @type {Run} */
   const run = { output: '', code: null };
   update(change, { run });
@@ -166,7 +174,7 @@ function dialog(change) {
   const onsubmit = (/** @type {Event} */ event) => (event.preventDefault(), carryOut(change));
   const onclick = () => document.querySelector('dialog')?.close();
   const copied = change.run?.code === 0 && change.copies?.exec(change.run.output)?.[0];
-  const back = h('button', { type: 'button', onclick: () => update(change, { run: undefined }) }, 'Back');
+  const back = h('button', { type: 'button', onclick: () => ask(change) }, 'Back');
   return h('dialog', {
     'aria-labelledby': 'question', onclose: () => update(state, { open: undefined }),
     created: (/** @type {HTMLDialogElement} */ element) => element.showModal(),
@@ -178,7 +186,7 @@ function dialog(change) {
       h('div.actions', {}, copied && copyButton(copied), Boolean(change.run?.code) && back, change.run
         ? h('button', { type: 'button', onclick, created: (/** @type {HTMLElement} */ element) => element.focus() }, 'Close')
         : [h('button', { type: 'button', onclick }, 'Cancel'),
-          h('button.primary', { class: change.verb === 'Remove' && 'danger' }, change.verb)])));
+          h('button.primary', { class: change.verb === 'Remove' && 'danger', disabled: change.isBlocked?.() }, change.verb)])));
 }
 
 /** The open dialog, and the result of a change whose dialog was closed early. */

@@ -32,9 +32,9 @@ export const optionFields = (options) => [
   checkbox('Remove services that are not in the file (services in inactive profiles are kept)', options, 'prune'),
 ];
 
-/** @param {Options} options @param {string[]} kept */
-export const variablesField = (options, kept) => field('Variables', options, 'variables', {
-  ...PAIRS, rows: 2, hint: `One per line, without quotes.${kept.length ? ` These keep their deployed values unless you set them here: ${kept.join(', ')}.` : ''}`,
+/** @param {Options} options @param {string[]} kept @param {object} [props] */
+export const variablesField = (options, kept, props) => field('Variables', options, 'variables', {
+  ...PAIRS, ...props, rows: 2, hint: `One per line, without quotes.${kept.length ? ` These keep their deployed values unless you set them here: ${kept.join(', ')}.` : ''}`,
 });
 
 /** @param {'diff' | 'deploy'} verb */
@@ -76,7 +76,7 @@ export function deploy() {
   }
   const onchange = async (/** @type {any} */ { target }) => target.files[0] && update(form, { text: await target.files[0].text() });
   const diff = runs.reviewed === JSON.stringify(form) && runs.diff;
-  const errors = errorsIn(diff, isShared ? 'compose.yaml' : '-');
+  const errors = errorsIn(diff && (runs.deploy ?? diff), isShared ? 'compose.yaml' : '-');
   return [
     heading('Deploy a Compose file', prose(isShared
       ? 'The file cannot refer to other files. Create its secrets first, or take them from variables.'

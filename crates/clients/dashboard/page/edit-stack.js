@@ -5,13 +5,13 @@ import { deployOptions, optionFields, optionWords, review, variablesField } from
 import { h } from './dom.js';
 import { boundText, conflict, difference, discardButton, draftOf, hasConflict, save } from './drafts.js';
 import { codeEditor, errorsIn } from './editor.js';
-import { field, option, parsePairs } from './forms.js';
+import { PAIRS, field, option, parsePairs } from './forms.js';
 import { isAdmin } from './roles.js';
 import { load, update } from './store.js';
 import { command, loaded, panel, warning } from './widgets.js';
 
 /** @typedef {import('./drafts.js').Draft<StackFiles>} Draft */
-/** @typedef {{ options: import('./deploy.js').Options, envFiles: Record<string, string>, reviewed?: string, diff?: Run }} Form */
+/** @typedef {{ options: import('./deploy.js').Options, envFiles: Record<string, string>, reviewed?: string, diff?: Run, deployed?: Texts }} Form */
 
 /** @type {Map<string, Form>} */
 const forms = new Map();
@@ -43,11 +43,10 @@ function words(verb, stack, draft, { options }) {
 
 /** The server adds the deployed values that the form doesn't replace. @type {(stack: string, draft: Draft, form: Form) => Inputs} */
 function inputs(stack, draft, { envFiles, options }) {
-  const { texts, value: { Source, IsFinished } } = draft.base;
   return {
     files: [...draft.texts, ...Object.entries(envFiles).filter(([, content]) => content)].map(([name, content]) => ({ name, content })),
     variables: parsePairs(options.variables),
-    keep: { stack, files: Object.fromEntries(texts), roots: roots(draft), variables: Source.Variables, envFiles: Source.EnvFiles, isFinished: IsFinished },
+    keep: { stack },
   };
 }
 
@@ -55,14 +54,30 @@ function inputs(stack, draft, { envFiles, options }) {
  * @param {Draft} draft @param {Form} form */
 function envFileFields(draft, { diff, envFiles }) {
   const missing = [...diff?.output.matchAll(/(?:no such file:|^ {2}file) (.+)/gm) ?? []].map(([, name]) => name);
-  const deployed = draft.base.value.Source.EnvFiles;
+  const { HasInputs, Source: { EnvFiles: deployed } } = draft.base.value;
   const pasted = Object.keys(envFiles).filter((name) => envFiles[name]);
   return [...new Set([...deployed, ...pasted, ...missing])].map((name) => field(name, envFiles, name, {
     rows: 2, value: envFiles[name] ?? '',
-    hint: !deployed.includes(name) ? 'Paste the content of this file.'
-      : missing.includes(name) ? "The deployed services don't show what was in this file. Paste its content."
-      : 'Leave this empty to keep the deployed values, or paste the whole file to replace them.',
+    hint: HasInputs && deployed.includes(name) && !missing.includes(name)
+      ? 'Leave this empty to keep the deployed values, or paste the whole file to replace them.'
+      : 'Paste the content of this file.',
   }));
+}
+
+/** A stack from an older release has only the names of its inputs. @param {StackFiles} files @param {Form} form */
+function variableFields({ HasInputs, Source: { Variables, EnvFiles } }, { options }) {
+  if (HasInputs || Variables.length + EnvFiles.length === 0) return variablesField(options, Variables);
+
+  /** An unset variable would become an empty string, such as an empty password. @param {HTMLTextAreaElement} box */
+  function drawn(box) {
+    PAIRS.drawn(box);
+    const missing = Variables.filter((name) => !Object.hasOwn(parsePairs(box.value), name));
+    if (box.validity.valid && missing.length) box.setCustomValidity(`Add a line NAME=value for ${missing.join(', ')}.`);
+  }
+  return [
+    warning(`This stack's values aren't stored yet. Enter ${[...Variables, ...EnvFiles].join(', ')} once, and the deploy will store them.`),
+    variablesField(options, [], { drawn }),
+  ];
 }
 
 /** A deploy token can store settings that it may not deploy, and the difference doesn't show those of a new service.
@@ -79,7 +94,7 @@ function authorWarning({ DeployedBy }) {
 
 /** @param {string} stack @param {Draft} draft @param {Form} form */
 function editor(stack, draft, form) {
-  const { Source, IsModified, IsFinished } = draft.base.value;
+  const { IsModified, IsFinished } = draft.base.value;
   const fingerprint = () => JSON.stringify([words('deploy', stack, draft, form), inputs(stack, draft, form)]);
   /** @param {Event} event */
   function onsubmit(event) {
@@ -91,6 +106,7 @@ function editor(stack, draft, form) {
   }
   async function onclick() {
     if (draft.run || form.reviewed !== fingerprint()) return;
+    form.deployed = new Map(draft.texts);
     const typed = JSON.stringify(form);
     const run = await save(draft, words('deploy', stack, draft, form), inputs(stack, draft, form));
     // These are the deployed values now, and must not undo a later change by someone else.
@@ -98,11 +114,13 @@ function editor(stack, draft, form) {
   }
   const diff = form.reviewed === fingerprint() && form.diff;
   const names = [...draft.texts.keys()];
+  /** Line numbers only fit the text that was sent. @param {string} name */
+  const errors = (name) => errorsIn((form.deployed?.get(name) === draft.texts.get(name) && draft.run) || diff, name);
 
   return h('div.stack', {},
     panel('Files', command(['stack', 'config', '--stored', stack]), h('form.stack.padded', { onsubmit },
-      names.map((name) => h('div.field', { key: name }, name, codeEditor(name, { rows: 6, ...boundText(draft, name) }, errorsIn(diff, name)))),
-      variablesField(form.options, Source.Variables),
+      names.map((name) => h('div.field', { key: name }, name, codeEditor(name, { rows: 6, ...boundText(draft, name) }, errors(name)))),
+      variableFields(draft.base.value, form),
       envFileFields(draft, form),
       optionFields(form.options),
       h('div.actions', {}, h('button', {}, 'Preview changes'), discardButton(draft)))),
@@ -114,7 +132,7 @@ function editor(stack, draft, form) {
         difference(draft.base.texts, draft.texts),
         !draft.run && review(diff,
           h('div.between', {}, command(words('deploy', stack, draft, form)), h('button.primary', { onclick }, `Deploy ${stack}`)),
-          names.some((name) => errorsIn(diff, name).length)),
+          names.some((name) => errors(name).length)),
       ],
       draft.run && outcome(draft.run, 'The stack is deployed.'))));
 }

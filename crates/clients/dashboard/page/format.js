@@ -63,3 +63,6 @@ export const href = (...parts) => `#/${parts.map(encodeURIComponent).join('/')}`
 /** Shows the daemon's timestamps in local time. @param {string} text */
 export const localTimes = (text) =>
   text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => (Date.parse(time) ? moment(Date.parse(time)) : time));
+
+/** The daemon's texts start in lower case. @param {string} text */
+export const sentence = (text) => localTimes(text.charAt(0).toUpperCase() + text.slice(1));

@@ -1,6 +1,5 @@
 // The commit, state and drift of a stack that follows Git.
 
-import { changeButton, simple } from './changes.js';
 import { h } from './dom.js';
 import { command, pairs, panel, tag, warning } from './widgets.js';
 
@@ -17,10 +16,6 @@ function state({ State, Drift, Waiting }) {
 
 /** @param {GitStatus} git */
 export const gitSummary = (git) => ['Git ', commit(git.Commit), ' ', state(git)];
-
-/** @param {string} stack */
-export const syncButton = (stack) =>
-  changeButton(simple('Sync', stack, ['stack', 'sync', stack], 'The newest commit will be deployed now, which undoes manual changes to its services.', 'was synced'));
 
 /** @type {(stack: string, git: GitStatus) => VNode} */
 export const gitPanel = (stack, git) => panel('Git', command(['stack', 'status', stack]), warning(git.Error), pairs([

@@ -1,4 +1,4 @@
-// Live logs of all tasks of a service, or of one.
+// Live logs of a stack, a service or one task, merged by time.
 
 import { chunks, messageOf, request, sleep } from './api.js';
 import { h } from './dom.js';
@@ -9,7 +9,17 @@ import { command, commandLine, filterField, panel, warning } from './widgets.js'
 /** @typedef {{ id: number, time: string, source: string, text: string, folded: string, view?: VNode, query?: string }} Line */
 /** `held`: the lines in sight while the reader has scrolled up.
  * @typedef {{ lines: Line[], held?: Line[], size: number, query: string, error: string }} Log */
+/**
+ * @typedef {object} Source
+ * @property {string} title
+ * @property {'stack' | 'service'} noun The command that prints the same lines.
+ * @property {string} name
+ * @property {string[]} targets The IDs of services or tasks.
+ * @property {number} tasks
+ * @property {Child} [link]
+ */
 
+const FIRST_LINES = 2000;
 const LINES_MAX = 10_000;
 const LINE_CHARS_MAX = 4000;
 const DOWNLOAD_LINES = 100_000;
@@ -67,36 +77,40 @@ async function follow(log, query, signal) {
   await sleep(30_000);
 }
 
-/** @param {string} target @param {number} tail */
-async function download(target, tail) {
-  const path = `/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&target=${encodeURIComponent(target)}&tail=${tail}`;
+/** @type {(source: Source, tail: number) => string} */
+const selection = ({ targets }, tail) => `${targets.map((id) => `target=${encodeURIComponent(id)}&`).join('')}tail=${tail}`;
+
+/** @param {Source} source @param {number} tail */
+async function download(source, tail) {
+  const path = `/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&${selection(source, tail)}`;
   const lines = [];
   let problem = '';
   for await (const frame of frames(await request(path, { signal: AbortSignal.timeout(DOWNLOAD_TIMEOUT_MS) }))) {
     if (frame.stream === SYSTEM_STREAM) problem = frame.text;
     else {
-      const { time, source, text } = parse(frame.text, Infinity);
-      lines.push(`${time} ${source} | ${text}\n`);
+      const line = parse(frame.text, Infinity);
+      lines.push(`${line.time} ${line.source} | ${line.text}\n`);
     }
   }
 
   const url = URL.createObjectURL(new Blob(lines, { type: 'text/plain' }));
-  Object.assign(document.createElement('a'), { href: url, download: `${target}.log` }).click();
+  Object.assign(document.createElement('a'), { href: url, download: `${source.name}.log` }).click();
   setTimeout(() => URL.revokeObjectURL(url), DOWNLOAD_TIMEOUT_MS);
   if (problem) throw new Error(problem);
 }
 
-/** @param {Log} log @param {string} target @param {number} tasks */
-function downloadButton(log, target, tasks) {
-  const state = use(`download ${target}`, { isBusy: false });
+/** @param {Log} log @param {Source} source */
+function downloadButton(log, source) {
+  const { noun, name, tasks } = source;
+  const state = use(`download ${name}`, { isBusy: false });
   const tail = Math.ceil(DOWNLOAD_LINES / Math.max(tasks, 1));
   async function onclick() {
     if (state.isBusy) return;
     update(state, { isBusy: true });
-    await download(target, tail).catch((error) => update(log, { error: `The download is incomplete: ${messageOf(error)}` }));
+    await download(source, tail).catch((error) => update(log, { error: `The download is incomplete: ${messageOf(error)}` }));
     update(state, { isBusy: false });
   }
-  return h('button', { onclick, title: commandLine(['service', 'logs', '-t', '--tail', String(tail), target]) }, state.isBusy ? 'Downloading…' : 'Download');
+  return h('button', { onclick, title: commandLine([noun, 'logs', '-t', '--tail', String(tail), name]) }, state.isBusy ? 'Downloading…' : 'Download');
 }
 
 /** @param {Line} line @param {string} query */
@@ -110,27 +124,44 @@ function lineView(line, query) {
   return (line.view = h('div', { key: id, class: tone }, h('span.soft', { title: time }, `${clock(Date.parse(time))} ${source} `), marked));
 }
 
-/** @param {Service} service @param {string} task */
-export function logs(service, task) {
-  const tail = task ? 1000 : Math.ceil(2000 / Math.max(service.Desired, 2));
-  const target = encodeURIComponent(task || service.ID);
-  const log = use(`log ${target}`, /** @type {Log} */ ({ lines: [], size: PAGE_LINES, query: '', error: '' }),
-    (state, stop) => keepFollowing(stop, state, (signal) => follow(state, `target=${target}&tail=${tail}`, signal)));
+/** @param {Source} source */
+function logs(source) {
+  const tail = Math.ceil(FIRST_LINES / Math.max(source.tasks, 2));
+  const log = use(`log ${source.targets}`, /** @type {Log} */ ({ lines: [], size: PAGE_LINES, query: '', error: '' }),
+    (state, stop) => keepFollowing(stop, state, (signal) => follow(state, selection(source, tail), signal)));
   const query = log.query.toLowerCase();
   const found = (log.held ?? log.lines).filter((line) => line.folded.includes(query));
   const hold = () => update(log, { held: log.held ?? [...log.lines] });
   const resume = () => update(log, { held: undefined, size: PAGE_LINES });
   const onscroll = (/** @type {any} */ { target: box }) => void (box.scrollHeight - box.scrollTop - box.clientHeight > 30 && hold());
   const drawn = (/** @type {Element} */ box) => log.held || box.scrollTo(0, box.scrollHeight);
-  return panel(task ? 'Logs of one task' : 'Logs of all tasks', [
-    task && h('a', { href: href('services', service.Name, 'logs') }, 'All tasks'),
+  return panel(source.title, [
+    source.link,
     filterField('Search the log', log), h('button', { onclick: log.held ? resume : hold }, log.held ? 'Follow' : 'Pause'),
-    downloadButton(log, task || service.Name, task ? 1 : service.Desired),
+    downloadButton(log, source),
   ],
     warning(log.error),
     h('div.console.log', { role: 'log', 'aria-label': 'Log', 'aria-live': 'off', tabindex: 0, onscroll, drawn, onselectstart: hold },
       found.length > log.size && h('button', { onclick: () => (hold(), (log.size += PAGE_LINES)) }, 'Earlier lines'),
       found.slice(-log.size).map((line) => lineView(line, query)),
       !found.length && h('span.soft', {}, query ? 'No matching lines.' : 'No lines yet.')),
-    h('div.between.note', {}, count(found.length, 'line'), command(['service', 'logs', '-f', task || service.Name])));
+    h('div.between.note', {}, count(found.length, 'line'), command([source.noun, 'logs', '-f', source.name])));
 }
+
+/** @type {(service: Service, task: string) => VNode} */
+export function serviceLogs({ ID, Name, Desired }, task) {
+  const noun = 'service';
+  if (!task) return logs({ title: 'Logs of all tasks', noun, name: Name, targets: [ID], tasks: Desired });
+
+  const link = h('a', { href: href('services', Name, 'logs') }, 'All tasks');
+  return logs({ title: 'Logs of one task', noun, name: task, targets: [task], tasks: 1, link });
+}
+
+/** @param {StackRow} stack */
+export const stackLogs = ({ Name, services }) => logs({
+  title: 'Logs of all services',
+  noun: 'stack',
+  name: Name,
+  targets: services.map(({ ID }) => ID),
+  tasks: services.reduce((sum, { Desired }) => sum + Math.max(Desired, 1), 0),
+});

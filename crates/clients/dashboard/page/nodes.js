@@ -2,6 +2,7 @@
 
 import { changeButton, nodeChanges } from './changes.js';
 import { charts, loadUsage } from './charts.js';
+import { explanation } from './diagnosis.js';
 import { h } from './dom.js';
 import { eventTable } from './events.js';
 import { count, href, memory, percent } from './format.js';
@@ -9,7 +10,7 @@ import { PAIRS, choice, field, parsePairs } from './forms.js';
 import { isAdmin } from './roles.js';
 import { load } from './store.js';
 import { table } from './table.js';
-import { explanation, taskPanel } from './tasks.js';
+import { taskPanel } from './tasks.js';
 import { heading, lazy, loaded, pairs, panel, tabBar, tag } from './widgets.js';
 
 const volumesModule = () => import('./volumes.js');
@@ -122,7 +123,7 @@ function nodeScreen(cluster, id) {
       changeButton(editLabels(node, target)),
       node.Availability !== 'active' && changeButton(activate), node.Availability !== 'drain' && changeButton(drain),
       node.State === 'down' && changeButton(retire, 'danger')),
-    explanation('node', node), charts(loadUsage(`node=${id}`)), taskPanel(cluster, `node=${id}`),
+    explanation(cluster, 'node', node), charts(loadUsage(`node=${id}`)), taskPanel(cluster, `node=${id}`),
     cluster.Nodes.some((other) => other !== node && (other.Site !== node.Site || node.Site === 'none')) && pathPanel(id),
     panel('Volumes', null, lazy(volumesModule, ({ volumeTable }) => volumeTable(cluster, id))),
     panel('Events', null, eventTable((event) => event.Actor.ID === id)),

@@ -11,10 +11,9 @@ const ROW_PX = 44;
 const SPARE_ROWS = 4;
 
 /**
- * A row with a `banner` spans all columns.
  * @template {{ ID: string }} T
  * @param {string} label @param {Column<T>[]} columns
- * @param {(T | { ID: string, banner: () => Child })[]} rows @param {Child} empty
+ * @param {T[]} rows @param {Child} empty
  */
 export function table(label, columns, rows, empty) {
   if (!rows.length) return note(empty);
@@ -24,9 +23,7 @@ export function table(label, columns, rows, empty) {
   const first = Math.max(0, Math.min(Math.floor(box.top / ROW_PX) - SPARE_ROWS, rows.length - size));
   const shown = rows.slice(first, first + size).map((row, index) =>
     h('tr', { key: row.ID, 'aria-rowindex': first + index + 2 },
-      'banner' in row
-        ? h('td.banner', { colspan: columns.filter(isSeen).length }, h('div.between', {}, row.banner()))
-        : columns.map((column) => h('td', { class: column.class, 'data-head': column.head }, column.cell(row)))));
+      columns.map((column) => h('td', { class: column.class, 'data-head': column.head }, column.cell(row)))));
   const gap = (/** @type {number} */ amount) =>
     amount > 0 && h('tr', { 'aria-hidden': 'true', style: { height: `${amount * ROW_PX}px` } });
   const onscroll = (/** @type {any} */ event) => update(box, { top: event.target.scrollTop });
@@ -41,10 +38,6 @@ function fit(box) {
   if (box.clientWidth >= Number(box.dataset.needs)) delete box.dataset.needs;
   if (!box.dataset.needs && box.scrollWidth > box.clientWidth) box.dataset.needs = String(box.scrollWidth);
 }
-
-const phone = matchMedia('(max-width: 860px)');
-/** @param {{ class?: string }} column */
-const isSeen = (column) => !(phone.matches && column.class?.includes('wide'));
 
 /** A cell that is cut off gets its whole text as a tip. @param {any} event */
 function onmouseover({ target }) {

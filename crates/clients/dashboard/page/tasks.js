@@ -1,11 +1,11 @@
-// Tasks, and the daemon's explanations.
+// The tasks of a service or a node.
 
 import { h } from './dom.js';
-import { ago, byName, count, href, localTimes, moment } from './format.js';
+import { ago, byName, count, href, moment } from './format.js';
 import { mayDeploy } from './roles.js';
 import { load, update, use } from './store.js';
 import { table } from './table.js';
-import { command, filterField, loaded, nodeLink, note, panel, prose, tag } from './widgets.js';
+import { filterField, loaded, nodeLink, note, panel, tag } from './widgets.js';
 
 /** @param {Task} task */
 const hasFailed = ({ State }) => State === 'failed' || State === 'rejected';
@@ -65,12 +65,4 @@ export function taskPanel(cluster, scope) {
     ];
   }
   return panel('Tasks', filterField('Filter tasks', filter), loaded(loadTasks(scope), rows));
-}
-
-/** @param {string} kind @param {Named} object */
-export function explanation(kind, { ID, Name }) {
-  /** @type {Remote<{ Lines: string[] }>} */
-  const answer = load(`/shoal/explain/${kind}/${ID}`);
-  return panel('Explanation', command(['explain', kind, Name]), loaded(answer, ({ Lines }) =>
-    h('div.explanation', {}, Lines.map((line) => (line.startsWith('  ') ? h('pre', {}, line.slice(2)) : h('p', {}, prose(localTimes(line))))))));
 }

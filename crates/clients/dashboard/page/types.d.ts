@@ -1,14 +1,16 @@
 // The daemon's answers, as api/src/routes/cluster/overview.rs and node_queries.rs write them.
 
 interface Cluster { Now: number; Problems: Problem[]; Services: Service[]; Nodes: ClusterNode[]; Networks: Network[]; Files: DataFile[] }
-interface Problem { Kind: string; ObjectType: string; Object: string; ObjectID: string; Message: string; Hint: string; Cause: string }
+interface Problem { Kind: string; ObjectType: string; Object: string; ObjectID: string; Message: string; Hint: string; Cause: string; Diagnosis?: Diagnosis }
+interface Diagnosis { Cause: string; Evidence: string[]; NextStep: { Text: string; Command: string[] } }
+interface Explanation { Lines: string[]; Diagnoses?: (Diagnosis & { Object: string })[]; Details?: string[] }
 interface Named { ID: string; Name: string }
 interface Reason { Code: string; Message: string; Count: number }
 
 interface Service extends Named {
   Stack: string; Image: string; Mode: string; Update: string;
   Replicas: number | null; Running: number; Desired: number; Completed: number | null;
-  Stopped: boolean; HasPrevious: boolean; PreviousFailed?: boolean; TemplateChanged: boolean; HasFailedRun: boolean; HasProblem?: boolean;
+  Stopped: boolean; HasPrevious: boolean; HasProblem?: boolean;
   Progress?: string; Phase?: string; AwaitsPromotion?: boolean; Asleep?: boolean; HasDelivery?: boolean;
   LastRun: number | null; NextRun: number | null;
   Reasons: Reason[]; Ports: number[]; Volumes: string[]; Files: string[];
@@ -41,8 +43,15 @@ interface GitStatus {
   Commit: string; RejectedCommit: string; Error: string; Drift: Record<string, string>; Waiting?: string[]; Warnings?: string[];
 }
 interface StackFiles {
-  Version: number; DeployedBy: string; IsFinished: boolean; IsModified: boolean;
+  Version: number; DeployedBy: string; IsFinished: boolean; IsModified: boolean; HasInputs?: boolean;
   Source: { Files: { Name: string; Content: string; IsIncluded: boolean }[]; Variables: string[]; EnvFiles: string[] };
+}
+interface StackDeploy {
+  Number: number; CreatedAt: number; Caller: string; Action: 'deploy' | 'rollback'; RestoredFrom: number | null;
+  Result: 'succeeded' | 'failed' | 'running' | 'unknown'; Changes: string[]; IsCurrent: boolean;
+}
+interface RollbackPreview {
+  Version: number; To: number | null; HasFailed: boolean; Services: { Name: string; Changes: string[] }[]; Warnings: string[];
 }
 interface Token extends Named { Role: string; Stacks: string[]; Hosts: string[]; ExpiresAt: string; Quota?: { Tasks: number; MemoryBytes: number; CpuNanos: number } }
 interface Webhook extends Named { Format: string; Origin: string; LastSentAgeMs: number | null; Error: string }
@@ -71,8 +80,9 @@ type Child = VNode | string | number | false | null | undefined | Child[];
 interface Remote<T> { value?: T; error?: string; isDenied?: boolean; headers?: Headers; loadedAt?: number; waitingSince?: number }
 interface Column<T> { head: string; cell: (row: T) => Child; class?: string }
 interface Run { output: string; code: number | null; isUnknown?: boolean }
-interface Inputs { input?: string; files?: { name: string; content: string }[]; variables?: Record<string, string>; keep?: LastDeploy }
-interface LastDeploy { stack: string; files: Record<string, string>; roots: string[]; variables: string[]; envFiles: string[]; isFinished: boolean }
+interface Inputs { input?: string; files?: { name: string; content: string }[]; variables?: Record<string, string>; keep?: { stack: string } }
+/** A stack that Docker's CLI deployed has no record. */
+interface StackRow extends Partial<Stack> { ID: string; Name: string; services: Service[]; isImpaired: boolean }
 interface Session { token: string; title: string; prefix: string; name: string; role: string; stacks: string[] | null }
 type Texts = Map<string, string>;
 /** The editable parts of an object. `spec` is set if a change of status alone also raises the version. */

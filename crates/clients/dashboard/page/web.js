@@ -3,6 +3,7 @@
 import { h } from './dom.js';
 import { date, localTimes, number } from './format.js';
 import { seesCluster } from './roles.js';
+import { siteLink } from './sites.js';
 import { load } from './store.js';
 import { table } from './table.js';
 import { command, heading, loaded, panel, serviceLinks, tag, withoutNodes } from './widgets.js';
@@ -48,7 +49,7 @@ export function web() {
   const { value: stats } = seesCluster() ? load('/shoal/web/stats', { periodic: true }) : {};
   /** @type {Column<WebRoute & { ID: string }>[]} */
   const columns = [
-    { head: 'Name', cell: ({ Host, Path }) => h('span.name', {}, Host + Path) },
+    { head: 'Name', cell: (route) => h('span.name', {}, siteLink(route)) },
     { head: 'Service', cell: ({ Service, Target }) => (Service ? serviceLinks([Service]) : Target) },
     { head: 'Certificate', class: 'wide wraps', cell: certificate },
   ];

@@ -4,7 +4,7 @@ import { session } from './api.js';
 import { h } from './dom.js';
 import { ago, href, moment, number, quoted } from './format.js';
 import { seesCluster } from './roles.js';
-import { load, staleAge, update } from './store.js';
+import { staleAge, update } from './store.js';
 
 /** @type {(title: string, note: Child, ...actions: Child[]) => VNode} */
 export const heading = (title, note, ...actions) =>
@@ -87,20 +87,13 @@ export function nodeLink(cluster, id) {
   return node && (seesCluster() ? h('a', { href: href('nodes', node.ID) }, node.Name) : node.Name);
 }
 
-/** Returns the host names that lead to each service. */
-export function loadHostNames() {
-  /** @type {Remote<WebRoute[]>} */
-  const { value: routes = [] } = load('/shoal/web', { periodic: true });
-  const byService = Map.groupBy(routes, (route) => route.Service);
-  return (/** @type {string} */ service) => [...new Set(byService.get(service)?.map(({ Host, Path }) => Host + Path.replace(/^\/$/, '')))];
-}
-
-/** A fish for each task: green swims, grey waits, red is upside down. @param {Service} service */
+/** A fish for each task: green swims, grey waits, red is upside down.
+ * @param {Pick<Service, 'Running' | 'Desired' | 'Completed' | 'Reasons' | 'LastRun' | 'NextRun'>} service */
 export function school({ Running, Desired, Completed, Reasons, LastRun, NextRun }) {
   if (NextRun && !Running) return [h('span.part', {}, `${LastRun ? `last run ${moment(LastRun)}` : 'not run yet'},`), ' ', h('span.part', {}, `next ${moment(NextRun)}`)];
   if (Completed !== null) return h('span.part', {}, `${Running} running, ${Completed} done`);
   const absent = Math.max(Desired - Running, 0);
-  const failing = Math.min(Reasons.find((reason) => reason.Code === 'task-failing')?.Count ?? 0, absent);
+  const failing = Math.min(Reasons.reduce((sum, { Code, Count }) => sum + (Code === 'task-failing' ? Count : 0), 0), absent);
   const scale = Math.min(1, 6 / (Running + absent));
   const groups = Object.entries({ ok: Running, idle: absent - failing, bad: failing }).map(
     ([tone, amount]) => amount > 0 && h('span.fish', { class: tone, style: { width: `${Math.ceil(amount * scale) * 20}px` } }),

@@ -10,16 +10,17 @@ macro_rules! embedded {
 }
 
 const FILES: &[(&str, &str)] = embedded!(
-    "alerts.js" "api.js" "app.js" "changes.js" "charts.js" "dom.js" "events.js" "format.js"
-    "forms.js" "icon.svg" "logs.js" "nodes.js" "overview.js" "roles.js" "search.js" "service.js"
-    "signin.js" "spec.js" "store.js" "style.css" "table.js" "tasks.js" "versions.js" "widgets.js"
+    "alerts.js" "api.js" "app.js" "changes.js" "charts.js" "diagnosis.js" "dom.js" "events.js"
+    "format.js" "forms.js" "git.js" "icon.svg" "logs.js" "nodes.js" "overview.js" "roles.js"
+    "rollback.js" "search.js" "service-table.js" "service.js" "signin.js" "sites.js" "spec.js"
+    "stacks.js" "store.js" "style.css" "table.js" "tasks.js" "versions.js" "widgets.js"
 );
 
 /// Modules that the browser only loads when a screen needs them.
 const DEFERRED: &[(&str, &str)] = embedded!(
     "admin.js" "deploy.js" "diff.js" "drafts.js" "edit-config.js" "edit-service.js" "edit-stack.js"
-    "editor.js" "git.js" "host.js" "ownership.js" "resources.js" "shell.js" "stacks.js" "volumes.js"
-    "web.js"
+    "editor.js" "history.js" "host.js" "indent.js" "ownership.js" "resources.js" "shell.js"
+    "stack.js" "volumes.js" "web.js"
 );
 
 static ASSET_DIR: LazyLock<String> = LazyLock::new(|| {
