@@ -220,7 +220,9 @@ fn measure_failover(fleet: &Fleet, state: &str, show: Show<'_>) -> Result<()> {
     let stopped = counters.stopped_tasks.load(Ordering::Relaxed);
     ensure!(stopped == 0, "the cluster stopped {stopped} healthy tasks");
     integration::eventually("the former leader to return", TIMEOUT * 2, || {
-        Ok(leader.run("info --format {{.Swarm.ControlAvailable}}")?.trim() == "true")
+        let format = "{{.Status.State}}:{{.ManagerStatus.Reachability}}";
+        let state = leader.run(&format!("node inspect --format {format} self"))?;
+        Ok(state.trim() == "ready:reachable")
     })
 }
 

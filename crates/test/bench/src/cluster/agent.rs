@@ -24,7 +24,7 @@ use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use super::slice_store::{MapPiece, SharedSlices, SliceStore};
+use super::slice_store::{MapPiece, SharedSlices, SliceStore, Undecoded};
 
 /// What all agents have seen, together.
 #[derive(Debug, Default)]
@@ -34,7 +34,10 @@ pub(super) struct FleetCounters {
     /// How often that has happened.
     pub sessions: AtomicUsize,
     pub started_tasks: AtomicUsize,
+    /// Tasks that were running when they were told to stop.
     pub stopped_tasks: AtomicUsize,
+    /// Tasks that were told to stop before they ran, such as replacements that weren't needed.
+    pub cancelled_tasks: AtomicUsize,
     /// Messages from the leader, except replies to heartbeats.
     pub updates: AtomicUsize,
     /// The encoded size of those messages.
@@ -88,14 +91,8 @@ struct Session {
     /// The messages so far of an update that was split.
     pieces: Vec<MapPiece>,
     /// A real agent decodes in its main loop, so this one also reads no message meanwhile.
-    decoding: Option<JoinHandle<Decoded>>,
+    decoding: Option<JoinHandle<v1::Programmed>>,
     next_step: Instant,
-}
-
-/// The agent's slices after an update, and its confirmation.
-struct Decoded {
-    slices: SliceStore,
-    done: v1::Programmed,
 }
 
 impl SimulatedAgent {
@@ -120,9 +117,6 @@ impl SimulatedAgent {
                     next_step: opened,
                 };
                 self.serve(&mut session).await;
-                if let Some(decoding) = session.decoding.take() {
-                    self.slices = decoding.await.map(|it| it.slices).unwrap_or_default();
-                }
                 self.counters.connected.fetch_sub(session.has_assignments.into(), Ordering::SeqCst);
                 self.managers.lost(address);
             }
@@ -149,21 +143,22 @@ impl SimulatedAgent {
             let due = session.next_heartbeat();
             let is_decoding = session.decoding.is_some();
             let decoded = async { Some(session.decoding.as_mut()?.await) };
-            let reply = async { session.heartbeats.as_mut()?.rx.recv().await };
+            let reply = async { Some(session.heartbeats.as_mut()?.rx.recv().await) };
             tokio::select! {
                 biased;
                 () = sleep_until(due) => session.send_heartbeat(&self.used_services)?,
                 Some(reply) = reply => {
                     last_received = Instant::now();
+                    let Some(reply) = reply else { return self.read_to_end(session) };
                     self.handle(session, reply.message?)?;
                 }
                 Some(decoded) = decoded => {
                     last_received = Instant::now();
                     session.decoding = None;
-                    let Decoded { slices, done } = decoded.ok()?;
-                    self.slices = slices;
-                    session.send(Out::Programmed(done))?;
+                    session.send(Out::Programmed(decoded.ok()?))?;
                 }
+                // The wait for the decoding thread can take minutes, which no real agent spends.
+                () = session.link.tx.closed(), if is_decoding => return self.read_to_end(session),
                 message = session.link.rx.recv(), if !is_decoding => {
                     last_received = Instant::now();
                     self.handle(session, message?.message?)?;
@@ -175,6 +170,15 @@ impl SimulatedAgent {
             }
         }
         None
+    }
+
+    /// The last message of a session that has ended may name the leader.
+    fn read_to_end(&mut self, session: &mut Session) -> Option<()> {
+        loop {
+            if let Some(redirect @ In::Redirect(_)) = session.link.rx.try_recv().ok()?.message {
+                return self.handle(session, redirect);
+            }
+        }
     }
 
     fn handle(&mut self, session: &mut Session, message: In) -> Option<()> {
@@ -211,12 +215,12 @@ impl SimulatedAgent {
         let Some(done) = done else { return };
 
         let pieces = std::mem::take(&mut session.pieces);
-        let mut slices = std::mem::take(&mut self.slices);
         let counters = Arc::clone(&self.counters);
+        let received = self.slices.receive(pieces, &counters.slices);
         session.decoding = Some(tokio::task::spawn_blocking(move || {
-            let is_invalid = slices.receive(pieces, &counters.slices).is_err();
+            let is_invalid = received.and_then(Undecoded::decode).is_err();
             counters.invalid_maps.fetch_add(is_invalid.into(), Ordering::Relaxed);
-            Decoded { slices, done }
+            done
         }));
     }
 
@@ -255,6 +259,7 @@ impl SimulatedAgent {
         let mut tasks = Vec::new();
         for (id, goal) in std::mem::take(&mut self.goals) {
             let state = self.tasks.entry(id.clone()).or_insert(TaskState::Assigned);
+            let was_running = *state == TaskState::Running;
             *state = match (self.startup, *state) {
                 (Startup::Instant, _) => goal,
                 _ if goal == TaskState::Shutdown => goal,
@@ -271,8 +276,10 @@ impl SimulatedAgent {
             } else if goal == TaskState::Running {
                 self.counters.started_tasks.fetch_add(1, Ordering::Relaxed);
                 self.counters.last_start.send_replace(Some(Instant::now()));
-            } else if goal == TaskState::Shutdown {
+            } else if goal == TaskState::Shutdown && was_running {
                 self.counters.stopped_tasks.fetch_add(1, Ordering::Relaxed);
+            } else if goal == TaskState::Shutdown {
+                self.counters.cancelled_tasks.fetch_add(1, Ordering::Relaxed);
             }
         }
 

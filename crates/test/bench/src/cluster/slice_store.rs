@@ -24,6 +24,13 @@ pub(super) enum MapPiece {
     Parts(Box<v1::NetworkMap>),
 }
 
+/// The work that an update still needs.
+#[derive(Default)]
+pub(super) struct Undecoded {
+    slices: Vec<Arc<Slice>>,
+    maps: Vec<v1::NetworkMap>,
+}
+
 impl MapPiece {
     /// Returns the reply to the update, if this is its last message.
     pub(super) fn confirmation(&self) -> Option<v1::Programmed> {
@@ -56,24 +63,23 @@ impl SliceStore {
         (&self.0.inventory()).into()
     }
 
-    /// Decodes the messages of one update, and stores its slices.
+    /// Stores the slices of one update at once, so that a new session can resume from them while
+    /// they still wait for their turn to be decoded.
     pub(super) fn receive(
         &mut self,
         pieces: Vec<MapPiece>,
         shared: &SharedSlices,
-    ) -> Result<(), Fault> {
+    ) -> Result<Undecoded, Fault> {
+        let mut undecoded = Undecoded::default();
         let mut gathered: Option<SliceUpdate> = None;
         for piece in pieces {
             let mut piece = match piece {
                 MapPiece::Slices(slices) => SliceUpdate::try_from(*slices)?,
                 MapPiece::Parts(map) => {
-                    std::hint::black_box(NetworkMapUpdate::try_from(*map)?);
+                    undecoded.maps.push(*map);
                     continue;
                 }
             };
-            let mut content = SliceContent::default();
-            piece.slices.iter().try_for_each(|slice| slice.read_into(&mut content))?;
-            std::hint::black_box(content);
 
             shared.deduplicate(&mut piece.slices);
             match &mut gathered {
@@ -84,7 +90,21 @@ impl SliceStore {
 
         if let Some(update) = gathered {
             self.0.apply(&update);
+            undecoded.slices = update.slices;
         }
+        Ok(undecoded)
+    }
+}
+
+impl Undecoded {
+    pub(super) fn decode(self) -> Result<(), Fault> {
+        for map in self.maps {
+            std::hint::black_box(NetworkMapUpdate::try_from(map)?);
+        }
+
+        let mut content = SliceContent::default();
+        self.slices.iter().try_for_each(|slice| slice.read_into(&mut content))?;
+        std::hint::black_box(content);
         Ok(())
     }
 }

@@ -5,17 +5,18 @@
 //! one network that all stacks share. One real worker runs its share of the tasks.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use integration::IMAGE;
 use serde_json::{Value, json};
 
 use super::agent::Startup;
-use super::fleet::Fleet;
+use super::fleet::{Fleet, MANAGERS};
 use super::real_worker::{RealWorker, SHARED_NETWORK};
 use super::{Effort, Show, measure_failover, peak_memory, running_tasks, wait_until_committed};
 use crate::client::ApiClient;
+use crate::cpu::exact_cpu_time;
 use crate::figure::{Figure, median};
 
 /// The number of stacks in each run.
@@ -69,6 +70,7 @@ fn measure_deploy(fleet: &Fleet, stacks: usize, show: Show<'_>) -> Result<()> {
     };
 
     let sent = fleet.megabytes_sent()?;
+    let cpu = CpuTimes::of(fleet)?;
     let started = Instant::now();
     fleet.runtime.block_on(futures::future::try_join_all((0..CLIENTS).map(|_| client())))?;
     show("until all requests are accepted", "s", started.elapsed().as_secs_f64())?;
@@ -81,12 +83,31 @@ fn measure_deploy(fleet: &Fleet, stacks: usize, show: Show<'_>) -> Result<()> {
 
     let settled = fleet.wait_until_quiet()? - started;
     show("until the agents get no more updates", "s", settled.as_secs_f64())?;
+    let CpuTimes { managers, agents } = CpuTimes::of(fleet)?;
+    show("the managers' CPU time", "s", (managers - cpu.managers).as_secs_f64())?;
+    show("the agents' CPU time", "s", (agents - cpu.agents).as_secs_f64())?;
     show("sent to the agents", "MB", fleet.megabytes_sent()? - sent)?;
     show("highest peak memory of a manager", "MiB", peak_memory(fleet)?)?;
 
+    let cancelled = fleet.counters.cancelled_tasks.load(Ordering::Relaxed);
+    show("replacements that were cancelled", "tasks", cancelled as f64)?;
     let stopped = fleet.counters.stopped_tasks.load(Ordering::Relaxed);
     ensure!(stopped == 0, "the cluster stopped {stopped} healthy tasks");
     Ok(())
+}
+
+struct CpuTimes {
+    managers: Duration,
+    /// That of this process, which also has the clients.
+    agents: Duration,
+}
+
+impl CpuTimes {
+    fn of(fleet: &Fleet) -> Result<Self> {
+        let managers = fleet.lab.hosts()[..MANAGERS].iter();
+        let managers = managers.map(|host| exact_cpu_time(host.pid()?)).sum::<Result<_>>()?;
+        Ok(Self { managers, agents: exact_cpu_time(std::process::id())? })
+    }
 }
 
 /// Makes the requests that `stack deploy` would.
