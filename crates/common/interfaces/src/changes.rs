@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use state::StateEvent;
+use state::{Snapshot, StateEvent};
 use tokio::sync::watch;
 
 /// Batches kept for slow watchers. One that falls further behind must rescan.
@@ -34,6 +34,10 @@ struct Ring {
     batches: VecDeque<EntryEvents>,
     /// The number of events in `batches`.
     events: usize,
+    /// The state after the last batch. The store's own may already have later entries.
+    state: Option<Snapshot>,
+    /// The index of the last entry, even if that had no events.
+    index: u64,
 }
 
 /// One watcher's position in the [`ChangeLog`].
@@ -88,12 +92,17 @@ impl Default for ChangeLog {
 }
 
 impl ChangeLog {
-    /// Publishes the events of one applied entry.
-    pub fn publish(&self, index: u64, caller: &str, events: &[StateEvent]) {
+    /// Publishes the events of one applied entry, with the state after it.
+    pub fn publish(&self, state: &Snapshot, caller: &str, events: &[StateEvent]) {
+        let index = state.index();
+        let mut ring = self.shared.ring.lock();
+        ring.index = index;
         if events.is_empty() {
             return;
         }
-        let mut ring = self.shared.ring.lock();
+
+        // Freeing a state can take a while, so that happens after the lock is released.
+        let _older = ring.state.replace(state.clone());
         ring.batches.push_back(EntryEvents { index, caller: caller.into(), events: events.into() });
         ring.events += events.len();
         while ring.batches.len() > BATCHES_MAX || ring.events > EVENTS_MAX {
@@ -112,6 +121,7 @@ impl ChangeLog {
         ring.first += ring.batches.len() as u64 + 1;
         ring.batches.clear();
         ring.events = 0;
+        let _older = ring.state.take();
         let published = ring.first;
         drop(ring);
         self.shared.published.send_replace(published);
@@ -139,6 +149,12 @@ impl ChangeCursor {
         }
     }
 
+    /// Waits until [`Self::try_next`] has a batch. Returns `false` if the store has stopped.
+    pub async fn ready(&mut self) -> bool {
+        let next = self.next;
+        self.published.wait_for(|published| *published > next).await.is_ok()
+    }
+
     /// Waits until a matching event may have happened, and skips all events up to then.
     pub async fn wait_for(&mut self, matches: impl Fn(&StateEvent) -> bool) {
         while !self.next().await.may_contain(&matches) {}
@@ -146,6 +162,23 @@ impl ChangeCursor {
 
     /// Returns the pending events without waiting, or `None` if there are none.
     pub fn try_next(&mut self) -> Option<ChangeBatch> {
+        self.take(|_| ()).map(|(batch, ())| batch)
+    }
+
+    /// Returns the index of the last entry, if this cursor has had all events up to there.
+    #[must_use]
+    pub fn seen_index(&self) -> Option<u64> {
+        let ring = self.shared.ring.lock();
+        (self.next == ring.first + ring.batches.len() as u64).then_some(ring.index)
+    }
+
+    /// Like [`Self::try_next`], with the state that has exactly the events so far. There is none
+    /// right after a snapshot has replaced the state.
+    pub fn try_next_with_state(&mut self) -> Option<(ChangeBatch, Option<Snapshot>)> {
+        self.take(|ring| ring.state.clone())
+    }
+
+    fn take<T>(&mut self, read: impl FnOnce(&Ring) -> T) -> Option<(ChangeBatch, T)> {
         self.published.borrow_and_update();
         let ring = self.shared.ring.lock();
         let end = ring.first + ring.batches.len() as u64;
@@ -160,7 +193,7 @@ impl ChangeCursor {
             None => ChangeBatch::Resync,
         };
         self.next = end;
-        Some(batch)
+        Some((batch, read(&ring)))
     }
 }
 
@@ -171,13 +204,13 @@ mod tests {
     #[test]
     fn every_event_is_seen_once() {
         let log = ChangeLog::default();
-        log.publish(1, "", &[StateEvent::Cluster]);
+        log.publish(&Snapshot::default(), "", &[StateEvent::Cluster]);
         let mut cursor = log.watch();
         assert_eq!(cursor.try_next(), None);
-        log.publish(1, "", &[StateEvent::Cluster]);
-        log.publish(1, "", &[]);
+        log.publish(&Snapshot::default(), "", &[StateEvent::Cluster]);
+        log.publish(&Snapshot::default(), "", &[]);
         let item =
-            EntryEvents { index: 1, caller: "".into(), events: [StateEvent::Cluster].into() };
+            EntryEvents { index: 0, caller: "".into(), events: [StateEvent::Cluster].into() };
         assert_eq!(cursor.try_next(), Some(ChangeBatch::Events(vec![item])));
         assert_eq!(cursor.try_next(), None);
     }
@@ -187,7 +220,7 @@ mod tests {
         let log = ChangeLog::default();
         let mut cursor = log.watch();
         for _ in 0..=BATCHES_MAX {
-            log.publish(1, "", &[StateEvent::Cluster]);
+            log.publish(&Snapshot::default(), "", &[StateEvent::Cluster]);
         }
         assert_eq!(cursor.try_next(), Some(ChangeBatch::Resync));
         assert_eq!(cursor.try_next(), None);
@@ -202,7 +235,7 @@ mod tests {
         let mut quick = log.watch();
         let events = vec![StateEvent::Cluster; EVENTS_MAX / 2];
         for _ in 0..3 {
-            log.publish(1, "", &events);
+            log.publish(&Snapshot::default(), "", &events);
             assert!(matches!(quick.try_next(), Some(ChangeBatch::Events(_))));
         }
         assert_eq!(slow.try_next(), Some(ChangeBatch::Resync));

@@ -96,6 +96,12 @@ impl EncodedPart {
         Self { serving_node: part.serving.then_some(part.number), ..Self::new(&body) }
     }
 
+    /// `true` for an endpoint that takes new connections.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.serving_node.is_some()
+    }
+
     #[must_use]
     pub fn suspect(number: u32) -> Self {
         Self::new(&v1::SliceBody { suspected_nodes: vec![number], ..Default::default() })

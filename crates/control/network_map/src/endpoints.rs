@@ -6,7 +6,7 @@ use types::{NetworkId, NodeId, TaskId};
 
 use crate::slice_table::{Feed, Place};
 use crate::versions::TaskVersion;
-use crate::{NetworkMap, STEP, parts};
+use crate::{NetworkMap, STEP, Urgency, parts};
 
 /// Where a task's endpoints are published.
 #[derive(Debug)]
@@ -69,8 +69,11 @@ impl NetworkMap {
             }
         }
 
+        // A standalone container only starts once its node has the endpoint.
+        let is_awaited = new.as_ref().is_some_and(|new| new.version.is_none());
         for (place, part) in parts {
-            self.table.put(place, id.0, part);
+            let urgency = |usual| if is_awaited { Urgency::Urgent } else { usual };
+            self.table.put_with(place, id.0, part, urgency);
         }
         let [before, after] = [&old, &new].map(|task| task.as_ref().and_then(|it| it.version));
         self.tasks.extend(new.map(|new| (id, new)));

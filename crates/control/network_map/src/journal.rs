@@ -11,6 +11,8 @@ use base::Id;
 use slices::{BucketHashes, Buckets, EncodedPart, Item, Slice, SliceKey, SliceUpdate};
 use types::TaskId;
 
+use crate::Urgency;
+
 /// A session that has missed more removals than this is sent the whole scope again.
 const REMOVALS_MAX: usize = 50_000;
 
@@ -58,24 +60,31 @@ impl Journal {
         position >= self.floor
     }
 
-    /// Sets or removes a part. Returns `true` if its slice has to be encoded again.
-    pub(crate) fn put(&mut self, item: Item, id: Id, part: Option<EncodedPart>) -> bool {
+    /// Sets or removes a part. If its slice has to be encoded again, returns how urgent that is.
+    pub(crate) fn put(&mut self, item: Item, id: Id, part: Option<EncodedPart>) -> Option<Urgency> {
         if part.is_none() && !self.entries.contains_key(&item) {
-            return false;
+            return None;
         }
 
         let parts = &mut self.entries.entry(item).or_default().parts;
-        match (parts.binary_search_by_key(&id, |(id, _)| *id), part) {
-            (Ok(at), Some(part)) if parts[at].1 == part => return false,
-            (Ok(at), Some(part)) => parts[at].1 = part,
-            (Ok(at), None) => drop(parts.remove(at)),
+        let is_addition = match (parts.binary_search_by_key(&id, |(id, _)| *id), part) {
+            (Ok(at), Some(part)) if parts[at].1 == part => return None,
+            (Ok(at), Some(part)) => {
+                let old = std::mem::replace(&mut parts[at].1, part);
+                !old.is_serving() && parts[at].1.is_serving()
+            }
+            (Ok(at), None) => {
+                parts.remove(at);
+                false
+            }
             (Err(at), Some(part)) => {
                 parts.reserve_exact(1);
                 parts.insert(at, (id, part));
+                true
             }
-            (Err(_), None) => return false,
-        }
-        true
+            (Err(_), None) => return None,
+        };
+        Some(if is_addition { Urgency::Routine } else { Urgency::Urgent })
     }
 
     /// Removes all parts, and returns the slices that have to be encoded again.

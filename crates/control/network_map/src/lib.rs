@@ -14,6 +14,7 @@ mod site_table;
 mod slice_table;
 mod suspects;
 mod updates;
+mod urgency;
 mod versions;
 mod web_table;
 
@@ -31,6 +32,7 @@ pub use self::shared_plan::SharedWebPlan;
 use self::site_table::SiteTable;
 use self::slice_table::{Feed, Place, SliceTable};
 pub use self::updates::SentNetworkMap;
+pub use self::urgency::Urgency;
 use self::versions::VersionCounts;
 use self::web_table::WebTable;
 
@@ -64,7 +66,7 @@ pub struct NetworkMap {
     /// The spec version of each service in the routing mesh when its tasks were last refreshed.
     mesh_specs: BTreeMap<ServiceId, u64>,
     /// Nodes whose own part or feeds may have changed.
-    dirty_nodes: BTreeSet<NodeId>,
+    dirty_nodes: BTreeMap<NodeId, Urgency>,
     /// The table's position when each node was last among `dirty_nodes`.
     dirtied_at: BTreeMap<NodeId, u64>,
     web: WebTable,
@@ -148,19 +150,19 @@ impl NetworkMap {
     }
 
     /// Encodes the changes since the last call, and returns the nodes that may need an update.
-    pub fn take_dirty(&mut self, view: &Snapshot) -> BTreeSet<NodeId> {
+    pub fn take_dirty(&mut self, view: &Snapshot) -> BTreeMap<NodeId, Urgency> {
         // No node is sent anything while the routes are missing.
         let were_routes_missing = self.web.is_missing;
         if self.web.is_stale {
             self.web.refresh(view, &mut self.table);
         }
         if self.sites.refresh() || were_routes_missing && !self.web.is_missing {
-            self.dirty_nodes.extend(view.nodes().map(|node| node.id));
+            self.mark_nodes(view.nodes().map(|node| node.id), Urgency::Urgent);
         }
 
         let mut dirty = std::mem::take(&mut self.dirty_nodes);
         let position = self.table.advance();
-        for &node in &dirty {
+        for &node in dirty.keys() {
             match view.node(node) {
                 Some(_) => self.dirtied_at.insert(node, position),
                 None => self.dirtied_at.remove(&node),
@@ -168,8 +170,11 @@ impl NetworkMap {
         }
 
         let of_suspects = std::mem::take(&mut self.suspects_networks).into_iter();
-        for feed in of_suspects.map(Feed::Network).chain(self.table.encode()) {
-            self.add_followers(view, feed, &mut dirty);
+        let of_suspects = of_suspects.map(|network| (Feed::Network(network), Urgency::Urgent));
+        for (feed, urgency) in of_suspects.chain(self.table.encode()) {
+            let followers = self.followers(view, feed);
+            let urgency = urgency.for_audience(followers.len());
+            raise(&mut dirty, followers, urgency);
         }
         dirty
     }
@@ -220,6 +225,10 @@ impl NetworkMap {
         self.index
     }
 
+    fn mark_nodes(&mut self, nodes: impl IntoIterator<Item = NodeId>, urgency: Urgency) {
+        raise(&mut self.dirty_nodes, nodes, urgency);
+    }
+
     fn refresh_network(&mut self, view: &Snapshot, id: NetworkId) {
         view.isolate(STEP, StoredObject::Network(id), || self.derive_network(view, id));
     }
@@ -253,7 +262,7 @@ impl NetworkMap {
             view.services().for_each(|service| self.refresh_service(view, service.id));
         }
         // Each node's own part has some of the cluster's settings.
-        self.dirty_nodes.extend(view.nodes().map(|node| node.id));
+        self.mark_nodes(view.nodes().map(|node| node.id), Urgency::Urgent);
     }
 
     fn remove_network(&mut self, id: NetworkId) {
@@ -263,7 +272,7 @@ impl NetworkMap {
         for node in network.members.into_keys() {
             self.table.clear(Feed::Local(id, node));
             self.forget_membership(id, node);
-            self.dirty_nodes.insert(node);
+            self.mark_nodes([node], Urgency::Urgent);
         }
         self.ingress.take_if(|ingress| *ingress == id);
     }
@@ -273,7 +282,7 @@ impl NetworkMap {
     }
 
     fn derive_node(&mut self, view: &Snapshot, id: NodeId) {
-        self.dirty_nodes.insert(id);
+        self.mark_nodes([id], Urgency::Urgent);
         self.sites.refresh_node(view, id);
         let is_there = view.node(id).is_some_and(|node| node.number != 0);
         if let Some(ingress) = self.ingress {
@@ -367,5 +376,16 @@ impl NetworkMap {
             self.changed_ports.insert(id);
             self.mesh_specs.remove(&id);
         }
+    }
+}
+
+/// A node's update is as urgent as the most urgent of its changes.
+fn raise(
+    known: &mut BTreeMap<NodeId, Urgency>,
+    nodes: impl IntoIterator<Item = NodeId>,
+    urgency: Urgency,
+) {
+    for node in nodes {
+        known.entry(node).and_modify(|known| *known = urgency.max(*known)).or_insert(urgency);
     }
 }

@@ -11,7 +11,7 @@ use state::Snapshot;
 use types::{NetworkId, NodeId, limits};
 
 use crate::slice_table::{Feed, Place};
-use crate::{NetworkMap, parts};
+use crate::{NetworkMap, Urgency, parts};
 
 /// An allocated network, and the nodes on it.
 #[derive(Debug, Default)]
@@ -67,11 +67,11 @@ impl NetworkMap {
     }
 
     fn note_membership_change(&mut self, id: NetworkId, node: NodeId, was_full_mesh: bool) {
-        self.dirty_nodes.insert(node);
+        self.mark_nodes([node], Urgency::Routine);
         if let Some(network) = self.networks.get(&id)
             && network.is_full_mesh() != was_full_mesh
         {
-            self.dirty_nodes.extend(network.members.keys());
+            self.mark_nodes(Vec::from_iter(network.members.keys().copied()), Urgency::Routine);
         }
     }
 
@@ -82,7 +82,7 @@ impl NetworkMap {
         *count += 1;
         if *count == 1 {
             // It may already be a member, and only now need the idle peers.
-            self.dirty_nodes.insert(node);
+            self.mark_nodes([node], Urgency::Routine);
             self.join(view, id, node);
         }
     }
@@ -97,7 +97,7 @@ impl NetworkMap {
         }
 
         network.endpoints_on.remove(&node);
-        self.dirty_nodes.insert(node);
+        self.mark_nodes([node], Urgency::Urgent);
         match self.ingress == Some(id) && self.numbers.contains_key(&node) {
             true => self.refresh_peer(view, id, node),
             false => self.leave(id, node),
@@ -112,11 +112,16 @@ impl NetworkMap {
         let feed = if is_idle { Feed::IdlePeers(id) } else { Feed::Network(id) };
         let place = part.as_ref().map(|part| Place { feed, item: Item::peers(part.number) });
 
-        if let Some(old) = std::mem::replace(known, place).filter(|old| Some(*old) != place) {
-            self.table.put(old, node.0, None);
+        // A peer that moves to another feed is no change for the nodes that have both.
+        let old = std::mem::replace(known, place);
+        if let Some(old) = old.filter(|old| Some(*old) != place) {
+            let is_move = place.is_some_and(|new| new.item == old.item);
+            let urgency = if is_move { Urgency::Routine } else { Urgency::Urgent };
+            self.table.put_with(old, node.0, None, |_| urgency);
         }
-        if let Some(place) = place {
-            self.table.put(place, node.0, part.as_ref().map(EncodedPart::peer));
+        if let Some((place, part)) = place.zip(part) {
+            let urgency = |usual| if part.encryption.is_some() { Urgency::Urgent } else { usual };
+            self.table.put_with(place, node.0, Some(EncodedPart::peer(&part)), urgency);
         }
     }
 }

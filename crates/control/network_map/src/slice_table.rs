@@ -10,6 +10,7 @@ use slices::{EncodedPart, Item, Scope, SliceKey};
 use types::{NetworkId, NodeId, ServiceId, TaskId};
 use web::WebAudience;
 
+use crate::Urgency;
 use crate::journal::Journal;
 
 /// A scope together with the nodes that it is meant for. Nodes can't name one in a request.
@@ -46,6 +47,8 @@ pub(crate) struct SliceTable {
     journals: BTreeMap<Feed, Journal>,
     /// The slices whose parts have changed since they were encoded.
     stale: BTreeMap<Feed, BTreeSet<Item>>,
+    /// The stale feeds that have an urgent change.
+    urgent: BTreeSet<Feed>,
     /// Each feed that has a journal, by the position of its last change.
     by_change: BTreeMap<u64, Feed>,
     /// When a journal last began or ended. A network's doesn't count, because it lasts as long as
@@ -105,8 +108,19 @@ impl SliceTable {
         self.journals.get(&feed)
     }
 
-    /// Sets or removes a part. Returns `true` if that has changed it.
+    /// Sets or removes a part. Returns `true` if that has changed it. Only additions are routine.
     pub(crate) fn put(&mut self, place: Place, id: Id, part: Option<EncodedPart>) -> bool {
+        self.put_with(place, id, part, |usual| usual)
+    }
+
+    /// Like [`Self::put`], for a caller that knows better how urgent the change is.
+    pub(crate) fn put_with(
+        &mut self,
+        place: Place,
+        id: Id,
+        part: Option<EncodedPart>,
+        urgency: impl FnOnce(Urgency) -> Urgency,
+    ) -> bool {
         let Place { feed, item } = place;
         if part.is_some() && !self.journals.contains_key(&feed) {
             // A session may still have the slices of an earlier journal for this feed.
@@ -115,11 +129,11 @@ impl SliceTable {
             self.note_existence(feed);
         }
 
-        let has_changed = self.journals.get_mut(&feed).is_some_and(|it| it.put(item, id, part));
-        if has_changed {
-            self.stale.entry(feed).or_default().insert(item);
-        }
-        has_changed
+        let changed = self.journals.get_mut(&feed).and_then(|it| it.put(item, id, part));
+        let Some(usual) = changed else { return false };
+        self.stale.entry(feed).or_default().insert(item);
+        self.urgent.extend((urgency(usual) == Urgency::Urgent).then_some(feed));
+        true
     }
 
     pub(crate) fn log_closed(&mut self, feed: Feed, task: TaskId) {
@@ -132,6 +146,7 @@ impl SliceTable {
     pub(crate) fn clear(&mut self, feed: Feed) {
         if let Some(journal) = self.journals.get_mut(&feed) {
             self.stale.entry(feed).or_default().extend(journal.clear());
+            self.urgent.insert(feed);
         }
     }
 
@@ -143,8 +158,9 @@ impl SliceTable {
     }
 
     /// Encodes the stale slices, and returns the feeds that have changed.
-    pub(crate) fn encode(&mut self) -> Vec<Feed> {
-        let mut changed = Vec::new();
+    pub(crate) fn encode(&mut self) -> BTreeMap<Feed, Urgency> {
+        let urgent = std::mem::take(&mut self.urgent);
+        let mut changed = BTreeMap::new();
         for (feed, items) in std::mem::take(&mut self.stale) {
             let Some(mut journal) = self.journals.remove(&feed) else { continue };
             let mut has_changed = false;
@@ -155,7 +171,8 @@ impl SliceTable {
                     self.note_service(item);
                 }
             }
-            changed.extend(has_changed.then_some(feed));
+            let urgency = if urgent.contains(&feed) { Urgency::Urgent } else { Urgency::Routine };
+            changed.extend(has_changed.then_some((feed, urgency)));
 
             journal.trim();
             if journal.is_empty() {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use slices::{Buckets, Inventory, Scope, SliceUpdate};
 use state::Snapshot;
-use types::{LocalNodePart, NodeId, NodeState};
+use types::{LocalNodePart, NetworkId, NodeId, NodeState};
 use web::WebAudience;
 
 use crate::journal::Journal;
@@ -23,6 +23,10 @@ pub struct SentNetworkMap {
     sites: SentSites,
     /// The node has turned its proxy off.
     declines_web: bool,
+    /// The index of the last update that covered all feeds.
+    index: u64,
+    /// A partial update has followed that one.
+    is_partial: bool,
 }
 
 #[derive(Debug, Default)]
@@ -32,8 +36,9 @@ enum Progress {
     Unknown,
     /// The node has these slices from earlier sessions.
     Resuming(Inventory),
-    /// The node has these feeds, up to a position in the table.
-    Following { feeds: BTreeMap<Scope, Feed>, position: u64 },
+    /// The node has these feeds, up to a position in the table. Partial updates have brought some
+    /// of them further ahead.
+    Following { feeds: BTreeMap<Scope, Feed>, position: u64, ahead: BTreeMap<Scope, u64> },
 }
 
 impl SentNetworkMap {
@@ -42,6 +47,12 @@ impl SentNetworkMap {
     pub fn new(inventory: Option<Inventory>, declines_web: bool) -> Self {
         let progress = inventory.map_or(Progress::Unknown, Progress::Resuming);
         Self { progress, declines_web, ..Self::default() }
+    }
+
+    /// `true` once the node has had an update of all feeds in this session.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        matches!(self.progress, Progress::Following { .. })
     }
 
     /// Makes the next update a full one.
@@ -67,12 +78,15 @@ impl Progress {
             Self::Resuming(inventory) => {
                 inventory.0.get(&scope).map(|hashes| hashes.difference(journal.hashes()))
             }
-            Self::Following { feeds, position } => match feeds.get(&scope) {
-                Some(known) if *known == feed && journal.can_resume_at(*position) => {
-                    return journal.append_changes(*position, update);
+            Self::Following { feeds, position, ahead } => {
+                let position = *ahead.get(&scope).unwrap_or(position);
+                match feeds.get(&scope) {
+                    Some(known) if *known == feed && journal.can_resume_at(position) => {
+                        return journal.append_changes(position, update);
+                    }
+                    known => known.map(|_| Buckets::ALL),
                 }
-                known => known.map(|_| Buckets::ALL),
-            },
+            }
         };
 
         if outdated != Some(Buckets::NONE) {
@@ -106,32 +120,85 @@ impl NetworkMap {
             return None;
         }
 
+        let mut update = self.start_update(view, node, sent, self.index);
+        match self.changed_feeds(node, &sent.progress) {
+            Some(changed) => self.follow_feeds(&changed, sent, &mut update),
+            None => self.compare_feeds(view, node, sent, &mut update),
+        }
+
+        // Only a confirmation of this index shows that the node has applied the partial updates.
+        let is_due = std::mem::take(&mut sent.is_partial) || !update.is_empty();
+        sent.index = if is_due { self.index } else { sent.index };
+        is_due.then_some(update)
+    }
+
+    /// Returns an update of only these networks, and counts it as sent. It keeps the index of the
+    /// last complete update, because the node still lacks the changes to its other feeds.
+    pub fn partial_update(
+        &self,
+        view: &Snapshot,
+        node: NodeId,
+        sent: &mut SentNetworkMap,
+        networks: &BTreeSet<NetworkId>,
+    ) -> Option<SliceUpdate> {
+        debug_assert!(sent.has_started());
+        let memberships = self.memberships.get(&node)?;
+        let mut update = self.start_update(view, node, sent, sent.index);
+
+        let mut updated = Vec::new();
+        for &network in networks.intersection(memberships) {
+            for feed in self.feeds_of(network, node) {
+                let Some(journal) = self.table.journal(feed) else { continue };
+                sent.progress.catch_up(feed, journal, &mut update);
+                updated.push(feed);
+            }
+        }
+
+        if let Progress::Following { feeds, ahead, .. } = &mut sent.progress {
+            feeds.extend(updated.iter().map(|feed| (feed.scope(), *feed)));
+            ahead.extend(updated.iter().map(|feed| (feed.scope(), self.table.position())));
+
+            // A new network may have the name or the subnet of one that the node has left.
+            let has_left =
+                |scope: &Scope| scope.network().is_some_and(|it| !memberships.contains(&it));
+            let left = feeds.extract_if(.., |scope, _| has_left(scope));
+            update.cleared.extend(left.map(|(scope, _)| (scope, Buckets::ALL)));
+        }
+
+        sent.is_partial |= !update.is_empty();
+        Some(update).filter(|update| !update.is_empty())
+    }
+
+    /// Returns an update that has the node's own parts, if they have changed.
+    fn start_update(
+        &self,
+        view: &Snapshot,
+        node: NodeId,
+        sent: &mut SentNetworkMap,
+        index: u64,
+    ) -> SliceUpdate {
         let full = matches!(sent.progress, Progress::Unknown);
-        let mut update = SliceUpdate { full, index: self.index, ..SliceUpdate::default() };
+        let mut update = SliceUpdate { full, index, ..SliceUpdate::default() };
         update.far = self.sites.changes_since(node, &mut sent.sites);
-        if !matches!(sent.progress, Progress::Following { .. }) {
+        if !sent.has_started() {
             // The node may still have a tunnel from its last session.
             update.far.get_or_insert_default();
         }
+
         let own = parts::local_node(view, node, self.sites.placed_address(node));
         if own != sent.own {
             sent.own.clone_from(&own);
             update.own = own;
         }
-
-        match self.changed_feeds(node, &sent.progress) {
-            Some(changed) => self.follow_feeds(&changed, sent, &mut update),
-            None => self.compare_feeds(view, node, sent, &mut update),
-        }
-        Some(update).filter(|update| !update.is_empty())
+        update
     }
 
     /// Returns those of a session's feeds that have changed. Returns `None` if the node may now
     /// have other feeds, or if reading all of its feeds is less work.
     fn changed_feeds(&self, node: NodeId, progress: &Progress) -> Option<Vec<Feed>> {
-        let Progress::Following { feeds, position } = progress else { return None };
+        let Progress::Following { feeds, position, .. } = progress else { return None };
         let changed_at = self.table.feeds_changed_at().max(*self.dirtied_at.get(&node)?);
-        if changed_at > *position || self.dirty_nodes.contains(&node) {
+        if changed_at > *position || self.dirty_nodes.contains_key(&node) {
             return None;
         }
 
@@ -147,8 +214,9 @@ impl NetworkMap {
                 sent.progress.catch_up(feed, journal, update);
             }
         }
-        if let Progress::Following { position, .. } = &mut sent.progress {
+        if let Progress::Following { position, ahead, .. } = &mut sent.progress {
             *position = self.table.position();
+            ahead.clear();
         }
     }
 
@@ -170,39 +238,43 @@ impl NetworkMap {
         let left = sent.progress.scopes().into_iter().filter(|scope| !feeds.contains_key(scope));
         update.cleared.extend(left.map(|scope| (scope, Buckets::ALL)));
 
-        sent.progress = Progress::Following { feeds, position: self.table.position() };
+        let position = self.table.position();
+        sent.progress = Progress::Following { feeds, position, ahead: BTreeMap::new() };
     }
 
     /// Returns the feeds that a node may have.
     fn feeds_for(&self, view: &Snapshot, node: NodeId, declines_web: bool) -> Vec<Feed> {
         let serving = view.node(node).filter(|_| !declines_web);
         let audience = serving.map_or(WebAudience::Others, |it| WebAudience::of(it));
-        let mut feeds = vec![Feed::Web(audience), Feed::Suspects];
-
-        for &id in self.memberships.get(&node).into_iter().flatten() {
-            let Some(network) = self.networks.get(&id) else { continue };
-            feeds.push(Feed::Network(id));
-            if network.is_per_node {
-                feeds.push(Feed::Local(id, node));
-            } else if self.ingress == Some(id) && network.needs_idle_peers(node) {
-                feeds.push(Feed::IdlePeers(id));
-            }
-        }
-        feeds
+        let networks = self.memberships.get(&node).into_iter().flatten();
+        let of_networks = networks.flat_map(|network| self.feeds_of(*network, node));
+        [Feed::Web(audience), Feed::Suspects].into_iter().chain(of_networks).collect()
     }
 
-    /// Adds the nodes that should be told at once about a change of this feed.
-    pub(crate) fn add_followers(&self, view: &Snapshot, feed: Feed, nodes: &mut BTreeSet<NodeId>) {
+    /// Returns the feeds that a member of the network may have.
+    fn feeds_of(&self, id: NetworkId, node: NodeId) -> impl Iterator<Item = Feed> {
+        self.networks.get(&id).into_iter().flat_map(move |network| {
+            let has_idle_peers = self.ingress == Some(id) && network.needs_idle_peers(node);
+            let second = match network.is_per_node {
+                true => Some(Feed::Local(id, node)),
+                false => has_idle_peers.then_some(Feed::IdlePeers(id)),
+            };
+            std::iter::once(Feed::Network(id)).chain(second)
+        })
+    }
+
+    /// Returns the nodes that need an update after a change of this feed.
+    pub(crate) fn followers(&self, view: &Snapshot, feed: Feed) -> Vec<NodeId> {
         let network = feed.scope().network().and_then(|id| self.networks.get(&id));
         match (feed, network) {
-            (Feed::Web(_), _) => nodes.extend(view.nodes().map(|node| node.id)),
-            (Feed::Local(_, node), _) => _ = nodes.insert(node),
+            (Feed::Web(_), _) => view.nodes().map(|node| node.id).collect(),
+            (Feed::Local(_, node), _) => vec![node],
             (Feed::IdlePeers(_), Some(network)) if !network.is_full_mesh() => {
-                nodes.extend(network.endpoints_on.keys());
+                network.endpoints_on.keys().copied().collect()
             }
-            (_, Some(network)) => nodes.extend(network.members.keys()),
+            (_, Some(network)) => network.members.keys().copied().collect(),
             // Removing a network marks its members, and a suspicion marks its node's networks.
-            (_, None) => {}
+            (_, None) => Vec::new(),
         }
     }
 }

@@ -10,8 +10,8 @@ use types::web::WebPart;
 use types::{Service, ServiceId};
 use web::{WebAudience, WebPlan};
 
-use crate::SharedWebPlan;
 use crate::slice_table::{Feed, Place, SliceTable};
+use crate::{SharedWebPlan, Urgency};
 
 #[derive(Debug, Default)]
 pub(super) struct WebTable {
@@ -135,8 +135,7 @@ impl WebTable {
         for audience in WebAudience::ALL {
             for part in parts_for(audience) {
                 let key = part.key();
-                let encoded = EncodedPart::web(&key, &Arc::new(part));
-                new.insert((audience, key), encoded);
+                new.insert((audience, key), Arc::new(part));
             }
         }
 
@@ -153,7 +152,10 @@ impl WebTable {
     }
 }
 
-fn put(table: &mut SliceTable, audience: WebAudience, key: &str, part: Option<EncodedPart>) {
+fn put(table: &mut SliceTable, audience: WebAudience, key: &str, part: Option<Arc<WebPart>>) {
     let id = slices::web_part_id(key);
-    table.put(Place { feed: Feed::Web(audience), item: Item::Web(id) }, id, part);
+    let place = Place { feed: Feed::Web(audience), item: Item::Web(id) };
+    let least = part.as_deref().map_or(Urgency::Urgent, Urgency::of_new_web_part);
+    let encoded = part.map(|part| EncodedPart::web(key, &part));
+    table.put_with(place, id, encoded, |usual| usual.max(least));
 }

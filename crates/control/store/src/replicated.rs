@@ -30,6 +30,7 @@ pub struct Reply {
     applied: AppliedProposal,
     caller: String,
     events: Arc<[StateEvent]>,
+    state: Snapshot,
 }
 
 impl Machine for StateMachine {
@@ -43,7 +44,12 @@ impl Machine for StateMachine {
         let mut events = Vec::new();
         let results = self.state.apply_proposal(index, &proposal, &mut events);
         let applied = AppliedProposal { index, results };
-        Ok(Reply { applied, caller: proposal.caller, events: events.into() })
+        Ok(Reply {
+            applied,
+            caller: proposal.caller,
+            events: events.into(),
+            state: self.state.clone(),
+        })
     }
 
     fn view(&self) -> Snapshot {
@@ -88,8 +94,8 @@ impl ReplicatedStore {
         let changes = ChangeLog::default();
         let log = changes.clone();
         let on_apply: OnApply<Reply> = Box::new(move |applied| match applied {
-            crate::ApplyEvent::Entry { index, reply } => {
-                log.publish(index, &reply.caller, &reply.events);
+            crate::ApplyEvent::Entry { reply, .. } => {
+                log.publish(&reply.state, &reply.caller, &reply.events);
             }
             crate::ApplyEvent::Restored { .. } => log.reset(),
         });

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::Millis;
 use types::{NetworkId, TaskId, limits::DRAIN_HOLD_MAX};
 
+use crate::Deadlines;
+
 /// Tasks that are being removed from load balancers and DNS.
 #[derive(Debug, Default)]
 pub struct DrainingTasks {
     held: BTreeMap<TaskId, HeldStop>,
-    /// Ordered by deadline.
-    deadlines: BTreeSet<(Millis, TaskId)>,
+    deadlines: Deadlines<TaskId>,
     released: BTreeSet<TaskId>,
 }
 
@@ -20,7 +21,6 @@ pub struct DrainingTasks {
 struct HeldStop {
     /// The Raft index at which the task stopped serving.
     index: u64,
-    until: Millis,
     networks: Vec<NetworkId>,
 }
 
@@ -44,11 +44,8 @@ impl DrainingTasks {
         if networks.is_empty() || self.released.contains(&task) {
             return false;
         }
-        self.held.entry(task).or_insert_with(|| {
-            let until = Millis(now.0.saturating_add(DRAIN_HOLD_MAX.0));
-            self.deadlines.insert((until, task));
-            HeldStop { index, until, networks: networks.to_vec() }
-        });
+        self.deadlines.set_if_absent(task, Millis(now.0.saturating_add(DRAIN_HOLD_MAX.0)));
+        self.held.entry(task).or_insert_with(|| HeldStop { index, networks: networks.to_vec() });
         true
     }
 
@@ -59,10 +56,11 @@ impl DrainingTasks {
         now: Millis,
         mut passed: impl FnMut(NetworkId) -> u64,
     ) -> Vec<ReleasedStop> {
+        let late = BTreeSet::from_iter(self.deadlines.expire(now));
         let mut gone = Vec::new();
         for (task, held) in &mut self.held {
             let done = held.networks.iter().all(|network| passed(*network) >= held.index);
-            if done || held.until <= now {
+            if done || late.contains(task) {
                 let networks = std::mem::take(&mut held.networks);
                 gone.push(ReleasedStop { task: *task, index: held.index, networks });
             }
@@ -77,9 +75,8 @@ impl DrainingTasks {
     /// Call this when the task has exited.
     pub fn forget(&mut self, task: TaskId) {
         self.released.remove(&task);
-        if let Some(held) = self.held.remove(&task) {
-            self.deadlines.remove(&(held.until, task));
-        }
+        self.held.remove(&task);
+        self.deadlines.remove(task);
     }
 
     #[must_use]
@@ -90,7 +87,7 @@ impl DrainingTasks {
     /// When the next wait is over; `None`: nothing is held back.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Millis> {
-        self.deadlines.first().map(|(until, _)| *until)
+        self.deadlines.next()
     }
 }
 

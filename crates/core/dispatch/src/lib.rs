@@ -11,12 +11,13 @@ mod brake;
 mod broken_paths;
 mod clock_skew;
 mod csi;
+mod deadlines;
 mod draining;
 mod image_names;
 mod images;
 mod key_rotation;
+mod leases;
 mod listening;
-mod liveness;
 mod load;
 mod lost;
 mod network_check;
@@ -29,14 +30,15 @@ pub use assignments::{AssignmentChanges, SentAssignments};
 pub use brake::{ARRIVAL_GAP_MAX, ReplacementBrake};
 pub use clock_skew::{ClockReading, ClockReadings, ClockVerdict};
 pub use csi::csi_orders;
+pub use deadlines::Deadlines;
 pub use draining::{DrainingTasks, ReleasedStop};
 pub use image_names::{
     decide_name, decide_offer, decide_prune, decide_withdrawal, is_image_needed,
 };
 pub use images::{ImageSource, ImageTransfers, decide_images, may_fetch};
 pub use key_rotation::{KeyLag, KeyRotationProgress, key_rotation_progress};
+pub use leases::may_renew_leases;
 pub use listening::ListeningClock;
-pub use liveness::{HeartbeatTracker, may_renew_leases};
 pub use load::{LiveLoad, LoadMonitor};
 pub use lost::lost_tasks;
 pub use network_check::{

@@ -34,6 +34,14 @@ pub fn members(view: &Snapshot, network: &Network) -> BTreeSet<NodeId> {
     }
 }
 
+/// `true` if [`members`] has the node.
+pub(crate) fn is_member(view: &Snapshot, network: &Network, node: NodeId) -> bool {
+    match network.spec.ingress {
+        true => view.node(node).is_some_and(|node| node.number != 0),
+        false => view.is_on_network(network.id, node),
+    }
+}
+
 /// Where a node's packets should come from.
 #[must_use]
 pub fn data_path_address(view: &Snapshot, node: NodeId) -> Option<IpAddr> {
@@ -277,8 +285,7 @@ fn describe_path(view: &Snapshot, bad: &BadPath) -> Option<String> {
 /// Lists the faults of a node's paths on one network, each with the name of the peer.
 #[must_use]
 pub fn paths_on(view: &Snapshot, network: &Network, node: NodeId, bad: &[BadPath]) -> Vec<String> {
-    let members = members(view, network);
-    let on = bad.iter().filter(|bad| affects(view, node, bad, network, &members));
+    let on = bad.iter().filter(|bad| affects(view, node, bad, network));
     let words = |bad: &BadPath| {
         let peer = view.node(bad.node)?.hostname().to_owned();
         Some(format!("{peer}: {}", describe_problem(bad.problem)))
@@ -292,17 +299,11 @@ pub fn paths_on(view: &Snapshot, network: &Network, node: NodeId, bad: &[BadPath
 
 /// `true` if a bad path of `node` also affects `network`, which has these members. A node watches
 /// each transport on one network, and reports nothing about the others while that path is silent.
-pub(crate) fn affects(
-    view: &Snapshot,
-    node: NodeId,
-    bad: &BadPath,
-    network: &Network,
-    members: &BTreeSet<NodeId>,
-) -> bool {
+pub(crate) fn affects(view: &Snapshot, node: NodeId, bad: &BadPath, network: &Network) -> bool {
     let transport = |network| Transport::between(view, network, node, bad.node);
     bad.network == network.id
         || bad.problem == PathProblem::Silent
-            && members.contains(&bad.node)
+            && is_member(view, network, bad.node)
             && view.network(bad.network).is_some_and(|it| transport(it) == transport(network))
 }
 

@@ -18,7 +18,7 @@ use types::{
 };
 
 use crate::broken_paths::PathGroups;
-use crate::network_check::{affects, describe_problem, is_down, members};
+use crate::network_check::{affects, describe_problem, is_down, is_member};
 
 /// A port of a node.
 type NodePort<'a> = (&'a Arc<Node>, &'a PortBinding);
@@ -241,11 +241,13 @@ impl<'a> ReachabilityProblems<'a> {
         let mut effects = Vec::new();
         for (network, tasks) in places {
             let Some(network) = self.view.network(network) else { continue };
-            let members = members(self.view, network);
-            for (&node, bad) in self.bad.iter().filter(|(node, _)| members.contains(node)) {
+            for (&node, bad) in &self.bad {
                 for bad in bad {
                     let tasks = [node, bad.node].map(|end| tasks.get(&end).copied().unwrap_or(0));
-                    if tasks != [0, 0] && affects(self.view, node, bad, network, &members) {
+                    if tasks != [0, 0]
+                        && is_member(self.view, network, node)
+                        && affects(self.view, node, bad, network)
+                    {
                         effects.push(PathEffect { network, node, bad, tasks });
                     }
                 }

@@ -62,12 +62,6 @@ impl SentSecrets {
             versions.filter(|(id, version)| self.versions.insert(*id, *version) != Some(*version));
         SecretChanges { added: given.map(|(id, _)| id).collect(), removed }
     }
-
-    /// `true` if a change to this secret or config concerns the node.
-    #[must_use]
-    pub fn is_needed(&self, id: SecretOrConfigId) -> bool {
-        self.needed.contains(&id)
-    }
 }
 
 /// Returns the secrets that must be fetched from drivers for a task that `node` is waiting to

@@ -7,6 +7,7 @@
 pub mod csi_mount;
 pub mod lease;
 pub mod plugin_mount;
+mod reporting;
 pub mod shutdown;
 pub mod standalone;
 pub mod volume_data;
@@ -18,6 +19,8 @@ use std::sync::Arc;
 use base::Timestamp;
 use types::task_errors::{CONTAINER_LOST, HEALTH_CHECK_FAILED, NODE_RESTARTED};
 use types::{RestartCondition, TaskCause, TaskState, TaskStatus};
+
+pub use self::reporting::report_delay;
 
 /// State of a task's container, as far as the node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -96,6 +96,12 @@ impl Snapshot {
         self
     }
 
+    /// Gives this snapshot the guard that `other` has.
+    #[must_use]
+    pub fn with_guard_of(self, other: &Self) -> Self {
+        self.with_guard(other.guard.0.clone())
+    }
+
     /// Runs one step for one object, and returns `None` if it panics. The caller must then leave
     /// the object as it is, and never treat it as removed.
     pub fn isolate<T>(

@@ -190,6 +190,12 @@ impl Snapshot {
         self.net.present.range(range).map(|((_, node), count)| (*node, *count))
     }
 
+    /// `true` if [`Self::nodes_on_network`] has the node.
+    #[must_use]
+    pub fn is_on_network(&self, network: NetworkId, node: NodeId) -> bool {
+        self.net.present.contains_key(&(network, node))
+    }
+
     /// `true` if a service, task or external endpoint uses the network.
     #[must_use]
     pub fn is_network_used(&self, network: NetworkId) -> bool {

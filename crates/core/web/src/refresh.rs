@@ -179,6 +179,16 @@ impl WebPlan {
         }
     }
 
+    /// Returns the services whose routes may read the secret with this name.
+    #[must_use]
+    pub fn possible_readers(&self, view: &Snapshot, secret: &str) -> Vec<ServiceId> {
+        // The secrets of a service that is set aside are unknown.
+        match self.is_incomplete {
+            true => view.services().map(|service| service.id).collect(),
+            false => self.links.holders(&Link::Secret(secret.to_owned())),
+        }
+    }
+
     /// Returns the plan after creating or updating a service, and the services that this can
     /// affect. `self` must be the plan for `view`.
     pub(crate) fn with_change(

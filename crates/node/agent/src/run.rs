@@ -15,6 +15,7 @@ mod network_check;
 mod network_map;
 mod obedience;
 mod options;
+mod reports;
 mod standby_images;
 mod survivors;
 mod tasks;
@@ -54,6 +55,7 @@ use crate::db::{Batch, DbError, FORMAT, TaskDb};
 use crate::heartbeats::{Acknowledgement, HeartbeatEvent};
 use crate::logs::LogUplink;
 use crate::manager_choice::{LeaderSearch, ManagerChoice};
+use crate::report_queue::ReportQueue;
 use crate::secrets::{self, SecretsAndConfigs};
 use crate::stored_map::NodeMap;
 use crate::task::{ConnectionUpdate, TaskContext, TaskUpdate};
@@ -74,6 +76,7 @@ struct LocalTask {
     /// Names of the task's volumes.
     mounted: Vec<String>,
     isolation_stop: Option<Millis>,
+    restart: types::RestartCondition,
     /// The task was stopped for a shutdown of the host, whatever the managers want.
     is_halted: bool,
 }
@@ -146,7 +149,7 @@ pub struct Agent<R, N, C, D> {
     map_queue: Arc<Queue>,
     applied_maps: watch::Receiver<u64>,
     /// Statuses that have not been sent in the current session.
-    unreported: BTreeMap<TaskId, TaskStatus>,
+    unreported: ReportQueue,
     uploads: BTreeMap<Id, AbortHandle>,
     upload_tasks: JoinSet<Id>,
     checks: Checks,
@@ -245,7 +248,7 @@ where
             network_maps: 0,
             map_queue,
             applied_maps,
-            unreported: BTreeMap::new(),
+            unreported: ReportQueue::default(),
             uploads: BTreeMap::new(),
             upload_tasks: JoinSet::new(),
             checks: Checks::new(),
@@ -314,7 +317,7 @@ where
             Connection::Waiting { until } | Connection::Dialling { until, .. } => *until,
             Connection::Up(session) => session.deadline().min(session.next_leader_check()),
         };
-        session.min(self.contact.deadline()).min(self.search.due())
+        session.min(self.contact.deadline()).min(self.search.due()).min(self.next_report())
     }
 
     fn on_timer(&mut self) {
@@ -405,7 +408,9 @@ where
         self.resend_use();
         self.volumes.forget_sent();
         // Report everything again, because the last session's reports may not have been stored.
-        self.unreported = self.tasks.iter().map(|(id, task)| (*id, task.status.clone())).collect();
+        for (id, task) in &self.tasks {
+            self.unreported.push(*id, task.status.clone(), Millis::ZERO);
+        }
     }
 
     fn send_description(&mut self) {
@@ -521,41 +526,21 @@ where
                     if task.is_halted && status.state == TaskState::Shutdown {
                         status.message = Some("the node shut down".into());
                     }
-                    task.status = status.clone();
                     task.stored.status = Some((&status).into());
+                    task.status = status;
                     batch.put.push((id, task.stored.clone()));
-                    self.unreported.insert(id, status);
+                    self.queue_report(id);
                 }
                 TaskUpdate::Programmed { epoch, index } => self.programmed(epoch, index),
                 TaskUpdate::Forgotten(id) => {
                     self.tasks.remove(&id);
-                    self.unreported.remove(&id);
+                    self.unreported.remove(id);
                     batch.delete.push(id);
                 }
             }
         }
         self.note_survivors(&mut batch);
         if batch.is_empty() { Ok(()) } else { self.db.write(&batch) }
-    }
-
-    /// Sends any statuses that this session has not received.
-    fn report(&mut self) {
-        if self.is_congested() {
-            return;
-        }
-        let Connection::Up(session) = &mut self.connection else { return };
-        let complete = std::mem::take(&mut session.inventory_due);
-        if self.unreported.is_empty() && !complete {
-            return;
-        }
-        let tasks = std::mem::take(&mut self.unreported)
-            .iter()
-            .map(|(id, status)| v1::TaskReport {
-                task: wire::id_bytes(id.0),
-                status: Some(status.into()),
-            })
-            .collect();
-        self.send(Out::Report(v1::StatusReport { tasks, complete }));
     }
 }
 

@@ -277,7 +277,7 @@ impl Inner {
         let proposal = wire::decode_proposal(bytes).expect("what was encoded can be decoded");
         let mut events = Vec::new();
         let results = seat.view.apply_proposal(index, &proposal, &mut events);
-        seat.changes.publish(index, &proposal.caller, &events);
+        seat.changes.publish(&seat.view, &proposal.caller, &events);
         AppliedProposal { index, results }
     }
 

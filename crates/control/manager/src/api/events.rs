@@ -392,7 +392,11 @@ mod tests {
         let changes = interfaces::ChangeLog::default();
         let mut cursor = changes.watch();
         for &(index, caller, service) in entries {
-            changes.publish(index, caller, &[state::StateEvent::Service(service_id(service))]);
+            changes.publish(
+                &state_at(index, &[]),
+                caller,
+                &[state::StateEvent::Service(service_id(service))],
+            );
         }
 
         let Some(ChangeBatch::Events(batches)) = cursor.try_next() else { panic!("no entries") };

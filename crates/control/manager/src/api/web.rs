@@ -113,7 +113,11 @@ impl ClusterRequest {
         }
 
         let text = content.map(|bytes| base::decode_text(bytes).unwrap_or_default());
-        for spec in self.view.services().map(|service| &service.spec) {
+        let readers = match secret.kind {
+            types::SecretOrConfigKind::Config => return Ok(()),
+            _ => self.api.web_plan(&self.view).possible_readers(&self.view, name),
+        };
+        for spec in readers.iter().filter_map(|id| Some(&self.view.service(*id)?.spec)) {
             let is_this =
                 |name: &str| self.view.secret_for(spec, name).is_some_and(|it| it.id == id);
             let routes = spec.web(self.view.label_dialect()).unwrap_or_default().routes;

@@ -2,8 +2,8 @@
 //!
 //! The cost of a change depends on the nodes that it concerns, not on the size of the cluster.
 
-use interfaces::ChangeBatch;
 use interfaces::store::Store;
+use interfaces::{ChangeBatch, Clock};
 use state::{Snapshot, StateEvent, StoredObject};
 use types::{NodeId, NodeRole};
 
@@ -12,14 +12,19 @@ use super::liveness::down_grace;
 use super::session::Session;
 
 impl Dispatcher {
-    pub(super) fn mark(&mut self, batch: &ChangeBatch) {
+    /// `state` has exactly the changes up to the end of the batch. The network map is derived from
+    /// it, so that an update never has an index whose changes it lacks.
+    pub(super) fn mark(&mut self, batch: &ChangeBatch, state: Option<Snapshot>) {
         if self.led_term.is_none() {
             return;
         }
         self.view = self.store.snapshot();
         match batch {
             ChangeBatch::Events(batches) => {
-                self.networks.view = self.view.clone();
+                // A rescan may have read a later state already.
+                if let Some(state) = state.filter(|it| it.index() > self.networks.view.index()) {
+                    self.networks.view = state.with_guard_of(&self.view);
+                }
                 let view = self.view.clone();
                 let events = || batches.iter().flat_map(|events| events.iter());
                 let has_service = events().any(|event| matches!(event, StateEvent::Service(_)));
@@ -46,11 +51,11 @@ impl Dispatcher {
                 self.rebuild_network_map();
                 self.schedule_volume_decision();
                 self.sessions.values_mut().for_each(Session::mark_all_tasks);
-                self.dirty.extend(self.sessions.keys());
+                self.tasks.extend(self.sessions.keys().copied());
             }
         }
         // Published ports may change even if no task does.
-        if !self.dirty.is_empty() || self.networks.is_dirty() {
+        if !self.tasks.is_empty() || self.networks.is_dirty() {
             self.flush_soon();
         }
     }
@@ -79,26 +84,26 @@ impl Dispatcher {
             StateEvent::Task { task, node: Some(node), .. } => {
                 if let Some(session) = self.sessions.get_mut(node) {
                     session.mark_task(*task);
-                    self.dirty.insert(*node);
+                    self.tasks.push(*node);
                 }
             }
             StateEvent::Cluster => {
-                self.dirty.extend(self.sessions.keys());
+                self.tasks.extend(self.sessions.keys().copied());
                 // The format level may have risen, so more of the node reports may be storable now.
                 self.flush_soon();
             }
             StateEvent::Node(id) => self.mark_node(*id),
             StateEvent::SecretOrConfig(id) => {
-                let users = self.sessions.iter().filter(|(_, session)| session.needs_secret(*id));
-                self.dirty.extend(users.map(|(node, _)| *node));
+                self.tasks.push_readers_of(*id);
 
                 // A CSI driver's secrets reach a node with its orders, and not with a task.
                 if let Some(secret) = self.view.data(*id) {
                     let volumes = self.view.csi_volumes_with_secret(&secret.spec.name);
-                    self.dirty.extend(volumes.flat_map(|volume| volume.attachments.keys()));
+                    self.tasks
+                        .extend(volumes.flat_map(|volume| volume.attachments.keys().copied()));
                 }
             }
-            StateEvent::Images => self.dirty.extend(self.sessions.keys()),
+            StateEvent::Images => self.tasks.extend(self.sessions.keys().copied()),
             StateEvent::Task { node: None, .. }
             | StateEvent::Service(_)
             | StateEvent::Network(_)
@@ -113,8 +118,7 @@ impl Dispatcher {
         if let StateEvent::Task { service, .. } = event
             && self.view.service(*service).is_some_and(|it| !it.bind_sources.is_empty())
         {
-            let waiting = self.sessions.iter().filter(|(_, session)| session.awaits_bind_reports());
-            self.dirty.extend(waiting.map(|(node, _)| *node));
+            self.tasks.push_bind_waiters();
         }
     }
 
@@ -123,28 +127,25 @@ impl Dispatcher {
         let addresses = self.view.manager_addresses();
         if addresses != self.manager_addresses {
             self.manager_addresses = addresses;
-            self.dirty.extend(self.sessions.keys());
+            self.tasks.extend(self.sessions.keys().copied());
         }
         let Some(node) = self.view.node(id).cloned() else {
             self.managers.remove(&id);
             self.end_session(id);
-            self.liveness.forget(id);
-            self.silence.forget(id);
+            self.liveness.record_removal(id);
             return self.flush_soon();
         };
         match node.role {
             NodeRole::Manager => self.managers.insert(id),
             NodeRole::Worker => self.managers.remove(&id),
         };
-        self.dirty.insert(id);
+        self.tasks.push(id);
         if node.is_lost() {
             // Now its silence counts, however many others are silent.
             self.suspect_down_node(id);
         } else {
-            let now = self.listened();
-            self.liveness.deadlines.watch(id, now, down_grace(&self.view));
-            self.silence.watch(id, now);
-            self.follow_shutdown(&node);
+            self.liveness.watch(&node, down_grace(&self.view), self.clock.monotonic());
+            self.flush_if_suspects_are_stale();
         }
     }
 }

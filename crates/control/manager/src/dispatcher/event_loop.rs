@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use base::Millis;
-use dispatch::{ClockReadings, LoadMonitor};
+use dispatch::{ClockReadings, Deadlines, LoadMonitor};
 use futures::future::BoxFuture;
 use interfaces::store::Store;
-use interfaces::{AnyClock, AnyStore, ChangeBatch, ChangeCursor, Clock, Leadership, ProposeError};
+use interfaces::{AnyClock, AnyStore, ChangeCursor, Clock, Leadership, ProposeError};
 use plugin_client::PluginRegistry;
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use supervision::LoopProgress;
@@ -29,12 +29,13 @@ use super::map_sender::MapSender;
 use super::network_check::PendingChecks;
 use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
-use super::secret_calls::CallLimits;
-use super::secret_trials::SecretTrial;
+use super::secret_calls::SecretCalls;
+use super::secret_trials::SecretTrials;
 use super::session::{Session, has_room};
 use super::session_info::SessionPublisher;
 use super::session_reader::read_session;
-use super::suspicion::SuspicionTracker;
+use super::task_lane::TaskLane;
+use super::volume_driver::VolumeDriver;
 use super::{DispatcherChannels, DispatcherCommand, DispatcherHandle, NodeLink};
 use crate::options::ManagerTiming;
 
@@ -45,7 +46,7 @@ pub struct Dispatcher {
     pub(super) timing: ManagerTiming,
     inbox: mpsc::Receiver<DispatcherCommand>,
     pub(super) handle: DispatcherHandle,
-    changes: ChangeCursor,
+    pub(super) changes: ChangeCursor,
     pub(super) led_term: Option<u64>,
     /// While this is `false`, the sessions of `led_term` are kept, but nothing is decided.
     pub(super) has_quorum: bool,
@@ -57,16 +58,17 @@ pub struct Dispatcher {
     pub(super) contenders: BTreeMap<NodeId, Contender>,
     readers: JoinSet<()>,
     pub(super) liveness: Liveness,
+    pub(super) ticker: JoinSet<()>,
     pub(super) clocks: ClockReadings,
-    /// Nodes that may need an update.
-    pub(super) dirty: BTreeSet<NodeId>,
+    pub(super) tasks: TaskLane,
+    /// The nodes that weren't ready for an update, and when they are tried again.
+    pub(super) postponed: Deadlines<NodeId>,
     pub(super) batch: ReportBatch,
     pub(super) subscriptions: BTreeMap<base::Id, BTreeSet<NodeId>>,
     pub(super) networks: NetworkSync,
-    pub(super) silence: SuspicionTracker,
     pub(super) pending_checks: PendingChecks,
     pub(super) published: SessionPublisher,
-    pub(super) volumes: super::volumes::VolumeDriverState,
+    pub(super) volumes: VolumeDriver,
     /// Nodes that have reported their unknown tasks in this term.
     pub(super) reported_unknown_tasks: BTreeSet<NodeId>,
     /// Image replicas may have to change.
@@ -77,18 +79,16 @@ pub struct Dispatcher {
     pub(super) storing_inventories: BTreeMap<NodeId, Vec<TaskId>>,
     pub(super) writer: ReportWriter,
     pub(super) flush: FlushTimer,
-    pub(super) secret_call_limits: CallLimits,
-    pub(super) secret_trials: BTreeMap<TaskId, SecretTrial>,
+    pub(super) secret_calls: SecretCalls,
+    pub(super) secret_trials: SecretTrials,
 }
 
+/// Something that the wait for the next turn has already taken from its source.
 enum WakeCause {
-    Shutdown,
-    Leadership,
+    Stop,
     Message(DispatcherCommand),
-    Changes(ChangeBatch),
     Stored(Result<(), ProposeError>),
-    Heartbeats,
-    Timer,
+    Other,
 }
 
 impl Dispatcher {
@@ -111,6 +111,7 @@ impl Dispatcher {
             DispatcherHandle::new(store.clone(), clock.clone());
         let handle = DispatcherHandle { plugins, ..handle };
         let changes = store.watch();
+        let secret_calls = SecretCalls::new(store.clone(), clock.clone(), handle.clone());
         let dispatcher = Self {
             store,
             clock,
@@ -127,22 +128,23 @@ impl Dispatcher {
             readers: JoinSet::new(),
             liveness: Liveness::default(),
             clocks: ClockReadings::default(),
-            dirty: BTreeSet::new(),
+            ticker: JoinSet::new(),
+            tasks: TaskLane::default(),
+            postponed: Deadlines::default(),
             batch: ReportBatch::default(),
             subscriptions: BTreeMap::new(),
             networks: NetworkSync::default(),
-            silence: SuspicionTracker::default(),
             pending_checks: PendingChecks::new(),
             published,
             reported_unknown_tasks: BTreeSet::new(),
             images_are_due: false,
-            volumes: super::volumes::VolumeDriverState::default(),
+            volumes: VolumeDriver::default(),
             manager_addresses: Vec::new(),
             storing_inventories: BTreeMap::new(),
             writer: ReportWriter::default(),
             flush: FlushTimer::default(),
-            secret_call_limits: CallLimits::default(),
-            secret_trials: BTreeMap::new(),
+            secret_calls,
+            secret_trials: SecretTrials::default(),
         };
         (dispatcher, handle)
     }
@@ -152,41 +154,55 @@ impl Dispatcher {
         Box::pin(async move {
             let mut leadership = self.store.leadership();
             let progress = LoopProgress::new("dispatcher");
+            leadership.mark_changed();
             loop {
-                let now_leads = leadership.borrow_and_update().clone();
-                self.follow_leadership(now_leads);
                 let at = self.next_timer();
-                let clock = self.clock.clone();
-                let inbox = &mut self.inbox;
-                let changes = &mut self.changes;
                 let cause = tokio::select! {
                     biased;
-                    _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
-                    Ok(()) = leadership.changed() => WakeCause::Leadership,
-                    batch = changes.next() => WakeCause::Changes(batch),
+                    _ = shutdown.wait_for(|stop| *stop) => WakeCause::Stop,
+                    Ok(()) = leadership.changed() => WakeCause::Other,
                     result = self.writer.finished() => WakeCause::Stored(result),
-                    () = sleep_unless_due(&clock, at) => WakeCause::Timer,
-                    Some(message) = inbox.recv() => WakeCause::Message(message),
-                    () = self.handle.responder.arrivals.notified() => WakeCause::Heartbeats,
+                    is_open = self.changes.ready() => match is_open {
+                        true => WakeCause::Other,
+                        false => WakeCause::Stop,
+                    },
+                    Some(message) = self.inbox.recv() => WakeCause::Message(message),
+                    () = self.handle.responder.arrivals.notified() => WakeCause::Other,
+                    () = sleep_unless_due(&self.clock, at) => WakeCause::Other,
                 };
 
                 let _turn = progress.begin_turn();
                 match cause {
-                    WakeCause::Shutdown | WakeCause::Changes(ChangeBatch::Closed) => return,
-                    WakeCause::Leadership => {}
+                    WakeCause::Stop => return,
                     WakeCause::Message(message) => self.receive(message),
-                    WakeCause::Changes(batch) => self.mark(&batch),
                     WakeCause::Stored(result) => self.finish_write(result),
-                    WakeCause::Heartbeats => self.read_heartbeats(),
-                    WakeCause::Timer => self.on_timer(),
+                    WakeCause::Other => {}
                 }
-                while self.readers.try_join_next().is_some() {}
+                let now_leads = leadership.borrow_and_update().clone();
+                self.follow_leadership(now_leads);
+                self.serve_all();
             }
         })
     }
 
+    /// Serves every source once, so that a busy one can't starve the others.
+    pub(super) fn serve_all(&mut self) {
+        if let Some((batch, state)) = self.changes.try_next_with_state() {
+            self.mark(&batch, state);
+        }
+        for _ in 0..self.inbox.len() {
+            let Ok(message) = self.inbox.try_recv() else { break };
+            self.receive(message);
+        }
+        self.read_heartbeats();
+        if self.next_timer() <= self.clock.monotonic() {
+            self.flush();
+        }
+        while self.readers.try_join_next().is_some() {}
+    }
+
     fn next_timer(&self) -> Millis {
-        let volumes = self.volumes.next_poll.filter(|_| self.can_write());
+        let volumes = self.volumes.next_poll().filter(|_| self.can_write());
         let timers = [self.flush.due_at(), self.networks.draining.next_deadline(), volumes];
         timers.into_iter().flatten().min().unwrap_or(Millis::MAX)
     }
@@ -222,11 +238,12 @@ impl Dispatcher {
         self.clocks = ClockReadings::default();
         self.rescan();
         self.batch = ReportBatch::default();
-        self.dirty.clear();
+        self.ticker = JoinSet::new();
+        self.tasks = TaskLane::default();
+        self.postponed = Deadlines::default();
         self.subscriptions.clear();
         self.contenders.clear();
         self.networks.users = Default::default();
-        self.silence = SuspicionTracker::default();
         self.pending_checks.clear();
         self.published.clear();
         *self.handle.load.monitor.lock() = LoadMonitor::default();
@@ -247,6 +264,7 @@ impl Dispatcher {
     /// Ends a session, and forgets what its node reported.
     pub(super) fn end_session(&mut self, node: NodeId) {
         self.sessions.remove(&node);
+        self.tasks.forget(node);
         self.handle.responder.close(node);
         self.cancel_checks(node);
         self.networks.users.set(node, &[]);
@@ -319,6 +337,7 @@ impl Dispatcher {
     /// Replaces the node's session.
     pub(super) fn open_session(&mut self, node: NodeId, address: String, link: NodeLink) {
         let number = link.session;
+        self.tasks.forget(node);
         self.clocks.forget(node);
         self.cancel_checks(node);
         self.mark_volume_report_stale(node);
@@ -389,7 +408,7 @@ impl Dispatcher {
         let stamp = Some(super::messages::stamp(&self.networks.view, node, term));
         let welcome = v1::Welcome { protocol, heartbeat_ms, epoch, incarnation, stamp };
         self.send(node, Out::Welcome(welcome));
-        self.dirty.insert(node);
+        self.tasks.push(node);
         self.flush_soon();
     }
 
@@ -446,18 +465,6 @@ impl Dispatcher {
             );
         }
         self.end_session(node);
-    }
-
-    fn on_timer(&mut self) {
-        // Timers come first in the loop, so they could otherwise starve the inbox.
-        for _ in 0..self.inbox.len() {
-            let Ok(message) = self.inbox.try_recv() else { break };
-            self.receive(message);
-        }
-        self.read_heartbeats();
-        if self.next_timer() <= self.clock.monotonic() {
-            self.flush();
-        }
     }
 }
 

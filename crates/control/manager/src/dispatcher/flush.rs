@@ -11,9 +11,11 @@ use state::{Change, ChangeSet, Proposal, Snapshot, StoredObject};
 use types::{NodeId, TaskState};
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
-use super::networks::UpdateParts;
+use super::networks::NetworkSync;
 use super::pacing::is_idle;
-use super::session::Inventory;
+use super::session::{Inventory, Session};
+use super::task_lane::TaskLane;
+use super::update_queue::Priority;
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
 use crate::proposals::{dry_run, propose_in_parts};
 
@@ -83,7 +85,9 @@ impl Dispatcher {
             return;
         }
 
-        self.flush.not_before = Millis(self.clock.monotonic().0 + self.timing.coalesce_period.0);
+        // Tasks that didn't fit into this flush only wait for the loop's next turn.
+        let pause = if self.tasks.is_empty() { self.timing.coalesce_period } else { Millis::ZERO };
+        self.flush.not_before = Millis(self.clock.monotonic().0 + pause.0);
         if !change_sets.is_empty() {
             self.writer.write = Some(self.store_reports(change_sets));
         }
@@ -98,23 +102,35 @@ impl Dispatcher {
         self.queue_outdated_nodes();
 
         let now = self.clock.monotonic();
-        self.networks.queue.resume_due(now);
+        for node in self.postponed.expire(now) {
+            self.tasks.push(node);
+            self.networks.queue.push(node, Priority::Urgent);
+        }
+
         let held_stops = self.networks.draining.held_count();
         let mut reached = 0;
         while reached < UPDATES_PER_FLUSH_MAX
+            && let Some(node) = self.tasks.pop()
+        {
+            reached += usize::from(self.update_tasks(node, now));
+        }
+
+        // The maps get their own share, so that a stream of tasks can't starve them.
+        let limit = reached + UPDATES_PER_FLUSH_MAX;
+        while reached < limit
             && let Some(turn) = self.networks.queue.pop(now)
         {
-            self.wake_if_needed(turn.node);
-            if self.update_node(turn.node, now) {
+            if self.update_map(turn.node, now) {
                 self.networks.queue.record_turn(turn, now);
                 reached += 1;
             }
         }
 
+        self.flush.is_requested |= !self.tasks.is_empty();
         if !self.networks.queue.is_empty() {
             self.flush.retry_at(Millis(now.0 + self.timing.coalesce_period.0));
         }
-        if let Some(at) = self.networks.queue.next_resumption() {
+        if let Some(at) = self.postponed.next() {
             self.flush.retry_at(at);
         }
         // If the stop was put off, all nodes may already have confirmed that the task is draining.
@@ -125,60 +141,83 @@ impl Dispatcher {
     }
 
     fn queue_outdated_nodes(&mut self) {
-        let outdated = self.networks.take_dirty();
-        let users = self.networks.take_affected_users();
-        for node in outdated {
+        for (node, urgency) in self.networks.take_dirty() {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
-            session.network_map.has_changes = true;
-            session.network_map.is_urgent |= users.contains(&node);
-
-            // A node that has an update outstanding is queued when it confirms that.
-            if !session.network_map.owes_confirmation() {
-                self.networks.queue.push(node, session.network_map.priority());
-            } else if is_idle(&self.view, session) {
-                self.wake_if_needed(node);
+            session.network_map.mark(urgency);
+            match session.network_map.priority() {
+                Some(priority) => self.networks.queue.push(node, priority),
+                // It may be needed now, and its update may be waiting for a heartbeat.
+                None if is_idle(&self.view, session) => self.wake_if_needed(node),
+                None => {}
             }
-        }
-
-        for node in std::mem::take(&mut self.dirty) {
-            let Some(session) = self.sessions.get_mut(&node) else { continue };
-            session.has_changes = true;
-            self.networks.queue.push(node, session.priority());
         }
     }
 
-    /// Sends a node as much as it is ready for. Returns `true` if that was anything.
-    fn update_node(&mut self, node: NodeId, now: Millis) -> bool {
+    /// Sends a node its settings and tasks. Returns `true` if that was anything.
+    fn update_tasks(&mut self, node: NodeId, now: Millis) -> bool {
+        self.update_node(node, now, |networks, session, lane| {
+            if !session.update_settings(&networks.view, node) {
+                return false;
+            }
+
+            // The first map may be large, so it takes its turn.
+            session.awaits_first_map = !session.network_map.has_started();
+            if session.awaits_first_map {
+                networks.queue.push(node, Priority::Requested);
+                return true;
+            }
+            networks.send_tasks(node, session, lane, now)
+        })
+    }
+
+    /// Sends a node its network map. Returns `true` if that was anything.
+    fn update_map(&mut self, node: NodeId, now: Millis) -> bool {
+        self.update_node(node, now, |networks, session, lane| {
+            let sender = &session.network_map;
+            if sender.owes_confirmation() && !session.awaits_first_map {
+                return true;
+            }
+            networks.send_map(node, session, now)
+                && (!std::mem::take(&mut session.awaits_first_map)
+                    || networks.send_tasks(node, session, lane, now))
+        })
+    }
+
+    /// Runs `send`, which returns `false` if the node's queue is full, once the node is ready for
+    /// it. Returns `true` if it has sent anything.
+    fn update_node(
+        &mut self,
+        node: NodeId,
+        now: Millis,
+        send: impl FnOnce(&mut NetworkSync, &mut Session, &mut TaskLane) -> bool,
+    ) -> bool {
+        self.wake_if_needed(node);
         let Some(session) = self.sessions.get_mut(&node).filter(|it| it.has_hello) else {
             return false;
         };
         if session.is_congested() {
-            self.networks.queue.defer(node, Millis(now.0 + CONGESTION_DELAY.0));
+            self.postponed.set_if_absent(node, Millis(now.0 + CONGESTION_DELAY.0));
             return false;
-        }
-
-        // Tasks refer to networks, so they never overtake the network map.
-        let deadline = session.network_map.overtaken_at();
-        let tasks_need_map = session.has_changes && session.network_map.has_changes;
-        let network_map = deadline.is_none_or(|deadline| tasks_need_map && deadline <= now);
-        let parts = UpdateParts { network_map, tasks: network_map || !tasks_need_map };
-        if let Some(deadline) = deadline.filter(|_| !parts.tasks) {
-            self.networks.queue.defer(node, deadline);
         }
 
         let before = session.sent_messages;
         let was_current = session.network_map.is_current();
-        let keeps_up = self.networks.send_updates(node, session, parts, now);
+        let view = self.networks.view.clone();
+        let keeps_up = view
+            .isolate("node-updates", node, || send(&mut self.networks, session, &mut self.tasks));
+        if keeps_up.is_none() {
+            session.forget_sent();
+        }
         let is_reached = session.sent_messages > before;
 
         // If the update was empty, no confirmation will release the stops that wait for this node.
         let has_caught_up = !was_current && session.network_map.is_current();
         self.flush.is_requested |= has_caught_up && self.networks.draining.held_count() > 0;
         if std::mem::take(&mut session.must_resend) {
-            self.dirty.insert(node);
-            self.flush.retry_at(Millis(now.0 + RESEND_DELAY.0));
+            self.tasks.forget(node);
+            self.postponed.set_if_absent(node, Millis(now.0 + RESEND_DELAY.0));
         }
-        if !keeps_up {
+        if keeps_up == Some(false) {
             self.end_failed_session(node);
         }
         is_reached
@@ -245,7 +284,7 @@ impl Dispatcher {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             if session.inventory == Inventory::Storing {
                 session.inventory = Inventory::Settled;
-                self.dirty.insert(node);
+                self.tasks.push(node);
                 self.flush_soon();
             }
         }

@@ -60,7 +60,7 @@ impl Dispatcher {
         let known = &known.status;
         let address = self.sessions.get(&node).map(|session| session.address.clone());
         let mut conditions = self.conditions_of(node, known);
-        if state == NodeState::Down && self.liveness.brake.awaits(node) {
+        if state == NodeState::Down && self.liveness.awaits(node) {
             conditions.push(NodeCondition::new(ConditionCode::Awaited, AWAITED_MESSAGE));
         }
         conditions.retain(|condition| condition.code.is_known_at(self.view.format_level()));
@@ -183,7 +183,7 @@ impl Dispatcher {
                 false => super::session::Inventory::Storing,
             };
         }
-        self.dirty.insert(node);
+        self.tasks.push(node);
     }
 }
 

@@ -1,35 +1,37 @@
 //! Sends the network map to one node, and tracks how much of it the node has applied.
 //!
 //! The node confirms each update, and that asks for the next. A slow node therefore gets fewer
-//! updates, each with the latest version of the slices that have changed.
+//! updates, each with the latest version of the slices that have changed. A starting task's
+//! networks are sent at once instead, in a partial update that needs no confirmation.
+
+use std::collections::BTreeSet;
 
 use base::Millis;
-use network_map::{NetworkMap, SentNetworkMap};
-use slices::{Inventory, SliceReader};
+use network_map::{NetworkMap, SentNetworkMap, Urgency};
+use slices::{Inventory, SliceReader, SliceUpdate};
 use state::Snapshot;
-use supervision::Backoff;
 use types::limits::BEHIND_AFTER;
-use types::{Fault, NodeId};
+use types::{Fault, NetworkId, NodeId};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
 use super::messages;
 use super::update_queue::Priority;
 
-/// A node's tasks wait this long for it to confirm an update. After that they are sent with another
-/// update, so that a stuck data path can't keep tasks from stopping. The wait grows with each, or a
-/// node that is only slow would get more updates than it can apply.
-const CONFIRMATION_WAIT: Backoff = Backoff::from_millis(Millis::from_secs(1), Millis::from_secs(8));
+/// The network map, and the state that it was derived from.
+#[derive(Clone, Copy)]
+pub(super) struct MapSource<'a> {
+    pub(super) view: &'a Snapshot,
+    pub(super) map: &'a NetworkMap,
+}
 
 #[derive(Default)]
 pub(super) struct MapSender {
     sent: SentNetworkMap,
     /// Reads the slices on behalf of a node that is too old for them.
     expander: Option<SliceReader>,
-    /// The map has changed for this node since its last update.
-    pub(super) has_changes: bool,
-    /// Some of the changes are about a service that the node uses.
-    pub(super) is_urgent: bool,
+    /// Set if the map has changed for this node since its last complete update.
+    pending: Option<Urgency>,
     /// The index up to which the node has applied the map. Zero until its first confirmation.
     programmed: u64,
     outstanding: Option<Outstanding>,
@@ -42,9 +44,6 @@ struct Outstanding {
     /// When the node was sent the oldest update, or last made progress.
     oldest_since: Millis,
     last_index: u64,
-    last_sent: Millis,
-    /// How many updates have followed the first since the node last caught up.
-    further: u32,
 }
 
 impl MapSender {
@@ -53,36 +52,71 @@ impl MapSender {
         // A node whose inventory is unreadable gets a full update.
         let inventory = slices.and_then(|slices| Inventory::try_from(slices).ok());
         let sent = SentNetworkMap::new(inventory, declines_web);
-        Self { sent, expander, has_changes: true, ..Self::default() }
+        Self { sent, expander, pending: Some(Urgency::Urgent), ..Self::default() }
     }
 
     /// Makes the next update a full one.
     pub(super) fn reset(&mut self) {
         self.sent.reset();
         self.expander.iter_mut().for_each(SliceReader::restart);
-        self.has_changes = true;
+        self.mark(Urgency::Urgent);
+    }
+
+    pub(super) fn mark(&mut self, urgency: Urgency) {
+        self.pending = self.pending.max(Some(urgency));
+    }
+
+    pub(super) fn pending(&self) -> Option<Urgency> {
+        self.pending
+    }
+
+    /// `true` once the node has been sent the whole map, which partial updates build on.
+    pub(super) fn has_started(&self) -> bool {
+        self.sent.has_started()
     }
 
     /// Returns the messages of the next update, and counts them as sent. `room` is the free space
     /// in the session's queue.
     pub(super) fn next_update(
         &mut self,
-        view: &Snapshot,
+        source: MapSource<'_>,
         node: NodeId,
-        network_map: &NetworkMap,
         room: usize,
         now: Millis,
     ) -> Result<Vec<Out>, Fault> {
-        if !self.has_changes || !network_map.is_ready_for(view, node) {
+        let MapSource { view, map } = source;
+        if !map.is_ready_for(view, node) || self.pending.take().is_none() {
             return Ok(Vec::new());
         }
-        self.has_changes = false;
-        self.is_urgent = false;
-        let Some(update) = network_map.update(view, node, &mut self.sent) else {
-            return Ok(Vec::new());
-        };
+        let Some(update) = map.update(view, node, &mut self.sent) else { return Ok(Vec::new()) };
 
         self.record_sent(update.index, now);
+        self.messages(view, update, room)
+    }
+
+    /// Like [`Self::next_update`], for these networks alone.
+    pub(super) fn partial_update(
+        &mut self,
+        source: MapSource<'_>,
+        node: NodeId,
+        room: usize,
+        networks: &BTreeSet<NetworkId>,
+    ) -> Result<Vec<Out>, Fault> {
+        if self.pending.is_none() || !self.has_started() {
+            return Ok(Vec::new());
+        }
+        match source.map.partial_update(source.view, node, &mut self.sent, networks) {
+            Some(update) => self.messages(source.view, update, room),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    fn messages(
+        &mut self,
+        view: &Snapshot,
+        update: SliceUpdate,
+        room: usize,
+    ) -> Result<Vec<Out>, Fault> {
         Ok(match &mut self.expander {
             None => messages::slices(view, &update, room).map(Out::Slices).collect(),
             Some(expander) => {
@@ -92,8 +126,14 @@ impl MapSender {
         })
     }
 
-    pub(super) fn priority(&self) -> Priority {
-        if self.is_urgent { Priority::Urgent } else { Priority::Routine }
+    /// Returns `None` unless an update should be pushed. A node that owes a confirmation gets its
+    /// turn after that.
+    pub(super) fn priority(&self) -> Option<Priority> {
+        match self.pending.filter(|_| !self.owes_confirmation())? {
+            Urgency::Urgent => Some(Priority::Urgent),
+            Urgency::Routine => Some(Priority::Routine),
+            Urgency::Bulk => None,
+        }
     }
 
     /// Returns `true` if the node's messages share their bytes with those of other nodes.
@@ -102,19 +142,8 @@ impl MapSender {
     }
 
     fn record_sent(&mut self, index: u64, now: Millis) {
-        let first = Outstanding {
-            oldest_index: index,
-            oldest_since: now,
-            last_index: index,
-            last_sent: now,
-            further: 0,
-        };
-        self.outstanding = Some(self.outstanding.map_or(first, |earlier| Outstanding {
-            last_index: index,
-            last_sent: now,
-            further: earlier.further.saturating_add(1),
-            ..earlier
-        }));
+        let first = Outstanding { oldest_index: index, oldest_since: now, last_index: index };
+        self.outstanding.get_or_insert(first).last_index = index;
     }
 
     /// Records that the node has applied its updates up to `index`.
@@ -135,13 +164,7 @@ impl MapSender {
 
     /// `true` if the node has applied every change that affects it.
     pub(super) fn is_current(&self) -> bool {
-        self.programmed > 0 && !self.owes_confirmation() && !self.has_changes
-    }
-
-    /// Returns when the node's tasks stop waiting for its confirmation, if it owes one.
-    pub(super) fn overtaken_at(&self) -> Option<Millis> {
-        let wait = |it: &Outstanding| CONFIRMATION_WAIT.millis_after(it.further);
-        self.outstanding.map(|it| Millis(it.last_sent.0 + wait(&it).0))
+        self.programmed > 0 && !self.owes_confirmation() && self.pending.is_none()
     }
 
     /// Returns the index up to which the node has applied the map. A node gets no update for a
@@ -175,22 +198,5 @@ mod tests {
         assert_eq!(sender.is_behind(Millis(late.0 + BEHIND_AFTER.0)), Some(true));
         sender.confirm(9, late);
         assert_eq!(sender.is_behind(Millis::MAX), Some(false));
-    }
-
-    #[test]
-    fn a_node_that_stays_behind_gets_ever_fewer_updates() {
-        let mut sender = MapSender::default();
-        let mut times = vec![0];
-        for index in 1..=5 {
-            sender.record_sent(index, Millis(times[times.len() - 1]));
-            sender.confirm(index - 1, Millis(times[times.len() - 1]));
-            times.push(sender.overtaken_at().unwrap().0);
-        }
-        assert_eq!(times, [0, 1_000, 3_000, 7_000, 15_000, 23_000]);
-
-        sender.confirm(5, Millis(20_000));
-        assert_eq!(sender.overtaken_at(), None);
-        sender.record_sent(6, Millis(20_000));
-        assert_eq!(sender.overtaken_at(), Some(Millis(21_000)));
     }
 }

@@ -27,13 +27,16 @@ mod service_users;
 mod session;
 mod session_info;
 mod session_reader;
+mod silent_nodes;
 mod subscriptions;
 mod suspicion;
+mod task_lane;
 mod templates;
 #[cfg(test)]
 mod tests;
 mod unknown_tasks;
 mod update_queue;
+mod volume_driver;
 pub(crate) mod volume_orders;
 mod volumes;
 

@@ -122,7 +122,7 @@ impl Dispatcher {
         let overdue = self.clock.monotonic().0.saturating_sub(IDLE_BEAT_PERIOD_MAX.0 + LATENESS_MS);
         let is_heard = |session: &Session| session.has_hello && session.last_received.0 >= overdue;
         is_down(&self.view, node)
-            || self.silence.is_silent(node)
+            || self.liveness.is_silent(node)
             || !self.sessions.get(&node).is_some_and(is_heard)
     }
 }

@@ -8,25 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{Millis, Timestamp};
 use dispatch::{DrainingTasks, ReleasedStop};
 use interfaces::Clock;
-use network_map::NetworkMap;
+use network_map::{NetworkMap, Urgency};
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot, StateEvent};
-use types::{ConditionCode, NodeId, NodeState, ServiceId, ServiceReason, Task};
+use types::{ConditionCode, NodeId, NodeState, ServiceId, ServiceReason, Task, TaskState};
 use wire::v1;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
+use super::liveness::Liveness;
+use super::map_sender::MapSource;
+use super::pacing::is_large;
 use super::service_users::ServiceUsers;
 use super::session::Session;
-use super::suspicion::SuspicionTracker;
+use super::task_lane::TaskLane;
 use super::update_queue::{Priority, UpdateQueue};
 
 type Sessions = BTreeMap<NodeId, Session>;
-
-/// The parts of a node's update that are sent now.
-#[derive(Clone, Copy)]
-pub(super) struct UpdateParts {
-    pub(super) network_map: bool,
-    pub(super) tasks: bool,
-}
 
 /// The network map, and the stops that wait for nodes to apply it.
 #[derive(Default)]
@@ -39,8 +35,6 @@ pub(super) struct NetworkSync {
     pub(super) queue: UpdateQueue,
     pub(super) users: ServiceUsers,
     pub(super) draining: DrainingTasks,
-    /// A node has fallen silent or responded since the suspects were last determined.
-    suspects_are_stale: bool,
     /// Services of whose tasks some have left lately, and who did not let go of them in time.
     laggards: BTreeMap<ServiceId, BTreeSet<NodeId>>,
 }
@@ -60,60 +54,70 @@ impl NetworkSync {
     }
 
     /// Returns the nodes whose network map may have changed since the last call.
-    pub(super) fn take_dirty(&mut self) -> BTreeSet<NodeId> {
+    pub(super) fn take_dirty(&mut self) -> BTreeMap<NodeId, Urgency> {
         self.sent_index = self.view.index();
-        self.network_map.take_dirty(&self.view)
-    }
+        self.queue.set_large(is_large(&self.view));
+        let mut dirty = self.network_map.take_dirty(&self.view);
 
-    /// Returns the nodes that use a service which [`Self::take_dirty`] has found to be changed.
-    pub(super) fn take_affected_users(&mut self) -> BTreeSet<NodeId> {
         let services = self.network_map.take_changed_services();
-        services.into_iter().flat_map(|service| self.users.of(service)).collect()
+        for user in services.into_iter().flat_map(|service| self.users.of(service)) {
+            dirty.entry(user).and_modify(|urgency| *urgency = Urgency::Urgent);
+        }
+        dirty
     }
 
     pub(super) fn has_endpoints_for(&self, node: NodeId) -> bool {
         self.network_map.has_endpoints_for(node)
     }
 
-    /// Sends a node what it doesn't know yet, networks first. Returns `false` if its queue is full.
+    /// Sends a node all changes to its network map. Returns `false` if its queue is full.
     #[must_use]
-    pub(super) fn send_updates(
+    pub(super) fn send_map(&mut self, node: NodeId, session: &mut Session, now: Millis) -> bool {
+        let source = MapSource { view: &self.view, map: &self.network_map };
+        let Some(bytes) = session.update_network_map(source, node, None, now) else { return false };
+        self.queue.remove(node);
+        self.queue.record_sent(node, bytes, session.network_map.shares_bytes(), now);
+        true
+    }
+
+    /// Sends a node its tasks, after the networks of those that are to start. Returns
+    /// `false` if its queue is full.
+    #[must_use]
+    pub(super) fn send_tasks(
         &mut self,
         node: NodeId,
         session: &mut Session,
-        parts: UpdateParts,
+        lane: &mut TaskLane,
         now: Millis,
     ) -> bool {
-        let network_map = &self.network_map;
-        let departures = &mut self.draining;
-        let index = network_map.index();
+        let map = &self.network_map;
         let holds = |task: &Task| {
-            departures.should_delay_stop(task.id, network_map.networks_of(task.id), index, now)
+            self.draining.should_delay_stop(task.id, map.networks_of(task.id), map.index(), now)
         };
+        let Some(changes) = session.take_task_changes(&self.view, node, holds) else { return true };
+        lane.record_secrets(node, &changes.secrets);
+        lane.set_awaits_binds(node, session.awaits_bind_reports());
 
-        let keeps_up = self.view.isolate("node-updates", node, || {
-            if parts.network_map {
-                let sent = session.update_network_map(&self.view, node, network_map, now);
-                let Some(bytes) = sent else { return false };
-                self.queue.record_sent(node, bytes, session.network_map.shares_bytes(), now);
-            }
-            !session.has_changes
-                || session.update_settings(&self.view, node)
-                    && (!parts.tasks || session.update_tasks(&self.view, node, holds))
-        });
-        if keeps_up.is_none() {
-            session.forget_sent();
-        }
-        keeps_up.unwrap_or(true)
+        let tasks = changes.assignments.tasks.iter().filter_map(|id| self.view.task(*id));
+        let starting = tasks.filter(|task| task.desired <= TaskState::Running);
+        let needed = BTreeSet::from_iter(starting.flat_map(|it| map.networks_of(it.id)).copied());
+
+        // A partial update must not overtake a removal. In a small cluster, it would only be
+        // followed by the rest at once.
+        let sender = &session.network_map;
+        let sends_all = sender.pending() == Some(Urgency::Urgent)
+            || !sender.owes_confirmation() && !is_large(&self.view);
+        let source = MapSource { view: &self.view, map };
+        let has_networks = match sends_all {
+            _ if needed.is_empty() => true,
+            true => self.send_map(node, session, now),
+            false => session.update_network_map(source, node, Some(&needed), now).is_some(),
+        };
+        has_networks && session.send_tasks(&self.view, &changes)
     }
 
     /// Releases the stops that no longer have to wait, and returns their tasks' nodes.
-    fn release(
-        &mut self,
-        sessions: &Sessions,
-        silence: &SuspicionTracker,
-        now: Millis,
-    ) -> Vec<NodeId> {
+    fn release(&mut self, sessions: &Sessions, liveness: &Liveness, now: Millis) -> Vec<NodeId> {
         let network_map = &self.network_map;
         let published = self.sent_index;
         let lowest = |nodes: &mut dyn Iterator<Item = NodeId>| {
@@ -125,7 +129,7 @@ impl NetworkSync {
                 .unwrap_or(u64::MAX)
         };
         let mut known = BTreeMap::new();
-        let live = |network| network_map.members(network).filter(|node| !silence.is_silent(*node));
+        let live = |network| network_map.members(network).filter(|node| !liveness.is_silent(*node));
         let passed = |network| *known.entry(network).or_insert_with(|| lowest(&mut live(network)));
         let mut gone = self.draining.release(now, passed);
         // Networks of thousands of nodes are looked through only where one of them is behind.
@@ -198,9 +202,11 @@ impl Dispatcher {
         if done.epoch == epoch {
             session.network_map.confirm(done.index, self.clock.monotonic());
             let queue = &mut self.networks.queue;
-            queue.record_arrival(node);
-            if session.network_map.has_changes {
-                queue.push(node, session.priority());
+            if !session.network_map.owes_confirmation() {
+                queue.record_arrival(node);
+            }
+            if let Some(priority) = session.network_map.priority() {
+                queue.push(node, priority);
             }
             if !queue.is_empty() || self.networks.draining.next_deadline().is_some() {
                 self.flush_soon();
@@ -214,7 +220,8 @@ impl Dispatcher {
 
     /// A heartbeat asks for the update that its node is waiting for.
     pub(super) fn pull_update(&mut self, node: NodeId) {
-        if self.networks.queue.contains(node) {
+        let Some(Session { network_map: sender, .. }) = self.sessions.get(&node) else { return };
+        if sender.pending().is_some() && !sender.owes_confirmation() {
             self.networks.queue.push(node, Priority::Requested);
             self.flush_soon();
         }
@@ -240,21 +247,10 @@ impl Dispatcher {
                         && let Some(session) = self.sessions.get_mut(&node)
                     {
                         session.resend_task(task.id);
-                        self.dirty.insert(node);
+                        self.tasks.push(node);
                     }
                 }
             });
-        }
-    }
-
-    /// Nodes that have been silent for too long are suspected.
-    pub(super) fn suspect_silent_nodes(&mut self) {
-        if self.networks.suspects_are_stale {
-            // The last flush may have been too early for another scan.
-            self.flush_soon();
-        }
-        if self.silence.expire(self.listened()) {
-            self.update_suspects();
         }
     }
 
@@ -264,7 +260,7 @@ impl Dispatcher {
         let networks = &self.networks;
         let published = match networks.is_dirty() {
             true => networks.sent_index,
-            false => networks.view.index(),
+            false => networks.view.index().max(self.changes.seen_index().unwrap_or_default()),
         };
 
         self.view.nodes().filter(|node| !node.is_lost()).all(|node| {
@@ -273,35 +269,22 @@ impl Dispatcher {
         })
     }
 
-    /// Each verdict depends on all nodes, so a burst of changes is judged once, at the next flush.
-    pub(super) fn update_suspects(&mut self) {
-        self.networks.suspects_are_stale = true;
-        self.flush_soon();
-    }
-
+    /// Applies the verdicts on silent nodes, if they may have changed.
     pub(super) fn refresh_suspects(&mut self) {
-        let now = self.clock.monotonic();
-        if self.networks.suspects_are_stale && self.liveness.suspicions.start(&self.view, now) {
-            self.networks.suspects_are_stale = false;
-            self.handle.set_silent_nodes(self.silence.silent());
-            self.handle.load.monitor.lock().set_silent_nodes(self.silence.silent().clone());
-            for (node, suspected) in self.silence.verdicts(&self.view) {
-                self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
-            }
+        let Some(verdicts) = self.liveness.take_verdicts(&self.view, self.clock.monotonic()) else {
+            return;
+        };
+        self.handle.set_silent_nodes(self.liveness.silent());
+        self.handle.load.monitor.lock().set_silent_nodes(self.liveness.silent().clone());
+        for (node, suspected) in verdicts {
+            self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
         }
     }
 
     /// A node counts as down: its tasks get no new connections while others can.
     pub(super) fn suspect_down_node(&mut self, node: NodeId) {
-        let suspected = self.silence.is_silent(node);
+        let suspected = self.liveness.is_silent(node);
         self.networks.network_map.set_suspected(&self.networks.view, node, suspected);
-    }
-
-    /// The tasks of a node that is shutting down get no new connections while others can.
-    pub(super) fn follow_shutdown(&mut self, node: &types::Node) {
-        if self.silence.set_leaving(node.id, node.status.has(types::ConditionCode::ShuttingDown)) {
-            self.update_suspects();
-        }
     }
 
     pub(super) fn rebuild_network_map(&mut self) {
@@ -317,7 +300,7 @@ impl Dispatcher {
     pub(super) fn release_drained_tasks(&mut self) {
         if self.networks.draining.next_deadline().is_some() {
             let now = self.clock.monotonic();
-            self.dirty.extend(self.networks.release(&self.sessions, &self.silence, now));
+            self.tasks.extend(self.networks.release(&self.sessions, &self.liveness, now));
         }
     }
 }

@@ -23,7 +23,7 @@ const FREQUENT_NODES_MAX: usize = 500;
 /// With this period, a node that has failed is suspected after four seconds at the latest.
 const LARGE_CLUSTER_PERIOD: Millis = Millis::from_secs(2);
 
-fn is_large(view: &Snapshot) -> bool {
+pub(super) fn is_large(view: &Snapshot) -> bool {
     view.node_count() > FREQUENT_NODES_MAX
 }
 
@@ -49,7 +49,7 @@ impl Dispatcher {
 
     fn longest_period(&self, node: NodeId) -> Millis {
         // Any node may be needed as a volume's standby.
-        let is_in_use = self.volumes.is_in_use
+        let is_in_use = self.volumes.is_in_use()
             || self.networks.has_endpoints_for(node)
             || !is_large(&self.view) && self.view.usage(node).tasks > 0;
         let orders = self.sessions.get(&node).and_then(|session| session.sent_volumes.as_ref());
@@ -83,18 +83,15 @@ impl Dispatcher {
     /// Restarts the timers that measure the node's silence, because it has sent a message.
     pub(super) fn record_contact(&mut self, node: NodeId) {
         let now = self.clock.monotonic();
-        self.liveness.deadlines.record_heartbeat(node, self.listened(), down_grace(&self.view));
-        self.liveness.overdue.remove(&node);
+        self.liveness.record_contact(node, down_grace(&self.view), now);
         let idle_until = self.sessions.get(&node).and_then(|session| session.idle_until);
         self.expect_heartbeat_from(node, now.max(idle_until.unwrap_or_default()));
     }
 
     /// Counts the node's silence from `since`, which for an idle node is in the future.
     fn expect_heartbeat_from(&mut self, node: NodeId, since: Millis) {
-        let idle = since.0.saturating_sub(self.clock.monotonic().0);
-        if self.silence.record_heartbeat(node, Millis(self.listened().0 + idle)) {
-            self.update_suspects();
-        }
+        self.liveness.expect_heartbeat(node, since, self.clock.monotonic());
+        self.flush_if_suspects_are_stale();
         self.handle.volumes.send_modify(|facts| _ = facts.last_heard.insert(node, since));
     }
 }

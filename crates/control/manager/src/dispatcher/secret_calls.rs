@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use base::Millis;
 use interfaces::store::Store;
 use interfaces::{AnyClock, AnyStore, Clock};
+use state::Snapshot;
 use supervision::{Backoff, Restarts};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -32,13 +33,15 @@ pub(crate) struct FetchTarget {
     pub secret: SecretOrConfigId,
 }
 
-/// Limits the calls in progress. An entry lives as long as a fetch uses it.
-#[derive(Default)]
-pub(super) struct CallLimits {
+/// Starts calls, and limits those in progress. A limit lives as long as a fetch uses it.
+pub(super) struct SecretCalls {
+    store: AnyStore,
+    clock: AnyClock,
+    dispatcher: DispatcherHandle,
     drivers: BTreeMap<String, Weak<Semaphore>>,
     services: BTreeMap<(String, ServiceId), Weak<Semaphore>>,
     /// How often the node of each task that isn't running yet has asked for its values.
-    pub requests: BTreeMap<TaskId, u32>,
+    requests: BTreeMap<TaskId, u32>,
 }
 
 /// The attempts to get one value.
@@ -51,12 +54,63 @@ struct SecretFetch {
     driver_limit: Arc<Semaphore>,
 }
 
+impl SecretCalls {
+    pub(super) fn new(store: AnyStore, clock: AnyClock, dispatcher: DispatcherHandle) -> Self {
+        let (drivers, services, requests) = Default::default();
+        Self { store, clock, dispatcher, drivers, services, requests }
+    }
+
+    /// Dropping the result cancels the fetches.
+    pub(super) fn start(
+        &mut self,
+        view: &Snapshot,
+        targets: impl Iterator<Item = FetchTarget>,
+        delay: Millis,
+    ) -> JoinSet<()> {
+        let mut fetches = JoinSet::new();
+        for target in targets {
+            let Some(task) = view.task(target.task) else { continue };
+            let driver = view.content(target.secret).and_then(|it| it.spec.driver_name());
+            let driver = short_plugin_name(driver.unwrap_or_default()).to_owned();
+            let of_service = (driver.clone(), task.service);
+
+            let fetch = SecretFetch {
+                store: self.store.clone(),
+                clock: self.clock.clone(),
+                dispatcher: self.dispatcher.clone(),
+                target,
+                service_limit: shared_limit(&mut self.services, of_service, SERVICE_CALLS_MAX),
+                driver_limit: shared_limit(&mut self.drivers, driver, DRIVER_CALLS_MAX),
+            };
+            fetches.spawn(fetch.run(delay));
+        }
+        fetches
+    }
+
+    /// Counts a node's request, and returns how long its calls must wait. Otherwise a node could
+    /// flood the provider by asking again and again.
+    fn record_request(&mut self, task: TaskId) -> Millis {
+        let requests = self.requests.entry(task).or_default();
+        let delay = requests.checked_sub(1).map_or(Millis::ZERO, |it| RETRY.millis_after(it));
+        *requests = requests.saturating_add(1);
+        delay
+    }
+
+    pub(super) fn forget_requests_for(&mut self, task: TaskId) {
+        self.requests.remove(&task);
+    }
+
+    pub(super) fn forget_requests(&mut self) {
+        self.requests.clear();
+    }
+}
+
 impl Dispatcher {
     /// Starts or ends the fetches for a task that its node has reported on.
     pub(super) fn follow_secret_wait(&mut self, node: NodeId, task: TaskId, is_waiting: bool) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
         if !is_waiting {
-            self.dirty.extend(session.waiting_tasks.remove(task).then_some(node));
+            self.tasks.extend(session.waiting_tasks.remove(task).then_some(node));
             return;
         }
         if session.waiting_tasks.contains(task) {
@@ -65,46 +119,16 @@ impl Dispatcher {
 
         let session = Some(session.number);
         let secrets = dispatch::secrets_to_fetch(&self.view, node, task);
-        let mut delay = Millis::ZERO;
-        if !secrets.is_empty() {
-            // Otherwise a node could flood the provider by asking again and again.
-            let requests = self.secret_call_limits.requests.entry(task).or_default();
-            delay = requests.checked_sub(1).map_or(delay, |it| RETRY.millis_after(it));
-            *requests = requests.saturating_add(1);
+        if secrets.is_empty() {
+            return;
         }
 
+        let delay = self.secret_calls.record_request(task);
         let targets = secrets.into_iter().map(|secret| FetchTarget { node, session, task, secret });
-        let fetches = self.start_fetches(targets, delay);
+        let fetches = self.secret_calls.start(&self.view, targets, delay);
         if let Some(session) = self.sessions.get_mut(&node) {
             session.waiting_tasks.insert(task, fetches);
         }
-    }
-
-    /// Dropping the result cancels the fetches.
-    pub(super) fn start_fetches(
-        &mut self,
-        targets: impl Iterator<Item = FetchTarget>,
-        delay: Millis,
-    ) -> JoinSet<()> {
-        let mut fetches = JoinSet::new();
-        let limits = &mut self.secret_call_limits;
-        for target in targets {
-            let Some(task) = self.view.task(target.task) else { continue };
-            let driver = self.view.content(target.secret).and_then(|it| it.spec.driver_name());
-            let driver = short_plugin_name(driver.unwrap_or_default()).to_owned();
-            let of_service = (driver.clone(), task.service);
-
-            let fetch = SecretFetch {
-                store: self.store.clone(),
-                clock: self.clock.clone(),
-                dispatcher: self.handle.clone(),
-                target,
-                service_limit: shared_limit(&mut limits.services, of_service, SERVICE_CALLS_MAX),
-                driver_limit: shared_limit(&mut limits.drivers, driver, DRIVER_CALLS_MAX),
-            };
-            fetches.spawn(fetch.run(delay));
-        }
-        fetches
     }
 
     pub(super) fn deliver_secret(&mut self, target: FetchTarget, result: FetchResult) {
@@ -113,7 +137,7 @@ impl Dispatcher {
         let Some(session) = session.filter(|it| it.number == number) else { return };
 
         session.waiting_tasks.set_result(target.task, target.secret, result);
-        self.dirty.insert(target.node);
+        self.tasks.push(target.node);
         self.flush_soon();
     }
 }

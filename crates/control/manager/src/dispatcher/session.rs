@@ -6,18 +6,16 @@
 use std::collections::BTreeSet;
 
 use base::Millis;
-use dispatch::{SentAssignments, SentSecrets};
-use network_map::NetworkMap;
+use dispatch::{AssignmentChanges, SecretChanges, SentAssignments, SentSecrets};
 use state::Snapshot;
 use tokio::sync::mpsc;
 use types::limits::BEAT_PERIOD_MAX;
-use types::{BadPath, NodeCondition, NodeId, SecretOrConfigId, Task, TaskId};
+use types::{BadPath, NetworkId, NodeCondition, NodeId, Task, TaskId};
 use wire::v1::{Directive, ManagerMessage, manager_message::Message as Out};
 
-use super::map_sender::MapSender;
+use super::map_sender::{MapSender, MapSource};
 use super::messages;
 use super::secret_values::WaitingTasks;
-use super::update_queue::Priority;
 
 /// Progress in learning which tasks the node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +26,12 @@ pub(crate) enum Inventory {
     Storing,
     /// No task that it has lost is still assigned to it.
     Settled,
+}
+
+/// What a node has to be sent about its tasks.
+pub(super) struct TaskChanges {
+    pub(super) secrets: SecretChanges,
+    pub(super) assignments: AssignmentChanges,
 }
 
 pub(crate) struct Session {
@@ -58,8 +62,8 @@ pub(crate) struct Session {
     pub bad_paths: Vec<BadPath>,
     tx: mpsc::Sender<ManagerMessage>,
     pub(super) network_map: MapSender,
-    /// Something other than the network map may have changed since the last update.
-    pub has_changes: bool,
+    /// The node's tasks wait until it has been sent its first network map.
+    pub awaits_first_map: bool,
     sent_assignments: SentAssignments,
     sent_secrets: SentSecrets,
     pub waiting_tasks: WaitingTasks,
@@ -94,7 +98,7 @@ impl Session {
             bad_paths: Vec::new(),
             tx,
             network_map: MapSender::default(),
-            has_changes: false,
+            awaits_first_map: false,
             sent_assignments: SentAssignments::default(),
             sent_secrets: SentSecrets::default(),
             waiting_tasks: WaitingTasks::default(),
@@ -113,14 +117,6 @@ impl Session {
         self.heartbeat_period = period.unwrap_or(self.heartbeat_period);
         let extra = self.heartbeat_period.0.saturating_sub(BEAT_PERIOD_MAX.0);
         self.idle_until = (extra > 0).then_some(Millis(now.0 + extra));
-    }
-
-    pub(super) fn priority(&self) -> Priority {
-        match (self.has_changes, self.has_sent_assignments) {
-            (true, false) => Priority::Requested,
-            (true, true) => Priority::Urgent,
-            (false, _) => self.network_map.priority(),
-        }
     }
 
     /// `true` if updates should wait, so that they can be merged with later ones.
@@ -157,10 +153,6 @@ impl Session {
         self.changed_tasks = None;
     }
 
-    pub(crate) fn needs_secret(&self, id: SecretOrConfigId) -> bool {
-        self.sent_secrets.is_needed(id)
-    }
-
     /// Makes the next update resend everything, because the last one was interrupted.
     pub(crate) fn forget_sent(&mut self) {
         self.network_map.reset();
@@ -175,17 +167,21 @@ impl Session {
         self.directive = None;
     }
 
-    /// Sends network map changes, and returns their size. Returns `None` if the session must end.
+    /// Sends the changes to the network map, or only those to some networks, and returns their
+    /// size. Returns `None` if the session must end.
     #[must_use]
     pub(super) fn update_network_map(
         &mut self,
-        view: &Snapshot,
+        source: MapSource<'_>,
         node: NodeId,
-        network_map: &NetworkMap,
+        only: Option<&BTreeSet<NetworkId>>,
         now: Millis,
     ) -> Option<usize> {
         let room = self.tx.capacity();
-        let messages = self.network_map.next_update(view, node, network_map, room, now);
+        let messages = match only {
+            Some(networks) => self.network_map.partial_update(source, node, room, networks),
+            None => self.network_map.next_update(source, node, room, now),
+        };
         let report = |fault: &_| tracing::error!(node.id = %node, %fault, "cannot read a slice");
         let messages = messages.inspect_err(report).ok()?;
 
@@ -212,26 +208,34 @@ impl Session {
         true
     }
 
-    /// Sends the tasks and secrets that the node doesn't know yet, once its inventory is settled.
-    /// Returns `false` if the queue is full.
-    #[must_use]
-    pub(super) fn update_tasks(
+    /// Returns the tasks and secrets that the node doesn't know yet, once its inventory is settled.
+    /// They count as sent, so pass them to [`Self::send_tasks`].
+    pub(super) fn take_task_changes(
         &mut self,
         view: &Snapshot,
         node: NodeId,
         holds: impl FnMut(&Task) -> bool,
-    ) -> bool {
-        self.has_changes = false;
+    ) -> Option<TaskChanges> {
         if self.inventory != Inventory::Settled {
-            return true;
+            return None;
         }
+        Some(match self.changed_tasks.replace(BTreeSet::new()) {
+            Some(tasks) => TaskChanges {
+                secrets: self.sent_secrets.update_tasks(view, node, &tasks),
+                assignments: self.sent_assignments.update_tasks(view, node, tasks, holds),
+            },
+            None => TaskChanges {
+                secrets: self.sent_secrets.update(view, node),
+                assignments: self.sent_assignments.update(view, node, holds),
+            },
+        })
+    }
+
+    /// Returns `false` if the queue is full.
+    #[must_use]
+    pub(super) fn send_tasks(&mut self, view: &Snapshot, changes: &TaskChanges) -> bool {
         let full = !self.has_sent_assignments;
-        let changed = self.changed_tasks.replace(BTreeSet::new());
-        let changes = match &changed {
-            Some(tasks) => self.sent_secrets.update_tasks(view, node, tasks),
-            None => self.sent_secrets.update(view, node),
-        };
-        let data_files = messages::secrets_and_configs(view, &changes, full);
+        let data_files = messages::secrets_and_configs(view, &changes.secrets, full);
         if !data_files.into_iter().all(|message| self.send(Out::DataFiles(message))) {
             return false;
         }
@@ -242,16 +246,12 @@ impl Session {
             return false;
         }
 
-        let difference = match changed {
-            Some(tasks) => self.sent_assignments.update_tasks(view, node, tasks, holds),
-            None => self.sent_assignments.update(view, node, holds),
-        };
+        let difference = &changes.assignments;
         if difference.is_empty() && !full {
             return true;
         }
         self.has_sent_assignments = true;
-        let (messages, left_out) =
-            messages::assignments(view, &difference, full, self.format_level);
+        let (messages, left_out) = messages::assignments(view, difference, full, self.format_level);
 
         for task in left_out.iter().filter_map(|id| view.task(*id)) {
             self.sent_assignments.mark_unsent(task);

@@ -7,21 +7,21 @@
 use std::collections::BTreeSet;
 
 use base::Millis;
-use dispatch::HeartbeatTracker;
+use dispatch::Deadlines;
 use state::Snapshot;
 use types::limits::{SUSPECTS_ONE_IN, SUSPICION_PERIOD};
 use types::{ConditionCode, Node, NodeId};
 
 #[derive(Default)]
 pub(super) struct SuspicionTracker {
-    deadlines: HeartbeatTracker,
+    deadlines: Deadlines<NodeId>,
     silent: BTreeSet<NodeId>,
     leaving: BTreeSet<NodeId>,
 }
 
 impl SuspicionTracker {
     pub(super) fn watch(&mut self, node: NodeId, now: Millis) {
-        self.deadlines.watch(node, now, SUSPICION_PERIOD);
+        self.deadlines.set_if_absent(node, Millis(now.0 + SUSPICION_PERIOD.0));
     }
 
     /// A node that is down when this leader takes over is silent from the start.
@@ -31,7 +31,7 @@ impl SuspicionTracker {
 
     /// Returns whether the node was silent before.
     pub(super) fn record_heartbeat(&mut self, node: NodeId, now: Millis) -> bool {
-        self.deadlines.record_heartbeat(node, now, SUSPICION_PERIOD);
+        self.deadlines.set(node, Millis(now.0 + SUSPICION_PERIOD.0));
         self.silent.remove(&node)
     }
 
@@ -44,7 +44,7 @@ impl SuspicionTracker {
     }
 
     pub(super) fn forget(&mut self, node: NodeId) {
-        self.deadlines.forget(node);
+        self.deadlines.remove(node);
         self.leaving.remove(&node);
         self.silent.remove(&node);
     }

@@ -87,7 +87,7 @@ impl Dispatcher {
         let mut copy = view.clone();
         let mut known = self.handle.unknown_tasks.borrow().clone();
         known.retain(|node, _| has_reported(node));
-        self.volumes.next_poll = Some(self.clock.monotonic());
+        self.volumes.poll_now(self.clock.monotonic());
         copy.apply_proposal(
             view.index() + 1,
             &Proposal::new(view.time(), atoms.clone()),

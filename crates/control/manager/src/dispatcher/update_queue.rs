@@ -1,4 +1,4 @@
-//! Decides which node is updated next, and limits the messages and bytes that the leader sends.
+//! Decides which node's network map is updated next, and limits those messages and their bytes.
 //!
 //! A change can concern thousands of nodes, and each message costs the leader about as much as its
 //! reply. Nodes therefore take turns. The changes for a waiting node are merged, so waiting also
@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::Millis;
 use types::NodeId;
 
-/// The leader pushes one update in this time on average.
+/// The leader pushes one update of each priority in this time on average.
 const PUSH_PERIOD: Millis = Millis(1);
+/// In a large cluster, constant routine changes would otherwise double the leader's messages.
+const LARGE_ROUTINE_PERIOD: Millis = Millis(10);
 /// After a quiet time, this many are pushed at once.
 const PUSH_BURST: u64 = 200;
 const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -27,7 +29,7 @@ const STALLED_AFTER: Millis = Millis::from_secs(1);
 pub(super) enum Priority {
     /// The node has just connected or sent a heartbeat, so its update doesn't count as a push.
     Requested,
-    /// The node's own tasks have changed, or a service that it uses.
+    /// The change can't wait, or is about a service that the node uses.
     Urgent,
     Routine,
 }
@@ -44,13 +46,17 @@ pub(super) struct UpdateQueue {
     order: BTreeSet<Turn>,
     turns: BTreeMap<NodeId, Turn>,
     last_number: u64,
-    /// The nodes that weren't ready for their turn, and when they get another.
-    deferred: BTreeSet<(Millis, NodeId)>,
-    deferred_until: BTreeMap<NodeId, Millis>,
-    /// When the pushes so far would have ended at the average rate.
-    paid_until: Millis,
+    urgent: PushBudget,
+    routine: PushBudget,
     in_flight: BTreeMap<NodeId, InFlight>,
     in_flight_bytes: usize,
+}
+
+#[derive(Debug)]
+struct PushBudget {
+    period: Millis,
+    /// When the pushes so far would have ended at the average rate.
+    paid_until: Millis,
 }
 
 #[derive(Debug)]
@@ -59,13 +65,19 @@ struct InFlight {
     since: Millis,
 }
 
+impl Default for PushBudget {
+    fn default() -> Self {
+        Self { period: PUSH_PERIOD, paid_until: Millis::ZERO }
+    }
+}
+
 impl UpdateQueue {
-    pub(super) fn is_empty(&self) -> bool {
-        self.order.is_empty()
+    pub(super) fn set_large(&mut self, is_large: bool) {
+        self.routine.period = if is_large { LARGE_ROUTINE_PERIOD } else { PUSH_PERIOD };
     }
 
-    pub(super) fn contains(&self, node: NodeId) -> bool {
-        self.turns.contains_key(&node)
+    pub(super) fn is_empty(&self) -> bool {
+        self.order.is_empty()
     }
 
     /// A node that is already queued keeps its place, unless this priority is higher.
@@ -82,31 +94,6 @@ impl UpdateQueue {
         self.order.insert(turn);
     }
 
-    /// Only a node's earliest time counts. If it isn't ready by then, that turn defers it again.
-    pub(super) fn defer(&mut self, node: NodeId, until: Millis) {
-        if self.deferred_until.get(&node).is_some_and(|earlier| *earlier <= until) {
-            return;
-        }
-
-        if let Some(later) = self.deferred_until.insert(node, until) {
-            self.deferred.remove(&(later, node));
-        }
-        self.deferred.insert((until, node));
-    }
-
-    pub(super) fn next_resumption(&self) -> Option<Millis> {
-        self.deferred.first().map(|(at, _)| *at)
-    }
-
-    /// Queues the deferred nodes whose time has come.
-    pub(super) fn resume_due(&mut self, now: Millis) {
-        while let Some(&(_, node)) = self.deferred.first().filter(|(at, _)| *at <= now) {
-            self.deferred.pop_first();
-            self.deferred_until.remove(&node);
-            self.push(node, Priority::Urgent);
-        }
-    }
-
     /// Returns the next node, unless too much is in flight or too many updates were pushed.
     pub(super) fn pop(&mut self, now: Millis) -> Option<Turn> {
         if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
@@ -117,17 +104,28 @@ impl UpdateQueue {
             return None;
         }
 
-        let may_push = self.paid_until.0 < now.0 + PUSH_BURST * PUSH_PERIOD.0;
-        self.order.first().filter(|turn| may_push || turn.priority == Priority::Requested)?;
-        let turn = self.order.pop_first()?;
+        let turn = *self.order.first()?;
+        let is_spent = |it: &mut PushBudget| it.paid_until.0 >= now.0 + PUSH_BURST * it.period.0;
+        if self.budget(turn.priority).is_some_and(is_spent) {
+            return None;
+        }
+        self.order.remove(&turn);
         self.turns.remove(&turn.node);
         Some(turn)
     }
 
     /// Call this if a turn has led to any message.
     pub(super) fn record_turn(&mut self, turn: Turn, now: Millis) {
-        if turn.priority != Priority::Requested {
-            self.paid_until = Millis(self.paid_until.0.max(now.0) + PUSH_PERIOD.0);
+        if let Some(budget) = self.budget(turn.priority) {
+            budget.paid_until = Millis(budget.paid_until.0.max(now.0) + budget.period.0);
+        }
+    }
+
+    fn budget(&mut self, priority: Priority) -> Option<&mut PushBudget> {
+        match priority {
+            Priority::Requested => None,
+            Priority::Urgent => Some(&mut self.urgent),
+            Priority::Routine => Some(&mut self.routine),
         }
     }
 
@@ -137,6 +135,13 @@ impl UpdateQueue {
             let bytes = if is_shared { bytes.min(NODE_BYTES_MAX) } else { bytes };
             self.in_flight.insert(node, InFlight { bytes, since: now });
             self.in_flight_bytes += bytes;
+        }
+    }
+
+    /// Takes the node out of the queue, because it has been updated out of turn.
+    pub(super) fn remove(&mut self, node: NodeId) {
+        if let Some(turn) = self.turns.remove(&node) {
+            self.order.remove(&turn);
         }
     }
 
@@ -181,39 +186,23 @@ mod tests {
     }
 
     #[test]
-    fn constant_changes_cause_a_thousand_pushes_per_second_in_any_cluster() {
-        for size in [500, 2_000] {
+    fn constant_changes_cause_a_fixed_number_of_pushes_per_second() {
+        for (size, is_large, rate) in [(500, false, 1_000), (2_000, true, 100)] {
             let nodes = Vec::from_iter((0..size).map(|number| node_id(&format!("n{number}"))));
             let mut queue = UpdateQueue::default();
+            queue.set_large(is_large);
             let mut pushes = |at: u64| {
                 nodes.iter().for_each(|node| queue.push(*node, Priority::Routine));
                 serve(&mut queue, Millis(at)).len()
             };
 
             assert_eq!(pushes(0), PUSH_BURST as usize);
-            assert_eq!((1..=10).map(|step| pushes(100 * step)).sum::<usize>(), 1_000, "{size}");
+            assert_eq!((1..=10).map(|step| pushes(100 * step)).sum::<usize>(), rate, "{size}");
         }
     }
 
     #[test]
-    fn a_node_that_is_deferred_many_times_gets_one_turn_at_the_earliest_time() {
-        let node = node_id("congested");
-        let mut queue = UpdateQueue::default();
-        for until in [150, 100, 101, 199] {
-            queue.defer(node, Millis(until));
-        }
-        assert_eq!(queue.next_resumption(), Some(Millis(100)));
-
-        queue.resume_due(Millis(100));
-        assert_eq!(serve(&mut queue, Millis(100)), [node]);
-        assert_eq!(queue.next_resumption(), None);
-
-        queue.defer(node, Millis(200));
-        assert_eq!(queue.next_resumption(), Some(Millis(200)));
-    }
-
-    #[test]
-    fn users_go_first_and_a_heartbeat_never_waits() {
+    fn routine_changes_never_delay_an_urgent_one_or_a_heartbeat() {
         let nodes = Vec::from_iter((0..1_000).map(|number| node_id(&format!("n{number}"))));
         let mut queue = UpdateQueue::default();
         nodes.iter().for_each(|node| queue.push(*node, Priority::Routine));
@@ -222,7 +211,7 @@ mod tests {
         queue.push(nodes[900], Priority::Urgent);
         queue.push(nodes[900], Priority::Routine);
         queue.push(nodes[950], Priority::Requested);
-        assert_eq!(serve(&mut queue, Millis::ZERO), [nodes[950]]);
-        assert_eq!(serve(&mut queue, Millis(2)), [nodes[900], nodes[PUSH_BURST as usize]]);
+        assert_eq!(serve(&mut queue, Millis::ZERO), [nodes[950], nodes[900]]);
+        assert_eq!(serve(&mut queue, Millis(1)), [nodes[PUSH_BURST as usize]]);
     }
 }

@@ -8,35 +8,17 @@ use base::Millis;
 use interfaces::Clock;
 use state::{Change, ChangeSet, Snapshot, StateEvent, StoredObject};
 use types::volume_policy::LEASE_PROMISE;
-use types::{Feature, NodeId, NodeVolumes, RedactedString, Service, VolumeId};
-use volumes::{NodeVolumeReport, VolumeInput, VolumeReports, VolumeTimers};
+use types::{Feature, NodeId, NodeVolumes, RedactedString, VolumeId};
+use volumes::{NodeVolumeReport, VolumeInput, VolumeReports};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
 use super::DispatcherHandle;
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use super::flush::survives_dry_run;
+use super::volume_driver::{VolumeDecision, VolumeDriver};
 use super::volume_orders::orders;
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
-
-/// How often timeouts and schedules are checked.
-const POLL_PERIOD: Millis = Millis(500);
-/// Events and reports are gathered this long; a move waits for it several times.
-const GATHER_PERIOD: Millis = Millis(5);
-
-#[derive(Default)]
-pub(super) struct VolumeDriverState {
-    pub next_poll: Option<Millis>,
-    /// The cluster has volumes that the managers look after.
-    pub is_in_use: bool,
-    memory: VolumeTimers,
-}
-
-impl VolumeDriverState {
-    pub(super) fn is_due(&self, now: Millis) -> bool {
-        self.next_poll.is_some_and(|at| at <= now)
-    }
-}
 
 impl DispatcherHandle {
     /// Calls `read` with the nodes' latest reports of their volumes.
@@ -54,16 +36,17 @@ impl DispatcherHandle {
 impl Dispatcher {
     pub(super) fn reset_volumes(&mut self, leads: bool) {
         let now = self.clock.monotonic();
-        self.volumes =
-            VolumeDriverState { next_poll: leads.then_some(now), ..VolumeDriverState::default() };
+        self.volumes = VolumeDriver::default();
+        if leads {
+            self.volumes.poll_now(now);
+        }
         self.handle
             .volumes
             .send_replace(VolumeReports { leads_since: now, ..VolumeReports::default() });
     }
 
     pub(super) fn schedule_volume_decision(&mut self) {
-        let soon = Millis(self.clock.monotonic().0 + GATHER_PERIOD.0);
-        self.volumes.next_poll = Some(self.volumes.next_poll.map_or(soon, |at| at.min(soon)));
+        self.volumes.poll_soon(self.clock.monotonic());
     }
 
     pub(super) fn mark_volumes(&mut self, event: &StateEvent) {
@@ -130,8 +113,7 @@ impl Dispatcher {
             return;
         };
         if session.is_congested() {
-            self.volumes.next_poll = Some(Millis(self.clock.monotonic().0 + POLL_PERIOD.0));
-            return;
+            return self.volumes.poll_later(self.clock.monotonic());
         }
 
         session.sent_volumes = Some(orders.clone());
@@ -150,23 +132,13 @@ impl Dispatcher {
         let known = self.handle.volumes.clone();
         let facts = known.borrow();
         let input = VolumeInput { view, facts: &facts, now: self.clock.now(), monotonic };
-        let decide = || volumes::decide(input, &mut self.volumes.memory);
-        let mut atoms = view.isolate("volumes", StoredObject::Cluster, decide).unwrap_or_default();
+        let VolumeDecision { change_sets: mut atoms, is_newly_in_use } = self.volumes.decide(input);
         let orders = orders(input);
-        let has_any = view.volumes().next().is_some()
-            || view
-                .services_in(state::ServiceClass::HasMounts)
-                .any(|service| follows_volumes(view, service))
-            || facts
-                .reports
-                .values()
-                .flat_map(|report| &report.volumes.local)
-                .any(|local| !local.labels.is_empty());
         drop(facts);
-        self.volumes.next_poll = has_any.then_some(Millis(monotonic.0 + POLL_PERIOD.0));
-        if !std::mem::replace(&mut self.volumes.is_in_use, has_any) && has_any {
+
+        if is_newly_in_use {
             // This wakes the idle nodes.
-            self.dirty.extend(self.sessions.keys());
+            self.tasks.extend(self.sessions.keys().copied());
             self.flush_soon();
         }
         // A node that gets new orders asks for its leases at once.
@@ -214,8 +186,4 @@ fn replicated_volumes(view: &Snapshot) -> BTreeMap<NodeId, Vec<String>> {
         }
     }
     keys
-}
-
-fn follows_volumes(view: &Snapshot, service: &Service) -> bool {
-    view.isolate("volume-use", service.id, || service.spec.follows_volumes()).unwrap_or(true)
 }

@@ -83,7 +83,7 @@ fn a_node_that_has_missed_many_changes_gets_each_slice_once() {
     // The node keeps one task, so that it stays a peer.
     for task in Vec::from_iter(world.view.task_ids_on_node(node_id("b")).skip(1)) {
         world.report(task, TaskState::Failed);
-        world.dirty.extend(world.network_map.take_dirty(&world.view));
+        world.dirty.extend(world.network_map.take_dirty(&world.view).into_keys());
     }
 
     world.send_updates();
@@ -97,7 +97,9 @@ fn a_suspicion_costs_one_small_slice_however_many_tasks_the_node_has() {
         let before = world.network_map.encodings();
         world.network_map.set_suspected(&world.view, node_id("b"), true);
 
-        let concerned = world.network_map.take_dirty(&world.view);
+        let concerned = std::collections::BTreeSet::from_iter(
+            world.network_map.take_dirty(&world.view).into_keys(),
+        );
         assert_eq!(concerned, NODES.map(node_id).into(), "{size}");
         assert_eq!(world.network_map.encodings() - before, 1, "{size}");
 

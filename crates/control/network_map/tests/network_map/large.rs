@@ -24,7 +24,12 @@ pub(super) fn join(world: &mut World, number: usize) {
     world.apply(ChangeAuthor::Api, Change::CreateNode(Box::new(node)));
 }
 
-fn start_on_ingress(world: &mut World, ingress: NetworkId, node: &str, slot: u32) -> TaskId {
+pub(super) fn start_on_ingress(
+    world: &mut World,
+    ingress: NetworkId,
+    node: &str,
+    slot: u32,
+) -> TaskId {
     let service = service_id("web");
     let revision = world.view.service(service).unwrap().revision;
     let slots = vec![(slot, slot)];
@@ -89,7 +94,9 @@ fn a_join_concerns_only_the_nodes_with_tasks() {
     world.send_updates();
     join(&mut world, FULL_MESH_NODES_MAX + 1);
     assert_eq!(
-        world.network_map.take_dirty(&world.view),
+        std::collections::BTreeSet::from_iter(
+            world.network_map.take_dirty(&world.view).into_keys()
+        ),
         [node_id("a"), extra(FULL_MESH_NODES_MAX + 1)].into()
     );
 }

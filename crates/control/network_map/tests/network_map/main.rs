@@ -6,6 +6,7 @@
 mod access;
 mod costs;
 mod large;
+mod urgency;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -246,7 +247,7 @@ impl World {
 
     /// Sends a session its next update, and returns the parts that this changes on the node.
     fn update(&mut self, node: NodeId, session: &mut Session) -> Option<NetworkMapUpdate> {
-        self.dirty.extend(self.network_map.take_dirty(&self.view));
+        self.dirty.extend(self.network_map.take_dirty(&self.view).into_keys());
         let update = self.network_map.update(&self.view, node, &mut session.sent);
         session.message = update.as_ref().map(Into::into).unwrap_or_default();
         update?;
@@ -259,7 +260,7 @@ impl World {
 
     /// Updates every dirty session, and compares each node's copy with a full update.
     fn send_updates(&mut self) {
-        self.dirty.extend(self.network_map.take_dirty(&self.view));
+        self.dirty.extend(self.network_map.take_dirty(&self.view).into_keys());
         let dirty = std::mem::take(&mut self.dirty);
         let mut sessions = std::mem::take(&mut self.sessions);
         for (node, session) in &mut sessions {
@@ -271,6 +272,27 @@ impl World {
             assert_eq!(session.copy, fresh.copy, "node {node}");
         }
         self.sessions = sessions;
+    }
+
+    /// Sends a node one network ahead of the others, after which it has all of that network.
+    fn check_partial_update(&mut self, node: NodeId, network: NetworkId) {
+        let mut fresh = Session::default();
+        self.update(node, &mut fresh);
+        let Some(session) = self.sessions.get_mut(&node).filter(|it| it.sent.has_started()) else {
+            return;
+        };
+
+        let map = &self.network_map;
+        if let Some(update) =
+            map.partial_update(&self.view, node, &mut session.sent, &[network].into())
+        {
+            session.copy.apply(session.reader.apply(update).unwrap());
+        }
+        let tasks = |copy: &NodeCopy| {
+            Vec::from_iter(copy.endpoints.keys().copied().filter(|(id, _)| *id == network))
+        };
+        assert_eq!(tasks(&session.copy), tasks(&fresh.copy));
+        assert_eq!(session.copy.networks.get(&network), fresh.copy.networks.get(&network));
     }
 
     /// Replaces the leader. The new one has yet to send anything.
@@ -692,6 +714,7 @@ fn incremental_updates_equal_a_full_update() {
                 0..=3 => world.send_updates(),
                 4 => world.fail_over(),
                 5 => world.network_map.rebuild(&world.view),
+                6..=8 => world.check_partial_update(node_id(node), networks[step as usize % 3]),
                 _ => {}
             }
         }

@@ -62,9 +62,7 @@ where
     pub(super) fn confirm_survivors(&mut self, named: &[TaskId], batch: &mut Batch) {
         let confirmed: Vec<TaskId> = self.survivors().filter(|id| named.contains(id)).collect();
         // Managers ignore a task's reports until they adopt it, so send them again.
-        self.unreported.extend(
-            confirmed.iter().filter_map(|id| Some((*id, self.tasks.get(id)?.status.clone()))),
-        );
+        confirmed.iter().for_each(|id| self.queue_report(*id));
         self.drop_survivors(&confirmed, batch);
     }
 

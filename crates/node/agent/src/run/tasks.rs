@@ -177,10 +177,11 @@ where
     ) {
         let TaskSetup { identity, spec, scope, network, volumes, refused, unreadable } = setup;
         let isolation_stop = spec.container.isolation_stop();
+        let restart = spec.restart.condition;
         let assignment = stored.assignment.clone().unwrap_or_default();
         let status = self.initial_status(&stored);
         // Only a task of an earlier daemon has a status yet.
-        let observed = observe_after_restart(observed, &status, spec.restart.condition);
+        let observed = observe_after_restart(observed, &status, restart);
         let mounted = volumes.mounted.clone();
         let wanted = watch::Sender::new(desired_task(assignment.desired));
         // The task's networks are sent before the task, in this session or in the next one.
@@ -224,6 +225,7 @@ where
             bind_rules,
             mounted,
             isolation_stop,
+            restart,
             is_halted: false,
         };
         self.tasks.insert(id, task);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use agent::{GrpcDialer, HeartbeatSchedule, ManagerChoice};
+use agent::{GrpcDialer, HeartbeatSchedule, ManagerChoice, ReportQueue};
 use base::{IdGenerator, Millis};
 use bytes::Bytes;
 use interfaces::{DialledSession, SessionDialer as _, SessionLink};
@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use types::limits::{BEAT_PERIOD_MAX, FORMAT_LEVEL, HEARTBEAT_DEFAULT};
-use types::{NodeDescription, ServiceId, TaskState};
+use types::{NodeDescription, RestartCondition, ServiceId, TaskId, TaskState, TaskStatus};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
@@ -56,7 +56,7 @@ pub(super) struct FleetCounters {
 pub(super) enum Startup {
     /// One report, as soon as the task is assigned.
     Instant,
-    /// One report for each state, as from a real agent.
+    /// The task passes through each state, and is reported as by a real agent.
     Stepwise,
 }
 
@@ -93,6 +93,7 @@ struct Session {
     /// A real agent decodes in its main loop, so this one also reads no message meanwhile.
     decoding: Option<JoinHandle<v1::Programmed>>,
     next_step: Instant,
+    unreported: ReportQueue,
 }
 
 impl SimulatedAgent {
@@ -115,6 +116,7 @@ impl SimulatedAgent {
                     pieces: Vec::new(),
                     decoding: None,
                     next_step: opened,
+                    unreported: ReportQueue::default(),
                 };
                 self.serve(&mut session).await;
                 self.counters.connected.fetch_sub(session.has_assignments.into(), Ordering::SeqCst);
@@ -256,7 +258,7 @@ impl SimulatedAgent {
 
     /// Moves each task to its next state, and reports them together.
     fn advance(&mut self, session: &mut Session) -> Option<()> {
-        let mut tasks = Vec::new();
+        let now = Millis(session.opened.elapsed().as_millis() as u64);
         for (id, goal) in std::mem::take(&mut self.goals) {
             let state = self.tasks.entry(id.clone()).or_insert(TaskState::Assigned);
             let was_running = *state == TaskState::Running;
@@ -269,7 +271,9 @@ impl SimulatedAgent {
                 (_, TaskState::Ready) => TaskState::Starting,
                 _ => goal,
             };
-            tasks.push(report(id.clone(), *state));
+            let status = TaskStatus { state: *state, ..TaskStatus::default() };
+            let delay = lifecycle::report_delay(&status, goal, RestartCondition::Any);
+            session.unreported.push(TaskId::from_bytes(&id)?, status, Millis(now.0 + delay.0));
 
             if *state < goal {
                 self.goals.insert(id, goal);
@@ -284,6 +288,11 @@ impl SimulatedAgent {
         }
 
         session.next_step = Instant::now() + STEP_TIME;
+        let due = session.unreported.take_due(now).into_iter();
+        let tasks = Vec::from_iter(due.map(|(id, it)| report(wire::id_bytes(id.0), it.state)));
+        if tasks.is_empty() {
+            return Some(());
+        }
         session.send(Out::Report(v1::StatusReport { tasks, complete: false }))
     }
 

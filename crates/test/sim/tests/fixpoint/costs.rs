@@ -169,3 +169,29 @@ fn the_status_of_a_healthy_cluster_visits_no_task() {
         },
     );
 }
+
+#[test]
+fn explaining_a_bad_path_visits_no_other_node() {
+    visits(
+        |nodes| Leader::with(nodes, 1, 1),
+        |leader| {
+            let view = &leader.board.view;
+            let service = view.service(service_id("s0")).unwrap();
+            let node = view.tasks_of_service(service.id).next().unwrap().node.unwrap();
+            let other = ["n0", "n1"].map(node_id).into_iter().find(|it| *it != node).unwrap();
+            let network = view.ingress().unwrap().id;
+            let bad = types::BadPath { network, node, problem: types::PathProblem::Silent };
+
+            let problems = dispatch::ReachabilityProblems::new(view, [(other, vec![bad])].into());
+            assert!(problems.has_bad_path(service));
+        },
+    );
+}
+
+#[test]
+fn finding_a_secrets_routes_visits_no_other_stack() {
+    visits(with_stacks, |leader| {
+        let view = &leader.board.view;
+        assert_eq!(leader.plans.of(view).possible_readers(view, "s1"), []);
+    });
+}

@@ -1,9 +1,12 @@
 //! Checks what a node is sent after a step has failed, in a cluster where nothing else happens.
 
+mod lanes;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use interfaces::Clock;
+use network_map::Urgency;
 use state::{
     Change, ChangeAuthor, FailedStep, PanicGuard, Proposal, Snapshot, StateEvent, StoredObject,
 };
@@ -102,6 +105,10 @@ impl Scene {
         })
     }
 
+    async fn wait_until_due(&self) {
+        self.dispatcher.clock.sleep_until(self.dispatcher.flush.due_at().unwrap()).await;
+    }
+
     fn take_sent(&mut self) -> Vec<Out> {
         std::iter::from_fn(|| self.sent.try_recv().ok()?.message).collect()
     }
@@ -137,7 +144,7 @@ fn connect(dispatcher: &mut Dispatcher, node: &str) -> mpsc::Receiver<ManagerMes
     session.network_map = MapSender::new(Some(v1::SliceInventory::default()), false);
     session.inventory = Inventory::Settled;
     dispatcher.sessions.insert(node_id(node), session);
-    dispatcher.dirty.insert(node_id(node));
+    dispatcher.tasks.push(node_id(node));
     sent
 }
 
@@ -160,26 +167,27 @@ async fn no_order_is_older_than_the_welcome() {
     assert!(stamp.unwrap().index <= scene.flush().unwrap().index);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_owed_full_set_schedules_its_own_flush() {
     let mut scene = Scene::failing_once("assignment");
     assert!(!scene.flush().unwrap().full);
-    scene.dispatcher.dirty.insert(node_id("a"));
+    scene.dispatcher.tasks.push(node_id("a"));
     assert!(!scene.flush().unwrap().full);
 
-    assert!(scene.dispatcher.flush.due_at().is_some());
+    scene.wait_until_due().await;
     let sent = scene.flush().unwrap();
     assert_eq!((sent.full, sent.tasks.len()), (true, 2));
     assert_eq!(scene.dispatcher.flush.due_at(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_update_is_retried_after_a_delay() {
     let mut scene = Scene::failing_once("node-updates");
     let before = scene.dispatcher.clock.monotonic();
     assert_eq!(scene.flush(), None);
 
     assert!(scene.dispatcher.flush.due_at().unwrap().0 >= before.0 + super::RESEND_DELAY.0);
+    scene.wait_until_due().await;
     assert!(scene.flush().unwrap().full);
 }
 
@@ -203,7 +211,7 @@ async fn a_node_confirms_only_the_network_changes_that_it_was_sent() {
 
     let map = &mut scene.session().network_map;
     assert_eq!(map.applied_index(index + 1), index + 1, "that change didn't affect it");
-    map.has_changes = true;
+    map.mark(Urgency::Bulk);
     assert_eq!(map.applied_index(index + 1), index);
 }
 
@@ -223,22 +231,18 @@ async fn a_node_has_one_network_update_outstanding() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn tasks_never_overtake_the_network_map_and_wait_only_briefly() {
+#[tokio::test]
+async fn a_nodes_first_tasks_follow_its_first_map() {
     let mut scene = Scene::failing_once("no step");
     scene.flush();
     scene.change_network_map();
     scene.take_sent();
 
     scene.session().forget_sent();
-    scene.dispatcher.dirty.insert(node_id("a"));
+    scene.dispatcher.tasks.push(node_id("a"));
     scene.dispatcher.flush();
-    let sent = scene.take_sent();
-    assert!(sent.iter().all(|it| matches!(it, Out::Directive(_) | Out::Images(_))), "{sent:?}");
-
-    scene.dispatcher.clock.sleep_until(scene.dispatcher.flush.due_at().unwrap()).await;
-    scene.dispatcher.flush();
-    let sent = scene.take_sent();
+    let mut sent = scene.take_sent();
+    sent.retain(|it| !matches!(it, Out::Directive(_) | Out::Images(_)));
     assert!(matches!(sent[..], [Out::Slices(_), .., Out::Assignments(_)]), "{sent:?}");
 }
 
@@ -248,22 +252,24 @@ async fn an_older_node_is_sent_the_map_that_it_can_read() {
     scene.session().network_map = MapSender::new(None, false);
     scene.dispatcher.flush();
 
-    let Out::NetworkMap(map) = &scene.take_sent()[0] else { panic!("the map comes first") };
+    let mut sent = scene.take_sent();
+    sent.retain(|it| !matches!(it, Out::Directive(_) | Out::Images(_)));
+    let Out::NetworkMap(map) = &sent[0] else { panic!("the map comes before the tasks") };
     assert!(map.full && map.own.is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_stops_reading_keeps_its_session_and_catches_up() {
     let mut scene = Scene::failing_once("no step");
     for _ in 0..1_000 {
         scene.dispatcher.sessions.get_mut(&node_id("a")).unwrap().forget_sent();
-        scene.dispatcher.dirty.insert(node_id("a"));
+        scene.dispatcher.tasks.push(node_id("a"));
         scene.dispatcher.flush();
         scene.confirm();
     }
 
     while scene.sent.try_recv().is_ok() {}
-    assert!(scene.dispatcher.flush.due_at().is_some());
+    scene.dispatcher.clock.sleep_until(super::RESEND_DELAY).await;
     assert_eq!(scene.flush().unwrap().tasks.len(), 2);
 }
 
@@ -308,10 +314,14 @@ async fn a_new_leader_reads_its_inbox_between_batches_of_reconnected_nodes() {
         let text = String::from_iter(names.iter().map(|name| format!("node {name} ready\n")));
         let mut dispatcher = Scene::of(fixture(&format!("{text}node a ready")).view).dispatcher;
         dispatcher.sessions.clear();
-        let _links = Vec::from_iter(names.iter().map(|name| connect(&mut dispatcher, name)));
+        let mut links = Vec::from_iter(names.iter().map(|name| connect(&mut dispatcher, name)));
 
-        assert_eq!(dispatcher.flush_sessions(), 256);
-        assert!(dispatcher.flush.due_at().is_some());
-        assert_eq!(dispatcher.flush_sessions(), size - 256);
+        for expected in [256, size - 256] {
+            dispatcher.flush_sessions();
+            let sent = links.iter_mut().flat_map(|it| std::iter::from_fn(|| it.try_recv().ok()));
+            let is_set = |it: &ManagerMessage| matches!(it.message, Some(Out::Assignments(_)));
+            assert_eq!(sent.filter(is_set).count(), expected);
+            assert!(dispatcher.flush.due_at().is_some());
+        }
     }
 }

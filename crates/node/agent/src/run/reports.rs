@@ -1,0 +1,69 @@
+//! Reports the tasks' statuses to the managers.
+
+use base::Millis;
+use interfaces::network::NodeNetworking;
+use interfaces::runtime::ContainerBackend;
+use interfaces::{Clock, SessionDialer};
+use lifecycle::DesiredTask;
+use types::{TaskId, TaskState};
+use wire::v1::node_message::Message as Out;
+use wire::v1::{self, ManagerMessage, NodeMessage};
+
+use super::{Agent, Connection};
+use crate::logs::LogUplink;
+
+/// How often a report that is due tries a congested session again.
+const CONGESTION_DELAY: Millis = Millis(100);
+
+impl<R, N, C, D> Agent<R, N, C, D>
+where
+    R: ContainerBackend,
+    N: NodeNetworking,
+    C: Clock,
+    D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
+{
+    pub(super) fn queue_report(&mut self, id: TaskId) {
+        let Some(task) = self.tasks.get(&id) else { return };
+        let desired = match *task.wanted.borrow() {
+            DesiredTask::Desired(state) => state,
+            DesiredTask::Deleted => TaskState::Remove,
+        };
+        let delay = lifecycle::report_delay(&task.status, desired, task.restart);
+        self.unreported.push(
+            id,
+            task.status.clone(),
+            Millis(self.node.clock.monotonic().0 + delay.0),
+        );
+    }
+
+    /// A new session reports everything, so nothing is due without one.
+    pub(super) fn next_report(&self) -> Millis {
+        let due =
+            self.unreported.next_due().filter(|_| matches!(self.connection, Connection::Up(_)));
+        match due {
+            Some(_) if self.is_congested() => {
+                Millis(self.node.clock.monotonic().0 + CONGESTION_DELAY.0)
+            }
+            due => due.unwrap_or(Millis::MAX),
+        }
+    }
+
+    /// Sends the statuses that are due.
+    pub(super) fn report(&mut self) {
+        if self.is_congested() {
+            return;
+        }
+        let Connection::Up(session) = &mut self.connection else { return };
+        let complete = std::mem::take(&mut session.inventory_due);
+        let due = self.unreported.take_due(self.node.clock.monotonic());
+        if due.is_empty() && !complete {
+            return;
+        }
+
+        let tasks = due.iter().map(|(id, status)| v1::TaskReport {
+            task: wire::id_bytes(id.0),
+            status: Some(status.into()),
+        });
+        self.send(Out::Report(v1::StatusReport { tasks: tasks.collect(), complete }));
+    }
+}
