@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use state::{Snapshot, StateEvent};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 /// Batches kept for slow watchers. One that falls further behind must rescan.
 const BATCHES_MAX: usize = 4_096;
@@ -38,6 +38,18 @@ struct Ring {
     state: Option<Snapshot>,
     /// The index of the last entry, even if that had no events.
     index: u64,
+    waiters: Vec<Waiter>,
+}
+
+/// Says which events a watcher needs. It runs on the thread that applies entries.
+pub type EventFilter = fn(&StateEvent) -> bool;
+
+/// A watcher that sleeps through other events.
+#[derive(Debug)]
+struct Waiter {
+    matches: EventFilter,
+    /// Gets the number of the first batch that it has to read.
+    wake: oneshot::Sender<u64>,
 }
 
 /// One watcher's position in the [`ChangeLog`].
@@ -110,6 +122,9 @@ impl ChangeLog {
             ring.first += 1;
         }
         let published = ring.first + ring.batches.len() as u64;
+        for waiter in ring.waiters.extract_if(.., |waiter| events.iter().any(waiter.matches)) {
+            let _ = waiter.wake.send(published - 1);
+        }
         drop(ring);
         self.shared.published.send_replace(published);
     }
@@ -123,6 +138,8 @@ impl ChangeLog {
         ring.events = 0;
         let _older = ring.state.take();
         let published = ring.first;
+        // A waiter that is dropped keeps its position, and so has to rescan.
+        ring.waiters.clear();
         drop(ring);
         self.shared.published.send_replace(published);
     }
@@ -156,8 +173,35 @@ impl ChangeCursor {
     }
 
     /// Waits until a matching event may have happened, and skips all events up to then.
-    pub async fn wait_for(&mut self, matches: impl Fn(&StateEvent) -> bool) {
-        while !self.next().await.may_contain(&matches) {}
+    pub async fn wait_for(&mut self, matches: EventFilter) {
+        self.next_matching(matches).await;
+    }
+
+    /// Like [`Self::next`], but sleeps through the batches that have no matching event.
+    pub async fn next_matching(&mut self, matches: EventFilter) -> ChangeBatch {
+        loop {
+            if let Some(batch) = self.try_next().filter(|batch| batch.may_contain(matches)) {
+                return batch;
+            }
+            if let Some(woken) = self.register(matches)
+                && let Ok(first) = woken.await
+            {
+                self.next = first;
+            }
+        }
+    }
+
+    /// Returns `None` if a batch has arrived meanwhile.
+    fn register(&self, matches: EventFilter) -> Option<oneshot::Receiver<u64>> {
+        let mut ring = self.shared.ring.lock();
+        if self.next != ring.first + ring.batches.len() as u64 {
+            return None;
+        }
+
+        let (wake, woken) = oneshot::channel();
+        ring.waiters.retain(|waiter| !waiter.wake.is_closed());
+        ring.waiters.push(Waiter { matches, wake });
+        Some(woken)
     }
 
     /// Returns the pending events without waiting, or `None` if there are none.
@@ -213,6 +257,24 @@ mod tests {
             EntryEvents { index: 0, caller: "".into(), events: [StateEvent::Cluster].into() };
         assert_eq!(cursor.try_next(), Some(ChangeBatch::Events(vec![item])));
         assert_eq!(cursor.try_next(), None);
+    }
+
+    #[test]
+    fn a_watcher_sleeps_through_other_events_however_many() {
+        let log = ChangeLog::default();
+        let mut cursor = log.watch();
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let mut next = std::pin::pin!(cursor.next_matching(|it| *it == StateEvent::Images));
+        assert!(next.as_mut().poll(&mut context).is_pending());
+
+        for _ in 0..2 * BATCHES_MAX {
+            log.publish(&Snapshot::default(), "", &[StateEvent::Cluster]);
+        }
+        assert_eq!(log.shared.ring.lock().waiters.len(), 1, "it hasn't been woken");
+
+        log.publish(&Snapshot::default(), "", &[StateEvent::Images]);
+        let batch = next.poll(&mut context);
+        assert!(matches!(batch, std::task::Poll::Ready(ChangeBatch::Events(it)) if it.len() == 1));
     }
 
     #[test]

@@ -52,6 +52,7 @@ trait DynStore: Send + Sync {
     fn latencies(&self) -> Arc<Latencies>;
     fn members(&self) -> Vec<RaftMember>;
     fn entry_digest(&self, index: u64) -> Option<[u8; 32]>;
+    fn has_seen_handover(&self) -> bool;
     fn add_learner(
         &self,
         raft_id: u64,
@@ -110,6 +111,10 @@ impl<S: Store> DynStore for S {
 
     fn entry_digest(&self, index: u64) -> Option<[u8; 32]> {
         Store::entry_digest(self, index)
+    }
+
+    fn has_seen_handover(&self) -> bool {
+        Store::has_seen_handover(self)
     }
 
     fn add_learner(
@@ -181,6 +186,10 @@ impl Store for AnyStore {
 
     fn entry_digest(&self, index: u64) -> Option<[u8; 32]> {
         self.0.entry_digest(index)
+    }
+
+    fn has_seen_handover(&self) -> bool {
+        self.0.has_seen_handover()
     }
 
     async fn add_learner(&self, raft_id: u64, node: NodeId, address: String) -> ProposeResult<()> {

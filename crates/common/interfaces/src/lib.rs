@@ -24,7 +24,7 @@ pub mod store;
 pub mod volumes;
 
 pub use blocking::run_blocking;
-pub use changes::{ChangeBatch, ChangeCursor, ChangeLog, EntryEvents};
+pub use changes::{ChangeBatch, ChangeCursor, ChangeLog, EntryEvents, EventFilter};
 pub use clock::Clock;
 pub use erased::{AnyClock, AnyStore};
 pub use ids::SharedIds;

@@ -100,6 +100,11 @@ pub trait Store: Clone + Send + Sync + 'static {
     /// Subscribes to events from now on.
     fn watch(&self) -> ChangeCursor;
 
+    /// `true` if a leader has just told this manager that it hands over, so it is still running.
+    fn has_seen_handover(&self) -> bool {
+        false
+    }
+
     /// This manager's Raft ID.
     fn raft_id(&self) -> u64;
 

@@ -20,6 +20,7 @@ use rustls::ServerConfig;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, Sleep, sleep, timeout};
@@ -61,6 +62,8 @@ pub struct PeerInfo {
     /// `None` when the peer showed no certificate.
     pub identity: Option<Arc<NodeIdentity>>,
     pub addr: SocketAddr,
+    /// Its sender is dropped with the connection.
+    pub closed: watch::Receiver<()>,
 }
 
 /// One accepted connection.
@@ -70,6 +73,7 @@ pub struct TlsConn {
     peer: PeerInfo,
     deadline: ConnectionDeadline,
     _share: Option<Share<Id>>,
+    _is_open: watch::Sender<()>,
 }
 
 /// The endless stream of accepted connections.
@@ -249,8 +253,9 @@ pub(crate) fn finish(
     match leaf.map(|leaf| NodeIdentity::from_der(leaf)).transpose() {
         Ok(identity) => {
             let deadline = ConnectionDeadline::new(identity.is_none());
-            let peer = PeerInfo { identity: identity.map(Arc::new), addr };
-            Some(TlsConn { stream, peer, deadline, _share: None })
+            let (_is_open, closed) = watch::channel(());
+            let peer = PeerInfo { identity: identity.map(Arc::new), addr, closed };
+            Some(TlsConn { stream, peer, deadline, _share: None, _is_open })
         }
         Err(error) => {
             tracing::debug!(%addr, %error, "rejected the peer's certificate");

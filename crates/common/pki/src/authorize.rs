@@ -104,7 +104,11 @@ mod tests {
             })
         });
         let mut request = Request::new(());
-        request.extensions_mut().insert(PeerInfo { identity, addr: ([127, 0, 0, 1], 1).into() });
+        request.extensions_mut().insert(PeerInfo {
+            identity,
+            addr: ([127, 0, 0, 1], 1).into(),
+            closed: tokio::sync::watch::channel(()).1,
+        });
         request
     }
 

@@ -81,11 +81,10 @@ pub async fn unless_replaced<T>(
     call: impl Future<Output = T>,
     replaced: impl Future<Output = ()>,
 ) -> Option<T> {
-    let mut call = std::pin::pin!(call);
     tokio::select! {
         biased;
-        response = &mut call => Some(response),
-        () = replaced => tokio::time::timeout(HANDOVER_GRACE, call).await.ok(),
+        response = call => Some(response),
+        () = replaced => None,
     }
 }
 
@@ -198,6 +197,7 @@ impl LeaderClient {
         let mut leadership = self.store.leadership();
         let address = address.to_owned();
         let given_up = Arc::clone(&self.given_up);
+        let store = self.store.clone();
         async move {
             let is_same = |now: &Leadership| now.leader.as_ref().is_some_and(|it| it.1 == address);
             loop {
@@ -208,9 +208,12 @@ impl LeaderClient {
                 let elected = leadership.wait_for(|now| now.leader.is_some());
                 match tokio::time::timeout(REELECTION_WAIT, elected).await {
                     Ok(Ok(now)) if is_same(&now) => {}
-                    Ok(_) => return,
-                    Err(_) => return given_up.store(true, Ordering::Relaxed),
+                    Ok(_) => break,
+                    Err(_) => break given_up.store(true, Ordering::Relaxed),
                 }
+            }
+            if store.has_seen_handover() {
+                tokio::time::sleep(HANDOVER_GRACE).await;
             }
         }
     }

@@ -54,7 +54,7 @@ pub fn run(
                 biased;
                 _ = shutdown.wait_for(|stop| *stop) => WakeCause::Shutdown,
                 Ok(()) = leadership.changed() => WakeCause::Leadership,
-                batch = changes.next() => WakeCause::Changes(batch),
+                batch = changes.next(), if leads => WakeCause::Changes(batch),
                 () = clock.sleep_until(at), if leads => WakeCause::Timer,
             };
 
@@ -155,6 +155,8 @@ impl Reconciler {
             return;
         }
         self.led_term = term;
+        // A follower reads no events, and the full scan covers all that it has missed.
+        self.changes = self.store.watch();
         self.forget();
         self.next_scan = Millis::ZERO;
     }

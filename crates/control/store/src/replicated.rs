@@ -211,6 +211,10 @@ impl Store for ReplicatedStore {
         self.changes.watch()
     }
 
+    fn has_seen_handover(&self) -> bool {
+        self.store.core().last_handover.lock().is_some_and(|at| at.elapsed() < HANDOVER_TIME_MAX)
+    }
+
     fn raft_id(&self) -> u64 {
         self.store.raft_id()
     }
@@ -279,6 +283,8 @@ async fn wait_until_deposed(
     }
 }
 
+/// A later change of leader has another cause than the handover.
+const HANDOVER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 /// How long an in-flight proposal is waited for after leadership is lost.
 const LOST_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
 

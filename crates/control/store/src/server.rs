@@ -256,6 +256,7 @@ impl<M: Machine> Rpcs for RaftService<M> {
         let from = convert::required_ballot(message.from).map_err(malformed)?;
         let last = message.last.map(convert::to_log_id);
 
+        *self.core.last_handover.lock() = Some(Instant::now());
         let transfer = TransferLeaderRequest::new(from, message.target, last);
         let response = self.core.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
         let refused = response.err().map_or_else(String::new, |error| error.to_string());

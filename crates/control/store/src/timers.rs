@@ -1,14 +1,14 @@
 //! Starts an election early if the leader's process has exited, and turns off the heartbeat timer
 //! while a manager is alone.
 
-use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::machine::Machine;
@@ -19,8 +19,14 @@ use crate::store::Core;
 #[derive(Clone)]
 pub(crate) struct LeaderCall {
     pub(crate) at: Instant,
-    /// Dangles once the connection has closed.
-    pub(crate) connection: Weak<dyn Any + Send + Sync>,
+    /// Its sender is dropped with the connection.
+    pub(crate) connection: watch::Receiver<()>,
+}
+
+impl LeaderCall {
+    fn is_connected(&self) -> bool {
+        self.connection.has_changed().is_ok()
+    }
 }
 
 pub(crate) struct RaftTimers<M: Machine> {
@@ -62,24 +68,27 @@ impl<M: Machine> RaftTimers<M> {
         let period = self.core.tuning.timing.heartbeat();
         let mut has_campaigned = false;
         loop {
-            let overdue_at =
-                self.core.last_heartbeat.lock().as_ref().map(|it| it.at + period * 5 / 4);
-            let waits_until = overdue_at.filter(|at| *at > Instant::now());
-            if let Some(at) = waits_until {
-                sleep_until(at).await;
+            let last = self.core.last_heartbeat.lock().clone();
+            let overdue_at = last.as_ref().map(|call| call.at + period * 5 / 4);
+            let overdue_at = overdue_at.filter(|at| *at > Instant::now());
+
+            // A firewall may refuse new connections to a healthy leader, whose own then stays open.
+            if let Some(mut call) = last.filter(LeaderCall::is_connected) {
+                tokio::select! {
+                    biased;
+                    _ = call.connection.changed() => {}
+                    () = sleep_until(overdue_at.unwrap_or(Instant::now() + period)) => {}
+                }
                 continue;
             }
-            if !has_campaigned && !self.is_connected() && self.is_port_closed(server).await {
+
+            if !has_campaigned && self.is_port_closed(server).await {
                 has_campaigned = true;
                 self.replace_leader(server).await;
             }
-            sleep(period).await;
+            // A process that exits may close its port a moment after its connections.
+            sleep(if overdue_at.is_some() { period / 8 } else { period }).await;
         }
-    }
-
-    /// A firewall may refuse new connections to a healthy leader, whose own then stays open.
-    fn is_connected(&self) -> bool {
-        self.core.last_heartbeat.lock().as_ref().is_some_and(|it| it.connection.strong_count() > 0)
     }
 
     /// Stops waiting for the leader's lease, and campaigns.

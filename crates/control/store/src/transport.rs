@@ -2,8 +2,7 @@
 
 mod grpc;
 
-use std::any::Any;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use base::Id;
 use futures::stream::BoxStream;
@@ -58,8 +57,8 @@ pub(crate) trait Dialer: Send + Sync {
 /// A manager of this cluster whose certificate has been checked.
 pub(crate) struct Caller {
     pub(crate) node: Id,
-    /// Dangles once the connection has closed.
-    pub(crate) connection: Weak<dyn Any + Send + Sync>,
+    /// Its sender is dropped with the connection.
+    pub(crate) connection: tokio::sync::watch::Receiver<()>,
 }
 
 pub(crate) type Acceptor = Arc<dyn Fn(Caller) -> Box<dyn Rpcs> + Send + Sync>;

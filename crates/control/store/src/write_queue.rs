@@ -2,60 +2,54 @@
 //!
 //! openraft only batches the proposals that are waiting for it. Its thread has a higher priority
 //! than the proposers, so it would take each one at once, and pay for a round of messages and syncs
-//! on every manager.
+//! on every manager. So only two groups are under way at a time, and the proposals that arrive
+//! meanwhile form the next. The slower the commits are, the larger the groups get.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::VecDeque;
 
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::machine::Machine;
 use crate::raft_types::{Leader, Payload, Types};
 use crate::store::RaftOf;
 
 const QUEUED_MAX: usize = 4_096;
-/// With fewer proposers, none of them waits for others.
-const GROUP_PROPOSERS_MIN: usize = 16;
-const GROUP_DELAY: Duration = Duration::from_millis(2);
+/// One group is replicated while the other is applied.
+const GROUPS_IN_FLIGHT_MAX: usize = 2;
 
 struct Write {
     payload: Payload,
     leader: Option<Leader>,
     responder: ProgressResponder<Types, ClientWriteResult<Types>>,
+    /// Closes once the proposer has its result, or has given up.
+    proposer: oneshot::Sender<()>,
 }
 
 pub(crate) struct WriteQueue {
     writes: mpsc::Sender<Write>,
-    /// Each proposer holds a reference until it has its result.
-    proposers: Arc<()>,
 }
 
 impl WriteQueue {
     /// Returns the queue, and the loop that must run on Raft's thread.
     pub(crate) fn new<M: Machine>(raft: RaftOf<M>) -> (Self, impl Future<Output = ()>) {
         let (writes, mut queued) = mpsc::channel(QUEUED_MAX);
-        let proposers = Arc::new(());
-        let counted = Arc::downgrade(&proposers);
-
         let forward = async move {
             let mut group = Vec::new();
+            let mut in_flight = VecDeque::new();
             while queued.recv_many(&mut group, QUEUED_MAX).await > 0 {
-                for Write { payload, leader, responder } in group.drain(..) {
-                    let mut request = raft.write(payload).responder(responder);
-                    if let Some(leader) = leader {
-                        request = request.with_leader(leader);
-                    }
-                    // If openraft has stopped, the dropped responder tells the proposer.
-                    let _ = tokio::task::unconstrained(request.into_future()).await;
+                in_flight.retain(|last: &oneshot::Sender<()>| !last.is_closed());
+                if in_flight.len() >= GROUPS_IN_FLIGHT_MAX
+                    && let Some(mut oldest) = in_flight.pop_front()
+                {
+                    oldest.closed().await;
+                    group.extend((0..queued.len()).map_while(|_| queued.try_recv().ok()));
                 }
-                if counted.strong_count() > GROUP_PROPOSERS_MIN {
-                    tokio::time::sleep(GROUP_DELAY).await;
-                }
+                in_flight.extend(submit::<M>(&raft, std::mem::take(&mut group)).await);
             }
         };
-        (Self { writes, proposers }, forward)
+        (Self { writes }, forward)
     }
 
     /// Returns `None` if openraft has stopped. It compares `leader` where it appends, so no
@@ -65,9 +59,24 @@ impl WriteQueue {
         payload: Payload,
         leader: Option<Leader>,
     ) -> Option<ClientWriteResult<Types>> {
-        let _counted = Arc::clone(&self.proposers);
+        let (proposer, _is_waiting) = oneshot::channel();
         let (responder, result) = ProgressResponder::complete_only();
-        self.writes.send(Write { payload, leader, responder }).await.ok()?;
+        self.writes.send(Write { payload, leader, responder, proposer }).await.ok()?;
         result.await.ok()
     }
+}
+
+/// Returns the last proposer of the group, whose result comes last.
+async fn submit<M: Machine>(raft: &RaftOf<M>, group: Vec<Write>) -> Option<oneshot::Sender<()>> {
+    let mut last = None;
+    for Write { payload, leader, responder, proposer } in group {
+        let mut request = raft.write(payload).responder(responder);
+        if let Some(leader) = leader {
+            request = request.with_leader(leader);
+        }
+        // If openraft has stopped, the dropped responder tells the proposer.
+        let _ = tokio::task::unconstrained(request.into_future()).await;
+        last = Some(proposer);
+    }
+    last
 }

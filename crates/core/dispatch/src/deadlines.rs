@@ -38,6 +38,11 @@ impl<K: Copy + Ord> Deadlines<K> {
         }
     }
 
+    #[must_use]
+    pub fn contains(&self, key: K) -> bool {
+        self.by_key.contains_key(&key)
+    }
+
     /// The earliest deadline.
     #[must_use]
     pub fn next(&self) -> Option<Millis> {

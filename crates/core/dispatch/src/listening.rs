@@ -5,8 +5,8 @@
 
 use base::Millis;
 
-/// The most that one tick counts. It includes the usual jitter of a timer.
-const CREDIT_MAX: Millis = Millis(ListeningClock::TICK.0 + 50);
+/// The usual jitter of a timer, by which a tick may be late and still count in full.
+const JITTER: Millis = Millis(50);
 /// After a longer gap, nodes may have given up their sessions, and need time to open new ones.
 const INTERRUPTION_MIN: Millis = Millis::from_secs(2);
 
@@ -15,24 +15,39 @@ const INTERRUPTION_MIN: Millis = Millis::from_secs(2);
 pub struct ListeningClock {
     listened: Millis,
     last_tick: Millis,
+    /// How much later than [`Self::TICK`] the next tick is due.
+    rest: Millis,
 }
 
 impl ListeningClock {
     pub const TICK: Millis = Millis(100);
+    /// The longest time between ticks. With a heartbeat's period on top, a pause of this length
+    /// still makes no node a suspect.
+    pub const REST_MAX: Millis = Millis(1_000);
 
     #[must_use]
     pub fn new(monotonic: Millis) -> Self {
-        Self { listened: Millis::ZERO, last_tick: monotonic }
+        Self { listened: Millis::ZERO, last_tick: monotonic, rest: Millis::ZERO }
     }
 
     #[must_use]
     pub fn read(&self, monotonic: Millis) -> Millis {
-        Millis(self.listened.0 + self.gap(monotonic).min(CREDIT_MAX).0)
+        Millis(self.listened.0 + self.gap(monotonic).0.min(Self::TICK.0 + self.rest.0 + JITTER.0))
     }
 
     pub fn tick(&mut self, monotonic: Millis) {
         self.listened = self.read(monotonic);
         self.last_tick = monotonic;
+        self.rest = Millis::ZERO;
+    }
+
+    /// Puts the next tick off until the clock reads `deadline`, within the limits. Returns the time
+    /// until then. Call this right after a tick.
+    pub fn rest_until(&mut self, deadline: Millis) -> Millis {
+        let period =
+            deadline.0.saturating_sub(self.listened.0).clamp(Self::TICK.0, Self::REST_MAX.0);
+        self.rest = Millis(period - Self::TICK.0);
+        Millis(period)
     }
 
     /// `true` if the last tick was so long ago that the leader's knowledge is out of date.

@@ -28,12 +28,13 @@ impl Snapshot {
         let awaited = workers.map(|node| node.id).collect();
         let mut lineage = [self.lineage(), &[incarnation]].concat();
         lineage.drain(..lineage.len().saturating_sub(limits::LINEAGE_MAX));
+        let index = state.index;
         if let Some(cluster) = state.cluster.as_mut().map(Arc::make_mut) {
             cluster.format_level = limits::FORMAT_LEVEL;
             cluster.restored = Some(RestoreInfo {
                 incarnation,
                 at: now,
-                index: state.index,
+                index,
                 awaited,
                 lineage,
                 is_rehearsal: false,

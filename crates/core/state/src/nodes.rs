@@ -8,6 +8,7 @@ use types::{Feature, Node, NodeId, NodeRole};
 
 use crate::Snapshot;
 use crate::index::rekey;
+use crate::snapshot::Tables;
 use crate::subnet_index::SubnetIndex;
 use crate::visits::counted;
 
@@ -131,7 +132,8 @@ impl Snapshot {
     /// Adds or replaces a node. The caller indexes its network keys.
     pub(crate) fn store_node(&mut self, node: Node) {
         let id = node.id;
-        self.node_indexes.reindex(id, self.nodes.get(&id).map(|old| &**old), Some(&node));
+        let Tables { nodes, node_indexes, .. } = &mut **self;
+        node_indexes.reindex(id, nodes.get(&id).map(|old| &**old), Some(&node));
         self.net.reindex_node(id, Some(&node));
         self.nodes.insert(id, Arc::new(node));
     }

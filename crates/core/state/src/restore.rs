@@ -13,6 +13,7 @@ use types::{
 };
 
 use crate::apply::encryption::{encryption, has_only_current_keys};
+use crate::snapshot::Tables;
 use crate::{AddressOwner, Quarantined, Snapshot};
 
 /// Collects records in any order.
@@ -53,7 +54,10 @@ pub enum RestoreError {
 impl SnapshotBuilder {
     #[must_use]
     pub fn new(index: u64, time: Timestamp) -> Self {
-        Self { state: Snapshot { index, time, ..Snapshot::default() }, ..Self::default() }
+        let mut state = Snapshot::default();
+        state.index = index;
+        state.time = time;
+        Self { state, ..Self::default() }
     }
 
     pub fn cluster(&mut self, cluster: Cluster) {
@@ -162,9 +166,10 @@ impl SnapshotBuilder {
     }
 
     fn finish_secrets_and_configs(&mut self) -> Result<(), RestoreError> {
-        for object in self.state.data.values() {
+        let Tables { data, data_names, .. } = &mut *self.state;
+        for object in data.values() {
             let name: Arc<str> = object.spec.name.as_str().into();
-            if self.state.data_names.insert((object.kind, name), object.id).is_some() {
+            if data_names.insert((object.kind, name), object.id).is_some() {
                 let kind = object.kind.name();
                 let name = object.spec.name.clone();
                 return Err(RestoreError::DataTwice { kind, name });
@@ -204,12 +209,13 @@ impl SnapshotBuilder {
             }
             net.reindex_service(None, Some(&service));
         }
-        for service in self.state.services.values() {
+        let Tables { services, names, revisions, .. } = &mut *self.state;
+        for service in services.values() {
             let name = service.spec.name.to_lowercase();
-            if self.state.names.insert(name.as_str().into(), service.id).is_some() {
+            if names.insert(name.as_str().into(), service.id).is_some() {
                 return Err(RestoreError::NameTwice { name });
             }
-            if !self.state.revisions.contains_key(&(service.id, service.revision)) {
+            if !revisions.contains_key(&(service.id, service.revision)) {
                 return Err(RestoreError::CurrentRevisionMissing { service: service.id });
             }
         }

@@ -3,6 +3,7 @@
 //! The tables are persistent data structures, so cloning is cheap. The indexes are derived from the
 //! tables, which `verify` checks.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use base::Timestamp;
@@ -16,10 +17,17 @@ use crate::index::NodeUsage;
 use crate::networks::NetworkTables;
 use crate::visits::counted;
 
-/// The whole state at one Raft index. Cloning it bumps about seventy reference counts, whatever its
-/// size.
+/// The whole state at one Raft index. Cloning it costs the same whatever its size.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
+    tables: Arc<Tables>,
+    pub(crate) guard: crate::isolation::AttachedGuard,
+}
+
+/// The contents of a [`Snapshot`]. The first change to a shared one copies this struct, which bumps
+/// about seventy reference counts.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Tables {
     pub(crate) index: u64,
     pub(crate) time: Timestamp,
     pub(crate) cluster: Option<Arc<Cluster>>,
@@ -52,7 +60,20 @@ pub struct Snapshot {
     pub(crate) history: crate::history::HistoryTables,
     pub(crate) alerts: OrdMap<String, Arc<types::Alert>>,
     pub(crate) records: OrdMap<types::RecordKey, Arc<types::Record>>,
-    pub(crate) guard: crate::isolation::AttachedGuard,
+}
+
+impl Deref for Snapshot {
+    type Target = Tables;
+
+    fn deref(&self) -> &Tables {
+        &self.tables
+    }
+}
+
+impl DerefMut for Snapshot {
+    fn deref_mut(&mut self) -> &mut Tables {
+        Arc::make_mut(&mut self.tables)
+    }
 }
 
 impl Snapshot {

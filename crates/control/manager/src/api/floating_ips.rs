@@ -13,7 +13,7 @@ use cluster::floating_ip::{
 };
 use docker_api::object::{FloatingIpInfo, FloatingIpState};
 use interfaces::store::Store;
-use interfaces::{ChangeBatch, Clock};
+use interfaces::{Clock, EventFilter};
 use state::{Change, ChangeAuthor, Snapshot, StoredObject};
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -63,9 +63,13 @@ impl ClusterApi {
             self.start_floating_hooks(hook, &plans, &mut hooks);
 
             drop(view);
+            let concerns: EventFilter = match plans.is_empty() {
+                true => |event| *event == state::StateEvent::Cluster,
+                false => |_| true,
+            };
             tokio::select! {
                 biased;
-                batch = changes.next() => if matches!(batch, ChangeBatch::Closed) { return },
+                () = changes.wait_for(concerns) => {}
                 Some(()) = hooks.any_finished() => {}
                 Ok(()) = facts.changed(), if !plans.is_empty() => {}
                 () = sleep(CHECK_PERIOD), if !plans.is_empty() => {}

@@ -51,7 +51,7 @@ impl ClusterApi {
                 biased;
                 _ = ticks.tick(), if !monitored.is_empty() => monitored.clone(),
                 () = load.newly_used.notified() => load.monitor.lock().take_newly_used(),
-                batch = events.next() => match batch {
+                batch = events.next_matching(|it| matches!(it, StateEvent::Service(_))) => match batch {
                     ChangeBatch::Closed => return,
                     batch => self.changed_services(&batch),
                 },

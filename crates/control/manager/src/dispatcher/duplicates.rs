@@ -44,6 +44,7 @@ impl Dispatcher {
         let probe = self.handle.next_number();
         let since = self.contenders.get(&node).map_or(self.clock.monotonic(), |known| known.since);
         self.contenders.insert(node, Contender { address, link, probe, since });
+        self.needs_tick.notify_one();
         self.send(node, Out::Probe(v1::Probe { id: probe }));
     }
 

@@ -13,7 +13,7 @@ use interfaces::{AnyClock, AnyStore, ChangeCursor, Clock, Leadership, ProposeErr
 use plugin_client::PluginRegistry;
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use supervision::LoopProgress;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use types::DataPath;
 use types::site::SiteOrigin;
@@ -59,6 +59,8 @@ pub struct Dispatcher {
     readers: JoinSet<()>,
     pub(super) liveness: Liveness,
     pub(super) ticker: JoinSet<()>,
+    /// Ends the long pause between the ticks of a calm cluster.
+    pub(super) needs_tick: Arc<Notify>,
     pub(super) clocks: ClockReadings,
     pub(super) tasks: TaskLane,
     /// The nodes that weren't ready for an update, and when they are tried again.
@@ -129,6 +131,7 @@ impl Dispatcher {
             liveness: Liveness::default(),
             clocks: ClockReadings::default(),
             ticker: JoinSet::new(),
+            needs_tick: Arc::default(),
             tasks: TaskLane::default(),
             postponed: Deadlines::default(),
             batch: ReportBatch::default(),
@@ -162,7 +165,7 @@ impl Dispatcher {
                     _ = shutdown.wait_for(|stop| *stop) => WakeCause::Stop,
                     Ok(()) = leadership.changed() => WakeCause::Other,
                     result = self.writer.finished() => WakeCause::Stored(result),
-                    is_open = self.changes.ready() => match is_open {
+                    is_open = self.changes.ready(), if self.led_term.is_some() => match is_open {
                         true => WakeCause::Other,
                         false => WakeCause::Stop,
                     },
@@ -223,6 +226,8 @@ impl Dispatcher {
             return;
         }
         self.led_term = term;
+        // A follower reads no events, and the rescan covers all that it has missed.
+        self.changes = self.store.watch();
         if term.is_none() {
             // A follower doesn't run the leader's steps, so it would never see them succeed.
             for failed in self.view.failed_steps() {
@@ -294,7 +299,7 @@ impl Dispatcher {
                     self.admit_contender(node);
                 }
             }
-            DispatcherCommand::Tick(_done) => self.on_tick(),
+            DispatcherCommand::Tick(next) => _ = next.send(self.on_tick()),
             DispatcherCommand::GiveUpAwaitedNodes(reply) => {
                 let _ = reply.send(self.give_up_awaited_nodes());
             }

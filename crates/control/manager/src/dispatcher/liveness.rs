@@ -151,6 +151,22 @@ impl Liveness {
         }
     }
 
+    /// Returns the time until the next tick. That is long only while every node is responsive.
+    pub(super) fn rest(&mut self) -> Millis {
+        let is_calm = self.overdue.is_empty()
+            && self.unrenewed.is_empty()
+            && !self.are_suspects_stale
+            && self.suspicion.silent().iter().all(|node| !self.is_watched(*node));
+        let deadlines = self.deadlines.next().into_iter().chain(self.suspicion.next_deadline());
+        let deadline = if is_calm { deadlines.min().unwrap_or(Millis::MAX) } else { Millis::ZERO };
+        self.listening.rest_until(deadline)
+    }
+
+    /// A node that is down only matters again once it responds, unless its tasks are awaited.
+    fn is_watched(&self, node: NodeId) -> bool {
+        self.deadlines.contains(node) || self.brake.awaits(node)
+    }
+
     /// A leader that hasn't been listening knows as little as a new one, and waits in the same way.
     /// Returns `true` in that case.
     pub(super) fn note_interruption(&mut self, now: Millis) -> bool {

@@ -93,8 +93,8 @@ pub(crate) enum DispatcherCommand {
     Unsubscribe {
         id: base::Id,
     },
-    /// Advances the clock that measures silence. The sender waits until it has been handled.
-    Tick(oneshot::Sender<()>),
+    /// Advances the clock that measures silence. The sender waits for the time until the next tick.
+    Tick(oneshot::Sender<base::Millis>),
     GiveUpAwaitedNodes(oneshot::Sender<Option<BTreeSet<NodeId>>>),
     Check(network_check::PendingCheck),
     Dismiss(NodeId, TaskId),

@@ -4,12 +4,13 @@
 //! All verdicts are made on a tick, which has waited in the inbox like a node's message.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use base::Millis;
 use dispatch::ListeningClock;
 use interfaces::{AnyClock, Clock, Store};
 use state::StoredObject;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use types::{ConditionCode, Node, NodeId, NodeState};
 use volumes::VolumeInput;
 use wire::v1;
@@ -25,16 +26,18 @@ const DOWN_MESSAGE: &str = "heartbeat failure";
 impl Dispatcher {
     pub(super) fn start_listening(&mut self) {
         self.liveness = Liveness::start(&self.view, self.clock.monotonic());
-        let ticks = send_ticks(self.clock.clone(), self.handle.inbox.clone());
+        let ticks = send_ticks(self.clock.clone(), self.handle.inbox.clone(), Arc::clone(&self.needs_tick));
         self.ticker.spawn(supervision::essential("liveness-ticks", ticks));
         self.flush_soon();
     }
 
-    pub(super) fn on_tick(&mut self) {
+    /// Returns the time until the next tick.
+    pub(super) fn on_tick(&mut self) -> Millis {
         self.read_heartbeats();
         self.admit_contenders();
         if !self.handle.responder.is_confirmed() || !self.has_quorum {
-            return self.liveness.tick_without_quorum();
+            self.liveness.tick_without_quorum();
+            return ListeningClock::TICK;
         }
 
         self.note_interruption();
@@ -52,6 +55,7 @@ impl Dispatcher {
                 self.send(node, Out::HeartbeatRequest(v1::HeartbeatRequest {}));
             }
         }
+        if self.contenders.is_empty() { self.liveness.rest() } else { ListeningClock::TICK }
     }
 
     pub(super) fn flush_if_suspects_are_stale(&mut self) {
@@ -88,6 +92,7 @@ impl Dispatcher {
             self.handle.responder.allow_renewals(node);
         } else {
             self.liveness.record_unrenewed(node);
+            self.needs_tick.notify_one();
         }
     }
 
@@ -162,13 +167,20 @@ impl Dispatcher {
 }
 
 /// This is a task of its own, so that a busy runtime delays it as much as it delays the sessions.
-async fn send_ticks(clock: AnyClock, inbox: mpsc::Sender<DispatcherCommand>) {
+async fn send_ticks(clock: AnyClock, inbox: mpsc::Sender<DispatcherCommand>, needs_tick: Arc<Notify>) {
+    let mut period = ListeningClock::TICK;
     loop {
-        clock.sleep_until(Millis(clock.monotonic().0 + ListeningClock::TICK.0)).await;
+        let last = clock.monotonic();
+        tokio::select! {
+            biased;
+            () = needs_tick.notified() => clock.sleep_until(Millis(last.0 + ListeningClock::TICK.0)).await,
+            () = clock.sleep_until(Millis(last.0 + period.0)) => {}
+        }
+
         let (done, handled) = oneshot::channel();
         if inbox.send(DispatcherCommand::Tick(done)).await.is_err() {
             return;
         }
-        let _ = handled.await;
+        period = handled.await.unwrap_or(ListeningClock::TICK);
     }
 }

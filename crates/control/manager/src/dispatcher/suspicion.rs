@@ -54,6 +54,10 @@ impl SuspicionTracker {
         if is_leaving { self.leaving.insert(node) } else { self.leaving.remove(&node) }
     }
 
+    pub(super) fn next_deadline(&self) -> Option<Millis> {
+        self.deadlines.next()
+    }
+
     pub(super) fn silent(&self) -> &BTreeSet<NodeId> {
         &self.silent
     }

@@ -203,3 +203,28 @@ async fn a_node_that_returns_is_renewed_if_the_disk_was_too_full_to_mark_it_as_d
     sleep(Duration::from_secs(16)).await;
     assert!(leader.answers(&leader.connect().await));
 }
+
+#[test]
+fn a_calm_leader_ticks_once_a_second_and_often_while_a_node_is_silent() {
+    let view = fixture("node a ready").view;
+    let mut liveness = super::liveness::Liveness::start(&view, Millis::ZERO);
+    let mut now = Millis::ZERO;
+    let mut ticks_until = |end: u64, is_alive: bool| {
+        let mut ticks = 0;
+        while now.0 < end {
+            if is_alive {
+                liveness.record_contact(node_id("a"), Millis::from_secs(15), now);
+                liveness.expect_heartbeat(node_id("a"), now, now);
+            }
+            liveness.tick(&view, now);
+            liveness.take_verdicts(&view, now);
+            now.0 += liveness.rest().0;
+            ticks += 1;
+        }
+        (ticks, liveness.is_silent(node_id("a")))
+    };
+
+    assert_eq!(ticks_until(60_000, true), (60, false));
+    assert_eq!(ticks_until(62_000, false), (2, false));
+    assert_eq!(ticks_until(63_000, false), (10, true));
+}

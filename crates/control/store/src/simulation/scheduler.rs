@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use crate::disk::faulty::FaultyDisk;
@@ -73,13 +74,13 @@ fn with<T>(use_it: impl FnOnce(&mut Scheduler) -> T) -> T {
 pub(crate) struct Process {
     state: Arc<Mutex<ProcessState>>,
     /// Dangles once this part of the process has ended, like its connections.
-    life: Weak<()>,
+    life: Weak<watch::Sender<()>>,
 }
 
 struct ProcessState {
     name: String,
     /// One for each part that is alive.
-    lives: Vec<Arc<()>>,
+    lives: Vec<Arc<watch::Sender<()>>>,
     /// The process dies at the operation at which this disk is set to.
     disk: Option<FaultyDisk>,
     is_paused: bool,
@@ -104,7 +105,7 @@ impl Process {
 
     /// Returns a part of this process whose tasks can end on their own, as a runtime's can.
     pub(super) fn add_part(&self) -> Self {
-        let life = Arc::new(());
+        let life = Arc::new(watch::Sender::new(()));
         let part = Self { state: Arc::clone(&self.state), life: Arc::downgrade(&life) };
         self.state.lock().lives.push(life);
         part
@@ -198,8 +199,8 @@ impl Process {
             || self.state.lock().disk.as_ref().is_some_and(FaultyDisk::has_died)
     }
 
-    pub(super) fn life(&self) -> Weak<()> {
-        self.life.clone()
+    pub(super) fn life(&self) -> watch::Receiver<()> {
+        self.life.upgrade().unwrap_or_default().subscribe()
     }
 
     fn wake_all(&self) {

@@ -50,6 +50,8 @@ pub(crate) struct Core<M: Machine> {
     /// When a leader or candidate last called.
     pub(crate) last_leader_contact: Mutex<Option<Instant>>,
     pub(crate) last_heartbeat: Mutex<Option<LeaderCall>>,
+    /// When a leader last announced that it hands over.
+    pub(crate) last_handover: Mutex<Option<Instant>>,
     pub(crate) catch_up: Arc<CatchUp>,
     pub(crate) entry_ages: Mutex<EntryAges>,
     /// Whether this manager may start an election.

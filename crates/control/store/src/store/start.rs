@@ -199,6 +199,7 @@ impl Parts {
             view,
             last_leader_contact: Mutex::default(),
             last_heartbeat: Mutex::default(),
+            last_handover: Mutex::default(),
             catch_up: network.catch_up,
             entry_ages: Mutex::default(),
             may_campaign: AtomicBool::new(true),

@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use base::Id;
@@ -167,10 +167,8 @@ impl Service {
     fn accept<T>(&self, request: &Request<T>) -> Result<Box<dyn Rpcs>, Status> {
         let node = manager(request)?.node;
 
-        // The connection owns the caller's identity.
         let peer = request.extensions().get::<pki::PeerInfo>();
-        let connection: Weak<NodeIdentity> =
-            peer.and_then(|peer| peer.identity.as_ref()).map_or_else(Weak::new, Arc::downgrade);
+        let connection = peer.ok_or_else(|| Status::internal("no connection"))?.closed.clone();
         Ok(self.0(Caller { node, connection }))
     }
 }

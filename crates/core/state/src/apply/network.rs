@@ -17,6 +17,7 @@ use types::{
 use crate::apply::conflicts::{conflict, conflict_with_hint, network_in_use};
 use crate::apply::{EntryStamp, missing, new_meta, touch};
 use crate::network_index::nets_of;
+use crate::snapshot::Tables;
 use crate::{AddressOwner, ApplyError, Change, Quarantined, ServiceClass, Snapshot, StateEvent};
 
 /// Where the next address search starts: network, subnet index and offset.
@@ -78,9 +79,9 @@ impl Snapshot {
         self.net.names.insert(name, id);
         if spec.ingress {
             self.net.ingress = Some(id);
-            let wanting = self.services.values().filter(|service| service.spec.needs_ingress());
-            for service in wanting {
-                self.net.users.insert((id, service.id));
+            let Tables { services, net, .. } = &mut **self;
+            for service in services.values().filter(|service| service.spec.needs_ingress()) {
+                net.users.insert((id, service.id));
             }
         }
         let network = Network {

@@ -110,7 +110,7 @@ impl Snapshot {
                 service.previous = Some(Arc::clone(&old.spec));
             }
         })?;
-        self.net.reindex_service(Some(&old), self.services.get(&id).map(|new| &**new));
+        self.reindex_service(&old);
         self.release_revision((id, old.revision));
         Ok(())
     }

@@ -12,6 +12,7 @@ use types::{
 
 use crate::apply::{ChangeOrigin, EntryStamp, check_version, missing, new_meta, touch};
 use crate::history::NewVersion;
+use crate::snapshot::Tables;
 use crate::{ApplyError, Change, RollbackTarget, Snapshot, StateEvent};
 
 impl Snapshot {
@@ -213,8 +214,14 @@ impl Snapshot {
             }
             change(s);
         })?;
-        self.net.reindex_service(Some(old), self.services.get(&id).map(|new| &**new));
+        self.reindex_service(old);
         self.finish_change(stamp, old, &history, new, events)
+    }
+
+    /// Updates the networks' indexes after a change to the service that was `old`.
+    pub(super) fn reindex_service(&mut self, old: &Service) {
+        let Tables { services, net, .. } = &mut **self;
+        net.reindex_service(Some(old), services.get(&old.id).map(|new| &**new));
     }
 
     /// Completes a change of the spec or the files, unless a transition follows that does so.
