@@ -16,6 +16,7 @@ fn a_fault_round_trips() {
             hint: "at least 4m".into(),
             cause: FaultCause::NodeRemoved,
             subject: "web".into(),
+            object: None,
         };
         assert_eq!(status_to_fault(&fault_to_status(&fault)), fault);
     }

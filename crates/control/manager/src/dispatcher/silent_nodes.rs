@@ -26,7 +26,8 @@ const DOWN_MESSAGE: &str = "heartbeat failure";
 impl Dispatcher {
     pub(super) fn start_listening(&mut self) {
         self.liveness = Liveness::start(&self.view, self.clock.monotonic());
-        let ticks = send_ticks(self.clock.clone(), self.handle.inbox.clone(), Arc::clone(&self.needs_tick));
+        let ticks =
+            send_ticks(self.clock.clone(), self.handle.inbox.clone(), Arc::clone(&self.needs_tick));
         self.ticker.spawn(supervision::essential("liveness-ticks", ticks));
         self.flush_soon();
     }
@@ -167,7 +168,11 @@ impl Dispatcher {
 }
 
 /// This is a task of its own, so that a busy runtime delays it as much as it delays the sessions.
-async fn send_ticks(clock: AnyClock, inbox: mpsc::Sender<DispatcherCommand>, needs_tick: Arc<Notify>) {
+async fn send_ticks(
+    clock: AnyClock,
+    inbox: mpsc::Sender<DispatcherCommand>,
+    needs_tick: Arc<Notify>,
+) {
     let mut period = ListeningClock::TICK;
     loop {
         let last = clock.monotonic();
