@@ -14,7 +14,7 @@ use types::{Fault, LocalNodePart, NetworkMapUpdate, ServiceId};
 use crate::difference;
 use crate::inventory::Inventory;
 use crate::key::{Item, Scope, SliceKey};
-use crate::part::SliceContent;
+use crate::part::{Endpoint, SliceContent};
 use crate::set::{Replaced, SliceSet};
 use crate::slice::Slice;
 use crate::update::SliceUpdate;
@@ -32,7 +32,7 @@ pub struct SliceReader {
 }
 
 /// The numbers of the nodes that the leader suspects.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 struct Suspects(BTreeSet<u32>);
 
 /// The endpoints of one service on one network, which can span several slices.
@@ -189,12 +189,24 @@ impl SliceReader {
         for (key, old) in &replaced {
             let responsive = Pool::of(key).and_then(|pool| pools.get(&pool).copied());
             let responsive = responsive.unwrap_or_default();
-            if let Some(old) = old {
-                self.read(old, responsive.before.then_some(earlier), &mut before)?;
+            let avoided_before = responsive.before.then_some(earlier);
+            let avoided_after = responsive.after.then_some(&self.suspects);
+            let starts = [before.endpoints.len(), after.endpoints.len()];
+
+            // Equal parts only mean the same if the same nodes are avoided.
+            let [was, is] =
+                [avoided_before, avoided_after].map(|it| it.filter(|it| !it.0.is_empty()));
+            match (old, self.slices.get(key)) {
+                (Some(old), Some(new)) if was == is => {
+                    new.read_changes(old, &mut before, &mut after)?
+                }
+                (old, new) => {
+                    old.iter().try_for_each(|old| old.read_into(&mut before))?;
+                    new.iter().try_for_each(|new| new.read_into(&mut after))?;
+                }
             }
-            if let Some(new) = self.slices.get(key) {
-                self.read(new, responsive.after.then_some(&self.suspects), &mut after)?;
-            }
+            self.avoid(was, &mut before.endpoints[starts[0]..]);
+            self.avoid(is, &mut after.endpoints[starts[1]..]);
         }
 
         // A node is not its own peer.
@@ -226,23 +238,14 @@ impl SliceReader {
         pools
     }
 
-    /// Decodes a slice. The tasks on the `avoided` nodes don't serve, except for this node's own.
-    fn read(
-        &self,
-        slice: &Slice,
-        avoided: Option<&Suspects>,
-        content: &mut SliceContent,
-    ) -> Result<(), Fault> {
-        let first = content.endpoints.len();
-        slice.read_into(content)?;
-        let Some(avoided) = avoided else { return Ok(()) };
-
+    /// The tasks on the `avoided` nodes don't serve, except for this node's own.
+    fn avoid(&self, avoided: Option<&Suspects>, endpoints: &mut [Endpoint]) {
+        let Some(avoided) = avoided else { return };
         let own = self.own.as_ref().map(|own| own.node);
-        for endpoint in &mut content.endpoints[first..] {
-            if avoided.0.contains(&endpoint.part.number) && Some(endpoint.part.node) != own {
-                endpoint.part.serving = false;
+        for Endpoint { part, .. } in endpoints {
+            if avoided.0.contains(&part.number) && Some(part.node) != own {
+                part.serving = false;
             }
         }
-        Ok(())
     }
 }

@@ -1,9 +1,11 @@
 //! One encoded slice, which all sessions share.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message as _;
+use prost::encoding::{self, DecodeContext};
 use twox_hash::XxHash3_64;
 use types::Fault;
 use wire::v1;
@@ -97,17 +99,60 @@ impl Slice {
     /// # Errors
     /// Fails if the body is malformed.
     pub fn read_into(&self, content: &mut SliceContent) -> Result<(), Fault> {
+        content.read(self.key, v1::SliceBody::decode(self.body()?).map_err(invalid)?)
+    }
+
+    /// Decodes only the parts that differ between `old` and this version of the slice, so that a
+    /// change to one endpoint doesn't cost those beside it.
+    ///
+    /// # Errors
+    /// Fails if either body is malformed.
+    pub fn read_changes(
+        &self,
+        old: &Self,
+        before: &mut SliceContent,
+        after: &mut SliceContent,
+    ) -> Result<(), Fault> {
+        debug_assert_eq!(self.key, old.key);
+        let old_parts = split_parts(old.body()?)?;
+        let new_parts = split_parts(self.body()?)?;
+
+        for (parts, others, content) in
+            [(&old_parts, &new_parts, before), (&new_parts, &old_parts, after)]
+        {
+            let others = BTreeSet::from_iter(others);
+            let mut body = v1::SliceBody::default();
+            for part in parts.iter().filter(|part| !others.contains(part)) {
+                body.merge(part.clone()).map_err(invalid)?;
+            }
+            content.read(self.key, body)?;
+        }
+        Ok(())
+    }
+
+    fn body(&self) -> Result<Bytes, Fault> {
         let message = v1::Slice::decode(self.encoded.clone()).map_err(invalid)?;
-        let body = match message.body_bytes as usize {
-            0 => message.body,
-            bytes if bytes > wire::MESSAGE_BYTES_MAX => return Err(invalid("it is too large")),
+        match message.body_bytes as usize {
+            0 => Ok(message.body),
+            bytes if bytes > wire::MESSAGE_BYTES_MAX => Err(invalid("it is too large")),
             bytes => DECOMPRESSOR
                 .with_borrow_mut(|decompressor| decompressor.decompress(&message.body, bytes))
-                .map_err(invalid)?
-                .into(),
-        };
-        content.read(self.key, v1::SliceBody::decode(body).map_err(invalid)?)
+                .map(Bytes::from)
+                .map_err(invalid),
+        }
     }
+}
+
+/// Each part is one field of the body.
+fn split_parts(mut body: Bytes) -> Result<Vec<Bytes>, Fault> {
+    let mut parts = Vec::new();
+    while !body.is_empty() {
+        let mut rest = &body[..];
+        let (tag, kind) = encoding::decode_key(&mut rest).map_err(invalid)?;
+        encoding::skip_field(kind, tag, &mut rest, DecodeContext::default()).map_err(invalid)?;
+        parts.push(body.split_to(body.len() - rest.len()));
+    }
+    Ok(parts)
 }
 
 /// Leaves out the body, which may be a private key.
@@ -120,4 +165,22 @@ impl std::fmt::Debug for Slice {
 
 fn invalid(problem: impl std::fmt::Display) -> Fault {
     Fault::invalid("slice", problem.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Item, Scope};
+
+    #[test]
+    fn only_the_parts_that_differ_are_decoded() {
+        let key = SliceKey { scope: Scope::Suspects, item: Item::Peers(0) };
+        let slice = |nodes: std::ops::Range<u32>| {
+            Slice::new(key, &Vec::from_iter(nodes.map(EncodedPart::suspect)))
+        };
+
+        let [mut before, mut after] = Default::default();
+        slice(2..500).read_changes(&slice(1..499), &mut before, &mut after).unwrap();
+        assert_eq!((before.suspected_nodes, after.suspected_nodes), (vec![1], vec![499]));
+    }
 }
