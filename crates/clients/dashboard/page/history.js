@@ -11,7 +11,7 @@ const TONES = { succeeded: '', failed: 'bad', running: 'warn', unknown: 'idle' }
 
 /** @type {(cluster: Cluster, deploy: StackDeploy) => Child} */
 function origin(cluster, { CreatedAt, Caller, Action, RestoredFrom }) {
-  const time = new Date(CreatedAt).getTime();
+  const time = Date.parse(CreatedAt);
   const rollback = RestoredFrom ? `Rolled back to deploy ${RestoredFrom}` : 'Rolled back';
   return h('p.soft', {},
     Action === 'rollback' ? rollback : 'Deployed',

@@ -47,7 +47,7 @@ interface StackFiles {
   Source: { Files: { Name: string; Content: string; IsIncluded: boolean }[]; Variables: string[]; EnvFiles: string[] };
 }
 interface StackDeploy {
-  Number: number; CreatedAt: number; Caller: string; Action: 'deploy' | 'rollback'; RestoredFrom: number | null;
+  Number: number; CreatedAt: string; Caller: string; Action: 'deploy' | 'rollback'; RestoredFrom: number | null;
   Result: 'succeeded' | 'failed' | 'running' | 'unknown'; Changes: string[]; IsCurrent: boolean;
 }
 interface RollbackPreview {

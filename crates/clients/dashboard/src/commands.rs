@@ -103,7 +103,9 @@ impl Invocation {
 impl CheckedCommand {
     async fn run(mut self, backend: Backend, transcript: &Transcript) -> Result<i32, Fault> {
         if let (Some(last), Some(supplied)) = (self.keep.take(), &mut self.supplied) {
-            let KeptInputs { stored, hidden } = last.fetch(&backend.daemon).await?;
+            let edited = supplied.files.values().chain([&self.input]).map(String::as_str);
+            let edited = Vec::from_iter(edited);
+            let KeptInputs { stored, hidden } = last.fetch(&backend.daemon, &edited).await?;
             transcript.hide(hidden)?;
             transcript.shorten_paths(&stored.directory, supplied.files.keys());
             supplied.stored = stored;

@@ -4,9 +4,11 @@
 //! The values go from the API to the CLI's standard input, both with the user's own permissions,
 //! and never to the browser.
 
-use docker_api::object::StoredInputs;
+use docker_api::object::{StackFiles, StoredInputs};
 use docker_api::percent_encode;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use types::stack::{StackInputs, StackSource};
 use types::{ErrorCode, Fault};
 
 use crate::daemon::Daemon;
@@ -25,38 +27,68 @@ pub(crate) struct KeptInputs {
 }
 
 impl LastDeploy {
-    pub(crate) async fn fetch(&self, daemon: &Daemon) -> Result<KeptInputs, Fault> {
-        let stored = self.inputs(daemon, "").await?;
-        // After a failed deploy, a preview also shows the values of the one before.
-        let previous = self.inputs(daemon, "?previous=1").await?;
+    /// `edited` are the texts of the files in the editor.
+    pub(crate) async fn fetch(
+        &self,
+        daemon: &Daemon,
+        edited: &[&str],
+    ) -> Result<KeptInputs, Fault> {
+        let stored: StoredInputs = self.get(daemon, "inputs").await?;
+        let files: StackFiles = self.get(daemon, "files").await?;
+        let mut hidden = values(&stored, &files.source, edited);
 
-        let mut hidden = Vec::from_iter([&previous, &stored].into_iter().flat_map(values));
+        // After a failed deploy, a preview also shows the values of the one before.
+        let previous = self.get(daemon, "inputs?previous=1").await?;
+        let files: StackFiles = self.get(daemon, "files?previous=1").await?;
+        hidden.extend(values(&previous, &files.source, &[]));
+
         // Hiding a value such as `shop` would make every name in the output unreadable.
         hidden.retain(|it| !self.stack.contains(&it.value));
         Ok(KeptInputs { stored, hidden })
     }
 
-    /// A leader of an older release has none, and the CLI then asks for the values.
-    async fn inputs(&self, daemon: &Daemon, query: &str) -> Result<StoredInputs, Fault> {
-        let path = format!("/shoal/stacks/{}/inputs{query}", percent_encode(&self.stack));
+    /// A leader of an older release has no inputs, and the CLI then asks for the values.
+    async fn get<T>(&self, daemon: &Daemon, part: &str) -> Result<T, Fault>
+    where
+        T: Default + DeserializeOwned,
+    {
+        let path = format!("/shoal/stacks/{}/{part}", percent_encode(&self.stack));
         match daemon.send(&path, None).await {
-            Err(fault) if fault.code == ErrorCode::NotFound => Ok(StoredInputs::default()),
+            Err(fault) if fault.code == ErrorCode::NotFound => Ok(T::default()),
             response => Ok(docker_api::decode_json(response?.body())?),
         }
     }
 }
 
-/// The variables that the Compose files can refer to. Other env files only reach a service's
-/// environment, whose values the output never shows.
-fn values(stored: &StoredInputs) -> Vec<HiddenValue> {
-    let files =
-        stored.inputs.files.iter().filter(|(name, _)| name.rsplit('/').next() == Some(".env"));
-    let lines = files.flat_map(|(_, text)| text.0.lines());
-    let in_files = lines.filter_map(|line| line.split_once('='));
-    let in_files =
-        in_files.map(|(name, value)| (name.trim(), value.trim_matches([' ', '"', '\''])));
+/// The values that the deployed or the edited Compose files may refer to. The others only reach a
+/// service's environment, which the output never shows.
+fn values(stored: &StoredInputs, source: &StackSource, edited: &[&str]) -> Vec<HiddenValue> {
+    let StackInputs { variables, files } = &stored.inputs;
+    let outer = |name: &str| Some(variables.get(name)?.0.clone());
+    let in_files = files.values().flat_map(|text| compose::dotenv::variables(&text.0, &outer));
 
-    let variables = stored.inputs.variables.iter().map(|(name, it)| (name.as_str(), it.0.as_str()));
-    let hide = |(name, value): (&str, &str)| HiddenValue { name: name.into(), value: value.into() };
-    in_files.chain(variables).map(hide).collect()
+    let deployed = source.files.iter().map(|file| file.content.0.as_str());
+    let texts = Vec::from_iter(deployed.chain(edited.iter().copied()));
+    let used = in_files.filter(|(name, _)| texts.iter().any(|text| text.contains(name)));
+
+    let all = used.chain(variables.iter().map(|(name, value)| (name.clone(), value.0.clone())));
+    all.map(|(name, value)| HiddenValue { name, value }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_used_values_of_any_env_file_are_hidden_as_compose_reads_them() {
+        let text = "export KEY=hunter # the key\nURL: \"db://${HOST}\"\nUNUSED=production";
+        let stored = json!({"Variables": {"HOST": "vault"}, "Files": {"prod.env": text}});
+        let source = json!({"Files": [{"Content": "command: ${KEY}"}]});
+
+        let hidden = values(&from_value(stored).unwrap(), &from_value(source).unwrap(), &["$URL"]);
+        let hidden = Vec::from_iter(hidden.iter().map(|it| it.value.as_str()));
+        assert_eq!(hidden, ["hunter", "db://vault", "vault"]);
+    }
 }

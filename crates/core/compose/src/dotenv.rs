@@ -33,6 +33,17 @@ pub fn parse(
     Ok(())
 }
 
+/// Returns the variables of a file whose format isn't known. If it isn't a valid `.env` file, it
+/// is read as `format: raw`.
+#[must_use]
+pub fn variables(text: &str, outer: &dyn Fn(&str) -> Option<String>) -> Environment {
+    let mut variables = Environment::new();
+    if parse("", text, outer, &mut variables).is_err() {
+        parse_raw(text, outer, &mut variables);
+    }
+    variables
+}
+
 /// Converts the line ends of an env file, and removes the BOMs of files that were appended to it.
 ///
 /// # Errors

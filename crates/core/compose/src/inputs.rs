@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{ComposeError, Environment, Project, YamlNode, interpolate};
+use crate::{ComposeError, Environment, Project, YamlNode, dotenv, interpolate};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProjectInputs {
@@ -62,23 +62,24 @@ impl Project {
         }
         // Its value follows from the stack's name.
         names.remove(crate::NAME_VARIABLE);
+        names.retain(|name| !self.inputs.secret_variables.contains(*name));
 
         let mut variables = self.environment.clone();
         variables.retain(|name, value| names.contains(name.as_str()) && !has_secret(value));
         let mut files = env_texts.clone();
         files.retain(|path, text| {
-            !secret_files.contains(path)
-                && !has_secret(text)
-                && !self.inputs.secret_variables.iter().any(|name| defines(text, name))
+            // Quotes and escapes can keep a value from appearing literally in an env file.
+            let defines_secret =
+                defined_names(text).any(|name| self.inputs.secret_variables.contains(&name));
+            !secret_files.contains(path) && !has_secret(text) && !defines_secret
         });
         ReusableInputs { variables, files }
     }
 }
 
-/// Quotes and escapes can keep a value from appearing literally in an env file.
-fn defines(env_file: &str, name: &str) -> bool {
-    let mut starts = env_file.split(['\n', '\r']).filter_map(|line| line.split_once(['=', ':']));
-    starts.any(|(start, _)| start.split_whitespace().next_back() == Some(name))
+fn defined_names(env_file: &str) -> impl Iterator<Item = String> {
+    // With a value for every outer variable, no line fails for the lack of one.
+    dotenv::variables(env_file, &|name| Some(name.to_owned())).into_keys()
 }
 
 impl ProjectInputs {
@@ -98,6 +99,13 @@ impl ProjectInputs {
             let Some(name) = secret["environment"].scalar() else { continue };
             self.secret_values.extend(environment.get(&name).filter(|it| !it.is_empty()).cloned());
             self.secret_variables.insert(name);
+        }
+    }
+
+    /// If a secret has the content of one of the project's own env files, so do its variables.
+    pub(crate) fn add_secret_env_files(&mut self, own: &BTreeMap<String, String>) {
+        for (_, text) in own.iter().filter(|(path, _)| self.secret_files.contains(*path)) {
+            self.secret_variables.extend(defined_names(text));
         }
     }
 
@@ -164,5 +172,15 @@ secrets: {a: {environment: KEY}, b: {file: secret.env}}";
         let ReusableInputs { variables, files } = reusable(&files, &[]);
         assert_eq!(Vec::from_iter(variables.keys()), ["PLAIN"]);
         assert_eq!(Vec::from_iter(files.keys()), ["/p/plain.env"]);
+    }
+
+    #[test]
+    fn the_variables_of_an_env_file_that_is_a_secret_are_not_reusable() {
+        let main = "
+services: {web: {image: web, command: '${KEY} ${PLAIN}'}}
+secrets: {a: {file: .env}}";
+
+        let reusable = reusable(&[("c.yml", main), (".env", "KEY=hunter")], &[("PLAIN", "1")]);
+        assert_eq!(Vec::from_iter(reusable.variables.keys()), ["PLAIN"]);
     }
 }

@@ -56,7 +56,7 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     let mut loader = Loader::with_options(options, read);
     let mut environment = loader.environment(&options.environment, &options.env_files, &dir)?;
     // Of the project's own env files, only the variables that it uses count as inputs.
-    loader.inputs = ProjectInputs::default();
+    let own_env_files = std::mem::take(&mut loader.inputs).env_texts;
     let name = loader.name(options, &environment, &dir)?;
     if !options.uses_swarm_rules {
         environment.insert(NAME_VARIABLE.to_owned(), name.clone());
@@ -112,6 +112,7 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     }
     project.warnings.extend(loader.warnings.iter().map(ToString::to_string));
     loader.inputs.add_secrets(&project.root["secrets"], &project.environment);
+    loader.inputs.add_secret_env_files(&own_env_files);
     project.inputs = ProjectInputs { unset: loader.unset, ..loader.inputs };
     validate::validate_project(&project)?;
     if !options.is_stack {

@@ -60,15 +60,15 @@ impl Snapshot {
         stays_paused || !self.is_good_version(service, version.number)
     }
 
-    /// The command that a hint should suggest to undo the service's update, if any would help.
+    /// The arguments of `shoal` that would undo the service's update, if any would help.
     #[must_use]
-    pub fn rollback_command(&self, service: &Service) -> Option<String> {
-        let name = &service.spec.name;
-        if service.previous.is_some() && !self.is_previous_bad(service) {
-            return Some(format!("shoal service rollback {name}"));
+    pub fn rollback_command(&self, service: &Service) -> Option<Vec<String>> {
+        let mut words = vec!["service".to_owned(), "rollback".to_owned()];
+        if service.previous.is_none() || self.is_previous_bad(service) {
+            words.extend(["--to".to_owned(), self.other_good_version(service)?.to_string()]);
         }
-        let number = self.other_good_version(service)?;
-        Some(format!("shoal service rollback --to {number} {name}"))
+        words.push(service.spec.name.clone());
+        Some(words)
     }
 
     fn is_good_version(&self, service: &Service, number: u64) -> bool {

@@ -92,6 +92,25 @@ fn a_rollback_skips_the_files_of_a_detached_deploy_that_failed() {
 }
 
 #[test]
+fn a_stack_without_a_record_is_pinned_by_its_services() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let label = "--label com.docker.stack.namespace=shop";
+    host.run(&format!("service create -d --replicas 0 --name shop_web {label} {IMAGE}")).unwrap();
+    host.run("service update -d --env-add A=1 shop_web").unwrap();
+    let pinned = || {
+        let preview = host.run("stack rollback --dry-run shop").unwrap();
+        preview.trim().rsplit_once("run: shoal ").unwrap().1.to_owned()
+    };
+
+    let outdated = pinned();
+    host.run("service update -d --env-add A=2 shop_web").unwrap();
+    assert_refused(host, &outdated, "is at version");
+    host.run(&pinned()).unwrap();
+    assert!(host.run("service inspect -f {{.Spec}} shop_web").unwrap().contains("A=1"));
+}
+
+#[test]
 fn a_deploy_stores_the_inputs_that_it_used_and_a_shell_never_reuses_them() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);

@@ -166,7 +166,9 @@ fn a_tokens_stored_values_never_get_an_administrators_permissions() {
     ci.curl("/shoal/stacks/shop/begin", &["-HShoal-Deploy: 1", "--json", record]).ok().unwrap();
 
     let stored = ci.curl("/shoal/stacks/shop/inputs", &[]).ok().unwrap();
-    assert!(stored.contains("/etc"), "{stored}");
+    assert!(stored.contains("/etc") && stored.contains("/srv"), "{stored}");
+    let for_admin = integration::steps::web::get_json(lab.host(1), "/shoal/stacks/shop/inputs");
+    assert_eq!(for_admin.unwrap()["Directory"], "");
     for token in ["viewer --role view --stack shop", "other --role deploy --stack bank"] {
         let refused = Remote::new(&lab, address, token).curl("/shoal/stacks/shop/inputs", &[]).out;
         assert!(refused.contains("Permission denied"), "{refused}");

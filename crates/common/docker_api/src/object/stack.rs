@@ -48,6 +48,7 @@ pub struct StoredInputs {
 pub struct StackHistoryEntry {
     pub number: u64,
     /// Zero if it is unknown.
+    #[serde(with = "super::time")]
     pub created_at: Timestamp,
     pub caller: String,
     pub action: StackAction,

@@ -17,14 +17,16 @@ use types::{Diagnosis, Service, ServiceReason, TaskId};
 use super::ClusterRequest;
 use super::logs::{LogItem, LogRequest};
 
-/// The last log lines of tasks that have ended. Waiting commands and the dashboard ask for the same
-/// ones over and over.
+/// The last log lines of failing tasks. Waiting commands and the dashboard ask for the same ones
+/// over and over.
 #[derive(Default)]
 pub(super) struct LogTails(Mutex<VecDeque<LogTail>>);
 
 struct LogTail {
     task: TaskId,
     lines: Arc<[String]>,
+    /// On the monotonic clock.
+    expires_at: Millis,
 }
 
 impl ClusterRequest {
@@ -49,19 +51,25 @@ impl ClusterRequest {
 
     async fn log_tail(&self, task: TaskId) -> Arc<[String]> {
         let tails = &self.api.log_tails.0;
+        let start = self.api.clock.monotonic();
+        tails.lock().retain(|it| start < it.expires_at);
         let known = tails.lock().iter().find(|it| it.task == task).map(|it| Arc::clone(&it.lines));
         if let Some(lines) = known {
             return lines;
         }
 
-        let deadline = Millis(self.api.clock.monotonic().0 + LOG_WAIT.0);
+        let deadline = Millis(start.0 + LOG_WAIT.0);
         let lines: Arc<[String]> = self.read_log_tail(task, deadline).await.into();
-        let is_whole = !lines.is_empty() && self.api.clock.monotonic() < deadline;
-        if is_whole && self.view.task(task).is_some_and(|it| it.status.state.is_terminal()) {
-            let mut tails = tails.lock();
-            tails.truncate(TAILS_MAX - 1);
-            tails.push_front(LogTail { task, lines: Arc::clone(&lines) });
-        }
+        let now = self.api.clock.monotonic();
+        let has_ended = self.view.task(task).is_some_and(|it| it.status.state.is_terminal());
+        let expires_at = match has_ended && !lines.is_empty() && now < deadline {
+            true => Millis::MAX,
+            false => Millis(now.0 + INCOMPLETE_KEPT.0),
+        };
+
+        let mut tails = tails.lock();
+        tails.truncate(TAILS_MAX - 1);
+        tails.push_front(LogTail { task, lines: Arc::clone(&lines), expires_at });
         lines
     }
 
@@ -86,6 +94,8 @@ impl ClusterRequest {
 
 /// A hung node delays `status` and the dashboard by this much, until it counts as down.
 const LOG_WAIT: Millis = Millis::from_secs(2);
+/// A tail that may still grow is read again after this time.
+const INCOMPLETE_KEPT: Millis = Millis::from_secs(3);
 /// Together, these keep the tails below 4 MiB of log text.
 const TAILS_MAX: usize = 32;
 const LINE_BYTES_MAX: usize = 2_048;

@@ -35,7 +35,7 @@ pub struct StackRollback<'a> {
     stack: String,
     plan: StackRollbackPlan<'a>,
     changes: Vec<Change>,
-    pub preview: StackRollbackPreview,
+    preview: StackRollbackPreview,
 }
 
 /// A rollback's steps, and what it does to the stack's record.
@@ -61,7 +61,13 @@ impl ClusterRequest {
         debug_assert!(!self.deploy.is_empty());
         self.require(Feature::History, "`stack rollback`")?;
         self.view.services_of_stack(stack).next().ok_or_else(|| nothing_found(stack))?;
-        let record = self.stack_with_history(stack)?;
+        let mut record = self.stack_with_history(stack)?;
+        // Docker's CLI stores no record, so its stacks are at the version of their last change.
+        let has_record = self.view.stack(stack).is_some();
+        if !has_record {
+            let versions = self.view.services_of_stack(stack).map(|it| it.meta.spec_version);
+            record.version = versions.max().unwrap_or_default();
+        }
         check_stack_version(&record, request.if_version)?;
         let mut target = match request.to {
             Some(number) => self.target_entry(&record, number)?,
@@ -93,8 +99,7 @@ impl ClusterRequest {
         preview.services.sort_by(|a, b| a.name.cmp(&b.name));
 
         // Writing the record makes the rollback fail if the stack has changed meanwhile.
-        if target.restored.is_some() || request.if_version.is_some() {
-            self.require(Feature::Stacks, "--if-version")?;
+        if target.restored.is_some() || has_record && request.if_version.is_some() {
             changes.push(Change::set_stack(self.rolled_back(record, &target)));
         }
         access::authorize_changes(&self.view, &self.caller, &changes)?;
@@ -163,8 +168,7 @@ impl ClusterRequest {
     fn target_before_last_deploy(&self, record: &StackRecord) -> Result<Target<'_>, Fault> {
         let stack = &record.name;
         let plan = plan_stack_rollback(&self.view, stack).map_err(|it| refusal(stack, it))?;
-        let mut warnings = created_warnings(&plan, "by the last deploy");
-        warnings.extend(self.unfinished_deploy_warning(stack));
+        let warnings = Vec::from_iter(self.unfinished_deploy_warning(stack));
         let mut target = Target { plan, warnings, ..Target::default() };
         let Some(StackDeploy { id, is_finished, .. }) = &record.current else { return Ok(target) };
 
@@ -250,6 +254,20 @@ impl ClusterRequest {
 }
 
 impl StackRollback<'_> {
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.preview.warnings
+    }
+
+    #[must_use]
+    pub fn into_preview(mut self) -> StackRollbackPreview {
+        // After the rollback itself, clients learn this from its steps.
+        if self.request.to.is_none() {
+            self.preview.warnings.extend(created_warnings(&self.plan, "by the last deploy"));
+        }
+        self.preview
+    }
+
     /// Returns what has happened to each service that the rollback concerns.
     pub async fn perform(self) -> Result<Vec<object::StackRollback>, Fault> {
         let Self { cluster, request, stack, plan, changes, preview } = self;

@@ -100,7 +100,11 @@ impl ClusterRequest {
     pub fn stack_inputs(&self, name: &str, is_previous: bool) -> Result<StoredInputs, Fault> {
         let (_, deploy) = self.stored_deploy(name, is_previous)?;
         let inputs = Arc::unwrap_or_clone(deploy.inputs.unwrap_or_default());
-        Ok(StoredInputs { directory: deploy.source.directory.clone(), inputs })
+
+        // A token could otherwise choose which host path another caller's `./data` mounts.
+        let is_trusted = self.author_of_inputs(name).is_none();
+        let directory = if is_trusted { deploy.source.directory.clone() } else { String::new() };
+        Ok(StoredInputs { directory, inputs })
     }
 
     /// Returns the token that has stored the stack's inputs, if it has fewer permissions than an

@@ -188,7 +188,6 @@ impl<'a> Examiner<'a> {
         if is_undone || !self.is_update_at_fault() {
             return None;
         }
-        let command = self.view.rollback_command(self.service)?;
-        Some(command.split(' ').skip(1).map(str::to_owned).collect())
+        self.view.rollback_command(self.service)
     }
 }

@@ -87,7 +87,8 @@ pub(crate) async fn preview_stack_rollback(
     request: ApiRequest,
 ) -> ApiResult {
     let options = rollback_options(&request)?;
-    Ok(docker_api::json(&prepare(&mut cluster, &request.parameter, options).await?.preview))
+    let rollback = prepare(&mut cluster, &request.parameter, options).await?;
+    Ok(docker_api::json(&rollback.into_preview()))
 }
 
 /// Takes no options, because a leader of an older release would ignore them.
@@ -126,7 +127,7 @@ async fn perform(
     options: StackRollbackRequest,
 ) -> ApiResult {
     let rollback = prepare(&mut cluster, stack, options).await?;
-    let warnings = rollback.preview.warnings.clone();
+    let warnings = rollback.warnings().to_vec();
     Ok(with_warnings(docker_api::json(&rollback.perform().await?), &warnings))
 }
 

@@ -63,8 +63,14 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
 
     let mut results = Vec::new();
     for StackRollback { name, version, changed, .. } in steps {
-        // The managers warn of a service that an undone deploy has created.
-        let Some(version) = version else { continue };
+        let Some(version) = version else {
+            if args.to.is_none() {
+                board.warn(&format!(
+                    "service {name} was created by the last deploy, and keeps running"
+                ));
+            }
+            continue;
+        };
         let result = match changed {
             true => format!("Rolled back to version {version}"),
             false => format!("Already back at version {version}"),

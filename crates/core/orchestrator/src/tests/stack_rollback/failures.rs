@@ -212,15 +212,15 @@ fn a_hint_names_the_good_version_once_the_previous_one_has_failed() {
     let command = |stack: &Stack| stack.view.rollback_command(stack.service("web")).unwrap();
     let mut stack = Stack::new();
     stack.deploy("web", "v2", BAD);
-    assert_eq!(command(&stack), "shoal service rollback web");
+    assert_eq!(command(&stack), ["service", "rollback", "web"]);
 
     let mut scaled = Stack { view: stack.view.clone() };
     scaled.edit("", "web", |spec| spec.mode = types::ServiceMode::Replicated(2));
     scaled.end("web", BAD);
-    assert_eq!(command(&scaled), "shoal service rollback --to 2 web");
+    assert_eq!(command(&scaled), ["service", "rollback", "--to", "2", "web"]);
 
     stack.deploy("web", "v3", BAD);
-    assert_eq!(command(&stack), "shoal service rollback --to 2 web");
+    assert_eq!(command(&stack), ["service", "rollback", "--to", "2", "web"]);
 }
 
 #[test]
