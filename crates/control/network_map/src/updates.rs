@@ -146,12 +146,12 @@ impl NetworkMap {
         let mut update = self.start_update(view, node, sent, sent.index);
 
         let mut updated = Vec::new();
-        for &network in networks.intersection(memberships) {
-            for feed in self.feeds_of(network, node) {
-                let Some(journal) = self.table.journal(feed) else { continue };
-                sent.progress.catch_up(feed, journal, &mut update);
-                updated.push(feed);
-            }
+        let needed = networks.intersection(memberships).flat_map(|it| self.feeds_of(*it, node));
+        // The node must know which of those networks' nodes to avoid.
+        for feed in needed.chain([Feed::Suspects]) {
+            let Some(journal) = self.table.journal(feed) else { continue };
+            sent.progress.catch_up(feed, journal, &mut update);
+            updated.push(feed);
         }
 
         if let Progress::Following { feeds, ahead, .. } = &mut sent.progress {

@@ -5,8 +5,7 @@
 //! on every manager. So only two groups are under way at a time, and the proposals that arrive
 //! meanwhile form the next. The slower the commits are, the larger the groups get.
 
-use std::collections::VecDeque;
-
+use futures::future::select_all;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{mpsc, oneshot};
@@ -37,13 +36,12 @@ impl WriteQueue {
         let (writes, mut queued) = mpsc::channel(QUEUED_MAX);
         let forward = async move {
             let mut group = Vec::new();
-            let mut in_flight = VecDeque::new();
+            let mut in_flight: Vec<oneshot::Sender<()>> = Vec::new();
             while queued.recv_many(&mut group, QUEUED_MAX).await > 0 {
-                in_flight.retain(|last: &oneshot::Sender<()>| !last.is_closed());
-                if in_flight.len() >= GROUPS_IN_FLIGHT_MAX
-                    && let Some(mut oldest) = in_flight.pop_front()
-                {
-                    oldest.closed().await;
+                in_flight.retain(|last| !last.is_closed());
+                if in_flight.len() >= GROUPS_IN_FLIGHT_MAX {
+                    // After an election, the older group may stay undecided for a long time.
+                    select_all(in_flight.iter_mut().map(|last| Box::pin(last.closed()))).await;
                     group.extend((0..queued.len()).map_while(|_| queued.try_recv().ok()));
                 }
                 in_flight.extend(submit::<M>(&raft, std::mem::take(&mut group)).await);

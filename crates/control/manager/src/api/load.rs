@@ -47,11 +47,12 @@ impl ClusterApi {
             let store = |(service, change)| self.store_load_decision(service, change);
             futures::stream::iter(changes).for_each_concurrent(WRITES_AT_ONCE, store).await;
 
+            let is_service = |event: &StateEvent| matches!(event, StateEvent::Service(_));
             due = tokio::select! {
                 biased;
                 _ = ticks.tick(), if !monitored.is_empty() => monitored.clone(),
                 () = load.newly_used.notified() => load.monitor.lock().take_newly_used(),
-                batch = events.next_matching(|it| matches!(it, StateEvent::Service(_))) => match batch {
+                batch = events.next_matching(is_service) => match batch {
                     ChangeBatch::Closed => return,
                     batch => self.changed_services(&batch),
                 },

@@ -160,9 +160,11 @@ impl Dispatcher {
                 return false;
             }
 
-            // The first map may be large, so it takes its turn.
-            session.awaits_first_map = !session.network_map.has_started();
-            if session.awaits_first_map {
+            // The first map may be large, and an older node needs its own copy of every update.
+            let sender = &session.network_map;
+            session.awaits_map = !sender.has_started()
+                || !sender.shares_bytes() && sender.pending().is_some() && networks.queue.is_full();
+            if session.awaits_map {
                 networks.queue.push(node, Priority::Requested);
                 return true;
             }
@@ -174,11 +176,11 @@ impl Dispatcher {
     fn update_map(&mut self, node: NodeId, now: Millis) -> bool {
         self.update_node(node, now, |networks, session, lane| {
             let sender = &session.network_map;
-            if sender.owes_confirmation() && !session.awaits_first_map {
+            if sender.owes_confirmation() && !session.awaits_map {
                 return true;
             }
             networks.send_map(node, session, now)
-                && (!std::mem::take(&mut session.awaits_first_map)
+                && (!std::mem::take(&mut session.awaits_map)
                     || networks.send_tasks(node, session, lane, now))
         })
     }

@@ -10,7 +10,9 @@ use dispatch::{DrainingTasks, ReleasedStop};
 use interfaces::Clock;
 use network_map::{NetworkMap, Urgency};
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot, StateEvent};
-use types::{ConditionCode, NodeId, NodeState, ServiceId, ServiceReason, Task, TaskState};
+use types::{
+    ConditionCode, NetworkId, NodeId, NodeState, ServiceId, ServiceReason, Task, TaskState,
+};
 use wire::v1;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
@@ -73,10 +75,25 @@ impl NetworkSync {
     /// Sends a node all changes to its network map. Returns `false` if its queue is full.
     #[must_use]
     pub(super) fn send_map(&mut self, node: NodeId, session: &mut Session, now: Millis) -> bool {
-        let source = MapSource { view: &self.view, map: &self.network_map };
-        let Some(bytes) = session.update_network_map(source, node, None, now) else { return false };
         self.queue.remove(node);
-        self.queue.record_sent(node, bytes, session.network_map.shares_bytes(), now);
+        self.send_networks(node, session, None, now)
+    }
+
+    fn send_networks(
+        &mut self,
+        node: NodeId,
+        session: &mut Session,
+        only: Option<&BTreeSet<NetworkId>>,
+        now: Millis,
+    ) -> bool {
+        let source = MapSource { view: &self.view, map: &self.network_map };
+        let Some(bytes) = session.update_network_map(source, node, only, now) else { return false };
+
+        // Nothing confirms a partial update, so it only counts if it takes memory of its own.
+        let is_shared = session.network_map.shares_bytes();
+        if only.is_none() || !is_shared {
+            self.queue.record_sent(node, bytes, is_shared, now);
+        }
         true
     }
 
@@ -102,16 +119,13 @@ impl NetworkSync {
         let starting = tasks.filter(|task| task.desired <= TaskState::Running);
         let needed = BTreeSet::from_iter(starting.flat_map(|it| map.networks_of(it.id)).copied());
 
-        // A partial update must not overtake a removal. In a small cluster, it would only be
-        // followed by the rest at once.
+        // In a small cluster, a partial update would only be followed by the rest at once.
         let sender = &session.network_map;
-        let sends_all = sender.pending() == Some(Urgency::Urgent)
-            || !sender.owes_confirmation() && !is_large(&self.view);
-        let source = MapSource { view: &self.view, map };
-        let has_networks = match sends_all {
+        let is_due = sender.pending() == Some(Urgency::Urgent) || !is_large(&self.view);
+        let has_networks = match is_due && !sender.owes_confirmation() {
             _ if needed.is_empty() => true,
             true => self.send_map(node, session, now),
-            false => session.update_network_map(source, node, Some(&needed), now).is_some(),
+            false => self.send_networks(node, session, Some(&needed), now),
         };
         has_networks && session.send_tasks(&self.view, &changes)
     }

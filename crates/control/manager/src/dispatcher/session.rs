@@ -62,8 +62,8 @@ pub(crate) struct Session {
     pub bad_paths: Vec<BadPath>,
     tx: mpsc::Sender<ManagerMessage>,
     pub(super) network_map: MapSender,
-    /// The node's tasks wait until it has been sent its first network map.
-    pub awaits_first_map: bool,
+    /// The node's tasks wait until its turn to be sent the network map.
+    pub awaits_map: bool,
     sent_assignments: SentAssignments,
     sent_secrets: SentSecrets,
     pub waiting_tasks: WaitingTasks,
@@ -98,7 +98,7 @@ impl Session {
             bad_paths: Vec::new(),
             tx,
             network_map: MapSender::default(),
-            awaits_first_map: false,
+            awaits_map: false,
             sent_assignments: SentAssignments::default(),
             sent_secrets: SentSecrets::default(),
             waiting_tasks: WaitingTasks::default(),

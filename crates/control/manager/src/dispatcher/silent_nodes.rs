@@ -62,6 +62,7 @@ impl Dispatcher {
     pub(super) fn flush_if_suspects_are_stale(&mut self) {
         if self.liveness.are_suspects_stale() {
             self.flush_soon();
+            self.needs_tick.notify_one();
         }
     }
 
@@ -176,9 +177,10 @@ async fn send_ticks(
     let mut period = ListeningClock::TICK;
     loop {
         let last = clock.monotonic();
+        let earliest = Millis(last.0 + ListeningClock::TICK.0);
         tokio::select! {
             biased;
-            () = needs_tick.notified() => clock.sleep_until(Millis(last.0 + ListeningClock::TICK.0)).await,
+            () = needs_tick.notified() => clock.sleep_until(earliest).await,
             () = clock.sleep_until(Millis(last.0 + period.0)) => {}
         }
 

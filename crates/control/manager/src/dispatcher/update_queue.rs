@@ -80,6 +80,10 @@ impl UpdateQueue {
         self.order.is_empty()
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
+    }
+
     /// A node that is already queued keeps its place, unless this priority is higher.
     pub(super) fn push(&mut self, node: NodeId, priority: Priority) {
         if self.turns.get(&node).is_some_and(|turn| turn.priority <= priority) {
@@ -96,11 +100,11 @@ impl UpdateQueue {
 
     /// Returns the next node, unless too much is in flight or too many updates were pushed.
     pub(super) fn pop(&mut self, now: Millis) -> Option<Turn> {
-        if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
+        if self.is_full() {
             self.in_flight.retain(|_, sent| now.0 < sent.since.0 + STALLED_AFTER.0);
             self.in_flight_bytes = self.in_flight.values().map(|sent| sent.bytes).sum();
         }
-        if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
+        if self.is_full() {
             return None;
         }
 
@@ -131,7 +135,10 @@ impl UpdateQueue {
 
     pub(super) fn record_sent(&mut self, node: NodeId, bytes: usize, is_shared: bool, now: Millis) {
         if bytes >= NODE_BYTES_MIN {
+            let earlier = self.in_flight.get(&node).map_or(0, |sent| sent.bytes);
             self.record_arrival(node);
+
+            let bytes = earlier + bytes;
             let bytes = if is_shared { bytes.min(NODE_BYTES_MAX) } else { bytes };
             self.in_flight.insert(node, InFlight { bytes, since: now });
             self.in_flight_bytes += bytes;
