@@ -95,7 +95,7 @@ fn default_files(dir: &Path) -> Option<Vec<String>> {
     Some([find("")?].into_iter().chain(find(".override")).collect())
 }
 
-fn is_file(path: &Path) -> bool {
+pub(crate) fn is_file(path: &Path) -> bool {
     match supplied_inputs::get() {
         Some(inputs) => inputs.file(&path.to_string_lossy()).is_some(),
         None => path.is_file(),

@@ -34,12 +34,12 @@ impl LastDeploy {
         edited: &[&str],
     ) -> Result<KeptInputs, Fault> {
         let stored: StoredInputs = self.get(daemon, "inputs").await?;
-        let files: StackFiles = self.get(daemon, "files").await?;
+        let files: StackFiles = self.get(daemon, "source").await?;
         let mut hidden = values(&stored, &files.source, edited);
 
         // After a failed deploy, a preview also shows the values of the one before.
         let previous = self.get(daemon, "inputs?previous=1").await?;
-        let files: StackFiles = self.get(daemon, "files?previous=1").await?;
+        let files: StackFiles = self.get(daemon, "source?previous=1").await?;
         hidden.extend(values(&previous, &files.source, &[]));
 
         // Hiding a value such as `shop` would make every name in the output unreadable.
@@ -72,7 +72,15 @@ fn values(stored: &StoredInputs, source: &StackSource, edited: &[&str]) -> Vec<H
     let used = in_files.filter(|(name, _)| texts.iter().any(|text| text.contains(name)));
 
     let all = used.chain(variables.iter().map(|(name, value)| (name.clone(), value.0.clone())));
-    all.map(|(name, value)| HiddenValue { name, value }).collect()
+    let mut hidden = Vec::new();
+    for (name, value) in all.filter(|(name, _)| name != compose::PROFILES_VARIABLE) {
+        // A `command` that is one string splits a value into words, and removes its quotes.
+        let mut spellings = compose::split_words(&value).unwrap_or_default();
+        spellings.retain(|word| *word != value);
+        spellings.push(value);
+        hidden.extend(spellings.into_iter().map(|value| HiddenValue { name: name.clone(), value }));
+    }
+    hidden
 }
 
 #[cfg(test)]
@@ -84,11 +92,14 @@ mod tests {
     #[test]
     fn the_used_values_of_any_env_file_are_hidden_as_compose_reads_them() {
         let text = "export KEY=hunter # the key\nURL: \"db://${HOST}\"\nUNUSED=production";
-        let stored = json!({"Variables": {"HOST": "vault"}, "Files": {"prod.env": text}});
+        let stored = json!({"Variables": {"HOST": "the vault"}, "Files": {"prod.env": text}});
         let source = json!({"Files": [{"Content": "command: ${KEY}"}]});
 
         let hidden = values(&from_value(stored).unwrap(), &from_value(source).unwrap(), &["$URL"]);
         let hidden = Vec::from_iter(hidden.iter().map(|it| it.value.as_str()));
-        assert_eq!(hidden, ["hunter", "db://vault", "vault"]);
+        assert_eq!(
+            hidden,
+            ["hunter", "db://the", "vault", "db://the vault", "the", "vault", "the vault"]
+        );
     }
 }

@@ -17,6 +17,8 @@ pub struct ProjectInputs {
     /// The variables that secrets take their content from, and their values.
     pub(crate) secret_variables: BTreeSet<String>,
     pub(crate) secret_values: BTreeSet<String>,
+    /// The profiles that were asked for, separated by commas.
+    pub(crate) profiles: String,
     /// The variables that the files refer to, and whether they are set wherever they are used.
     pub variables: BTreeMap<String, bool>,
     /// The variables that were replaced with nothing, because they have no value or default.
@@ -47,11 +49,15 @@ impl Project {
         names
     }
 
-    /// Leaves out every variable and file that has a secret's content.
+    /// Leaves out every variable and file that has a secret's content. `read_secret` returns the
+    /// text of a secret's file.
     #[must_use]
-    pub fn reusable_inputs(&self) -> ReusableInputs {
-        let ProjectInputs { documents, env_texts, secret_files, secret_values, .. } = &self.inputs;
-        let has_secret = |text: &String| secret_values.iter().any(|value| text.contains(value));
+    pub fn reusable_inputs(&self, read_secret: &dyn Fn(&str) -> Option<String>) -> ReusableInputs {
+        let ProjectInputs { documents, env_texts, secret_files, profiles, .. } = &self.inputs;
+        let contents = Vec::from_iter(secret_files.iter().filter_map(|path| read_secret(path)));
+        let secrets = contents.iter().chain(&self.inputs.secret_values).map(|it| it.trim());
+        let secrets = Vec::from_iter(secrets.filter(|it| !it.is_empty()));
+        let has_secret = |text: &String| secrets.iter().any(|secret| text.contains(secret));
 
         // A variable that is only set for some files, or that only an env file uses, counts too.
         let mut names = self.used_variables();
@@ -66,6 +72,10 @@ impl Project {
 
         let mut variables = self.environment.clone();
         variables.retain(|name, value| names.contains(name.as_str()) && !has_secret(value));
+        if !profiles.is_empty() {
+            variables.insert(crate::PROFILES_VARIABLE.to_owned(), profiles.clone());
+        }
+
         let mut files = env_texts.clone();
         files.retain(|path, text| {
             // Quotes and escapes can keep a value from appearing literally in an env file.
@@ -133,7 +143,7 @@ mod tests {
         };
         let find = |path: &str| files.iter().find(|(name, _)| path == format!("/p/{name}"));
         let read = |path: &str| Ok(find(path).map(|(_, text)| text.as_bytes().to_vec()));
-        crate::load(&options, &read).unwrap().reusable_inputs()
+        crate::load(&options, &read).unwrap().reusable_inputs(&|path| Some(find(path)?.1.into()))
     }
 
     #[test]
@@ -160,12 +170,13 @@ services:
     fn nothing_that_has_a_secrets_content_is_reusable() {
         let main = "
 services:
-  web: {image: web, command: '${KEY} ${URL} ${PLAIN}', env_file: [.env, secret.env, plain.env]}
+  web: {image: web, command: '${KEY} ${URL} ${PLAIN}', env_file: [.env, secret.env, copy.env, plain.env]}
 secrets: {a: {environment: KEY}, b: {file: secret.env}}";
         let files = [
             ("c.yml", main),
             (".env", "export KEY=\"hun\\tter\"\nURL=db://${KEY}\nPLAIN=1"),
             ("secret.env", "B=1"),
+            ("copy.env", "B=1"),
             ("plain.env", "C=1"),
         ];
 
@@ -182,5 +193,14 @@ secrets: {a: {file: .env}}";
 
         let reusable = reusable(&[("c.yml", main), (".env", "KEY=hunter")], &[("PLAIN", "1")]);
         assert_eq!(Vec::from_iter(reusable.variables.keys()), ["PLAIN"]);
+    }
+
+    #[test]
+    fn the_active_profiles_are_reusable() {
+        let main = "services: {web: {image: web, profiles: [a], env_file: a.env}}";
+        let files = [("c.yml", main), ("a.env", "A=1")];
+
+        let reusable = reusable(&files, &[(crate::PROFILES_VARIABLE, "a, b")]);
+        assert_eq!(reusable.variables[crate::PROFILES_VARIABLE], "a,b");
     }
 }

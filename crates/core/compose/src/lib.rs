@@ -34,7 +34,9 @@ pub use base::path;
 pub use error::{ComposeError, Location};
 pub use inputs::{ProjectInputs, ReusableInputs};
 pub use interpolate::Variable;
-pub use load::{LoadOptions, NAME_VARIABLE, ReadFile, environment, load, project_name};
+pub use load::{
+    LoadOptions, NAME_VARIABLE, PROFILES_VARIABLE, ReadFile, environment, load, project_name,
+};
 pub use node::{YamlNode, YamlValue};
 pub use project::{DeployTarget, Project};
 pub use render::hash;

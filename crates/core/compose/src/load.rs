@@ -113,7 +113,8 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     project.warnings.extend(loader.warnings.iter().map(ToString::to_string));
     loader.inputs.add_secrets(&project.root["secrets"], &project.environment);
     loader.inputs.add_secret_env_files(&own_env_files);
-    project.inputs = ProjectInputs { unset: loader.unset, ..loader.inputs };
+    let profiles = project.inputs.profiles;
+    project.inputs = ProjectInputs { unset: loader.unset, profiles, ..loader.inputs };
     validate::validate_project(&project)?;
     if !options.is_stack {
         validate::validate_container_names(&project)?;
@@ -574,4 +575,6 @@ fn normalize_name(text: &str) -> String {
 
 /// Sets the project's name, and has that name in its files.
 pub const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
+/// The variable that lists the active profiles, unless the command names any.
+pub const PROFILES_VARIABLE: &str = "COMPOSE_PROFILES";
 const CHAIN_MAX: usize = 64;

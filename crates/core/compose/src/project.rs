@@ -99,12 +99,13 @@ impl Project {
 
     pub(crate) fn apply_profiles(&mut self, options: &LoadOptions) {
         let variable =
-            self.environment.get("COMPOSE_PROFILES").filter(|_| options.profiles.is_empty());
+            self.environment.get(crate::PROFILES_VARIABLE).filter(|_| options.profiles.is_empty());
         let named = options.services.iter().map(|name| &self.root["services"][name]["profiles"]);
-        let active: BTreeSet<&str> = (options.profiles.iter().map(String::as_str))
-            .chain(variable.into_iter().flat_map(|list| list.split(',')).map(str::trim))
-            .chain(named.flat_map(YamlNode::texts))
-            .collect();
+        let listed = variable.into_iter().flat_map(|list| list.split(',')).map(str::trim);
+        let chosen = Vec::from_iter(options.profiles.iter().map(String::as_str).chain(listed));
+        self.inputs.profiles = chosen.join(",");
+
+        let active = BTreeSet::from_iter(chosen.into_iter().chain(named.flat_map(YamlNode::texts)));
         let is_enabled = |profiles: &YamlNode| {
             !profiles.is_set() || profiles.texts().chain(["*"]).any(|name| active.contains(name))
         };

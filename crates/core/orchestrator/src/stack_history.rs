@@ -81,7 +81,9 @@ pub fn result(
     let is_underway = |(service, version): (&Service, u64)| {
         let state = || rollout::progress(view, service, &[], Wait::default(), now).state;
         // Once a version has passed its update, a wait has another cause.
-        let is_on_trial = service.baseline().is_some() || service.hold().is_some();
+        let is_on_trial = service.baseline().is_some()
+            || service.hold().is_some()
+            || rollout::is_rolling_out(service);
         view.mark_of(service).version == version
             && (is_on_trial || !deploy.is_finished)
             && !matches!(state(), ProgressState::Done | ProgressState::Failed)
@@ -183,14 +185,14 @@ fn has_failed(view: &Snapshot, deploy: &StackDeploy, entry: &DeployEntry, now: T
 }
 
 /// The versions that decide a deploy's result. Until it has succeeded, that includes those which it
-/// found, because it waits for them too.
+/// found, because it waits for them too. So does a rollback.
 fn judged_versions<'a>(
     view: &'a Snapshot,
     deploy: &'a StackDeploy,
     entry: &'a DeployEntry,
 ) -> impl Iterator<Item = (&'a Service, u64)> {
     entry.services.iter().filter_map(|(id, deployed)| {
-        let version = match deploy.is_finished {
+        let version = match deploy.is_finished && entry.restored.is_none() {
             true => deployed.new_version()?,
             false => deployed.after?.version,
         };

@@ -13,7 +13,7 @@ use crate::{LiveFacts, Problem, ProblemKind, Subject};
 /// A rolling update always lacks the tasks that it is replacing. Each gets this long to start.
 const REPLACEMENT_ALLOWANCE: Millis = Millis::from_secs(60);
 /// The service works again after a rollback, so it stops being a problem eventually.
-pub(crate) const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
+const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
 /// The problems that mean that the service has too few tasks. They are one alert.
 pub(crate) const AVAILABILITY: &str = "availability";
 
@@ -93,8 +93,7 @@ impl ServiceCheck<'_> {
             let problem = self.problem(ProblemKind::UpdatePaused, message, self.explain());
             return Some(problem.about(AVAILABILITY));
         }
-        let is_recent = self.now.since(update.started) < ROLLBACK_NOTICE;
-        (update.is_automatic_rollback() && is_recent).then(|| {
+        is_recently_rolled_back(self.view, self.service, self.now).then(|| {
             let verdict = rollout::hold_failure(self.service);
             let reason = verdict.map(|verdict| format!(": {verdict}")).unwrap_or_default();
             let message =
@@ -271,4 +270,17 @@ pub(crate) fn failed_tag_checks(view: &Snapshot) -> impl Iterator<Item = Problem
             "check the registry, and the credentials from --with-registry-auth".to_owned(),
         ))
     })
+}
+
+/// `true` if the service's last update was rolled back automatically, and nobody has reacted yet.
+pub(crate) fn is_recently_rolled_back(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
+    let Some(update) = service.update.as_ref().filter(|it| it.is_automatic_rollback()) else {
+        return false;
+    };
+
+    // A stack's rollback restores its files, and leaves this service alone.
+    let record = service.spec.stack().and_then(|name| view.stack(name));
+    let entry = record.and_then(|it| it.current.as_ref()?.entry.as_ref());
+    let is_undone = entry.is_some_and(|it| it.restored.is_some() && it.created >= update.started);
+    !is_undone && now.since(update.started) < ROLLBACK_NOTICE
 }

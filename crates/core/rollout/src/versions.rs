@@ -28,14 +28,31 @@ pub fn has_failed(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
         true => !service.spec.is_scheduled(),
         false => service.baseline().is_some() || version.cause == VersionCause::Create,
     };
-    if !was_failing && !is_on_trial {
+    let is_rolling_out = is_rolling_out(service);
+    if !was_failing && !is_on_trial && !is_rolling_out {
         return false;
     }
 
     let verdict = progress(view, service, &[], Wait::default(), now);
     match verdict.state {
-        ProgressState::Failed if verdict.cause != ProgressCause::SetAside => true,
+        ProgressState::Failed if verdict.cause != ProgressCause::SetAside => {
+            was_failing || is_on_trial
+        }
+        ProgressState::Blocked if is_rolling_out => true,
         ProgressState::Done if verdict.ready > 0 => false,
         _ => was_failing,
     }
+}
+
+/// `true` while a version that a user has asked for replaces the tasks of another one. A restart
+/// doesn't count, because it says nothing about the version.
+#[must_use]
+pub fn is_rolling_out(service: &Service) -> bool {
+    let is_requested = service.update.as_ref().is_some_and(|update| match update.state {
+        UpdateState::Updating => true,
+        UpdateState::RollbackStarted => !update.is_automatic_rollback(),
+        _ => false,
+    });
+    let restarts = service.spec.task.force_update;
+    is_requested && service.previous.as_ref().is_none_or(|it| it.task.force_update == restarts)
 }

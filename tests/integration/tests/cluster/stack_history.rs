@@ -92,6 +92,46 @@ fn a_rollback_skips_the_files_of_a_detached_deploy_that_failed() {
 }
 
 #[test]
+fn a_deploy_that_cannot_be_scheduled_has_failed_and_so_has_a_return_to_it() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let file = lab.folder().join("shop.yaml");
+    deploy(&lab, "", "80", "").ok().unwrap();
+    let text = fs::read_to_string(&file).unwrap();
+    let placed = "deploy: {placement: {constraints: [node.labels.disk==none]}, ";
+    fs::write(&file, text.replace("deploy: {", placed)).unwrap();
+    let wait_for = |results: &str| {
+        let shown = || host.run("stack history --format {{.Result}} shop");
+        eventually(results, LONG, || Ok(shown()? == results)).unwrap();
+    };
+
+    host.run(&format!("stack deploy -d -c {} shop", file.display())).unwrap();
+    wait_for("failed\nsucceeded\n");
+    host.run("stack rollback shop").unwrap();
+    assert_refused(host, "stack rollback -d shop", "a version that failed");
+    assert_refused(host, "stack rollback -d --to 2 shop", "deploy 2 of stack shop failed");
+
+    host.run("stack rollback -d --to 2 --force shop").unwrap();
+    wait_for("failed\nsucceeded\nfailed\nsucceeded\n");
+}
+
+#[test]
+fn a_rollback_ends_the_problem_of_an_automatic_one() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let file = lab.folder().join("shop.yaml");
+    deploy(&lab, "", "80", "").ok().unwrap();
+    let text = fs::read_to_string(&file).unwrap().replace("PORT=80", "PORT=none");
+    fs::write(&file, text.replace("monitor:", "failure_action: rollback, monitor:")).unwrap();
+    assert_refused(host, &format!("stack deploy -c {} shop", file.display()), "rolled back");
+    assert!(host.run("stack status shop").unwrap().contains("unhealthy"));
+
+    host.run("stack rollback shop").unwrap();
+    let status = host.run("stack status shop").unwrap();
+    assert!(!status.contains("unhealthy"), "{status}");
+}
+
+#[test]
 fn a_stack_without_a_record_is_pinned_by_its_services() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);

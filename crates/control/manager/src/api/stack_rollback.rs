@@ -95,6 +95,7 @@ impl ClusterRequest {
             preview.has_failed |= self.view.is_recorded_as_failed(service, version);
             let target = RollbackTarget::Version(version);
             preview.warnings.extend(self.rollback_warnings(service, target));
+            preview.warnings.extend(job_warning(service));
         }
         preview.services.sort_by(|a, b| a.name.cmp(&b.name));
 
@@ -299,6 +300,13 @@ impl StackRollback<'_> {
         });
         Ok(outcome.collect())
     }
+}
+
+/// An old migration, for example, would run against newer data.
+fn job_warning(service: &Service) -> Option<String> {
+    let spec = &service.spec;
+    (spec.mode.is_job() && !spec.is_scheduled())
+        .then(|| format!("job {} will run again, with its earlier settings", spec.name))
 }
 
 fn created_warnings(plan: &StackRollbackPlan<'_>, when: &str) -> Vec<String> {

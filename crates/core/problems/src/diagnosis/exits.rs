@@ -140,7 +140,10 @@ fn out_of_memory(subject: &str, spec: &TaskSpec) -> Symptom {
         ),
         bytes => (
             format!(" at its limit of {}", format_memory(bytes)),
-            Remedy::edit("raise the limit", vec![Setting::MEMORY_LIMIT]),
+            Remedy::edit(
+                "raise the limit",
+                vec![Setting::MEMORY_LIMIT, Setting::SHORT_MEMORY_LIMIT],
+            ),
         ),
     };
     Symptom::new(format!("{subject} ran out of memory{limit}, and was killed"), remedy)

@@ -54,6 +54,7 @@ impl Setting {
         Self::new("depends_on", "--label-add shoal.depends-on=SERVICE");
     pub(super) const MEMORY_LIMIT: Self =
         Self::new("deploy.resources.limits.memory", "--limit-memory SIZE");
+    pub(super) const SHORT_MEMORY_LIMIT: Self = Self::new("mem_limit", Self::MEMORY_LIMIT.option);
     pub(super) const RESERVATIONS: Self =
         Self::new("deploy.resources.reservations", "--reserve-memory SIZE --reserve-cpu CPUS");
     pub(super) const CONSTRAINTS: Self =
@@ -119,8 +120,12 @@ impl<'a> Examiner<'a> {
     /// The settings in which a failed update differs from the last version that worked.
     pub(super) fn changed_settings(&self, spec: &TaskSpec) -> Vec<Setting> {
         let failed = self.requested_version().filter(|_| self.is_update_at_fault());
-        let good = failed.and_then(|it| self.view.last_good_version(self.service, it.number));
-        let Some(good) = good else { return Vec::new() };
+        let good =
+            failed.as_ref().and_then(|it| self.view.last_good_version(self.service, it.number));
+        let (Some(failed), Some(good)) = (failed, good) else { return Vec::new() };
+        let has_new_content = |files: &[types::FileReference]| {
+            files.iter().any(|file| failed.files.get(&file.id) != good.files.get(&file.id))
+        };
 
         let old = &good.spec.task.container;
         let new = &spec.container;
@@ -132,8 +137,8 @@ impl<'a> Examiner<'a> {
             (old.user != new.user, Setting::USER),
             (old.workdir != new.workdir, Setting::WORKDIR),
             (old.mounts != new.mounts, Setting::MOUNTS),
-            (old.secrets != new.secrets, Setting::SECRETS),
-            (old.configs != new.configs, Setting::CONFIGS),
+            (old.secrets != new.secrets || has_new_content(&new.secrets), Setting::SECRETS),
+            (old.configs != new.configs || has_new_content(&new.configs), Setting::CONFIGS),
             (old.read_only != new.read_only, Setting::READ_ONLY),
         ];
         changes.into_iter().filter_map(|(differs, setting)| differs.then_some(setting)).collect()
@@ -164,7 +169,8 @@ impl<'a> Examiner<'a> {
     /// `false` if the version has worked before, in which case going back is unlikely to help.
     fn is_update_at_fault(&self) -> bool {
         let update = self.service.update.as_ref();
-        update.is_some_and(|it| it.state == UpdateState::Updating || self.is_recent_rollback(it))
+        update.is_some_and(|it| it.state == UpdateState::Updating)
+            || self.is_rolled_back()
             || rollout::has_failed(self.view, self.service, self.now)
     }
 

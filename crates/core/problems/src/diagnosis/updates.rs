@@ -8,13 +8,13 @@ use types::{Revision, ServiceVersion, Task, TaskState, UpdateState, UpdateStatus
 use super::obstacles::{dependency_remedy, port_setting};
 use super::remedy::{Remedy, Setting};
 use super::{Examiner, Finding, Symptom, Topic};
-use crate::services::ROLLBACK_NOTICE;
+use crate::services::is_recently_rolled_back;
 
 impl Examiner<'_> {
     pub(super) fn failed_update(&self, topic: Topic) -> Option<Finding> {
         let update = self.service.update.as_ref().filter(|update| match topic {
             Topic::PausedUpdate => update.state.is_paused(),
-            _ => self.is_recent_rollback(update),
+            _ => self.is_rolled_back(),
         })?;
 
         let verdict = rollout::hold_failure(self.service);
@@ -38,7 +38,7 @@ impl Examiner<'_> {
             UpdateState::RollbackStarted if update.is_automatic_rollback() => {
                 "update being rolled back"
             }
-            _ if self.is_recent_rollback(update) => "update rolled back",
+            _ if self.is_rolled_back() => "update rolled back",
             _ => return None,
         };
         let (running, desired) = state::task_counts(self.view, self.service);
@@ -51,8 +51,8 @@ impl Examiner<'_> {
         history.versions.iter().rfind(|it| it.cause != VersionCause::AutomaticRollback).cloned()
     }
 
-    pub(super) fn is_recent_rollback(&self, update: &UpdateStatus) -> bool {
-        update.is_automatic_rollback() && self.now.since(update.started) < ROLLBACK_NOTICE
+    pub(super) fn is_rolled_back(&self) -> bool {
+        is_recently_rolled_back(self.view, self.service, self.now)
     }
 
     fn blamed_dependency(&self, verdict: &Verdict) -> Option<Finding> {

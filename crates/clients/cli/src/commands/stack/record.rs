@@ -1,6 +1,8 @@
 //! Stores a deploy's files, inputs and expiry in the cluster, and reads them back.
 
-use compose::{Project, ReusableInputs};
+use std::path::Path;
+
+use compose::{PROFILES_VARIABLE, Project, ReusableInputs};
 use docker_api::object::{DeploySteps, Stack, StackDeployRequest, StackFiles};
 use docker_api::percent_encode;
 use http::Method;
@@ -9,6 +11,7 @@ use types::{ErrorCode, RedactedString};
 
 use crate::client::Daemon;
 use crate::commands::print;
+use crate::compose_files::{is_file, process_environment, read_file};
 use crate::error::CliError;
 use crate::output::board::ProgressBoard;
 use crate::output::printable;
@@ -222,13 +225,18 @@ pub(super) fn source_of(project: &Project) -> StackSource {
 
 /// Leaves out everything that may have been decrypted.
 fn inputs_of(project: &Project) -> StackInputs {
-    let ReusableInputs { mut variables, mut files } = project.reusable_inputs();
+    // A pipe can't be read a second time.
+    let read_secret = |path: &str| {
+        let content = is_file(Path::new(path)).then(|| read_file(path))?.ok()??;
+        String::from_utf8(content).ok()
+    };
+    let ReusableInputs { mut variables, mut files } = project.reusable_inputs(&read_secret);
     let decrypted = crate::decryption::decrypted_paths();
     files.retain(|path, _| !decrypted.contains(path));
     if !decrypted.is_empty() {
         // The others come from env files, which can refer to each other's values.
-        let outer = crate::compose_files::process_environment();
-        variables.retain(|name, _| outer.contains_key(name));
+        let outer = process_environment();
+        variables.retain(|name, _| outer.contains_key(name) || name == PROFILES_VARIABLE);
     }
 
     let file =
