@@ -170,7 +170,10 @@ services:
     fn nothing_that_has_a_secrets_content_is_reusable() {
         let main = "
 services:
-  web: {image: web, command: '${KEY} ${URL} ${PLAIN}', env_file: [.env, secret.env, copy.env, plain.env]}
+  web:
+    image: web
+    command: '${KEY} ${URL} ${PLAIN}'
+    env_file: [.env, secret.env, copy.env, plain.env]
 secrets: {a: {environment: KEY}, b: {file: secret.env}}";
         let files = [
             ("c.yml", main),

@@ -79,13 +79,6 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
     let has_v1_names = options.has_v1_names
         || environment.get("COMPOSE_COMPATIBILITY").is_some_and(|it| it == "true" || it == "1");
     defaults::fill_project(&mut root, &name, separator(has_v1_names), &mut loader.budget)?;
-    // Scripts look for Compose's two sentences.
-    let unset = |name| {
-        format!(
-            "The \"{name}\" variable is not set. Defaulting to a blank string. Set it, write \
-             ${{{name}:-VALUE}} for a default, or write $$ for a literal $."
-        )
-    };
     let mut project = Project {
         name,
         dir,
@@ -93,7 +86,7 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         environment,
         root,
         disabled: YamlNode::default(),
-        warnings: loader.unset.iter().map(unset).collect(),
+        warnings: loader.unset.iter().map(|name| unset_warning(name)).collect(),
         has_v1_names,
         uses_swarm_rules: options.uses_swarm_rules,
         swarm_rejections: std::mem::take(&mut loader.swarm_rejections),
@@ -120,6 +113,14 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         validate::validate_container_names(&project)?;
     }
     Ok(project)
+}
+
+/// Scripts look for Compose's two sentences.
+fn unset_warning(name: &str) -> String {
+    format!(
+        "The \"{name}\" variable is not set. Defaulting to a blank string. Set it, write \
+         ${{{name}:-VALUE}} for a default, or write $$ for a literal $."
+    )
 }
 
 /// The name that [`load`] would give the project.

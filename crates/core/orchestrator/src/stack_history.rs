@@ -34,7 +34,7 @@ pub fn updated(view: &Snapshot, stored: &StackRecord, now: Timestamp) -> StackRe
         Some(entry) => DeployEntry::clone(entry),
         None => DeployEntry { number, ..entry_of_older_release(view, &stored.name, current) },
     };
-    entry.has_failed |= !current.is_finished && has_failed(view, current, &entry, now);
+    entry.has_failed |= has_failed(view, current, &entry, now);
     current.entry = Some(Arc::new(entry));
     record
 }
@@ -83,7 +83,7 @@ pub fn result(
         // Once a version has passed its update, a wait has another cause.
         let is_on_trial = service.baseline().is_some()
             || service.hold().is_some()
-            || rollout::is_rolling_out(service);
+            || rollout::is_rolling_out(view, service);
         view.mark_of(service).version == version
             && (is_on_trial || !deploy.is_finished)
             && !matches!(state(), ProgressState::Done | ProgressState::Failed)
@@ -166,13 +166,13 @@ pub fn deploy_restored_by<'a>(
         versions.is_some_and(|(left, target)| left.matches(&target.spec, &target.files))
     };
 
-    let mut earlier = record.history().into_iter().rev().skip(1);
-    let found = earlier.find(|(deploy, entry)| {
-        deploy.is_finished
-            && plan.iter().all(|(service, step)| agrees(entry, service, step))
+    let earlier = record.history().into_iter().rev().skip(1);
+    let matching = earlier.filter(|(deploy, entry)| {
+        plan.iter().all(|(service, step)| agrees(entry, service, step))
             && !has_failed(view, deploy, entry, now)
     });
-    found.map(|(deploy, _)| deploy)
+    // A command that gave up waiting may still have left versions that worked.
+    matching.map(|(deploy, _)| deploy).min_by_key(|deploy| !deploy.is_finished)
 }
 
 fn has_failed(view: &Snapshot, deploy: &StackDeploy, entry: &DeployEntry, now: Timestamp) -> bool {
@@ -181,7 +181,12 @@ fn has_failed(view: &Snapshot, deploy: &StackDeploy, entry: &DeployEntry, now: T
             true => rollout::has_failed(view, service, now),
             false => view.is_recorded_as_failed(service, version),
         };
-    entry.has_failed || judged_versions(view, deploy, entry).any(has_failed)
+
+    // The services of a finished deploy may have recovered since, which only they can show.
+    let is_gone = |(id, _): (ServiceId, ServiceMark)| view.service(id).is_none();
+    let has_stayed_failed =
+        entry.has_failed && (!deploy.is_finished || entry.outcome().any(is_gone));
+    has_stayed_failed || judged_versions(view, deploy, entry).any(has_failed)
 }
 
 /// The versions that decide a deploy's result. Until it has succeeded, that includes those which it

@@ -4,9 +4,10 @@
 use base::Timestamp;
 use state::Snapshot;
 use types::delivery::ProgressState;
-use types::{Service, UpdateState, VersionCause};
+use types::{Service, Task, TaskState, UpdateState, VersionCause};
 
 use crate::progress::{ProgressCause, Wait, progress};
+use crate::tasks::STABLE_RUN;
 
 /// `true` if the current version has failed, and has not worked since.
 #[must_use]
@@ -28,9 +29,14 @@ pub fn has_failed(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
         true => !service.spec.is_scheduled(),
         false => service.baseline().is_some() || version.cause == VersionCause::Create,
     };
-    let is_rolling_out = is_rolling_out(service);
+    let is_rolling_out = is_rolling_out(view, service);
     if !was_failing && !is_on_trial && !is_rolling_out {
         return false;
+    }
+
+    let mut tasks = view.tasks_of_service(service.id);
+    if is_starting_first_version(view, service) && tasks.any(|task| task.status.has_failed()) {
+        return true;
     }
 
     let verdict = progress(view, service, &[], Wait::default(), now);
@@ -44,10 +50,10 @@ pub fn has_failed(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
     }
 }
 
-/// `true` while a version that a user has asked for replaces the tasks of another one. A restart
-/// doesn't count, because it says nothing about the version.
+/// `true` while a version that a user has asked for starts, or replaces the tasks of another one. A
+/// restart doesn't count, because it says nothing about the version.
 #[must_use]
-pub fn is_rolling_out(service: &Service) -> bool {
+pub fn is_rolling_out(view: &Snapshot, service: &Service) -> bool {
     let is_requested = service.update.as_ref().is_some_and(|update| match update.state {
         UpdateState::Updating => true,
         UpdateState::RollbackStarted => !update.is_automatic_rollback(),
@@ -55,4 +61,20 @@ pub fn is_rolling_out(service: &Service) -> bool {
     });
     let restarts = service.spec.task.force_update;
     is_requested && service.previous.as_ref().is_none_or(|it| it.task.force_update == restarts)
+        || is_starting_first_version(view, service)
+}
+
+/// `true` if a new service has tasks, none of which has run for more than a moment.
+fn is_starting_first_version(view: &Snapshot, service: &Service) -> bool {
+    let is_first =
+        view.history(service).current().is_some_and(|it| it.cause == VersionCause::Create);
+    let has_worked = |task: &Task| match task.status.has_failed() {
+        true => task.status.at.since(task.meta.created) >= STABLE_RUN,
+        false => task.status.state >= TaskState::Running,
+    };
+    let mut tasks = view.tasks_of_service(service.id).peekable();
+    is_first
+        && !service.spec.mode.is_job()
+        && tasks.peek().is_some()
+        && !tasks.any(|it| has_worked(it))
 }

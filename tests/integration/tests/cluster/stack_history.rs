@@ -116,6 +116,25 @@ fn a_deploy_that_cannot_be_scheduled_has_failed_and_so_has_a_return_to_it() {
 }
 
 #[test]
+fn a_first_version_that_never_ran_has_failed_even_after_it_was_pruned() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let results = || host.run("stack history --format {{.Result}} shop");
+    let extra = |constraint: &str| {
+        format!(
+            "  extra: {{image: {IMAGE}, deploy: {{placement: {{constraints: [{constraint}]}}}}}}"
+        )
+    };
+    deploy(&lab, "-d", "80", &extra("node.labels.disk==none")).ok().unwrap();
+    eventually("the failure", LONG, || Ok(results()? == "failed\n")).unwrap();
+
+    deploy(&lab, "-d", "80", &extra("")).ok().unwrap();
+    assert_refused(host, "stack rollback -d shop", "a version that failed");
+    deploy(&lab, "-d --prune", "80", "").ok().unwrap();
+    assert!(results().unwrap().ends_with("\nfailed\n"));
+}
+
+#[test]
 fn a_rollback_ends_the_problem_of_an_automatic_one() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);
@@ -127,8 +146,8 @@ fn a_rollback_ends_the_problem_of_an_automatic_one() {
     assert!(host.run("stack status shop").unwrap().contains("unhealthy"));
 
     host.run("stack rollback shop").unwrap();
-    let status = host.run("stack status shop").unwrap();
-    assert!(!status.contains("unhealthy"), "{status}");
+    let is_healthy = || Ok(host.run("stack status shop")?.contains(" healthy"));
+    eventually("the problem to end", LONG, is_healthy).unwrap();
 }
 
 #[test]

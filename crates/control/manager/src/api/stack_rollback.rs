@@ -189,6 +189,7 @@ impl ClusterRequest {
         target.is_modified = record.is_modified || undone.iter().any(is_marked);
         let found =
             stack_history::deploy_restored_by(&self.view, record, &target.plan, self.api.now());
+        target.is_modified |= found.is_some_and(|deploy| !deploy.is_finished);
         target.restored = Some(found.or(record.previous.as_ref()).cloned().unwrap_or_default());
         Ok(target)
     }
