@@ -158,10 +158,14 @@ impl NetworkMap {
             feeds.extend(updated.iter().map(|feed| (feed.scope(), *feed)));
             ahead.extend(updated.iter().map(|feed| (feed.scope(), self.table.position())));
 
-            // A new network may have the name or the subnet of one that the node has left.
-            let has_left =
-                |scope: &Scope| scope.network().is_some_and(|it| !memberships.contains(&it));
-            let left = feeds.extract_if(.., |scope, _| has_left(scope));
+            // A new network may have the name or the subnet of one that the node has left. A feed
+            // that has ended may have parts that are in one of the updated feeds now.
+            let is_outdated = |feed: &Feed| match feed.scope().network() {
+                Some(id) if networks.contains(&id) => !updated.contains(feed),
+                Some(id) => !memberships.contains(&id),
+                None => *feed == Feed::Suspects && !updated.contains(feed),
+            };
+            let left = feeds.extract_if(.., |_, feed| is_outdated(feed));
             update.cleared.extend(left.map(|(scope, _)| (scope, Buckets::ALL)));
         }
 

@@ -130,3 +130,16 @@ fn updates_add_up_while_the_cluster_grows_and_shrinks_around_the_limit() {
         world.send_updates();
     }
 }
+
+#[test]
+fn a_partial_update_keeps_the_peers_that_are_no_longer_idle() {
+    let mut world = World::new();
+    let ingress = world.make_network(1, true);
+    world.send_updates();
+    for (node, slot) in NODES.into_iter().zip(1..) {
+        start_on_ingress(&mut world, ingress, node, slot);
+    }
+
+    world.check_partial_update(node_id("a"), ingress);
+    world.send_updates();
+}

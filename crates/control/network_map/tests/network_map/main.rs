@@ -292,6 +292,10 @@ impl World {
             Vec::from_iter(copy.endpoints.keys().copied().filter(|(id, _)| *id == network))
         };
         assert_eq!(tasks(&session.copy), tasks(&fresh.copy));
+        let peers = |copy: &NodeCopy| {
+            Vec::from_iter(copy.peers.keys().copied().filter(|(id, _)| *id == network))
+        };
+        assert_eq!(peers(&session.copy), peers(&fresh.copy));
         assert_eq!(session.copy.networks.get(&network), fresh.copy.networks.get(&network));
     }
 
