@@ -58,6 +58,7 @@ pub fn measure(
     let started = Instant::now();
     fleet.add_agents(fleet.enrolment()?, agents)?;
     show("join all", "s", started.elapsed().as_secs_f64())?;
+    fleet.wait_until_quiet()?;
     measure_steady_state(&fleet, "idle", effort.sample, &mut show)?;
     measure_changes(&mut fleet, effort.trials, &mut show)?;
     start_tasks(&fleet, "first", agents)?;
