@@ -274,13 +274,7 @@ pub(crate) fn failed_tag_checks(view: &Snapshot) -> impl Iterator<Item = Problem
 
 /// `true` if the service's last update was rolled back automatically, and nobody has reacted yet.
 pub(crate) fn is_recently_rolled_back(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
-    let Some(update) = service.update.as_ref().filter(|it| it.is_automatic_rollback()) else {
-        return false;
-    };
-
-    // A stack's rollback restores its files, and leaves this service alone.
-    let record = service.spec.stack().and_then(|name| view.stack(name));
-    let entry = record.and_then(|it| it.current.as_ref()?.entry.as_ref());
-    let is_undone = entry.is_some_and(|it| it.restored.is_some() && it.created >= update.started);
-    !is_undone && now.since(update.started) < ROLLBACK_NOTICE
+    let update = service.update.as_ref().filter(|it| it.is_automatic_rollback());
+    update.is_some_and(|it| now.since(it.started) < ROLLBACK_NOTICE)
+        && !rollout::was_stack_rolled_back(view, service)
 }

@@ -221,7 +221,10 @@ impl Judge<'_> {
         let update = self.service.update.as_ref().filter(|it| it.is_automatic_rollback())?;
         let is_recent = update.state.is_in_progress() || update.completed >= self.since();
         let is_wanted = matches!(self.wait.intent, WaitIntent::Rollback | WaitIntent::Rebalance);
-        (is_recent && !is_wanted).then_some(update)
+        // A command that waits for the failed update must still learn of it.
+        let is_settled = self.wait.since == Timestamp::ZERO
+            && crate::was_stack_rolled_back(self.view, self.service);
+        (is_recent && !is_wanted && !is_settled).then_some(update)
     }
 
     fn withdrawn(&self) -> Option<Progress> {
