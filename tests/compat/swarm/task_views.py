@@ -48,6 +48,14 @@ def dns(client: str, *more_names: str) -> View:
     return view
 
 
+def wait_for_addresses(stack: Stack, client: str, count: int, *names: str) -> None:
+    """A busy node adds a task to its DNS a while after that task is reported as running."""
+    stack.wait(
+        f"{count} addresses for {', '.join(names)}",
+        lambda: len(list(run_script(stack, client, "lookup.sh", *names))) == count,
+    )
+
+
 def replies(lines: list[str]) -> Pairs:
     yield "replies", str(len(lines))
     yield from {("server", line.split()[0]) for line in lines}
