@@ -212,7 +212,10 @@ impl LeaderClient {
                     Err(_) => break given_up.store(true, Ordering::Relaxed),
                 }
             }
-            if store.has_seen_handover() {
+
+            // This manager's store stops when it is demoted, which says nothing about the leader.
+            let has_stopped = leadership.has_changed().is_err();
+            if has_stopped || store.has_seen_handover() {
                 tokio::time::sleep(HANDOVER_GRACE).await;
             }
         }
