@@ -103,7 +103,8 @@ impl ServiceCheck<'_> {
     }
 
     fn crash_loop(&self) -> Option<Problem> {
-        let task = rollout::crash_loop(self.view, self.service, Timestamp::ZERO, self.now)?;
+        let task =
+            rollout::crash_loops(self.view, self.service, Timestamp::ZERO, self.now).next()?;
         let cause = cause_of(rollout::last_exit(self.view, task));
         let message = format!("service {} keeps failing{cause}", self.name);
         Some(self.problem(ProblemKind::CrashLoop, message, self.explain()).about(AVAILABILITY))

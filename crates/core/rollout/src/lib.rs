@@ -24,6 +24,6 @@ pub use progress::{
 pub use restrictions::rollback_warning;
 pub use slots::{SlotView, slots_of};
 pub use tasks::{
-    STABLE_RUN, crash_loop, exit_deadline, is_crash_looping, is_up_to_date, last_exit,
+    STABLE_RUN, crash_loops, exit_deadline, is_crash_looping, is_up_to_date, last_exit,
 };
 pub use versions::{has_failed, is_rolling_out, was_stack_rolled_back};

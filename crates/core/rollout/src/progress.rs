@@ -19,7 +19,7 @@ pub(crate) use self::held::{is_switch_confirmed, is_switch_pending};
 use self::tally::Tally;
 use crate::event::has_tasks_of;
 use crate::outcome::{SlotOutcome, SlotRules};
-use crate::tasks::{crash_loop, exit_deadline, last_exit, monitor_period};
+use crate::tasks::{crash_loops, exit_deadline, last_exit, monitor_period};
 
 /// Many times what the managers take to decide on a changed service.
 const DECISION_MAX: Millis = Millis::from_secs(2);
@@ -303,7 +303,9 @@ impl Judge<'_> {
     /// Describes a failure that restarts won't repair.
     fn lasting_failure(&self) -> Option<String> {
         let service = self.service;
-        let Some(task) = crash_loop(self.view, service, self.since(), self.now) else {
+        // A task of an older version says nothing about the one that is going to replace it.
+        let mut looping = crash_loops(self.view, service, self.since(), self.now);
+        let Some(task) = looping.find(|task| tally::is_current(self.view, service, task)) else {
             return self.failed_slot();
         };
 

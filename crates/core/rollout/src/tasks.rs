@@ -15,20 +15,22 @@ pub(crate) fn monitor_period(spec: &ServiceSpec) -> Millis {
     spec.update.clone().unwrap_or_default().monitor.as_millis()
 }
 
-/// Returns the current task of a slot whose tasks keep exiting. Only exits after `since` count.
-#[must_use]
-pub fn crash_loop<'a>(
+/// Returns the current task of each slot whose tasks keep exiting. Only exits after `since` count.
+pub fn crash_loops<'a>(
     view: &'a Snapshot,
-    service: &Service,
+    service: &'a Service,
     since: Timestamp,
     now: Timestamp,
-) -> Option<&'a Task> {
+) -> impl Iterator<Item = &'a Task> {
     // Without a restart, no task can be in a loop.
-    view.restart_histories_of(service.id).next()?;
+    let has_restarted = view.restart_histories_of(service.id).next().is_some();
 
-    let tasks = view.tasks_of_service(service.id).map(|task| &**task);
-    let mut wanted = tasks.filter(|task| task.desired <= TaskState::Running);
-    wanted.find(|task| is_crash_looping(view, task, since, now) && view.is_replica(service, task))
+    let tasks = view.tasks_of_service(service.id).take_while(move |_| has_restarted);
+    tasks.map(|task| &**task).filter(move |task| {
+        task.desired <= TaskState::Running
+            && is_crash_looping(view, task, since, now)
+            && view.is_replica(service, task)
+    })
 }
 
 /// `true` if the tasks keep exiting in the slot whose current task this is.

@@ -15,7 +15,7 @@ impl Examiner<'_> {
             let exit = rollout::last_exit(view, current)?;
             (exit.revision == current.revision && !exit.was_interrupted()).then_some(exit)
         };
-        let looping = rollout::crash_loop(view, service, Timestamp::ZERO, now);
+        let looping = rollout::crash_loops(view, service, Timestamp::ZERO, now).next();
         if let Some(task) = looping.and_then(own_exit) {
             return self.ended_task(task, "keeps failing");
         }

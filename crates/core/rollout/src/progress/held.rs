@@ -6,7 +6,7 @@ use types::web::LabelDialect;
 use types::{Service, ServiceSpec};
 
 use super::{DECISION_MAX, Judge, Progress, ProgressCause};
-use crate::tasks::{crash_loop, monitor_period};
+use crate::tasks::{crash_loops, monitor_period};
 
 /// How long it takes at most until the first requests are reported, confirmed and judged.
 const FIRST_JUDGEMENT: Millis = Millis::from_secs(32);
@@ -125,7 +125,7 @@ impl Judge<'_> {
 
         // A slot that the update has reached keeps trying the failed version.
         let has_failing_slot = || {
-            crash_loop(self.view, service, Timestamp::ZERO, self.now).is_some()
+            crash_loops(self.view, service, Timestamp::ZERO, self.now).next().is_some()
                 || self.failed_slot().is_some()
         };
         let is_hopeless = || {

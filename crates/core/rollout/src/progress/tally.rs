@@ -53,10 +53,7 @@ impl Tally {
                 continue;
             }
 
-            let is_current = || match &service.run {
-                Some(run) => run.revision == task.revision,
-                None => task.revision == service.revision || runs_version(view, task, service),
-            };
+            let is_current = || is_current(view, service, task);
             if phase == TaskPhase::Stopping {
                 exiting.extend(task.slot_key().map(|key| (key, task.id)));
             } else if task.is_active() {
@@ -148,4 +145,12 @@ fn is_stranded(view: &Snapshot, service: &Service, task: &Task, is_current: bool
     let needs_replacement = !is_current && !service.spec.is_stopped();
     let is_absent = |node: &Node| node.is_lost() || needs_replacement && !node.is_schedulable();
     service.spec.mode.is_global() && view.node_of(task).is_some_and(|node| is_absent(node))
+}
+
+/// `true` if the task is of the version that the service, or its current run, asks for.
+pub(super) fn is_current(view: &Snapshot, service: &Service, task: &Task) -> bool {
+    match &service.run {
+        Some(run) => run.revision == task.revision,
+        None => task.revision == service.revision || runs_version(view, task, service),
+    }
 }

@@ -156,3 +156,15 @@ fn a_run_is_not_judged_by_the_one_that_ended_just_before_it() {
     assert_eq!(after("1s"), ProgressState::Working);
     assert_eq!(after("0s"), ProgressState::Failed);
 }
+
+#[test]
+fn a_crash_loop_only_fails_the_version_that_is_crashing() {
+    let looping = "service web replicas=1\ntally web.1 attempts=3 times=3";
+    let current = verdict(&format!("{looping}\ntask web.1 @a ready"), WaitIntent::Update, 0);
+    assert!(current.message.starts_with("task web.1 keeps failing"), "{current:?}");
+
+    let fixed = format!("{looping}\nchange web image=new\ntask web.1 @a ready rev=old");
+    for intent in [WaitIntent::Update, WaitIntent::Rollback] {
+        assert_eq!(verdict(&fixed, intent, 0).state, ProgressState::Working);
+    }
+}
