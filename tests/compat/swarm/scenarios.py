@@ -104,10 +104,12 @@ def unusual(stack: Stack) -> None:
 def balancing(stack: Stack) -> None:
     stack.deploy()
     stack.wait_for_tasks(running=3)
+    wait_for_addresses(stack, "client.1#1", 2, "tasks.web")
     stack.observe("deploy", traffic)
 
     stack.deploy(VERSION="2")
     stack.wait_for_tasks(running=3, ended=2)
+    wait_for_addresses(stack, "client.1#1", 2, "tasks.web")
     stack.observe("update", traffic)
     stack.remove()
 

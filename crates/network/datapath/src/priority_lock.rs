@@ -32,6 +32,12 @@ impl PriorityLock {
     pub(crate) async fn lock_urgent(&self) -> PriorityGuard {
         PriorityGuard { _inner: Arc::clone(&self.inner).lock_owned().await, _outer: None }
     }
+
+    /// Stands in for a long queue of ordinary changes.
+    #[cfg(test)]
+    pub(crate) async fn block_ordinary_changes(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.outer).lock_owned().await
+    }
 }
 
 #[cfg(test)]

@@ -106,8 +106,12 @@ impl DataPath {
         &self,
         update: &mut NetworkMapUpdate,
     ) -> Result<(), DataPathError> {
-        let step = "cannot list the unreachable peers";
-        let judged = self.with_node(step, |node| Ok(node.planner.suspected_endpoints())).await?;
+        // DNS and the next update wait for this, so it must not queue behind starting containers.
+        let judged = {
+            let _gate = self.inner.lock.lock_urgent().await;
+            self.inner.node().planner.suspected_endpoints()
+        };
+
         let keys: BTreeSet<_> = judged.iter().map(|part| (part.network, part.task)).collect();
         update.endpoints.retain(|part| !keys.contains(&(part.network, part.task)));
         update.endpoints.extend(judged);

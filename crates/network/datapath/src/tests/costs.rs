@@ -266,3 +266,18 @@ fn a_pass_without_changes_lists_only_the_namespace_that_it_audits() {
         assert_eq!(most[0].0, 0);
     });
 }
+
+#[test]
+fn a_map_update_does_not_wait_for_the_queue_of_other_changes() {
+    in_lab(1, async |lab| {
+        let path = &lab.hosts[0].path;
+        let _queue = path.inner.lock.block_ordinary_changes().await;
+
+        let mut update = lab.update_for(0);
+        let applied = async {
+            path.update(update.clone()).await.unwrap();
+            path.apply_suspicions(&mut update).await.unwrap();
+        };
+        tokio::time::timeout(std::time::Duration::from_secs(10), applied).await.unwrap();
+    });
+}
