@@ -25,6 +25,7 @@ use interfaces::runtime_errors::{blocking, io_failed, refused};
 use parking_lot::Mutex;
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
+use shim::launcher::{ShimArguments, ShimFiles};
 use shim::proto::{FrameDecoder, HealthReport, ShimReport, ShimRequest};
 use supervision::Restarts;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -303,12 +304,8 @@ impl Container {
             .map_err(io_failed("cannot create the shim's socket", &self.run_dir))?;
         let this = Arc::clone(self);
         let binary = Arc::clone(binary);
-        let runtime = tokio::runtime::Handle::current();
-        let child = blocking("cannot start the shim", move || {
-            let _inside = runtime.enter();
-            this.spawn_shim(&binary, theirs, readers)
-        })
-        .await?;
+        blocking("cannot start the shim", move || this.spawn_shim(&binary, theirs, readers))
+            .await?;
         self.advance(Phase::Starting);
         let given = std::mem::take(&mut *self.pending_files.lock());
         let mut ours = ours;
@@ -321,12 +318,7 @@ impl Container {
             ))?;
         }
         let this = Arc::clone(self);
-        tokio::spawn(async move {
-            let mut child = child;
-            this.follow(Some(ours)).await;
-            // The shim's exit status adds nothing to its records.
-            let _ = child.wait().await;
-        });
+        tokio::spawn(async move { this.follow(Some(ours)).await });
         Ok(())
     }
 
@@ -335,7 +327,7 @@ impl Container {
         binary: &ShimBinary,
         control: std::os::unix::net::UnixStream,
         readers: usize,
-    ) -> Result<tokio::process::Child, RuntimeError> {
+    ) -> Result<(), RuntimeError> {
         let step = io_failed("cannot start the shim", &self.run_dir);
         let lock = try_lock(&self.run_dir.join(files::LOCK))
             .map_err(&step)?
@@ -347,21 +339,16 @@ impl Container {
             .mode(0o600)
             .open(self.dir.join(files::SHIM_LOG))
             .map_err(&step)?;
-        tokio::process::Command::new(binary.path().map_err(&step)?)
-            .arg0("shoal")
-            .arg(shim::SUBCOMMAND)
-            .arg(&self.dir)
-            .env_clear()
-            .env(shim::LEASE_VARIABLE, self.lease.load(Ordering::Relaxed).to_string())
-            .envs(self.volume_lease().variables())
-            .env(shim::READERS_VARIABLE, readers.to_string())
-            .envs(shim::open_files::variable())
-            .current_dir("/")
-            .stdin(std::os::fd::OwnedFd::from(control))
-            .stdout(lock)
-            .stderr(log)
-            .spawn()
-            .map_err(step)
+
+        let own = [
+            (shim::LEASE_VARIABLE, self.lease.load(Ordering::Relaxed).to_string()),
+            (shim::READERS_VARIABLE, readers.to_string()),
+        ];
+        let all = own.into_iter().chain(self.volume_lease().variables());
+        let all = all.chain(shim::open_files::variable());
+        let variables = all.map(|(name, value)| (name.to_owned(), value)).collect();
+        let files = ShimFiles { control: control.into(), lock: lock.into(), log: log.into() };
+        binary.launch(&ShimArguments { dir: self.dir.clone(), variables }, &files).map_err(step)
     }
 
     /// Connects to the shim of an earlier daemon.

@@ -1,4 +1,4 @@
-//! Keeps a read-only in-memory copy of the Shoal binary, from which every shim is executed.
+//! Keeps a read-only in-memory copy of the Shoal binary, from which all shims are started.
 //!
 //! Until a container's process is executed, `/proc/self/exe` leads to this binary, so nothing in a
 //! container may be able to change it. The copy has a file system of its own, because sealing a
@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
+use shim::launcher::{Launcher, ShimArguments, ShimFiles};
 use shim::view::in_private_mount_namespace;
 
 /// Without this function, `Command::current_dir` makes the standard library fork the whole daemon
-/// for each shim. The library refers to it only weakly, so a static binary would leave it out.
+/// for a launcher. The library refers to it only weakly, so a static binary would leave it out.
 #[cfg(target_feature = "crt-static")]
 #[used]
 static SPAWN_WITHOUT_FORK: unsafe extern "C" fn(
@@ -30,6 +31,7 @@ static SPAWN_WITHOUT_FORK: unsafe extern "C" fn(
 pub(crate) struct ShimBinary {
     mount_point: PathBuf,
     file: Mutex<BinaryFile>,
+    launcher: Mutex<Launcher>,
 }
 
 #[derive(Debug)]
@@ -43,12 +45,18 @@ impl ShimBinary {
     /// `mount_point` can be any directory, and is left as it is.
     pub(crate) fn open(binary: &Path, mount_point: &Path) -> io::Result<Self> {
         let file = Mutex::new(BinaryFile::Original(File::open(binary)?));
-        Ok(Self { mount_point: mount_point.to_owned(), file })
+        Ok(Self { mount_point: mount_point.to_owned(), file, launcher: Mutex::default() })
+    }
+
+    /// Starts a shim. Blocks.
+    pub(crate) fn launch(&self, arguments: &ShimArguments, files: &ShimFiles) -> io::Result<()> {
+        let path = self.path()?;
+        self.launcher.lock().launch(&path, arguments, files)
     }
 
     /// Returns the path to execute. It is valid in this process, and in a child until it calls
     /// exec. The first call blocks while it copies the binary.
-    pub(crate) fn path(&self) -> io::Result<PathBuf> {
+    fn path(&self) -> io::Result<PathBuf> {
         let mut file = self.file.lock();
         let descriptor = match &mut *file {
             BinaryFile::Copy(copy) => copy.as_raw_fd(),

@@ -7,7 +7,7 @@
 //! then runs ordinary code, which could deadlock on a lock that another thread held.
 //! [`run_if_shim`] must therefore be the first call in `main`.
 //!
-//! The daemon starts it as `shoal shim DIR` with three descriptors:
+//! The daemon's [`launcher`] starts it like `shoal shim DIR`, with three descriptors:
 //!
 //! - 0 is the control connection (see [`proto`]).
 //! - 1 is a lock file. The daemon locks it, and the kernel releases the lock when the shim exits.
@@ -22,6 +22,7 @@ pub mod executor;
 pub mod files;
 mod hard_links;
 pub mod launch;
+pub mod launcher;
 pub mod logfile;
 pub mod oci;
 pub mod open_files;
@@ -67,12 +68,14 @@ pub const SUBCOMMAND: &str = "shim";
 /// this name.
 pub const SHIMS_CGROUP: &str = "shims";
 
-/// Runs as a shim, and never returns, if the first argument is [`SUBCOMMAND`]. Call this first in
-/// `main`.
+/// Runs as a shim or as their launcher, and never returns, if the first argument says so. Call this
+/// first in `main`.
 pub fn run_if_shim() {
     let mut args = std::env::args_os().skip(1);
-    if args.next().is_some_and(|first| first == SUBCOMMAND) {
-        main(args.collect())
+    match args.next() {
+        Some(first) if first == SUBCOMMAND => main(args.collect()),
+        Some(first) if first == launcher::SUBCOMMAND => launcher::main(),
+        _ => {}
     }
 }
 

@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use runtime::ExecConfig;
 use types::{DeviceMapping, Healthcheck};
 
@@ -19,6 +21,8 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("exec_inherits_no_capabilities", || block_on(exec_is_unprivileged())),
     ("a_workdir_cannot_be_a_descriptor_of_the_host", || block_on(workdirs_stay_inside())),
     ("the_shims_binary_cannot_be_changed", || block_on(the_binary_is_read_only())),
+    ("a_dead_launcher_is_replaced", || block_on(launcher_is_replaced(Signal::SIGKILL))),
+    ("a_hung_launcher_is_replaced", || block_on(launcher_is_replaced(Signal::SIGSTOP))),
     ("a_requested_device_is_always_created", || block_on(requested_devices_win())),
 ];
 
@@ -124,13 +128,35 @@ async fn workdirs_stay_inside() {
 async fn the_binary_is_read_only() {
     let host = TestHost::new().await;
     host.start(&shell("a", "sleep 1000")).await.unwrap();
-    let status = fs::read_to_string(format!("/proc/{}/status", host.pid("a").await)).unwrap();
-    let shim = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap().trim();
+    let shim = parent_of(host.pid("a").await);
     let binary = fs::File::open(format!("/proc/{shim}/exe")).unwrap();
 
     let facts = binary.metadata().unwrap();
     assert!(safefs::set_mode(&binary, facts.mode()).is_err());
     assert!(safefs::set_owner(&binary, facts.uid(), facts.gid()).is_err());
+}
+
+fn parent_of(pid: impl std::fmt::Display) -> i32 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap().trim().parse().unwrap()
+}
+
+async fn launcher_is_replaced(signal: Signal) {
+    let host = TestHost::new().await;
+    host.start(&shell("a", "sleep 1000")).await.unwrap();
+    let first = host.pid("a").await;
+    let shim = parent_of(first);
+    let line = fs::read_to_string(format!("/proc/{shim}/cmdline")).unwrap();
+    assert!(line.starts_with("shoal\0shim\0/") && line.contains("/containers/a\0"), "{line:?}");
+
+    let launcher = parent_of(shim);
+    kill(Pid::from_raw(launcher), signal).unwrap();
+    host.start(&shell("b", "sleep 1000")).await.unwrap();
+    assert_ne!(parent_of(parent_of(host.pid("b").await)), launcher);
+    assert!(!fs::exists(format!("/proc/{launcher}")).unwrap());
+
+    assert_eq!(host.pid("a").await, first);
+    assert_eq!(exec(&host, "a", command("echo alive")).await.0, "alive\n");
 }
 
 async fn requested_devices_win() {

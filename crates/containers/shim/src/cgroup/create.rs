@@ -25,7 +25,7 @@ impl Cgroups {
             return if has_rules { rules.attach(&dir) } else { Ok(()) };
         }
         for hierarchy in self.hierarchies()? {
-            let dir = create_path(&hierarchy, path, inherit_cpuset)?;
+            let dir = create_v1(&hierarchy, path)?;
             write_v1_limits(&hierarchy, &dir, resources)?;
             if has_rules && hierarchy.ends_with("devices") {
                 rules.write(&dir)?;
@@ -136,6 +136,18 @@ fn write_v1_limits(hierarchy: &Path, dir: &Path, resources: &Resources) -> io::R
     write_all(dir, &own)
 }
 
+/// Only `cpuset` needs anything done at each level.
+fn create_v1(hierarchy: &Path, path: &Path) -> io::Result<PathBuf> {
+    if hierarchy.join("cpuset.cpus").exists() {
+        return create_path(hierarchy, path, inherit_cpuset);
+    }
+
+    let dir = hierarchy.join(path.strip_prefix("/").unwrap_or(path));
+    fs::create_dir_all(&dir)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", dir.display())))?;
+    Ok(dir)
+}
+
 /// Creates the directories down to `path`, and calls `prepare` for each with its parent.
 fn create_path(
     root: &Path,
@@ -159,12 +171,7 @@ fn create_path(
 /// On v1, a new `cpuset` cgroup has no CPUs, and accepts no process until it gets some.
 fn inherit_cpuset(parent: &Path, child: &Path) -> io::Result<()> {
     for name in ["cpuset.cpus", "cpuset.mems"] {
-        let own = match fs::read_to_string(child.join(name)) {
-            Ok(own) => own,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(error),
-        };
-        if own.trim().is_empty() {
+        if fs::read_to_string(child.join(name))?.trim().is_empty() {
             fs::write(child.join(name), fs::read_to_string(parent.join(name))?.trim())?;
         }
     }

@@ -6,8 +6,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::OFlag;
+use nix::fcntl::{OFlag, openat};
 use nix::mount::{MsFlags, mount};
+use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::symlinkat;
 use safefs::Root;
 use safefs::mount::MountOptions;
@@ -35,10 +36,18 @@ pub(super) fn mount_all(
     let own = std::fs::read_to_string("/proc/self/cgroup")?;
     let flags = MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), path_of(&target).as_str(), Some("tmpfs"), flags, Some("mode=755"))?;
+
+    // The file system is new and empty, so nothing below it has to be checked for symlinks.
+    let top = root.open_at(at, OFlag::O_PATH)?;
+    let open = |name: &str| openat(&top, name, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty());
     let read_only = options.flags & MsFlags::MS_RDONLY;
     for hierarchy in hierarchies(&table) {
         let Some(name) = hierarchy.file_name().and_then(|name| name.to_str()) else { continue };
-        let target = root.open_or_create_dir(&at.join(name))?;
+        match mkdirat(&top, name, Mode::from_bits_truncate(0o755)) {
+            Ok(()) | Err(nix::Error::EEXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let target = open(name)?;
         if config.linux.creates(NamespaceKind::Cgroup) {
             let (source, data) = match name {
                 "systemd" => ("systemd", "name=systemd".to_owned()),
@@ -56,12 +65,11 @@ pub(super) fn mount_all(
             let group = hierarchy.join(own_cgroup(&own, name).trim_start_matches('/'));
             mount(Some(&group), path_of(&target).as_str(), NONE, MsFlags::MS_BIND, NONE)?;
             let again = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | flags | read_only;
-            let target = root.open_at(&at.join(name), OFlag::O_PATH)?;
+            let target = open(name)?;
             mount(NONE, path_of(&target).as_str(), NONE, again, NONE)?;
         }
         for single in name.split(',').filter(|single| *single != name) {
-            let dir = root.open_or_create_dir(at)?;
-            match symlinkat(name, &dir, single) {
+            match symlinkat(name, &top, single) {
                 Ok(()) | Err(nix::Error::EEXIST) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -69,8 +77,7 @@ pub(super) fn mount_all(
     }
     if !read_only.is_empty() {
         let again = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | flags | read_only;
-        let target = root.open_at(at, OFlag::O_PATH)?;
-        mount(NONE, path_of(&target).as_str(), NONE, again, NONE)?;
+        mount(NONE, path_of(&top).as_str(), NONE, again, NONE)?;
     }
     Ok(())
 }

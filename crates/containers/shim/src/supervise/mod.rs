@@ -4,6 +4,7 @@
 //! that. A daemon that finds neither the shim nor the record therefore knows that the shim was
 //! killed.
 
+mod cleanup;
 mod clients;
 mod freeze;
 mod health;
@@ -527,12 +528,7 @@ impl Shim {
         if self.launch.more.join.is_some() {
             return 0;
         }
-        let group = &self.launch.cgroup;
-        let cleaned = self.cgroups.kill(group, CLEANUP_TIMEOUT).and_then(|()| {
-            while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|s| s.pid().is_some()) {}
-            self.cgroups.remove(group, CLEANUP_TIMEOUT)
-        });
-        if let Err(error) = cleaned {
+        if let Err(error) = cleanup::remove_cgroups(&self.cgroups, &self.launch.cgroup) {
             eprintln!("shoal shim: cannot remove the container's cgroups: {error}");
         }
         0
@@ -592,6 +588,3 @@ const OUTPUT_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for a daemon to read the last report.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long to wait for the container's last processes and its cgroups to disappear.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
