@@ -76,7 +76,8 @@ pub(crate) struct NamespacePool {
 struct PoolEntry {
     number: u64,
     sysctl_generation: u64,
-    /// In the container's order. If it is empty, there is only a link to the mesh.
+    /// In the container's order. If it is empty, there is only a link to the mesh. See also
+    /// [`WITHOUT_LINKS`].
     networks: Vec<NetworkId>,
     links: Vec<String>,
     spare: Option<PooledNamespace>,
@@ -169,7 +170,8 @@ impl NamespacePool {
         let ready = |networks: &[NetworkId]| {
             self.all.iter().position(|item| item.spare.is_some() && item.networks == networks)
         };
-        let at = ready(networks).or_else(|| ready(&[]));
+        // Deleting the generic one's link would take longer than creating a namespace.
+        let at = ready(networks).or_else(|| ready(&[]).filter(|_| networks != WITHOUT_LINKS));
         match at.and_then(|at| self.all.remove(at).spare) {
             Some(spare) => Ok(spare),
             None => self.create(),
@@ -188,7 +190,9 @@ impl NamespacePool {
 
     /// Keeps only the namespaces whose networks all still exist.
     pub(crate) fn retain(&mut self, is_there: impl Fn(NetworkId) -> bool) {
-        self.all.retain(|item| item.networks.iter().all(|network| is_there(*network)));
+        self.all.retain(|item| {
+            item.networks == WITHOUT_LINKS || item.networks.iter().all(|network| is_there(*network))
+        });
     }
 
     /// Returns `true` if no order is outstanding.
@@ -259,6 +263,10 @@ impl DataPathState {
     /// Plans the links of a container on these networks, with the one to the mesh last.
     fn plan_links(&mut self, networks: &[NetworkId]) -> Vec<(PlannedPair, OwnedFd)> {
         let mut links = Vec::new();
+        if networks == WITHOUT_LINKS {
+            return links;
+        }
+
         let all = networks.iter().map(|network| Some(*network)).chain([None]);
         // Most containers are on one network, known or not.
         let first = usize::from(networks.is_empty());
@@ -281,6 +289,13 @@ impl DataPathState {
 
     /// Returns a container's networks in order, if its links can be created ahead of time.
     pub(crate) fn plannable(&self, wanted: &ContainerNetwork) -> Vec<NetworkId> {
+        let first = first_network(wanted);
+        if first == Some(NetworkId::HOST) {
+            return Vec::new();
+        }
+        if first == Some(NetworkId::NONE) || !self.is_on_mesh(wanted) {
+            return WITHOUT_LINKS.to_vec();
+        }
         // A requested name may be that of another prepared link.
         if !wanted.driver_options.is_empty() {
             return Vec::new();
@@ -293,11 +308,7 @@ impl DataPathState {
             part.is_some_and(|part| !part.driver.is_per_node())
         };
         let all_are = all.iter().all(is_overlay) && once.len() == all.len();
-        if all_are && self.is_on_mesh(wanted) && all.len() <= NETWORKS_MAX {
-            all
-        } else {
-            Vec::new()
-        }
+        if all_are && all.len() <= NETWORKS_MAX { all } else { Vec::new() }
     }
 
     /// Returns a namespace for a container that needs its own and has none yet.
@@ -309,10 +320,8 @@ impl DataPathState {
         {
             return Ok(None);
         }
-        let on_mesh = first_network(wanted) != Some(NetworkId::NONE) && self.is_on_mesh(wanted);
         let networks = self.plannable(wanted);
-        let spare = if on_mesh { self.pool.take(&networks) } else { self.pool.create() };
-        spare.map(Some)
+        self.pool.take(&networks).map(Some)
     }
 
     /// Returns a container's namespace, which is the host's for the network `host`.
@@ -397,6 +406,9 @@ pub(crate) fn first_network(wanted: &ContainerNetwork) -> Option<NetworkId> {
 
 /// The first link of every namespace.
 const LOOPBACK: u32 = 1;
+
+/// Stands for the networks of a container that has no link to the mesh, such as one on a bridge.
+const WITHOUT_LINKS: &[NetworkId] = &[NetworkId::NONE];
 
 const POOL_SIZE: usize = 4;
 
@@ -532,13 +544,13 @@ mod tests {
         };
         let any = Vec::new();
         let item = vec![network(1)];
-        let two = vec![network(2)];
+        let two = vec![network(7)];
         assert_eq!(after(&[1]), [&any, &any, &any, &any].map(Vec::clone));
         assert_eq!(after(&[1]), [&any, &any, &any, &item].map(Vec::clone));
         // That one was taken, and the general-purpose ones are left alone.
         assert_eq!(after(&[1]), [&any, &any, &any, &item].map(Vec::clone));
-        assert_eq!(after(&[2]), [&any, &any, &any, &any].map(Vec::clone));
-        assert_eq!(after(&[2]), [&any, &any, &any, &two].map(Vec::clone));
+        assert_eq!(after(&[7]), [&any, &any, &any, &any].map(Vec::clone));
+        assert_eq!(after(&[7]), [&any, &any, &any, &two].map(Vec::clone));
     }
 
     #[test]
