@@ -519,6 +519,7 @@ where
 
     fn apply_task_updates(&mut self, updates: Vec<TaskUpdate>) -> Result<(), DbError> {
         let mut batch = Batch::default();
+        let mut waiters = Vec::new();
         for update in updates {
             match update {
                 TaskUpdate::Status(id, mut status) => {
@@ -528,9 +529,13 @@ where
                     }
                     task.stored.status = Some((&status).into());
                     task.status = status;
-                    batch.put.push((id, task.stored.clone()));
+                    // A restarted daemon repeats the steps to a passing state, so it needs no sync.
+                    if task.report_delay() == Millis::ZERO {
+                        batch.put.push((id, task.stored.clone()));
+                    }
                     self.queue_report(id);
                 }
+                TaskUpdate::Sync(reply) => waiters.push(reply),
                 TaskUpdate::Programmed { epoch, index } => self.programmed(epoch, index),
                 TaskUpdate::Forgotten(id) => {
                     self.tasks.remove(&id);
@@ -540,7 +545,14 @@ where
             }
         }
         self.note_survivors(&mut batch);
-        if batch.is_empty() { Ok(()) } else { self.db.write(&batch) }
+
+        if !batch.is_empty() || !waiters.is_empty() && self.db.is_behind() {
+            self.db.write(&batch)?;
+        }
+        for reply in waiters {
+            let _ = reply.send(!self.db.is_behind());
+        }
+        Ok(())
     }
 }
 

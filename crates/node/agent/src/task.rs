@@ -22,7 +22,7 @@ use interfaces::runtime::{
 use lifecycle::{DesiredTask, Health, TaskObservation, TaskStep, decide_failure, decide_step};
 use supervision::{Backoff, Restarts};
 use template::TemplateContext;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use types::{
     Attachment, Fault, ResourceClaims, TaskCause, TaskId, TaskSpec, TaskState, TaskStatus,
 };
@@ -43,6 +43,8 @@ const MAP_WAIT_MAX: Millis = Millis::from_secs(60);
 #[derive(Debug)]
 pub(crate) enum TaskUpdate {
     Status(TaskId, TaskStatus),
+    /// Asks whether all earlier updates are on disk.
+    Sync(oneshot::Sender<bool>),
     /// Nothing of the task is left on this node.
     Forgotten(TaskId),
     /// The network map has been applied up to this index.
@@ -358,6 +360,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     async fn start(&mut self) -> StepOutcome {
         if !self.wait_for_failed_predecessor().await {
             return StepOutcome::Cancelled;
+        }
+        match self.record_start().await {
+            StepOutcome::Done => {}
+            other => return other,
         }
         // Mounting can take long, so it comes before the check of the lease.
         let _mounted = match self.hold_csi_volumes().await {

@@ -9,11 +9,22 @@ use types::{TaskId, TaskState};
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use super::{Agent, Connection};
+use super::{Agent, Connection, LocalTask};
 use crate::logs::LogUplink;
 
 /// How often a report that is due tries a congested session again.
 const CONGESTION_DELAY: Millis = Millis(100);
+
+impl LocalTask {
+    /// How long the task's status may wait for a later one to replace it.
+    pub(super) fn report_delay(&self) -> Millis {
+        let desired = match *self.wanted.borrow() {
+            DesiredTask::Desired(state) => state,
+            DesiredTask::Deleted => TaskState::Remove,
+        };
+        lifecycle::report_delay(&self.status, desired, self.restart)
+    }
+}
 
 impl<R, N, C, D> Agent<R, N, C, D>
 where
@@ -24,11 +35,7 @@ where
 {
     pub(super) fn queue_report(&mut self, id: TaskId) {
         let Some(task) = self.tasks.get(&id) else { return };
-        let desired = match *task.wanted.borrow() {
-            DesiredTask::Desired(state) => state,
-            DesiredTask::Deleted => TaskState::Remove,
-        };
-        let delay = lifecycle::report_delay(&task.status, desired, task.restart);
+        let delay = task.report_delay();
         self.unreported.push(
             id,
             task.status.clone(),

@@ -12,7 +12,10 @@ use parking_lot::Mutex;
 use testkit::fake::{FakeHost, SimClock};
 use testkit::{node_id, service_id};
 use tokio::sync::{mpsc, watch};
-use types::{NodeDescription, TaskId, TaskState, TaskStatus, Volume, VolumeId, VolumePhase};
+use types::{
+    NodeDescription, RestartCondition, TaskId, TaskSpec, TaskState, TaskStatus, Volume, VolumeId,
+    VolumePhase,
+};
 use wire::agent_v1::{StoredNode, StoredTask};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
@@ -249,4 +252,27 @@ async fn a_leader_that_has_forgotten_a_promotion_changes_nothing() {
 
         assert_eq!(db.managers().unwrap().len() == 1, is_obeyed);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_runs_once_starts_only_after_that_is_on_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let (db, is_full) = full_disk::open(&dir.path().join("missing/tasks.db"));
+    let restart = types::RestartPolicy { condition: RestartCondition::None, ..Default::default() };
+    let spec = TaskSpec { restart, ..TaskSpec::default() };
+    let stored = StoredTask {
+        format: FORMAT,
+        assignment: Some(assignment(TaskState::Running)),
+        revision: Some(v1::AssignedRevision { spec: Some((&spec).into()), ..Default::default() }),
+        status: Some((&TaskStatus { state: TaskState::Ready, ..TaskStatus::default() }).into()),
+    };
+    db.write(&Batch { put: vec![(TASK, stored)], ..Batch::default() }).unwrap();
+    let host = FakeHost::reliable(IdGenerator::new(1));
+    host.create(&ContainerConfig { id: TASK.to_string(), ..Default::default() }).await.unwrap();
+
+    let mut manager = Manager::with_agent(&host, db);
+    is_full.store(true, Ordering::SeqCst);
+    let error = manager.final_status().await.error.unwrap();
+    assert!(error.contains("cannot record the start"), "{error}");
+    assert!(host.running().is_empty());
 }

@@ -2,11 +2,15 @@
 
 use interfaces::Clock;
 use interfaces::network::NodeNetworking;
-use interfaces::runtime::ContainerBackend;
+use interfaces::runtime::{ContainerBackend, RuntimeError};
 use lifecycle::{Health, TaskObservation};
-use types::{TaskCause, TaskState, TaskStatus};
+use tokio::sync::oneshot;
+use types::{RestartCondition, TaskCause, TaskState, TaskStatus};
 
-use super::{StepOutcome, TaskLoop, TaskUpdate};
+use super::{StepOutcome, TaskLoop, TaskUpdate, is_wanted};
+
+/// With the pauses between them, these outlast a passing disk error.
+const RECORD_ATTEMPTS_MAX: u32 = 8;
 
 impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     pub(super) async fn report(&mut self, status: TaskStatus) {
@@ -44,6 +48,32 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         if is_over && !publishes {
             self.leave().await;
         }
+    }
+
+    /// Waits until the `starting` status of a task that may run only once is on disk. Without that
+    /// record, the task would run again after a power cut.
+    pub(super) async fn record_start(&mut self) -> StepOutcome {
+        if self.spec.restart.condition != RestartCondition::None {
+            return StepOutcome::Done;
+        }
+
+        let error = RuntimeError::Failed {
+            step: "cannot record the start of a task that must not run twice",
+            problem: "the node's data directory can't be written: check its disk".to_owned(),
+        };
+        for failures in 0..RECORD_ATTEMPTS_MAX {
+            let (reply, is_stored) = oneshot::channel();
+            let _ = self.node.updates.send(TaskUpdate::Sync(reply)).await;
+            let is_stored = is_stored.await == Ok(true);
+            if !is_wanted(*self.wanted.borrow()) {
+                return StepOutcome::Cancelled;
+            }
+            if is_stored {
+                return StepOutcome::Done;
+            }
+            self.retry_later(&error, failures).await;
+        }
+        StepOutcome::Failed(error)
     }
 
     /// The managers replace a task as soon as it is reported as ended. One that must never run
