@@ -280,7 +280,7 @@ fn from_netd(tunnel: netd::TunnelStatus) -> TunnelObservation {
 /// How often the tunnels are checked.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The same on a node that has no traffic to carry.
-const IDLE_PERIOD: Duration = Duration::from_secs(4);
+const IDLE_PERIOD: Duration = Duration::from_secs(5);
 /// How often they are checked during a change, and for `BUSY_TIME` after it.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
 const BUSY_TIME: Duration = Duration::from_secs(5);

@@ -12,7 +12,7 @@ use crate::is_from_registry;
 use crate::ledger::Claim;
 
 /// How often to retry a replica that could not be fetched or removed.
-const POLL_PERIOD: Duration = Duration::from_secs(3);
+const POLL_PERIOD: Duration = Duration::from_secs(5);
 
 impl ImageSharing {
     /// Runs until it is dropped. A long fetch delays neither reports nor removals.

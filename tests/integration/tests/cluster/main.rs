@@ -40,6 +40,7 @@ mod git_stacks;
 mod harness;
 mod host_changes;
 mod hostile;
+mod idle;
 mod image_eviction;
 mod init_and_join;
 mod jobs;
