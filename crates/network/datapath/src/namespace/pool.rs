@@ -219,6 +219,11 @@ impl NamespacePool {
             let is_ready = |item: &PoolEntry| !item.networks.is_empty() && item.spare.is_some();
             self.all.iter().position(is_ready).map(|at| self.all.remove(at));
         }
+        // A container without links takes no generic one, so it never frees a place by itself.
+        if is_new && next == WITHOUT_LINKS && self.all.len() >= POOL_SIZE {
+            let is_ready = |item: &PoolEntry| item.networks.is_empty() && item.spare.is_some();
+            self.all.iter().position(is_ready).map(|at| self.all.remove(at));
+        }
         if self.all.len() >= POOL_SIZE {
             return None;
         }
@@ -560,18 +565,37 @@ mod tests {
         for _ in 0..POOL_SIZE - 1 {
             order(&mut pool, &[network(1)], &[]);
         }
-        pool.record_use(vec![network(2)]);
+        pool.record_use(vec![network(7)]);
         assert_eq!(pool.missing(), Some(Vec::new()));
         order(&mut pool, &[], &[]);
         assert_eq!(pool.missing(), None);
-        pool.record_use(vec![network(2)]);
-        assert_eq!(pool.missing(), Some(vec![network(2)]));
-        order(&mut pool, &[network(2)], &[]);
+        pool.record_use(vec![network(7)]);
+        assert_eq!(pool.missing(), Some(vec![network(7)]));
+        order(&mut pool, &[network(7)], &[]);
         assert_eq!(pool.missing(), None);
         let count = |networks: &[NetworkId]| {
             pool.all.iter().filter(|item| item.networks == networks).count()
         };
-        assert_eq!((count(&[]), count(&[network(1)]), count(&[network(2)])), (1, 2, 1));
+        assert_eq!((count(&[]), count(&[network(1)]), count(&[network(7)])), (1, 2, 1));
+    }
+
+    #[test]
+    fn containers_without_links_get_a_place_in_a_full_pool() {
+        let host = new();
+        let mut pool = start(&host);
+        for _ in 0..POOL_SIZE {
+            order(&mut pool, &[], &[]);
+        }
+
+        pool.record_use(WITHOUT_LINKS.to_vec());
+        assert_eq!(pool.missing(), None);
+        pool.record_use(WITHOUT_LINKS.to_vec());
+        assert_eq!(pool.missing().as_deref(), Some(WITHOUT_LINKS));
+        order(&mut pool, WITHOUT_LINKS, &[]);
+
+        pool.take(WITHOUT_LINKS).unwrap();
+        assert!(pool.all.iter().all(|item| item.networks.is_empty()));
+        assert_eq!(pool.all.len(), POOL_SIZE - 1);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use types::{BadPath, NetworkCheck, NetworkId, NetworkMapUpdate, NodeId, PathChec
 
 use crate::probe::echo::{AsyncProbeSocket, ProbeSocket};
 use crate::state::DataPathState;
-use crate::{DataPath, DataPathError};
+use crate::{DataPath, DataPathError, blocking};
 
 /// The peers that currently do not reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -107,10 +107,11 @@ impl DataPath {
         update: &mut NetworkMapUpdate,
     ) -> Result<(), DataPathError> {
         // DNS and the next update wait for this, so it must not queue behind starting containers.
-        let judged = {
-            let _gate = self.inner.lock.lock_urgent().await;
-            self.inner.node().planner.suspected_endpoints()
-        };
+        let step = "cannot list the unreachable peers";
+        let inner = Arc::clone(&self.inner);
+        let gate = self.inner.lock.lock_urgent().await;
+        let judged = blocking(step, move || Ok(inner.node().planner.suspected_endpoints())).await?;
+        drop(gate);
 
         let keys: BTreeSet<_> = judged.iter().map(|part| (part.network, part.task)).collect();
         update.endpoints.retain(|part| !keys.contains(&(part.network, part.task)));
