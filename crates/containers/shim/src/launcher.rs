@@ -10,14 +10,17 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, recv, sendmsg, setsockopt,
     socketpair, sockopt,
 };
 use nix::sys::time::TimeVal;
+use nix::sys::wait::waitpid;
+use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::serve::main;
@@ -53,7 +56,7 @@ pub struct Launcher {
 
 #[derive(Debug)]
 struct LauncherProcess {
-    child: Child,
+    pid: Pid,
     socket: OwnedFd,
 }
 
@@ -77,7 +80,7 @@ impl Launcher {
     ) -> io::Result<()> {
         let request = serde_json::to_vec(arguments)?;
         for _ in 0..2 {
-            let mut process = match self.process.take() {
+            let process = match self.process.take() {
                 Some(process) => process,
                 None => LauncherProcess::spawn(binary, &arguments.dir)?,
             };
@@ -92,7 +95,7 @@ impl Launcher {
             self.process = Some(process);
             return result;
         }
-        Err(io::Error::other("the launcher exits as soon as it starts"))
+        Err(io::Error::other("a new launcher has not taken the request either"))
     }
 }
 
@@ -113,10 +116,10 @@ impl LauncherProcess {
             .stdin(theirs)
             .stdout(Stdio::null())
             .spawn()?;
-        Ok(Self { child, socket })
+        Ok(Self { pid: Pid::from_raw(child.id() as i32), socket })
     }
 
-    fn request(&mut self, request: &[u8], files: &ShimFiles) -> io::Result<Outcome> {
+    fn request(&self, request: &[u8], files: &ShimFiles) -> io::Result<Outcome> {
         let descriptors = [&files.control, &files.lock, &files.log].map(AsRawFd::as_raw_fd);
         let rights = [ControlMessage::ScmRights(&descriptors)];
         let socket = self.socket.as_raw_fd();
@@ -130,7 +133,7 @@ impl LauncherProcess {
             return Ok(outcome);
         }
         // Once the launcher is dead, its socket tells whether it has read the request.
-        let _ = self.child.kill();
+        let _ = kill(self.pid, Signal::SIGKILL);
         Ok(match self.receive() {
             Some(Outcome::NotReceived) => Outcome::NotReceived,
             _ => Outcome::Unknown,
@@ -158,7 +161,9 @@ impl LauncherProcess {
 
 impl Drop for LauncherProcess {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let pid = self.pid;
+        let _ = kill(pid, Signal::SIGKILL);
+        // A process that is stuck in the kernel must not hold up the next start.
+        let _ = std::thread::Builder::new().spawn(move || waitpid(pid, None));
     }
 }

@@ -151,9 +151,12 @@ async fn launcher_is_replaced(signal: Signal) {
 
     let launcher = parent_of(shim);
     kill(Pid::from_raw(launcher), signal).unwrap();
+    let state = || fs::read_to_string(format!("/proc/{launcher}/stat")).unwrap();
+    eventually("the signal", async || [") Z ", ") T "].iter().any(|it| state().contains(it))).await;
+
     host.start(&shell("b", "sleep 1000")).await.unwrap();
     assert_ne!(parent_of(parent_of(host.pid("b").await)), launcher);
-    assert!(!fs::exists(format!("/proc/{launcher}")).unwrap());
+    eventually("its exit", async || !fs::exists(format!("/proc/{launcher}")).unwrap()).await;
 
     assert_eq!(host.pid("a").await, first);
     assert_eq!(exec(&host, "a", command("echo alive")).await.0, "alive\n");
