@@ -136,7 +136,13 @@ pub fn observe_after_restart(
     condition: RestartCondition,
 ) -> TaskObservation {
     let may_have_run = status.state == TaskState::Starting && !started(&found);
-    if may_have_run && condition == RestartCondition::None { TaskObservation::Lost } else { found }
+    if may_have_run && runs_once(condition) { TaskObservation::Lost } else { found }
+}
+
+/// `true` for a task that must not run twice. Its start is on disk before its container starts.
+#[must_use]
+pub fn runs_once(condition: RestartCondition) -> bool {
+    condition == RestartCondition::None
 }
 
 /// One step towards running.

@@ -9,7 +9,8 @@ use types::{RestartCondition, TaskCause, TaskState, TaskStatus};
 /// Short enough that a progress bar still shows a slow pull at once.
 const PASSING_STATE_DELAY: Millis = Millis(250);
 
-/// Returns how long the report of this status may wait for a later one to replace it.
+/// Returns how long this status may wait for a later one to replace it, before the node stores and
+/// reports it.
 #[must_use]
 pub fn report_delay(status: &TaskStatus, desired: TaskState, restart: RestartCondition) -> Millis {
     let is_passing = status.state < TaskState::Running && desired == TaskState::Running;
@@ -17,8 +18,11 @@ pub fn report_delay(status: &TaskStatus, desired: TaskState, restart: RestartCon
         || status.cause() != TaskCause::Other
         || status.missing_binds.is_some();
     // The managers should know that a task which runs only once has begun.
-    let may_repeat = restart != RestartCondition::None;
-    if is_passing && !has_news && may_repeat { PASSING_STATE_DELAY } else { Millis::ZERO }
+    if is_passing && !has_news && !crate::runs_once(restart) {
+        PASSING_STATE_DELAY
+    } else {
+        Millis::ZERO
+    }
 }
 
 #[cfg(test)]

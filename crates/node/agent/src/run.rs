@@ -77,6 +77,7 @@ struct LocalTask {
     mounted: Vec<String>,
     isolation_stop: Option<Millis>,
     restart: types::RestartCondition,
+    is_status_stored: bool,
     /// The task was stopped for a shutdown of the host, whatever the managers want.
     is_halted: bool,
 }
@@ -306,7 +307,7 @@ where
             }
             while self.loops.try_join_next().is_some() {}
             self.advance_halt();
-            self.report();
+            self.report()?;
             self.retry_volume_orders()?;
             self.follow_volumes();
         }
@@ -523,14 +524,16 @@ where
         for update in updates {
             match update {
                 TaskUpdate::Status(id, mut status) => {
+                    let is_survivor = self.is_survivor(id);
                     let Some(task) = self.tasks.get_mut(&id) else { continue };
                     if task.is_halted && status.state == TaskState::Shutdown {
                         status.message = Some("the node shut down".into());
                     }
                     task.stored.status = Some((&status).into());
                     task.status = status;
-                    // A restarted daemon repeats the steps to a passing state, so it needs no sync.
-                    if task.report_delay() == Millis::ZERO {
+                    // A passing state is only stored if it lasts long enough to be reported.
+                    task.is_status_stored = task.report_delay() == Millis::ZERO || is_survivor;
+                    if task.is_status_stored {
                         batch.put.push((id, task.stored.clone()));
                     }
                     self.queue_report(id);

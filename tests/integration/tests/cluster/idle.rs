@@ -10,8 +10,8 @@ use integration::{Host, LONG, eventually, joined};
 /// The longest period that most of a node's checks share.
 const WINDOW: Duration = Duration::from_secs(5);
 /// Wake-ups per second. About 24 and 11 are usual, and a timer of 100 ms would add at least 10.
-const MANAGER_MAX: f64 = 34.0;
-const WORKER_MAX: f64 = 20.0;
+const MANAGER_MAX: f64 = 32.0;
+const WORKER_MAX: f64 = 19.0;
 
 /// Returns how often each of the daemon's threads has gone to sleep.
 fn sleeps(host: &Host) -> Result<BTreeMap<String, u64>> {
@@ -24,6 +24,7 @@ fn sleeps(host: &Host) -> Result<BTreeMap<String, u64>> {
             counts.insert(thread.file_name().to_string_lossy().into_owned(), count.trim().parse()?);
         }
     }
+    ensure!(!counts.is_empty(), "the kernel doesn't count context switches");
     Ok(counts)
 }
 

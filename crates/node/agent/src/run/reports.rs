@@ -10,6 +10,7 @@ use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::{Agent, Connection, LocalTask};
+use crate::db::{Batch, DbError};
 use crate::logs::LogUplink;
 
 /// How often a report that is due tries a congested session again.
@@ -55,16 +56,28 @@ where
         }
     }
 
-    /// Sends the statuses that are due.
-    pub(super) fn report(&mut self) {
+    /// Sends the statuses that are due. They are stored first, so that a restarted daemon never
+    /// reports an earlier one.
+    pub(super) fn report(&mut self) -> Result<(), DbError> {
         if self.is_congested() {
-            return;
+            return Ok(());
         }
-        let Connection::Up(session) = &mut self.connection else { return };
+        let Connection::Up(session) = &mut self.connection else { return Ok(()) };
         let complete = std::mem::take(&mut session.inventory_due);
         let due = self.unreported.take_due(self.node.clock.monotonic());
         if due.is_empty() && !complete {
-            return;
+            return Ok(());
+        }
+
+        let mut batch = Batch::default();
+        for (id, _) in &due {
+            if let Some(task) = self.tasks.get_mut(id).filter(|task| !task.is_status_stored) {
+                task.is_status_stored = true;
+                batch.put.push((*id, task.stored.clone()));
+            }
+        }
+        if !batch.is_empty() {
+            self.db.write(&batch)?;
         }
 
         let tasks = due.iter().map(|(id, status)| v1::TaskReport {
@@ -72,5 +85,6 @@ where
             status: Some(status.into()),
         });
         self.send(Out::Report(v1::StatusReport { tasks: tasks.collect(), complete }));
+        Ok(())
     }
 }

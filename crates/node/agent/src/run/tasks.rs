@@ -226,6 +226,7 @@ where
             mounted,
             isolation_stop,
             restart,
+            is_status_stored: true,
             is_halted: false,
         };
         self.tasks.insert(id, task);

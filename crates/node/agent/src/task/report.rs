@@ -5,7 +5,7 @@ use interfaces::network::NodeNetworking;
 use interfaces::runtime::{ContainerBackend, RuntimeError};
 use lifecycle::{Health, TaskObservation};
 use tokio::sync::oneshot;
-use types::{RestartCondition, TaskCause, TaskState, TaskStatus};
+use types::{TaskCause, TaskState, TaskStatus};
 
 use super::{StepOutcome, TaskLoop, TaskUpdate, is_wanted};
 
@@ -53,7 +53,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     /// Waits until the `starting` status of a task that may run only once is on disk. Without that
     /// record, the task would run again after a power cut.
     pub(super) async fn record_start(&mut self) -> StepOutcome {
-        if self.spec.restart.condition != RestartCondition::None {
+        if !lifecycle::runs_once(self.spec.restart.condition) {
             return StepOutcome::Done;
         }
 
@@ -62,6 +62,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             problem: "the node's data directory can't be written: check its disk".to_owned(),
         };
         for failures in 0..RECORD_ATTEMPTS_MAX {
+            if failures > 0 {
+                self.retry_later(&error, failures).await;
+            }
             let (reply, is_stored) = oneshot::channel();
             let _ = self.node.updates.send(TaskUpdate::Sync(reply)).await;
             let is_stored = is_stored.await == Ok(true);
@@ -71,7 +74,6 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             if is_stored {
                 return StepOutcome::Done;
             }
-            self.retry_later(&error, failures).await;
         }
         StepOutcome::Failed(error)
     }
