@@ -1,7 +1,7 @@
 //! Checks that when a node loses its task database, its tasks fail with the reason and are
 //! replaced.
 
-use integration::{LONG, eventually, running};
+use integration::{IMAGE, LONG, eventually, joined, running};
 
 #[test]
 fn tasks_that_a_node_no_longer_knows_fail_and_are_replaced() {
@@ -33,4 +33,45 @@ fn tasks_that_a_node_no_longer_knows_fail_and_are_replaced() {
         Ok(count(manager)? + count(worker)? == 2)
     })
     .unwrap();
+}
+
+#[test]
+fn a_job_that_a_node_no_longer_knows_does_not_run_again() {
+    let lab = joined(1, 1).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    let runs = lab.folder().join("runs");
+    std::fs::create_dir(&runs).unwrap();
+    let job = |name: &str, pause: u32| {
+        let options = format!(
+            "service create -d --name {name} --mode replicated-job --restart-condition none \
+             --constraint node.hostname==h2 --entrypoint /bin/busybox --stop-grace-period 1ms \
+             --mount type=bind,src=/bin/busybox,dst=/bin/busybox \
+             --mount type=bind,src={},dst=/runs {IMAGE} sh -c",
+            runs.display()
+        );
+        let script = format!("echo run >>/runs/{name}; /bin/busybox sleep {pause}");
+        let words = Vec::from_iter(options.split_whitespace().chain([script.as_str()]));
+        manager.shoal(&words).unwrap().ok().unwrap();
+    };
+    let await_state = |name: &str, state: &str| {
+        let has_it = || Ok(manager.tasks(name)?.iter().any(|task| task.state == state));
+        eventually(state, LONG, has_it).unwrap();
+    };
+
+    job("ended", 0);
+    job("lost", 1_000);
+    await_state("ended", "Complete");
+    await_state("lost", "Running");
+    eventually("the first run", LONG, || Ok(runs.join("lost").exists())).unwrap();
+    worker.kill().unwrap();
+    std::fs::remove_file(worker.data_dir().join("swarm/tasks.db")).unwrap();
+    worker.start().unwrap();
+
+    // The node gets this job after the others, which would have started by the time it ends.
+    await_state("lost", "Failed");
+    job("later", 1);
+    await_state("later", "Complete");
+    for name in ["ended", "lost"] {
+        assert_eq!(std::fs::read_to_string(runs.join(name)).unwrap(), "run\n", "{name}");
+    }
 }

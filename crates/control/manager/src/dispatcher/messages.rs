@@ -144,12 +144,17 @@ fn without_login(spec: &types::TaskSpec) -> v1::TaskSpec {
 
 fn assignment(view: &Snapshot, id: TaskId, node_level: u32) -> Option<TaskAssignment> {
     let task = view.task(id)?;
+    // A node that has lost its record of an ended task would otherwise run it again.
+    let desired = match task.status.state.is_terminal() {
+        true => task.desired.max(types::TaskState::Shutdown),
+        false => task.desired,
+    };
     Some(TaskAssignment {
         task: id_bytes(task.id.0),
         service: id_bytes(task.service.0),
         revision: task.revision,
         slot: task.slot.number(),
-        desired: task.desired as i32,
+        desired: desired as i32,
         network: network(view, task, node_level),
         volumes: view
             .volumes_of(task)
