@@ -11,16 +11,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::mpsc;
 
 use nix::errno::Errno;
-use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, recv, sendmsg, setsockopt,
     socketpair, sockopt,
 };
 use nix::sys::time::TimeVal;
-use nix::sys::wait::waitpid;
-use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::serve::main;
@@ -56,7 +54,8 @@ pub struct Launcher {
 
 #[derive(Debug)]
 struct LauncherProcess {
-    pid: Pid,
+    /// Dropping this kills the launcher.
+    keep_alive: Option<mpsc::SyncSender<()>>,
     socket: OwnedFd,
 }
 
@@ -80,7 +79,7 @@ impl Launcher {
     ) -> io::Result<()> {
         let request = serde_json::to_vec(arguments)?;
         for _ in 0..2 {
-            let process = match self.process.take() {
+            let mut process = match self.process.take() {
                 Some(process) => process,
                 None => LauncherProcess::spawn(binary, &arguments.dir)?,
             };
@@ -107,19 +106,19 @@ impl LauncherProcess {
 
         // Each empty argument is one byte of space for a shim's own command line.
         let padding = std::iter::repeat_n("", dir.as_os_str().len() + COMMAND_LINE_MARGIN);
-        let child = Command::new(binary)
-            .arg0("shoal")
-            .arg(SUBCOMMAND)
-            .args(padding)
-            .env_clear()
-            .current_dir("/")
-            .stdin(theirs)
-            .stdout(Stdio::null())
-            .spawn()?;
-        Ok(Self { pid: Pid::from_raw(child.id() as i32), socket })
+        let mut command = Command::new(binary);
+        command.arg0("shoal").arg(SUBCOMMAND).args(padding).env_clear().current_dir("/");
+        command.stdin(theirs).stdout(Stdio::null());
+
+        let (keep_alive, released) = mpsc::sync_channel(1);
+        let (report, spawned) = mpsc::sync_channel(1);
+        let thread = std::thread::Builder::new().name("launcher".to_owned());
+        thread.spawn(move || own_launcher(command, &report, &released))?;
+        spawned.recv().map_err(io::Error::other)??;
+        Ok(Self { keep_alive: Some(keep_alive), socket })
     }
 
-    fn request(&self, request: &[u8], files: &ShimFiles) -> io::Result<Outcome> {
+    fn request(&mut self, request: &[u8], files: &ShimFiles) -> io::Result<Outcome> {
         let descriptors = [&files.control, &files.lock, &files.log].map(AsRawFd::as_raw_fd);
         let rights = [ControlMessage::ScmRights(&descriptors)];
         let socket = self.socket.as_raw_fd();
@@ -133,7 +132,7 @@ impl LauncherProcess {
             return Ok(outcome);
         }
         // Once the launcher is dead, its socket tells whether it has read the request.
-        let _ = kill(self.pid, Signal::SIGKILL);
+        self.keep_alive = None;
         Ok(match self.receive() {
             Some(Outcome::NotReceived) => Outcome::NotReceived,
             _ => Outcome::Unknown,
@@ -159,11 +158,23 @@ impl LauncherProcess {
     }
 }
 
-impl Drop for LauncherProcess {
-    fn drop(&mut self) {
-        let pid = self.pid;
-        let _ = kill(pid, Signal::SIGKILL);
-        // A process that is stuck in the kernel must not hold up the next start.
-        let _ = std::thread::Builder::new().spawn(move || waitpid(pid, None));
-    }
+/// Runs on a thread that lasts as long as the launcher, because the kernel kills the launcher when
+/// the thread that started it ends. No start has to wait for one that is stuck in the kernel.
+fn own_launcher(
+    mut command: Command,
+    report: &mpsc::SyncSender<io::Result<()>>,
+    released: &mpsc::Receiver<()>,
+) {
+    let spawned = command.spawn();
+    // The command has the launcher's end of the socket, which must close when the launcher dies.
+    drop(command);
+    let mut child = match spawned {
+        Ok(child) => child,
+        Err(error) => return drop(report.send(Err(error))),
+    };
+
+    let _ = report.send(Ok(()));
+    let _ = released.recv();
+    let _ = child.kill();
+    let _ = child.wait();
 }

@@ -46,6 +46,7 @@ mod init_and_join;
 mod jobs;
 mod lab_command;
 mod labels;
+mod launcher;
 mod leader;
 mod leader_connections;
 mod leader_hangs;

@@ -34,6 +34,9 @@ pub(crate) fn main() -> ! {
 
 fn serve() -> io::Result<()> {
     sys::check_single_threaded()?;
+    // A stopped launcher would outlive its daemon, and keep the locks of unread requests. Forked
+    // children don't inherit this setting.
+    sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong)?;
     // A signal from the daemon's terminal must not reach a shim that has just been forked.
     let _ = setsid();
     let _ = sys::set_name(c"shoal-launcher");
