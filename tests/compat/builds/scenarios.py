@@ -294,6 +294,23 @@ class Sources(Scenario):
         self.write(f"FROM busybox\nADD --checksum={first[1]} {url}#v1 /r")
         self.refused("build .", "expected checksum", SHOAL)
 
+    def test_a_kept_git_dir_has_its_tag_or_branch_and_a_branch_wins(self) -> None:
+        url = self.serve() + "/app.git/.git"
+        self.commit("app", "echo tagged >kind")
+        self.commit("app", "git tag -am 1 v1; git tag both; echo branch >kind; git checkout -qb both")
+        for name, expected in [("v1", ["tagged", "r/.git/refs/tags/v1"]), ("both", ["branch", "r/.git/refs/heads/both"])]:
+            self.write(f"FROM busybox\nADD --keep-git-dir {url}#{name} /r\nRUN (cat r/kind; ls r/.git/refs/*/{name}) >out")
+            self.assertEqual(self.build(), expected)
+
+    def test_a_build_past_a_limit_is_refused_before_any_work(self) -> None:
+        self.write("FROM busybox\nRUN false\n" + "COPY a /\n" * 200, a="a")
+        self.refused("build .", "at most 127 layers", SHOAL)
+
+        with (self.dir / "Dockerfile").open("wb") as sparse:
+            sparse.truncate(1 << 40)
+        self.refused("build .", "Dockerfile: the file is larger than 4194304 bytes", SHOAL)
+        (self.dir / "Dockerfile").unlink()
+
     def test_a_git_ref_is_never_an_option(self) -> None:
         self.write(f"FROM busybox\nADD {self.serve()}/repo.git#--upload-pack=true /r")
         self.refused("build .", "invalid git ref", SHOAL)

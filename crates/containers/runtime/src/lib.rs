@@ -93,7 +93,6 @@ pub use crate::processes::ProcessList;
 use crate::record::ContainerRecord;
 use crate::recovery::{leave_foreign_cgroup, recover_phase, wait_for_shim_exit};
 use crate::shim_binary::ShimBinary;
-pub use crate::spec::parse_signal as signal_number;
 pub use crate::spec::{MASKED_PATHS, READONLY_PATHS, ResourceLimits, is_cleared_entrypoint};
 pub use crate::standalone::StandaloneConfig;
 use crate::storage_mode::StorageMode;

@@ -73,7 +73,7 @@ pub fn stop_grace_period(seconds: i64) -> Millis {
 /// # Errors
 /// The text names no signal.
 pub fn parse_signal(text: &str) -> Result<i32, Fault> {
-    runtime::signal_number(text).ok_or_else(|| match text.parse::<u32>() {
+    types::signal_number(text).ok_or_else(|| match text.parse::<u32>() {
         Ok(1..) => invalid(format!("the linux daemon does not support signal {text}")),
         _ => invalid(format!("invalid signal: {text}")),
     })

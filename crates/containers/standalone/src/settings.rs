@@ -73,7 +73,7 @@ impl ContainerSettings {
     }
 
     pub(crate) fn stop_signal(&self) -> i32 {
-        runtime::signal_number(&self.config.stop_signal).unwrap_or(nix::libc::SIGTERM)
+        types::signal_number(&self.config.stop_signal).unwrap_or(nix::libc::SIGTERM)
     }
 
     pub(crate) fn stop_grace(&self) -> Millis {

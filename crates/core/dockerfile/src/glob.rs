@@ -30,7 +30,8 @@ pub fn has_wildcard(path: &str) -> bool {
 }
 
 impl Glob {
-    /// Go's `filepath.Match`, and `**` for any number of directories.
+    /// Go's `filepath.Match`, and `**` for any number of directories. As in Docker, `**` only
+    /// matches part of a name at the pattern's end, or at the start of an otherwise literal one.
     ///
     /// # Errors
     /// A bracket is not closed.
@@ -38,11 +39,15 @@ impl Glob {
         let mut chars = pattern.chars().peekable();
         let mut tokens = Vec::new();
         let wrong = || format!("syntax error in pattern {pattern:?}");
+        let is_suffix = pattern
+            .strip_prefix("**")
+            .is_some_and(|rest| !rest.starts_with('/') && !rest.contains(['*', '?', '[', '\\']));
         while let Some(c) = chars.next() {
             let token = match c {
                 '*' if chars.next_if_eq(&'*').is_none() => Token::Many(Class::NoSlash),
-                '*' if chars.next_if_eq(&'/').is_none() => Token::Many(Class::Any),
+                '*' if is_suffix || chars.peek().is_none() => Token::Many(Class::Any),
                 '*' => {
+                    chars.next_if_eq(&'/');
                     tokens.extend([Token::Optional, Token::Many(Class::Any)]);
                     Token::One(Class::Char('/'))
                 }
@@ -54,6 +59,20 @@ impl Glob {
             tokens.push(token);
         }
         Ok(Self(tokens))
+    }
+
+    /// A pattern for one name, in which `**` means the same as `*`.
+    ///
+    /// # Errors
+    /// A bracket is not closed.
+    pub fn for_name(pattern: &str) -> Result<Self, String> {
+        let mut single = String::new();
+        for c in pattern.chars() {
+            if c != '*' || !single.ends_with('*') || single.ends_with("\\*") {
+                single.push(c);
+            }
+        }
+        Self::for_path(&single)
     }
 
     /// `*` and `?`, which match slashes too.

@@ -119,8 +119,14 @@ pub struct Copy {
     pub destination: String,
     pub chown: String,
     pub chmod: Option<Chmod>,
-    /// The layer does not depend on those below it.
+    /// The layer should not depend on those below it, unless that would damage their directories.
+    #[serde(serialize_with = "serialize_link")]
     pub link: bool,
+}
+
+/// Cache keys include this. A result that was cached with `true` may have damaged directories.
+fn serialize_link<S: serde::Serializer>(link: &bool, to: S) -> Result<S::Ok, S::Error> {
+    if *link { to.serialize_str("if harmless") } else { to.serialize_bool(false) }
 }
 
 /// Files of another step.
@@ -238,6 +244,27 @@ impl Work {
 }
 
 impl BuildPlan {
+    /// Returns the first step that is certain to have more than `most` layers. A step that writes
+    /// nothing adds none, so only the base image's layers and copies of named files count.
+    #[must_use]
+    pub fn first_step_deeper_than(&self, most: usize) -> Option<&BuildStep> {
+        let mut depths: Vec<usize> = Vec::new();
+        self.steps.iter().find(|step| {
+            let depth = match &step.work {
+                Work::Image { document, .. } => {
+                    document["rootfs"]["diff_ids"].as_array().map_or(0, Vec::len)
+                }
+                Work::Layer { base, change: Change::Copy(copy) } => {
+                    depths[*base] + usize::from(copy.sources.iter().any(|it| !it.wildcards))
+                }
+                Work::Layer { base, .. } => depths[*base],
+                _ => 0,
+            };
+            depths.push(depth);
+            depth > most
+        })
+    }
+
     /// All RUN steps.
     pub fn runs(&self) -> impl Iterator<Item = (&BuildStep, &Run)> {
         self.steps.iter().filter_map(|step| match &step.work {

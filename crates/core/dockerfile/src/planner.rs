@@ -33,6 +33,8 @@ pub struct PlannerOptions {
     /// The other platforms whose programs can run on the build's node.
     pub foreign_platforms: Vec<ImagePlatform>,
     pub target_platform: ImagePlatform,
+    /// The user has asked for the target platform, so the image gets it whatever its base has.
+    pub is_platform_requested: bool,
     pub no_cache: StageSelection,
     /// Network of RUN steps that name none.
     pub network: String,
@@ -122,6 +124,9 @@ pub fn plan_build(
     budget.spend(0)?;
     scope.extend("Labels", options.labels.iter().map(|(name, value)| (name, json!(value))));
     image["config"] = scope.config.into();
+    if options.is_platform_requested {
+        options.target_platform.write_to(&mut image);
+    }
     Ok(PlanOutcome::Plan(Box::new(BuildPlan {
         target: step,
         image,

@@ -34,10 +34,14 @@ impl ImagePlatform {
         let (architecture, variant) =
             match (Platform::normalize_architecture(architecture), variant) {
                 ("amd64" | "x86-64", "" | "v1") => ("amd64", ""),
-                ("arm64", "" | "v8") => ("arm64", ""),
+                ("arm64", "" | "8" | "v8" | "v8.0") => ("arm64", ""),
+                ("arm64", "9" | "9.0" | "v9.0") => ("arm64", "v9"),
                 ("arm", "") if architecture.starts_with("armv5") => ("arm", "v5"),
                 ("arm", "") if architecture.starts_with("armv6") => ("arm", "v6"),
-                ("arm" | "armhf", "") => ("arm", "v7"),
+                ("arm", "5") => ("arm", "v5"),
+                ("arm", "6") | ("armel", _) => ("arm", "v6"),
+                ("arm", "" | "7") | ("armhf", _) => ("arm", "v7"),
+                ("arm", "8") => ("arm", "v8"),
                 ("386", _) => ("386", ""),
                 _ => (architecture, variant),
             };
@@ -48,6 +52,19 @@ impl ImagePlatform {
     #[must_use]
     pub fn matches_ignoring_variant(&self, other: &Self) -> bool {
         self.os == other.os && self.architecture == other.architecture
+    }
+
+    /// Makes this the platform in an image's configuration. Without a variant of its own, it keeps
+    /// that of an image for the same architecture.
+    pub(crate) fn write_to(&self, document: &mut serde_json::Value) {
+        let is_same = self.matches_ignoring_variant(&Self::from_image_config(document));
+        document["os"] = self.os.as_str().into();
+        document["architecture"] = self.architecture.as_str().into();
+        if !self.variant.is_empty() {
+            document["variant"] = self.variant.as_str().into();
+        } else if let Some(fields) = document.as_object_mut().filter(|_| !is_same) {
+            fields.remove("variant");
+        }
     }
 
     /// The platform in an image's configuration.
@@ -70,4 +87,4 @@ fn malformed(text: &str) -> String {
 }
 
 const ARCHITECTURES: &str =
-    "amd64 x86_64 arm64 aarch64 arm armhf 386 i386 ppc64le s390x riscv64 loong64";
+    "amd64 x86_64 arm64 aarch64 arm armel armhf 386 i386 ppc64le s390x riscv64 loong64";

@@ -183,7 +183,10 @@ impl Scope {
             }
             Setting::Expose(words) => {
                 let mut ports = BTreeSet::new();
-                for word in self.expand(&words.join(" "))?.split_whitespace() {
+                let expanded = self.expand(&words.join(" "))?;
+                // BuildKit doesn't check this instruction for undefined variables.
+                self.undefined.clear();
+                for word in expanded.split_whitespace() {
                     ports.extend(self.ports(word)?);
                 }
                 self.add_to_set("ExposedPorts", &Vec::from_iter(ports))
@@ -200,7 +203,9 @@ impl Scope {
                 self.expand(path).map(|path| self.set_text("WorkingDir", self.absolute(&path)))?
             }
             Setting::StopSignal(signal) => match self.expand(signal)? {
-                signal if is_signal(&signal) => self.set_text("StopSignal", signal),
+                signal if types::signal_number(&signal).is_some() => {
+                    self.set_text("StopSignal", signal)
+                }
                 signal => return Err(format!("invalid signal: {signal}")),
             },
             Setting::Shell(words) => {
@@ -311,18 +316,6 @@ impl Scope {
     }
 }
 
-fn is_signal(text: &str) -> bool {
-    let upper = text.to_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    let is_up_to =
-        |text: &str, most: u8| text.parse().is_ok_and(|number| (1..=most).contains(&number));
-    is_up_to(text, 64)
-        || name.strip_prefix("RTMIN+").is_some_and(|offset| is_up_to(offset, 30))
-        || SIGNALS.split(' ').any(|known| known == name)
-}
-
-const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM \
-    STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS RTMIN RTMAX";
 const EXPANDED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Memory of one exposed port, about.
 const PORT_BYTES: usize = 64;

@@ -62,6 +62,7 @@ mod secret_or_config;
 mod security_options;
 mod service;
 mod shared_image;
+mod signal;
 pub mod site;
 mod size;
 mod spec;
@@ -147,6 +148,7 @@ pub use service::{
     JobRun, Rebalance, Revision, Service, ServiceReason, UpdateDetail, UpdateState, UpdateStatus,
 };
 pub use shared_image::{ImageKey, ImageOrigin, SharedImage};
+pub use signal::signal_number;
 pub use size::{format_memory, format_size, parse_size, small_size_hint};
 pub use spec::{
     EndpointSpec, FailureAction, LogDriver, NetworkAttachment, Placement, PortSpec, ReplicatedJob,

@@ -19,6 +19,7 @@ use futures::{Stream, StreamExt};
 use streams::Watched;
 use tonic::Status;
 
+pub use self::receive::SizeLimits;
 pub(crate) use self::receive::{Destination, receive, request_queue};
 pub(crate) use self::send::send;
 use crate::proto::{Packet, PacketKind, Stat};

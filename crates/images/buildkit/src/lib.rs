@@ -23,6 +23,7 @@ pub mod proto {
 pub use backend::{Artifact, BuildBackend, BuildInput, BuildJob, Placement, RemoteBuilder};
 pub use content::{CACHE_DESCRIPTOR_KEY, IMAGE_DESCRIPTOR_KEY, OUTPUT_STORE};
 pub use error::BuildError;
+pub use files::SizeLimits;
 pub use progress::{BuildProgress, ProgressEvent, Vertex, encode_events, now};
 pub use server::BuildkitServer;
 pub use session::{ClientSession, FileFilter};

@@ -41,12 +41,12 @@ pub struct FileFilter {
 
 impl ClientSession {
     /// Mirrors the client's directory `name` into `dir`. Only changed files are transferred, up to
-    /// the size limit. `dir` stays alive until the last write, even if the future is dropped.
+    /// the size limits. `dir` stays alive until the last write, even if the future is dropped.
     pub async fn receive(
         &self,
         (name, filter): (&str, &FileFilter),
         dir: impl AsRef<Path> + Send + 'static,
-        room_bytes: u64,
+        limits: crate::SizeLimits,
         vertex: &Vertex,
     ) -> Result<(), BuildError> {
         let headers = metadata(&[
@@ -57,7 +57,7 @@ impl ClientSession {
         let (requests, outgoing) = files::request_queue();
         let incoming = self.channel.stream(method::FILES_IN, headers, outgoing).await?;
         let progress = Some((vertex.clone(), format!("transferring {name}:")));
-        let destination = Destination { dir: Box::new(dir), is_mirror: true, room_bytes, progress };
+        let destination = Destination { dir: Box::new(dir), is_mirror: true, limits, progress };
         Ok(files::receive(incoming, requests, destination).await?)
     }
 

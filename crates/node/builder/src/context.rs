@@ -133,6 +133,7 @@ impl<'a> Contexts<'a> {
                 directory,
                 &FileFilter { paths, exclude, ..FileFilter::default() },
                 tree,
+                u64::MAX,
                 vertex,
             )
             .await
@@ -161,10 +162,12 @@ impl<'a> Build<'a> {
         directory: &str,
         filter: &FileFilter,
         into: Tree,
+        file_bytes: u64,
         vertex: &Vertex,
     ) -> Result<Tree> {
         let room_bytes = self.runtime().images().free_bytes();
-        self.job.session()?.receive((directory, filter), into.clone(), room_bytes, vertex).await?;
+        let limits = buildkit::SizeLimits { room_bytes, file_bytes };
+        self.job.session()?.receive((directory, filter), into.clone(), limits, vertex).await?;
         Ok(into)
     }
 
@@ -178,6 +181,7 @@ impl<'a> Build<'a> {
             directory,
             &FileFilter { paths, ..FileFilter::default() },
             Tree::scratch(self.runtime())?,
+            dockerfile::FILE_BYTES_MAX as u64,
             vertex,
         )
         .await

@@ -21,15 +21,6 @@ use crate::{Result, parallel};
 
 /// Blocks. `trees` holds the tree of each source.
 pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64) -> Result<()> {
-    let is_known = |name: &str| matches!(name, "" | "root") || name.parse::<u32>().is_ok();
-    if copy.link && !copy.chown.split(':').all(is_known) {
-        return Err(format!(
-            "--chown={}: --link cannot look up the image's users: use numeric IDs \
-             (invalid user index: -1)",
-            copy.chown
-        )
-        .into());
-    }
     let writer = Writer { into, owner: owner(into, &copy.chown)?, mode: copy.chmod.as_ref() };
     for (selection, tree) in copy.sources.iter().zip(trees) {
         for found in select(tree, selection)? {

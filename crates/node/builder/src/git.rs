@@ -117,17 +117,42 @@ impl Git<'_> {
     ) -> std::result::Result<&'r str, GitError> {
         self.run(&[&["init", "-q", "--template="], options].concat()).await?;
         self.run(&["remote", "add", "--", "origin", remote]).await?;
+
+        // Tools such as `git describe` look for the branch or tag in the repository.
+        let wanted = match self.resolve(reference).await? {
+            Some(name) => format!("+{name}:{name}"),
+            None => reference.to_owned(),
+        };
+        let fetch = ["fetch", "-q", "--no-tags", "--update-head-ok", "origin", &wanted];
+
         // Dumb servers don't support shallow fetches, and old ones can't fetch a commit by its ID.
-        if self.succeeds(&["fetch", "-q", "--depth=1", "origin", reference]).await? {
+        if self.succeeds(&[&fetch[..], &["--depth=1"]].concat()).await? {
             return Ok("FETCH_HEAD");
         }
         let may_be_commit = reference.bytes().all(|byte| byte.is_ascii_hexdigit());
-        match self.run(&["fetch", "-q", "origin", reference]).await {
+        match self.run(&fetch).await {
             Err(GitError::Failed { .. }) if may_be_commit => {
                 self.run(&["fetch", "-q", "--tags", "origin"]).await.map(|_| reference)
             }
             fetched => fetched.map(|_| "FETCH_HEAD"),
         }
+    }
+
+    /// Returns the full name of a branch or tag. Git itself would prefer a tag to a branch of the
+    /// same name, although branch protection doesn't cover it.
+    async fn resolve(&self, reference: &str) -> std::result::Result<Option<String>, GitError> {
+        let is_commit = matches!(reference.len(), 40 | 64)
+            && reference.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_commit || reference == "HEAD" {
+            return Ok(None);
+        }
+
+        let listed = self.run(&["ls-remote", "origin", reference]).await?;
+        let exists = |name: &String| listed.lines().any(|it| it.split('\t').nth(1) == Some(name));
+        Ok(["", "refs/heads/", "refs/tags/"]
+            .map(|it| format!("{it}{reference}"))
+            .into_iter()
+            .find(exists))
     }
 
     async fn remote_uses_sha256(&self) -> bool {

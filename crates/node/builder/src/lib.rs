@@ -18,6 +18,7 @@ mod export_options;
 mod frontend;
 mod git;
 mod inline_cache;
+mod link;
 mod options;
 mod parallel;
 mod run;

@@ -62,6 +62,7 @@ impl JobOptions {
             build_platform: own.clone(),
             foreign_platforms: crate::emulation::platforms(),
             target_platform,
+            is_platform_requested: !list(job, "platform").is_empty(),
             no_cache: match job.attrs.get("no-cache").map(String::as_str) {
                 None => StageSelection::None,
                 Some("") => StageSelection::All,

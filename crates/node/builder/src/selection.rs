@@ -86,7 +86,7 @@ fn expand(tree: &Tree, pattern: &str) -> Result<Vec<PathBuf>> {
             found.iter_mut().for_each(|path| path.push(part));
             continue;
         }
-        let glob = Glob::for_path(part)?;
+        let glob = Glob::for_name(part)?;
         for dir in std::mem::take(&mut found) {
             let real = Some(tree.locate(&dir)?).filter(|real| real.is_dir());
             let names = real.as_deref().map(children).transpose()?.unwrap_or_default();

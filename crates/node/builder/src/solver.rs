@@ -307,9 +307,7 @@ impl<'a> Solver<'a> {
         let vertex = self.vertex(at);
         let tree = match self.work(at) {
             Work::Scratch => return Ok(StepResult::default()),
-            Work::Layer { base, change } => {
-                return self.layer(at, self.stack(*base).await, change).await;
-            }
+            Work::Layer { base, change } => return self.layer(at, *base, change).await,
             Work::Image { request, id, document } => {
                 let snapshot =
                     vertex.run(build.image_layers(request, id, document, &vertex)).await?;
@@ -336,17 +334,18 @@ impl<'a> Solver<'a> {
     async fn layer(
         &self,
         at: StepNumber,
-        base: &StepResult,
+        below: StepNumber,
         change: &Change,
     ) -> Result<StepResult> {
+        let base = self.stack(below).await;
         let step = &self.plan.steps[at];
         let cache = self.build.cache();
         let vertex = self.vertex(at);
-        // `COPY --link` does not see the layers below it, so they are not part of its key either.
-        let is_linked = matches!(change, Change::Copy(copy) if copy.link);
+        let digests = self.source_digests(at, change).await?;
+        // A linked layer does not see the layers below it, so they are not part of its key either.
+        let is_linked = self.is_linked(below, change).await?;
         let lower = if is_linked { LayerStack::default() } else { base.snapshot.clone() };
         let previous = base.stamps.last().filter(|_| !is_linked);
-        let digests = self.source_digests(at, change).await?;
         let content_key = cache_key::content_key(change, &lower.diff_ids(), previous, &digests);
 
         // If another build is performing the same step, wait for it and use its result.
@@ -383,6 +382,24 @@ impl<'a> Solver<'a> {
         Ok(stack)
     }
 
+    async fn is_linked(&self, below: StepNumber, change: &Change) -> Result<bool> {
+        let copy = match change {
+            Change::Copy(copy) if copy.link => copy.clone(),
+            _ => return Ok(false),
+        };
+        let base = self.tree(below).await?;
+        let trees = self.source_trees(&copy).await?;
+        blocking(move || crate::link::is_harmless(&base, &copy, &trees)).await
+    }
+
+    async fn source_trees(&self, copy: &dockerfile::plan::Copy) -> Result<Vec<Tree>> {
+        let mut trees = Vec::new();
+        for source in &copy.sources {
+            trees.push(self.tree(source.step).await?);
+        }
+        Ok(trees)
+    }
+
     /// Returns the digest of each source, waiting for the steps that produce them.
     async fn source_digests(&self, at: StepNumber, change: &Change) -> Result<Vec<String>> {
         let mut digests = Vec::new();
@@ -404,7 +421,6 @@ impl<'a> Solver<'a> {
         vertex: &Vertex,
     ) -> Result<LayerStack> {
         let runtime = self.build.runtime();
-        let mut trees = Vec::new();
         let write: FileChange = match change.clone() {
             Change::Run(run) => return self.run(&run, lower, vertex).await,
             Change::MakeDir { path, user, epoch } => {
@@ -419,9 +435,7 @@ impl<'a> Solver<'a> {
                 Ok(())
             }),
             Change::Copy(copy) => {
-                for source in &copy.sources {
-                    trees.push(self.tree(source.step).await?);
-                }
+                let trees = self.source_trees(&copy).await?;
                 let room_bytes = runtime.images().free_bytes();
                 Box::new(move |into| copy::copy(into, &copy, &trees, room_bytes))
             }

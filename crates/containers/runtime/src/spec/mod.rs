@@ -110,7 +110,7 @@ pub(crate) fn resolve_process(
         ),
         volumes: defaults.volumes.into_iter().flatten().map(|(path, _)| path).collect(),
         user: first(&spec.user, defaults.user),
-        stop_signal: parse_signal(&stop)
+        stop_signal: types::signal_number(&stop)
             .ok_or_else(|| invalid("stop_signal", format!("{stop:?} is not a signal")))?,
     })
 }
@@ -212,24 +212,6 @@ pub(crate) fn build_spec(
     Ok(ResolvedSpec { config, volumes, images, shared })
 }
 
-/// Parses a signal's number or name, with or without `SIG`.
-#[must_use]
-pub fn parse_signal(text: &str) -> Option<i32> {
-    if let Ok(number) = text.parse::<i32>() {
-        return (1..=64).contains(&number).then_some(number);
-    }
-    let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    if let Some(offset) = name.strip_prefix("RTMIN+") {
-        return offset.parse::<i32>().ok().map(|n| 34 + n).filter(|n| *n <= 64);
-    }
-    match name {
-        "RTMIN" => Some(34),
-        "RTMAX" => Some(64),
-        name => format!("SIG{name}").parse::<nix::sys::signal::Signal>().ok().map(|s| s as i32),
-    }
-}
-
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[cfg(test)]
@@ -320,22 +302,5 @@ mod tests {
         }
         let empty = resolve_process(&ContainerConfig::default(), &ImageConfig::default());
         assert!(matches!(empty, Err(RuntimeError::Invalid { field: "command", .. })));
-    }
-
-    #[test]
-    fn signals_have_names_and_numbers() {
-        for (text, number) in [
-            ("TERM", Some(15)),
-            ("SIGTERM", Some(15)),
-            ("sigkill", Some(9)),
-            ("10", Some(10)),
-            ("RTMIN+3", Some(37)),
-            ("SIGRTMAX", Some(64)),
-            ("0", None),
-            ("65", None),
-            ("NOPE", None),
-        ] {
-            assert_eq!(parse_signal(text), number, "{text}");
-        }
     }
 }

@@ -74,8 +74,7 @@ impl Planner<'_> {
         let destination =
             state.scope.absolute(&args.destination) + if is_directory { "/" } else { "" };
         shown.push(args.destination);
-        // As in BuildKit, --chmod turns --link off. A linked layer creates the destination's
-        // parents with that mode, and they would replace the image's own directories.
+        // As in BuildKit, --chmod turns --link off.
         let link = args.link && chmod.is_none();
         let copy = Copy { sources, destination, chown: args.chown, chmod, link };
         Ok((shown.join(" "), Change::Copy(copy)))

@@ -340,12 +340,9 @@ fn take_triggers(scope: &mut Scope, lines: LineRange) -> Result<Vec<Instruction>
     Ok(all)
 }
 
-fn empty_image(ImagePlatform { os, architecture, variant }: &ImagePlatform) -> Value {
-    let mut image =
-        json!({ "architecture": architecture, "os": os, "config": { "WorkingDir": "/" } });
-    if !variant.is_empty() {
-        image["variant"] = json!(variant);
-    }
+fn empty_image(platform: &ImagePlatform) -> Value {
+    let mut image = json!({ "config": { "WorkingDir": "/" } });
+    platform.write_to(&mut image);
     image
 }
 

@@ -60,3 +60,19 @@ fn ignore_files_read_the_same_however_they_are_saved() {
     let error = IgnorePatterns::new(&parse_ignore_file(b"a\n! \n")).unwrap_err();
     assert!(error.starts_with("illegal exclusion pattern"), "{error}");
 }
+
+#[test]
+fn two_stars_match_part_of_a_name_only_where_docker_does() {
+    for (pattern, path, is_match) in [
+        ("**.js", "d/i.js", true),
+        ("d/**", "d/e/i.js", true),
+        ("d/**.js", "d/i.js", false),
+        ("d/**.js", "d/e/.js", true),
+        ("**/**.js", "d/i.js", false),
+        ("**i.j?", "d/i.js", true),
+        ("**.j?", "d/i.js", false),
+    ] {
+        assert_eq!(Glob::for_path(pattern).unwrap().matches(path), is_match, "{pattern} {path}");
+    }
+    assert!(Glob::for_name("a**.js").unwrap().matches("app.js"));
+}

@@ -134,10 +134,7 @@ fn validate_hostname(hostname: &str) -> Result<(), Fault> {
 }
 
 fn validate_signal(signal: &str) -> Result<(), Fault> {
-    let name = signal.trim_start_matches("SIG");
-    let number = signal.parse::<u8>().is_ok_and(|n| (1..=64).contains(&n));
-    let realtime = name.starts_with("RTMIN") || name.starts_with("RTMAX");
-    if signal.is_empty() || number || realtime || SIGNALS.contains(&name) {
+    if signal.is_empty() || crate::signal_number(signal).is_some() {
         return Ok(());
     }
     Err(Fault::invalid("--stop-signal", format!("`{signal}` is not a signal"))
@@ -475,9 +472,3 @@ const ULIMITS: [&str; 15] = [
 
 /// Docker's own profile has 13 kB.
 const SECCOMP_BYTES_MAX: usize = 256 * 1024;
-
-const SIGNALS: [&str; 31] = [
-    "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2",
-    "PIPE", "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG",
-    "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
-];

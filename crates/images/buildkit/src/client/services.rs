@@ -77,8 +77,12 @@ async fn receive_output(options: &BuildOptions, call: Call) -> Result<Reply, Sta
         return Ok(reply(Empty {}));
     }
     tokio::fs::create_dir_all(&path).await.map_err(failed)?;
-    let destination =
-        Destination { dir: Box::new(path), is_mirror: false, room_bytes: u64::MAX, progress: None };
+    let destination = Destination {
+        dir: Box::new(path),
+        is_mirror: false,
+        limits: crate::SizeLimits::NONE,
+        progress: None,
+    };
     let (queue, outgoing) = files::request_queue();
     Ok(replies_with_work(
         outgoing.map(Ok).boxed(),

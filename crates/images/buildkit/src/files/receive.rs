@@ -34,11 +34,24 @@ use super::{
 use crate::Vertex;
 use crate::proto::{Packet, PacketKind, Stat};
 
+/// How much a transfer may write.
+#[derive(Clone, Copy, Debug)]
+pub struct SizeLimits {
+    /// The free disk space.
+    pub room_bytes: u64,
+    /// A larger file is refused by its announced size, before any content is sent.
+    pub file_bytes: u64,
+}
+
+impl SizeLimits {
+    pub const NONE: Self = Self { room_bytes: u64::MAX, file_bytes: u64::MAX };
+}
+
 pub(crate) struct Destination {
     pub(crate) dir: Box<dyn AsRef<Path> + Send>,
     /// Files that look unchanged are kept, and those that the sender lacks are removed.
     pub(crate) is_mirror: bool,
-    pub(crate) room_bytes: u64,
+    pub(crate) limits: SizeLimits,
     pub(crate) progress: Option<(Vertex, String)>,
 }
 
@@ -114,7 +127,7 @@ impl<P: Packets> Receiver<P> {
     fn next(&mut self) -> Result<Packet, Status> {
         let packet = next_packet(&mut self.incoming)?;
         self.bytes += packet.encoded_len() as u64;
-        if self.bytes > self.destination.room_bytes {
+        if self.bytes > self.destination.limits.room_bytes {
             return Err(Status::resource_exhausted("no space left for the build context"));
         }
         if let Some((vertex, part)) = &self.destination.progress {
@@ -129,6 +142,11 @@ impl<P: Packets> Receiver<P> {
                 "more than {ENTRIES_MAX} files: exclude some in .dockerignore"
             )));
         }
+        let most = self.destination.limits.file_bytes;
+        if kind(stat) == S_IFREG && stat.size.unsigned_abs() > most {
+            return Err(io::Error::other(format!("the file is larger than {most} bytes")));
+        }
+
         let mut parts = stat.path.rsplitn(2, |byte| *byte == b'/');
         let is_good = !matches!(parts.next(), Some(b"" | b"." | b".."))
             && parts.next().is_none_or(|parent| self.kinds.get(parent) == Some(&S_IFDIR))

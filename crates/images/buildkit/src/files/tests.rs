@@ -14,7 +14,7 @@ fn mirror(dir: &Path) -> Destination {
     Destination {
         dir: Box::new(dir.to_owned()),
         is_mirror: true,
-        room_bytes: 1 << 20,
+        limits: SizeLimits { room_bytes: 1 << 20, ..SizeLimits::NONE },
         progress: None,
     }
 }

@@ -173,7 +173,7 @@ fn read_file(path: &Path, range: Option<proto::FileRange>) -> io::Result<Vec<u8>
 }
 
 fn read_dir(path: &Path, pattern: &str) -> io::Result<Vec<Stat>> {
-    let glob = dockerfile::Glob::for_path(pattern).map_err(io::Error::other)?;
+    let glob = dockerfile::Glob::for_name(pattern).map_err(io::Error::other)?;
     let mut all =
         path.read_dir()?.map(|entry| stat(&entry?.path())).collect::<io::Result<Vec<_>>>()?;
     all.retain(|stat| pattern.is_empty() || glob.matches(&String::from_utf8_lossy(&stat.path)));

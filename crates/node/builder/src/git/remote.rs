@@ -65,7 +65,7 @@ impl GitRemote {
     ) -> Result<CheckedOut> {
         let has_disk_space = || runtime.images().free_bytes() > 0;
         let git = self.git(dir, &has_disk_space);
-        let reference = self.prefer_branch(reference).await?;
+        let reference = reference.to_owned();
         let source = GitSource { reference, skip_submodules: true, ..GitSource::default() };
         git.check_out(&self.url, &source).await?;
         let missing = git.check_out_reachable_submodules().await?;
@@ -75,20 +75,6 @@ impl GitRemote {
         let git_dir = dir.join(".git");
         crate::blocking(move || Ok(safefs::remove(&git_dir)?)).await?;
         Ok(CheckedOut { commit: commit.trim().to_owned(), missing })
-    }
-
-    /// Git would choose a tag of the same name, which branch protection doesn't cover.
-    async fn prefer_branch(&self, reference: &str) -> Result<String> {
-        let is_commit = matches!(reference.len(), 40 | 64)
-            && reference.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_commit || reference == "HEAD" || reference.starts_with("refs/") {
-            return Ok(reference.to_owned());
-        }
-
-        let branch = format!("refs/heads/{reference}");
-        let listed = self.poll(&branch).await?;
-        let exists = listed.lines().any(|line| line.split('\t').nth(1) == Some(&branch));
-        Ok(if exists { branch } else { reference.to_owned() })
     }
 
     fn git<'a>(&self, dir: &'a Path, has_disk_space: &'a (dyn Fn() -> bool + Sync)) -> Git<'a> {

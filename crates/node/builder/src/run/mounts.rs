@@ -72,7 +72,10 @@ impl<'a> Mounts<'a> {
                             .into());
                         }
                         None if *required => return Err(format!("secret {id}: not found").into()),
-                        None => {}
+                        None => {
+                            let empty = env.iter().map(|name| format!("{name}="));
+                            mounts.config.container.spec.env.extend(empty);
+                        }
                     }
                 }
                 MountKind::Ssh { id, required, ownership } => {
