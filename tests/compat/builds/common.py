@@ -45,9 +45,10 @@ def write(folder: Path, files: dict[str, str]) -> None:
 
 
 @contextlib.contextmanager
-def dockerd() -> Iterator[str]:
-    """Runs a dockerd that has busybox, and yields its address."""
-    options = ["--bridge", "none", "--iptables=false", "--ip-forward=false"]
-    with lab.dockerd(WORK / "dockerd.log", *options) as (address, _):
-        must([*OLD_DOCKER, "-H", address, "load", "-i", WORK / "busybox.tar"])
+def dockerd(store: str = "overlay2") -> Iterator[str]:
+    """Runs a dockerd that has busybox, and yields its address. The other store is `containerd`."""
+    options = ["--bridge", "none", "--iptables=false", "--ip6tables=false", "--ip-forward=false"]
+    options += ["--feature", f"containerd-snapshotter={str(store == 'containerd').lower()}"]
+    with lab.dockerd(WORK / f"dockerd-{store}.log", *options) as (address, _):
+        must([*DOCKER, "-H", address, "load", "-i", WORK / "busybox.tar"])
         yield address

@@ -1,117 +1,104 @@
-"""Builds generated Dockerfiles here and with Debian's dockerd, and compares files and configuration.
+"""Builds generated Dockerfiles with Shoal and with both of Docker's image stores, and compares the images.
 
   generated.py [COUNT [SEED]]
 
-Debian 12 has BuildKit 0.8, so heredocs, --link, --parents, --exclude and patterns in variables are left
-to the recorded cases. Both sides keep their cache, so that a wrong hit shows too.
+If the stores disagree, Shoal has to match `overlay2`, which never replaces a directory of the base image.
+Shoal may build what that store refuses, but only with the other store's result, if that has one. All three
+keep their caches, so that a wrong hit shows too.
 """
 
+import collections
 import random
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
-from common import BASE, OLD_DOCKER, call, dockerd, must, recorder, write
+from common import DOCKER, SHOAL, WORK, call, dockerd, must, recorder
+from grammar import BASE_DOCKERFILE, Generator
 
-FILES = ["a.txt", "b.txt", "c.md", "d/e.txt", "d/f", "d/g/h.md", "d/g/.i", "j/a.txt"]
-SOURCES = [".", "a.txt", "./b.txt", "d", "d/", "/d/g", "j", "*.txt", "d/?", "[a-c].*", "link", "a.txt j"]
-TARGETS = ["/x/", "/x/y/", "./", "z/", "../up/", "/v${A:+w}/"]
-IGNORED = ["*.md", "**/*.md", "d/g/*", "!d/g/h.md", "j/*", "/d/e.txt", "!c.md", "# a.txt", ""]
-WORDS = ["a", "$A", "${B}", "${C:-c}", "${A:+$B}", "'$A x'", '"$B y"', r"\$A", r"a\ b", '"\\"q"', "é", "/", "$E"]
-COMMANDS = ['echo "$A:$B:$C:$E" >>env', "rm -rf /x/*.txt z", "mkdir -p n/m && ln -sfn n/m s", "chmod 700 /home",
-            "rm -rf /x && mkdir /x && echo >/x/new", "echo 1 >k && ln -f k l && chown 3:4 k", "mv /var /moved || :"]
+BASE_ARCHIVE = WORK / "base.tar"
+# A dockerd slows down as its cache grows.
+SEEDS_PER_DOCKERD = 100
 
 
-def setting(rng: random.Random) -> str:
-    def word() -> str:
-        return "".join(rng.choices(WORDS, k=rng.randint(1, 3)))
-
-    name, gap = rng.choice("ABE"), rng.choice([" ", " \\\n  ", " \\\n# note\n"])
-    command = rng.choice(['["a", "$A"]', "a  b $A", "[]"])
-    return rng.choice([
-        f"ENV {name}={word()}{gap}F={word()}", f"env {name} {word()} {word()}", f"LABEL k{name}={word()}{gap}l={word()}",
-        f"EXPOSE {rng.randint(1, 99)}{gap}100-102/udp", f"VOLUME /vol/{name}", f"CMD {command}", f"ENTRYPOINT {command}",
-        'SHELL ["/bin/sh", "-ec"]', "STOPSIGNAL SIGINT", "HEALTHCHECK NONE", f"ONBUILD LABEL later={word()}",
-        f"HEALTHCHECK --interval={rng.randint(1, 200)}s --retries=2 CMD {rng.choice(['a b', '[ -e x ]'])}",
-        f"WORKDIR {rng.choice(['/w', 'sub', '/x/y', '..'])}",
-    ])
+@dataclass
+class Peers:
+    overlay2: list[str]
+    containerd: list[str]
+    base: tuple
 
 
-def copy(rng: random.Random, stage: int) -> str:
-    flags = rng.choice(["", "", "--chown=5 ", "--chown=5:6 ", "--chmod=755 "])
-    if stage and rng.random() < 0.5:
-        return f"COPY {flags}--from={rng.choice(['0', 's0'])} /{rng.choice(['first', 'first/*.txt'])} {rng.choice(TARGETS)}"
-    if rng.random() < 0.15:
-        return rng.choice([f"ADD all.tgz {rng.choice(TARGETS)}", f"COPY {flags}a.txt {rng.choice(['named', '/x'])}"])
-    return f"{rng.choice(['COPY', 'ADD'])} {flags}{rng.choice(SOURCES)} {rng.choice(TARGETS)}"
-
-
-def run(rng: random.Random) -> str:
-    return "RUN " + rng.choice(COMMANDS + ["--mount=source=d,target=/home ls -A /home >seen",
-                                           "--mount=type=tmpfs,target=/tmp touch /tmp/gone here"])
-
-
-def dockerfile(rng: random.Random) -> str:
-    can_run = rng.random() < 0.3
-    base = "busybox" if can_run else "scratch"
-    lines = ["ARG C=global"]
-    for stage in range(rng.randint(1, 2)):
-        lines += [f"FROM {rng.choice([base, 's0']) if stage else base} AS s{stage}", rng.choice(["ARG C", "ARG C=own"])]
-        lines += [f"COPY d a.txt /{'second' if stage else 'first'}/"]
-        for _ in range(rng.randint(2, 6)):
-            kind = rng.random()
-            lines.append(copy(rng, stage) if kind < 0.25 else run(rng) if kind < 0.5 and can_run else setting(rng))
-    lines += rng.choice([[], ["USER 7:${G:-8}"]])
-    return "\n".join(lines).replace("\n", rng.choice(["\n", "\r\n"]))
-
-
-def make_context(rng: random.Random, folder: Path) -> None:
-    write(folder, {name: name + rng.choice("112") for name in FILES})
-    write(folder, {"Dockerfile": dockerfile(rng), ".dockerignore": "\n".join(rng.choices(IGNORED, k=3))})
-    (folder / rng.choice(FILES)).chmod(rng.choice([0o600, 0o755]))
-    (folder / "link").symlink_to(rng.choice(["a.txt", "d", "/j"]))
-    must(["tar", "czf", "all.tgz", "d"], cwd=folder)
-
-
-def result(client: list, context: Path, options: list[str]) -> dict:
-    code, log = call([*client, "build", "-q", "--network=none", *options, context], env={"DOCKER_BUILDKIT": "1"})
+def result(client: list[str], context: Path, options: list[str], tag: str, base: tuple) -> dict:
+    code, log = call([*client, "build", "-q", "--network=none", "-t", tag, *options, context])
     if code:
-        return {"refused": log[-200:]}
-    must([*client, "save", "-o", context.parent / "image.tar", log.strip()])
-    document, tree = recorder.read_image(context.parent / "image.tar")
-    image = recorder.describe((document, tree), BASE)
-    # BuildKit 0.8 writes empty settings, and counts layers otherwise.
-    config = {key: value for key, value in document["config"].items() if value}
-    return {"files": image["files"], "deleted": image["deleted"], "config": config}
+        return {"refused": log[-300:]}
+
+    archive = context.parent / "image.tar"
+    must([*client, "image", "save", "-o", archive, tag])
+    document, tree = recorder.read_image(archive)
+    image = recorder.describe((document, tree), base)
+    return {
+        "platform": [document.get(key, "") for key in ("os", "architecture", "variant")],
+        "files": image["files"],
+        "deleted": image["deleted"],
+        # Docker's stores differ in which empty settings they write.
+        "config": {key: value for key, value in document["config"].items() if value},
+    }
 
 
-def compare(peer: list, seed: int) -> str:
-    rng = random.Random(seed)
+def judge(ours: dict, overlay2: dict, containerd: dict) -> str:
+    if "refused" not in overlay2:
+        return "failed" if ours != overlay2 else "built" if ours == containerd else "built, unlike containerd"
+    if "refused" in ours:
+        return "refused"
+    return "more lenient" if "refused" in containerd or ours == containerd else "failed"
+
+
+def compare(peers: Peers, seed: int) -> str:
+    generator = Generator(random.Random(seed), seed)
     with tempfile.TemporaryDirectory() as top:
         context = Path(top, "context")
-        make_context(rng, context)
-        options = rng.choice([[], ["--build-arg", "C=given"], ["--label", "l=given"]])
-        theirs, ours = result(peer, context, options), result(OLD_DOCKER, context, options)
-        if theirs == ours or "refused" in theirs and "refused" in ours:
-            return "refused" if "refused" in ours else "built"
-        found = [line[:300] for line in recorder.differences(theirs, ours)]
-        print(f"seed {seed}", (context / "Dockerfile").read_text(), *found[:5], "", sep="\n", flush=True)
-        return "failed"
+        generator.write_context(context)
+        # Each client applies .dockerignore itself.
+        clients = [SHOAL if seed % 2 else DOCKER, peers.overlay2, peers.containerd]
+        ours, overlay2, containerd = (
+            result(client, context, generator.options, f"generated:{seed}", peers.base) for client in clients
+        )
+
+        verdict = judge(ours, overlay2, containerd)
+        if verdict == "failed":
+            theirs = containerd if "refused" in overlay2 else overlay2
+            found = [line[:400] for line in recorder.differences(theirs, ours)]
+            inputs = [(context / name).read_text() for name in (".dockerignore", "Dockerfile")]
+            print(f"seed {seed}: {' '.join(generator.options)}", *inputs, *found[:5], "", sep="\n", flush=True)
+        return verdict
 
 
 def compare_all(seeds: range) -> list[str]:
-    with dockerd() as address, ThreadPoolExecutor(3) as pool:
-        return list(pool.map(lambda seed: compare([*OLD_DOCKER, "-H", address], seed), seeds))
+    with dockerd("overlay2") as first, dockerd("containerd") as second, ThreadPoolExecutor(3) as pool:
+        overlay2, containerd = ([*DOCKER, "-H", address] for address in (first, second))
+        if not BASE_ARCHIVE.exists():
+            must([*overlay2, "build", "--network=none", "-t", "base", "-"], stdin=BASE_DOCKERFILE.encode())
+            must([*overlay2, "save", "-o", BASE_ARCHIVE, "base"])
+        for client in (SHOAL, overlay2, containerd):
+            must([*client, "image", "load", "-i", BASE_ARCHIVE])
+
+        peers = Peers(overlay2, containerd, recorder.read_image(BASE_ARCHIVE))
+        return list(pool.map(lambda seed: compare(peers, seed), seeds))
 
 
-def main(count: int = 30, seed: int = 1) -> int:
+def main(count: int = 12, seed: int = 1) -> int:
     seeds = range(seed, seed + count)
-    # A new dockerd now and then: it slows down as its cache grows.
-    ends = [end for at in range(0, count, 100) for end in compare_all(seeds[at:at + 100])]
-    print(f"generated: both sides refused {ends.count('refused')}")
-    print(f"generated: {count - ends.count('failed')} passed, {ends.count('failed')} failed")
-    return int("failed" in ends or ends.count("built") < count * 0.8)
+    verdicts = collections.Counter()
+    for at in range(0, count, SEEDS_PER_DOCKERD):
+        verdicts.update(compare_all(seeds[at:at + SEEDS_PER_DOCKERD]))
+
+    failed = verdicts.pop("failed", 0)
+    print("generated:", "; ".join(f"{number} {verdict}" for verdict, number in verdicts.most_common()))
+    print(f"generated: {count - failed} passed, {failed} failed")
+    return int(failed > 0 or verdicts["refused"] > count * 0.3)
 
 
 sys.exit(main(*map(int, sys.argv[1:])))

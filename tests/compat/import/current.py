@@ -24,11 +24,7 @@ def main() -> int:
 
     status = 0
     with launch.programs(shoal=paths.SHOAL, docker=PEERS / "docker") as programs:
-        # The lab expects the layout of Debian's packages.
-        root = programs.parent / "docker"
-        (root / "usr").mkdir(parents=True)
-        (root / "usr/bin").symlink_to(PEERS)
-        os.environ["DOCKERD_ROOT"] = str(root)
+        os.environ["DOCKERD_ROOT"] = str(PEERS.parent)
         debian.unpack_dockerd()
 
         for setup in setups:

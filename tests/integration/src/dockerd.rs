@@ -65,7 +65,9 @@ fn add_unpacked_dockerd(command: &mut Command) -> Result<&mut Command> {
     let user_libraries = format!("usr/{libraries}");
     let in_both = |dirs: [&str; 2]| [&docker, &iptables].map(|root| dirs.map(|dir| root.join(dir)));
     let path = env::var_os("PATH").unwrap_or_default();
-    let programs = in_both(["usr/sbin", "usr/bin"]).concat().into_iter();
+    // `tests/support/tools/peers` keeps its programs in `bin`.
+    let programs =
+        in_both(["usr/sbin", "usr/bin"]).concat().into_iter().chain([docker.join("bin")]);
 
     command.env("PATH", env::join_paths(programs.chain(env::split_paths(&path)))?);
     let libraries = in_both([&libraries, &user_libraries]).concat();
