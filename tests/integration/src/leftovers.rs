@@ -45,12 +45,22 @@ impl Leftovers {
             name.split('@').next().unwrap_or_default().to_owned()
         };
         Ok(Self {
-            processes: processes_of(host.folder()).len(),
+            processes: count_processes(host),
             mounts: mounts_below(host.folder()).into_iter().collect(),
             links: links.iter().map(name).collect(),
             layers: layers_of(host)?,
         })
     }
+}
+
+/// Leaves out one launcher, which a daemon starts for its first container and then keeps.
+fn count_processes(host: &Host) -> usize {
+    let pids = processes_of(host.folder());
+    let is_launcher = |pid: &i32| {
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        line.starts_with(b"shoal\0shim-launcher\0")
+    };
+    pids.len() - usize::from(pids.iter().any(is_launcher))
 }
 
 fn layers_of(host: &Host) -> Result<BTreeSet<PathBuf>> {

@@ -45,9 +45,11 @@ const STATES: [State; 9] = [
 ];
 
 /// The reply to the first port is dropped before conntrack sees it. Dropping the request would
-/// discard its entry too.
+/// discard its entry too. Conntrack takes a retransmitted FIN for the other end's, so only the
+/// first one leaves.
 const DROPS: &str = "nft add table inet test { \
-    chain output { type filter hook output priority raw; tcp sport 81 drop; }; \
+    chain output { type filter hook output priority raw; tcp sport 81 drop; \
+    tcp dport 85 tcp flags fin limit rate over 1/hour burst 1 packets drop; }; \
     chain input { type filter hook input priority 0; tcp sport 82 drop; \
     tcp dport 84 tcp flags psh drop; tcp dport 85 tcp flags fin drop; \
     tcp sport 87 tcp flags fin drop; }; }";
