@@ -12,13 +12,14 @@ BASE_DOCKERFILE = """FROM busybox
 RUN echo user:x:1000:1001::/home/user:/bin/sh >>/etc/passwd && echo staff:x:1001: >>/etc/group \\
  && mkdir -p /app/d /private /real/lib /x /tmp && chmod 1777 /tmp && chmod 750 /private \\
  && chown -R 1000:1001 /app && echo old >/app/a.txt && echo image >/etc/hostname \\
+ && mkdir /shared && chgrp 1001 /shared && chmod 2775 /shared \\
  && ln -s real/lib /linked && ln -s /nowhere /dangling && ln -s ../real /x/g
 """
 
 FILES = ["a.txt", "b.txt", "c.md", "d/e.txt", "d/f", "d/g/h.md", "d/g/.i", "j/a.txt", "j/k/l.txt"]
 SOURCES = [".", "a.txt", "./b.txt", "d", "d/", "/d/g", "j", "*.txt", "d/?", "[a-c].*", "link", "a.txt j", "*/*.txt"]
 DIRECTORIES = ["/x/", "/x/y/", "./", "z/", "../up/", "/v${A:+w}/", "/", "/app/", "/app/d/", "/tmp/", "/private/n/",
-               "/linked/", "/dangling/", "/etc/"]
+               "/linked/", "/dangling/", "/etc/", "/shared/n/m/"]
 NAMES = ["named", "/x", "/app", "/app/a.txt", "/linked", "/dangling", "/tmp/new"]
 IGNORED = ["*.md", "**/*.md", "d/g/*", "!d/g/h.md", "j/*", "/d/e.txt", "!c.md", "# a.txt", "", "**.md", "d/**.txt",
            "**/**.md", "j/**", "!j/k", "**/k", "*/?", "d/[ef]*", "!**/*.txt", "d/**/h.md"]

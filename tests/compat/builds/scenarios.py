@@ -192,6 +192,43 @@ class Cache(Scenario):
 
 
 class Steps(Scenario):
+    def test_a_linked_copy_is_reused_unless_it_would_damage_the_base(self) -> None:
+        """Each base differs from the one before, so only a linked layer can come from the cache."""
+        for number, (base, step, is_linked, expected) in enumerate([
+            ("true", "a /d/", False, "755 0"),
+            ("mkdir /d", "a /d/", True, "755 0"),
+            ("mkdir -m 1777 /d", "a /d/", False, "1777 0"),
+            ("mkdir /d && chown 7 /d", "a /d/", False, "755 7"),
+            ("mkdir /e && ln -s e /d", "a /d/", False, "777 0"),
+            ("mkdir /d", "a /d", False, "755 0"),
+            ("true", "a /d/a", False, "755 0"),
+            ("mkdir /d && echo old >/d/a", "a /d/a", True, "755 0"),
+            ("mkdir -m 2775 /d", "a /d/", False, "2775 0"),
+            ("echo app:x:7:7::/: >>/etc/passwd", "--chown=app a /d/", False, "755 7"),
+        ]):
+            with self.subTest(base=base, step=step):
+                self.write(f"FROM busybox\nRUN {base} && echo {number} >/number\nCOPY --link {step}\n"
+                           "RUN (stat -c '%a %u' /d; cat /d/a) >/out", a=self.dir.name)
+                self.assertEqual(self.build(), [*expected.split(), self.dir.name])
+                vertex = re.search(r"(#\d+) .*COPY --link", self.log)[1]
+                self.assertEqual(f"{vertex} CACHED" in self.log, is_linked, self.log)
+
+    def test_a_step_keeps_its_hostname_file_and_gets_an_empty_optional_secret(self) -> None:
+        self.write("# check=error=true\nFROM busybox\nEXPOSE ${PORT:-80}\nRUN echo mine >/etc/hostname\n"
+                   "RUN --mount=type=secret,id=none,env=TOKEN set -u; echo $(cat /etc/hostname) [$TOKEN] >/out")
+        self.assertEqual(self.build(), ["mine", "[]"])
+
+    def test_new_directories_inherit_the_group_of_a_setgid_parent(self) -> None:
+        self.write("FROM busybox\nRUN mkdir /d && chgrp 8 /d && chmod g+s /d\nCOPY a /d/e/\n"
+                   "RUN stat -c '%a %g' /d/e >/out", a="")
+        self.assertEqual(self.build(), ["2755", "8"])
+
+    def test_an_image_has_the_requested_platform(self) -> None:
+        self.write("FROM --platform=$BUILDPLATFORM scratch\nARG TARGETVARIANT\nLABEL variant=$TARGETVARIANT")
+        self.shoal("build --platform linux/arm/7 -t crossed .")
+        shown = self.shoal("image inspect -f '{{.Architecture}} {{.Variant}} {{.Config.Labels.variant}}' crossed")
+        self.assertEqual(shown.split(), ["arm", "v7", "v7"])
+
     def test_a_secret_is_in_no_log_and_no_file_of_the_node(self) -> None:
         self.write("FROM busybox\nRUN --mount=type=secret,id=k --mount=type=secret,id=k,env=K "
                    "cat /run/secrets/k && echo $K >&2 && echo ${#K} >out", key="s3cr3t-value")
@@ -302,14 +339,23 @@ class Sources(Scenario):
             self.write(f"FROM busybox\nADD --keep-git-dir {url}#{name} /r\nRUN (cat r/kind; ls r/.git/refs/*/{name}) >out")
             self.assertEqual(self.build(), expected)
 
+        self.write(f"FROM busybox\nADD --keep-git-dir {url} /r\nRUN ls r/.git/refs/heads >out")
+        self.assertEqual(self.build(), ["both"])
+
     def test_a_build_past_a_limit_is_refused_before_any_work(self) -> None:
-        self.write("FROM busybox\nRUN false\n" + "COPY a /\n" * 200, a="a")
-        self.refused("build .", "at most 127 layers", SHOAL)
+        for step in ("COPY a /", "COPY a* /", "RUN true"):
+            self.write("FROM busybox\nRUN false\n" + f"{step}\n" * 200, a="a")
+            self.refused("build .", "at most 127 layers", SHOAL)
 
         with (self.dir / "Dockerfile").open("wb") as sparse:
             sparse.truncate(1 << 40)
         self.refused("build .", "Dockerfile: the file is larger than 4194304 bytes", SHOAL)
         (self.dir / "Dockerfile").unlink()
+
+    def test_a_linked_dockerfile_may_be_beside_large_files(self) -> None:
+        write(self.dir, {"files/real": "FROM busybox\nRUN echo built >/out", "large": "x" * (5 << 20)})
+        (self.dir / "Dockerfile").symlink_to("files/real")
+        self.assertEqual(self.build(), ["built"])
 
     def test_a_git_ref_is_never_an_option(self) -> None:
         self.write(f"FROM busybox\nADD {self.serve()}/repo.git#--upload-pack=true /r")

@@ -244,8 +244,7 @@ impl Work {
 }
 
 impl BuildPlan {
-    /// Returns the first step that is certain to have more than `most` layers. A step that writes
-    /// nothing adds none, so only the base image's layers and copies of named files count.
+    /// Returns the first step whose result has more than `most` layers.
     #[must_use]
     pub fn first_step_deeper_than(&self, most: usize) -> Option<&BuildStep> {
         let mut depths: Vec<usize> = Vec::new();
@@ -254,10 +253,7 @@ impl BuildPlan {
                 Work::Image { document, .. } => {
                     document["rootfs"]["diff_ids"].as_array().map_or(0, Vec::len)
                 }
-                Work::Layer { base, change: Change::Copy(copy) } => {
-                    depths[*base] + usize::from(copy.sources.iter().any(|it| !it.wildcards))
-                }
-                Work::Layer { base, .. } => depths[*base],
+                Work::Layer { base, .. } => depths[*base] + 1,
                 _ => 0,
             };
             depths.push(depth);

@@ -507,6 +507,14 @@ mod tests {
     }
 
     #[test]
+    fn stop_signals_are_valid_exactly_if_earlier_releases_accept_them() {
+        for (signal, is_valid) in [("RTMIN+31", true), ("SIGSIGTERM", true), ("sigterm", false)] {
+            let spec = spec(|s| s.task.container.stop_signal = signal.into());
+            assert_eq!(spec.validate(FORMAT_LEVEL).is_ok(), is_valid, "{signal}");
+        }
+    }
+
+    #[test]
     fn new_fields_are_rejected_until_all_managers_are_upgraded() {
         let fine =
             crate::Healthcheck { interval: base::Nanos(2_003_004_000), ..Default::default() };

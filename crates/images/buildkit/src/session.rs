@@ -57,7 +57,9 @@ impl ClientSession {
         let (requests, outgoing) = files::request_queue();
         let incoming = self.channel.stream(method::FILES_IN, headers, outgoing).await?;
         let progress = Some((vertex.clone(), format!("transferring {name}:")));
-        let destination = Destination { dir: Box::new(dir), is_mirror: true, limits, progress };
+        let requested = filter.paths.clone();
+        let destination =
+            Destination { dir: Box::new(dir), is_mirror: true, limits, requested, progress };
         Ok(files::receive(incoming, requests, destination).await?)
     }
 

@@ -73,10 +73,7 @@ impl Pins {
     /// The caller must hold off garbage collection.
     fn add(&self, layers: Vec<BuildLayer>) -> Result<LayerStack, ImageError> {
         if layers.len() > LAYERS_MAX {
-            return Err(refused(
-                STEP,
-                format!("max depth exceeded: an image can have at most {LAYERS_MAX} layers"),
-            ));
+            return Err(refused(STEP, registry::too_many_layers()));
         }
         Ok(self.add_any(layers))
     }

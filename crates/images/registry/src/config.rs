@@ -113,6 +113,14 @@ const EXECUTION_FIELDS: [&str; 7] =
 /// Docker's limit on the layers of an image, which overlayfs can still mount.
 pub const LAYERS_MAX: usize = 127;
 
+/// Returns the error message for a build that exceeds [`LAYERS_MAX`].
+#[must_use]
+pub fn too_many_layers() -> String {
+    format!(
+        "max depth exceeded: an image can have at most {LAYERS_MAX} layers: combine instructions"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

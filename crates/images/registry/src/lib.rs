@@ -26,7 +26,7 @@ use crate::error::invalid;
 
 pub use crate::client::upload::{BlobContent, PUSH_STEP};
 pub use crate::client::{CHUNKS_MAX, DownloadError, RegistrySession, check_descriptor};
-pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs};
+pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs, too_many_layers};
 pub use crate::digest::{digest_of, format_digest, is_digest};
 pub use crate::error::RegistryError;
 pub use crate::lookup::RemoteImage;

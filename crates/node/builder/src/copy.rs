@@ -73,8 +73,11 @@ pub(crate) fn create_dir(into: &Tree, path: &str, user: &str, epoch: Option<u32>
     Ok(())
 }
 
-/// As in BuildKit, unknown names mean root, and a UID without a group is also the GID.
-fn owner(image: &Tree, text: &str) -> Result<Option<(u32, u32)>> {
+/// The mode of a directory that a copy creates for its destination.
+pub(crate) const NEW_DIR_MODE: u32 = 0o755;
+
+/// Resolves a `--chown` value with the image's users and groups.
+pub(crate) fn owner(image: &Tree, text: &str) -> Result<Option<(u32, u32)>> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -83,23 +86,23 @@ fn owner(image: &Tree, text: &str) -> Result<Option<(u32, u32)>> {
             .read(name)
             .map(|bytes| String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
     };
-    let passwd = read("/etc/passwd")?;
-    let groups = read("/etc/group")?;
+    Ok(Some(resolve_owner(text, &read("/etc/passwd")?, &read("/etc/group")?)))
+}
+
+/// As in BuildKit, unknown names mean root, and a UID without a group is also the GID.
+pub(crate) fn resolve_owner(text: &str, passwd: &str, groups: &str) -> (u32, u32) {
     let find = |text: &str| {
-        resolve_user(text, &[], &passwd, &groups).map_or((0, 0), |user| (user.uid, user.gid))
+        resolve_user(text, &[], passwd, groups).map_or((0, 0), |user| (user.uid, user.gid))
     };
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     let (uid, primary) = user.parse().map_or_else(|_| find(user), |number| (number, number));
-    Ok(Some((
-        uid,
-        if group.is_empty() {
-            primary
-        } else {
-            group.parse().unwrap_or_else(|_| find(&format!("0:{group}")).1)
-        },
-    )))
+    if group.is_empty() {
+        return (uid, primary);
+    }
+    (uid, group.parse().unwrap_or_else(|_| find(&format!("0:{group}")).1))
 }
 
+const SETGID: u32 = 0o2000;
 /// Up to this size, one read and one write are faster than a copy inside the kernel.
 const SMALL_FILE_BYTES: u64 = 64 * 1024;
 
@@ -131,13 +134,19 @@ impl Writer<'_> {
 
     /// `dir` must not contain symlinks.
     fn create_dirs(&self, dir: &Path) -> Result<()> {
-        let (uid, gid) = self.owner.unwrap_or_default();
-        let mode = if let Some(Chmod::Octal(bits)) = self.mode { bits & 0o777 } else { 0o755 };
+        let mode =
+            if let Some(Chmod::Octal(bits)) = self.mode { bits & 0o777 } else { NEW_DIR_MODE };
         for missing in
             Vec::from_iter(dir.ancestors().take_while(|path| !path.is_dir())).into_iter().rev()
         {
             self.create_one_dir(missing)?;
-            set_ownership(missing, Ownership { uid, gid, mode })?;
+
+            // Below a setgid directory, the kernel has passed on that bit and the group.
+            let created = missing.symlink_metadata()?;
+            let setgid = created.mode() & SETGID;
+            let inherited_gid = if setgid == 0 { 0 } else { created.gid() };
+            let (uid, gid) = self.owner.unwrap_or((0, inherited_gid));
+            set_ownership(missing, Ownership { uid, gid, mode: mode | setgid })?;
         }
         Ok(())
     }

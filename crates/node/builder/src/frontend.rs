@@ -146,11 +146,7 @@ impl Build<'_> {
     ) -> Result<BuiltImage> {
         self.check_entitlements(&plan, source)?;
         if let Some(step) = plan.first_step_deeper_than(runtime::LAYERS_MAX) {
-            let problem = format!(
-                "max depth exceeded: an image can have at most {} layers: combine instructions",
-                runtime::LAYERS_MAX
-            );
-            return Err(BuildError::new(problem).at(source, step.lines));
+            return Err(BuildError::new(runtime::too_many_layers()).at(source, step.lines));
         }
         crate::export_options::check_epoch(self.job, plan.epoch)?;
         for step in plan.steps.iter_mut().filter(|_| options.platforms.len() > 1) {

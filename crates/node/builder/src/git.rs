@@ -143,11 +143,17 @@ impl Git<'_> {
     async fn resolve(&self, reference: &str) -> std::result::Result<Option<String>, GitError> {
         let is_commit = matches!(reference.len(), 40 | 64)
             && reference.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_commit || reference == "HEAD" {
+        if is_commit {
             return Ok(None);
         }
 
-        let listed = self.run(&["ls-remote", "origin", reference]).await?;
+        let listed = self.run(&["ls-remote", "--symref", "origin", reference]).await?;
+        if reference == "HEAD" {
+            let mut lines = listed.lines();
+            let branch = lines.find_map(|line| line.strip_prefix("ref: ")?.strip_suffix("\tHEAD"));
+            return Ok(branch.filter(|name| name.starts_with("refs/heads/")).map(str::to_owned));
+        }
+
         let exists = |name: &String| listed.lines().any(|it| it.split('\t').nth(1) == Some(name));
         Ok(["", "refs/heads/", "refs/tags/"]
             .map(|it| format!("{it}{reference}"))

@@ -11,23 +11,33 @@ use std::path::Path;
 use dockerfile::plan::Copy;
 
 use crate::Result;
+use crate::copy::{self, NEW_DIR_MODE};
 use crate::selection::{Match, select};
 use crate::tree::{Tree, attributes, is_missing};
 
 /// Returns `true` if a linked layer gives the same files as a plain copy onto `base`. `trees` holds
 /// the tree of each source. Blocks.
 pub(crate) fn is_harmless(base: &Tree, copy: &Copy, trees: &[Tree]) -> Result<bool> {
-    let Some(owner) = numeric_owner(&copy.chown) else { return Ok(false) };
+    // A linked layer sees no users or groups.
+    let owner = copy::resolve_owner(&copy.chown, "", "");
+    if copy::owner(base, &copy.chown)?.is_some_and(|in_image| in_image != owner) {
+        return Ok(false);
+    }
 
+    let destination = base::path::clean(&copy.destination);
+    let mut names = destination.split('/').filter(|name| !name.is_empty()).peekable();
     let mut target = base.root.clone();
-    for name in base::path::clean(&copy.destination).split('/').filter(|name| !name.is_empty()) {
+    let mut replaces_file = false;
+    while let Some(name) = names.next() {
         target.push(name);
         let Some(found) = find(&target)? else { return Ok(true) };
+        replaces_file =
+            found.is_file() && names.peek().is_none() && !copy.destination.ends_with('/');
         let is_like_new = found.is_dir()
-            && found.mode() & 0o7777 == 0o755
-            && [found.uid(), found.gid()] == owner
+            && found.mode() & 0o7777 == NEW_DIR_MODE
+            && (found.uid(), found.gid()) == owner
             && attributes(&target).is_empty();
-        if !is_like_new {
+        if !is_like_new && !replaces_file {
             return Ok(false);
         }
     }
@@ -35,9 +45,10 @@ pub(crate) fn is_harmless(base: &Tree, copy: &Copy, trees: &[Tree]) -> Result<bo
     for (selection, tree) in copy.sources.iter().zip(trees) {
         for found in select(tree, selection)? {
             let fits = match found.meta.is_dir() {
-                true => merges_cleanly(&found, &target)?,
+                true => !replaces_file && merges_cleanly(&found, &target)?,
                 // An archive's entries aren't known yet.
                 false if selection.unpack && runtime::build::is_archive(&found.path) => false,
+                false if replaces_file => true,
                 // Without the slash, the linked file would take the directory's place.
                 false => {
                     copy.destination.ends_with('/')
@@ -50,13 +61,6 @@ pub(crate) fn is_harmless(base: &Tree, copy: &Copy, trees: &[Tree]) -> Result<bo
         }
     }
     Ok(true)
-}
-
-/// Returns `None` for names, which only the image can resolve.
-fn numeric_owner(chown: &str) -> Option<[u32; 2]> {
-    let id = |text: &str| if matches!(text, "" | "root") { Some(0) } else { text.parse().ok() };
-    let (user, group) = chown.split_once(':').unwrap_or((chown, ""));
-    Some([id(user)?, id(if group.is_empty() { user } else { group })?])
 }
 
 /// Parents come first, so this stops at a symlink before it would look below it.

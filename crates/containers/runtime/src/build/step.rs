@@ -183,11 +183,11 @@ fn prepare(inner: &Arc<Inner>, step: &BuildStepConfig) -> Result<Container, Runt
     let mut devices = std::mem::take(&mut spec.linux.resources.devices);
     devices.retain(|rule| *rule != crate::spec::console_rule());
     spec.linux.resources = Resources { devices, ..step.limits.resources(inner.features())? };
-    LowerLayers::create_mount_points(&inner.images, &names, &init, &mount_points(step, &spec))
-        .map_err(&failed)?;
     // As in BuildKit, this file belongs to the image, so that a step can change it.
     let hostname = etc_files::hostname_source(&dir, &config.id);
     spec.mounts.retain(|mount| Path::new(&mount.source) != hostname);
+    LowerLayers::create_mount_points(&inner.images, &names, &init, &mount_points(step, &spec))
+        .map_err(&failed)?;
     inner.storage_mode.copy_layers(&launch, &dir, &dir)?;
 
     for (name, bytes) in

@@ -133,8 +133,13 @@ fn validate_hostname(hostname: &str) -> Result<(), Fault> {
     Err(Fault::invalid("--hostname", "must be DNS labels joined by dots, at most 64 characters"))
 }
 
+/// Managers of every release must agree on the result, so this can't be as exact as
+/// [`crate::signal_number`].
 fn validate_signal(signal: &str) -> Result<(), Fault> {
-    if signal.is_empty() || crate::signal_number(signal).is_some() {
+    let name = signal.trim_start_matches("SIG");
+    let number = signal.parse::<u8>().is_ok_and(|n| (1..=64).contains(&n));
+    let realtime = name.starts_with("RTMIN") || name.starts_with("RTMAX");
+    if signal.is_empty() || number || realtime || crate::signal::NAMES.contains(&name) {
         return Ok(());
     }
     Err(Fault::invalid("--stop-signal", format!("`{signal}` is not a signal"))

@@ -81,6 +81,7 @@ async fn receive_output(options: &BuildOptions, call: Call) -> Result<Reply, Sta
         dir: Box::new(path),
         is_mirror: false,
         limits: crate::SizeLimits::NONE,
+        requested: Vec::new(),
         progress: None,
     };
     let (queue, outgoing) = files::request_queue();

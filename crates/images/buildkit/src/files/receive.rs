@@ -39,7 +39,7 @@ use crate::proto::{Packet, PacketKind, Stat};
 pub struct SizeLimits {
     /// The free disk space.
     pub room_bytes: u64,
-    /// A larger file is refused by its announced size, before any content is sent.
+    /// A file that was requested by name is refused by its announced size if it is larger.
     pub file_bytes: u64,
 }
 
@@ -52,6 +52,8 @@ pub(crate) struct Destination {
     /// Files that look unchanged are kept, and those that the sender lacks are removed.
     pub(crate) is_mirror: bool,
     pub(crate) limits: SizeLimits,
+    /// The paths that were requested. A sender adds other files if one of these is a symlink.
+    pub(crate) requested: Vec<String>,
     pub(crate) progress: Option<(Vertex, String)>,
 }
 
@@ -143,7 +145,9 @@ impl<P: Packets> Receiver<P> {
             )));
         }
         let most = self.destination.limits.file_bytes;
-        if kind(stat) == S_IFREG && stat.size.unsigned_abs() > most {
+        let is_requested =
+            || self.destination.requested.iter().any(|it| it.as_bytes() == stat.path);
+        if kind(stat) == S_IFREG && stat.size.unsigned_abs() > most && is_requested() {
             return Err(io::Error::other(format!("the file is larger than {most} bytes")));
         }
 

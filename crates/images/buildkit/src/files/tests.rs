@@ -15,6 +15,7 @@ fn mirror(dir: &Path) -> Destination {
         dir: Box::new(dir.to_owned()),
         is_mirror: true,
         limits: SizeLimits { room_bytes: 1 << 20, ..SizeLimits::NONE },
+        requested: Vec::new(),
         progress: None,
     }
 }
