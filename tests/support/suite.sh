@@ -44,3 +44,14 @@ skipped() {
     mkdir -p "$target/test-logs"
     echo "skipped: $1: $2" | tee -a "$target/test-logs/skipped"
 }
+
+# use_current_docker SUITE: makes `lab dockerd` run the Docker from tests/support/tools/peers, unless
+# DOCKERD_ROOT names another. Without one, it reports the suite as skipped, and exits.
+use_current_docker() {
+    export DOCKERD_ROOT="${DOCKERD_ROOT:-$checkout/target/tools/peers}"
+    if ! "$DOCKERD_ROOT/bin/dockerd" --version 2>/dev/null; then
+        skipped "$1" "no current Docker runs here: run tests/support/tools/peers"
+        exit 77
+    fi
+    "$checkout/tests/support/tools/dockerd"
+}

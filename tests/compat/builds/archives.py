@@ -157,6 +157,7 @@ DIFFERENCES = {
     "whiteout and directory",
     "overlayfs attribute",
     "hard link with other metadata, copied",
+    "absolute symlink, copied",
 }
 
 

@@ -2,7 +2,8 @@
 
   commands.py [COUNT [SEED]]
 
-Each of the 256 cases sets both in the image and in the request, and runs as a container and as a service.
+Each of the 256 cases sets both in the image and in the request, and runs as a container and as
+a service.
 """
 
 import itertools
@@ -52,9 +53,15 @@ def output_of(engine: Engine, container: str) -> str:
 
 
 def as_container(engine: Engine, case: Case) -> str:
-    request = {"Image": case.image, "Entrypoint": case.words("entrypoint"), "Cmd": case.words("command")}
+    request = {
+        "Image": case.image,
+        "Entrypoint": case.words("entrypoint"),
+        "Cmd": case.words("command"),
+    }
     try:
-        created = engine.request("/containers/create", {**request, "HostConfig": {"NetworkMode": "none"}})
+        created = engine.request(
+            "/containers/create", {**request, "HostConfig": {"NetworkMode": "none"}}
+        )
         container = json.load(created)["Id"]
         engine.request(f"/containers/{container}/start", {}).read()
     except Refused:
@@ -69,7 +76,11 @@ def as_service(engine: Engine, case: Case) -> str:
     # Given a name, a node would look for the image in a registry.
     image = engine.get(f"/images/{case.image}/json")["Id"]
     container = {"Image": image, "Command": case.words("entrypoint"), "Args": case.words("command")}
-    template = {"ContainerSpec": container, "RestartPolicy": {"Condition": "none"}, "Networks": [{"Target": "host"}]}
+    template = {
+        "ContainerSpec": container,
+        "RestartPolicy": {"Condition": "none"},
+        "Networks": [{"Target": "host"}],
+    }
     try:
         engine.request("/services/create", {"Name": name, "TaskTemplate": template}).read()
     except Refused:
@@ -77,7 +88,11 @@ def as_service(engine: Engine, case: Case) -> str:
 
     def ended() -> list[dict]:
         tasks = engine.get(f"/tasks?filters=%7B%22service%22:%5B%22{name}%22%5D%7D")
-        return [it["Status"] for it in tasks if it["Status"]["State"] in ("complete", "failed", "rejected")]
+        return [
+            it["Status"]
+            for it in tasks
+            if it["Status"]["State"] in ("complete", "failed", "rejected")
+        ]
 
     wait_until(f"the task of {case}", ended, engine.timeout_s, 0.1)
     [status] = ended()
@@ -103,7 +118,11 @@ def main(count: int = 8, seed: int = 1) -> int:
         engines = Engine(os.environ["DOCKER_HOST"]), Engine(address)
         for engine in engines:
             must([*DOCKER, "-H", engine.host, "swarm", "init", "--advertise-addr", "127.0.0.1"])
-            list(pool.map(lambda case, on=engine: build(on, case), {it.image: it for it in cases}.values()))
+            list(
+                pool.map(
+                    lambda case, on=engine: build(on, case), {it.image: it for it in cases}.values()
+                )
+            )
         differences = list(pool.map(lambda case: compare(*engines, case), cases))
         must([*DOCKER, "swarm", "leave", "--force"])
 

@@ -1,4 +1,4 @@
-"""Generates Dockerfiles with their contexts and options, by combining the flags of each instruction."""
+"""Generates Dockerfiles, contexts and options by combining the flags of each instruction."""
 
 import os
 import random
@@ -17,22 +17,100 @@ RUN echo user:x:1000:1001::/home/user:/bin/sh >>/etc/passwd && echo staff:x:1001
 """
 
 FILES = ["a.txt", "b.txt", "c.md", "d/e.txt", "d/f", "d/g/h.md", "d/g/.i", "j/a.txt", "j/k/l.txt"]
-SOURCES = [".", "a.txt", "./b.txt", "d", "d/", "/d/g", "j", "*.txt", "d/?", "[a-c].*", "link", "a.txt j", "*/*.txt"]
-DIRECTORIES = ["/x/", "/x/y/", "./", "z/", "../up/", "/v${A:+w}/", "/", "/app/", "/app/d/", "/tmp/", "/private/n/",
-               "/linked/", "/dangling/", "/etc/", "/shared/n/m/"]
+SOURCES = [
+    ".",
+    "a.txt",
+    "./b.txt",
+    "d",
+    "d/",
+    "/d/g",
+    "j",
+    "*.txt",
+    "d/?",
+    "[a-c].*",
+    "link",
+    "a.txt j",
+    "*/*.txt",
+]
+DIRECTORIES = [
+    "/x/",
+    "/x/y/",
+    "./",
+    "z/",
+    "../up/",
+    "/v${A:+w}/",
+    "/",
+    "/app/",
+    "/app/d/",
+    "/tmp/",
+    "/private/n/",
+    "/linked/",
+    "/dangling/",
+    "/etc/",
+    "/shared/n/m/",
+]
 NAMES = ["named", "/x", "/app", "/app/a.txt", "/linked", "/dangling", "/tmp/new"]
-IGNORED = ["*.md", "**/*.md", "d/g/*", "!d/g/h.md", "j/*", "/d/e.txt", "!c.md", "# a.txt", "", "**.md", "d/**.txt",
-           "**/**.md", "j/**", "!j/k", "**/k", "*/?", "d/[ef]*", "!**/*.txt", "d/**/h.md"]
+IGNORED = [
+    "*.md",
+    "**/*.md",
+    "d/g/*",
+    "!d/g/h.md",
+    "j/*",
+    "/d/e.txt",
+    "!c.md",
+    "# a.txt",
+    "",
+    "**.md",
+    "d/**.txt",
+    "**/**.md",
+    "j/**",
+    "!j/k",
+    "**/k",
+    "*/?",
+    "d/[ef]*",
+    "!**/*.txt",
+    "d/**/h.md",
+]
 EXCLUDED = ["*.md", "g", "**/*.txt", "**.md", "k/*"]
 OWNERS = ["5", "5:6", "user", "user:staff", "root", "0:staff", "1000:1001"]
 MODES = ["755", "600", "0644", "u+x", "go-r", "a=rX"]
-PLATFORMS = ["linux/amd64", "linux/arm64", "linux/amd64/v3", "linux/arm/7", "linux/arm", "linux/arm/v6",
-             "linux/arm64/v8", "linux/aarch64", "linux/386"]
-WORDS = ["a", "$A", "${B}", "${C:-c}", "${A:+$B}", "'$A x'", '"$B y"', r"\$A", r"a\ b", '"\\"q"', "é", "/", "$E"]
-COMMANDS = ['echo "$A:$B:$C:$E" >>/tmp/env', "rm -rf /tmp/*.txt /app/z", "mkdir -p /tmp/n/m && ln -sfn n/m /tmp/s",
-            "touch /app/own || touch /tmp/denied", "rm -rf /app/d && mkdir /app/d && echo >/app/d/new || :",
-            "cd /tmp && echo 1 >k && ln -f k l && chown 3:4 k || :", "mv /var /moved || :",
-            "echo step >/etc/hostname || :", "id >/tmp/id$(id -u)"]
+PLATFORMS = [
+    "linux/amd64",
+    "linux/arm64",
+    "linux/amd64/v3",
+    "linux/arm/7",
+    "linux/arm",
+    "linux/arm/v6",
+    "linux/arm64/v8",
+    "linux/aarch64",
+    "linux/386",
+]
+WORDS = [
+    "a",
+    "$A",
+    "${B}",
+    "${C:-c}",
+    "${A:+$B}",
+    "'$A x'",
+    '"$B y"',
+    r"\$A",
+    r"a\ b",
+    '"\\"q"',
+    "é",
+    "/",
+    "$E",
+]
+COMMANDS = [
+    'echo "$A:$B:$C:$E" >>/tmp/env',
+    "rm -rf /tmp/*.txt /app/z",
+    "mkdir -p /tmp/n/m && ln -sfn n/m /tmp/s",
+    "touch /app/own || touch /tmp/denied",
+    "rm -rf /app/d && mkdir /app/d && echo >/app/d/new || :",
+    "cd /tmp && echo 1 >k && ln -f k l && chown 3:4 k || :",
+    "mv /var /moved || :",
+    "echo step >/etc/hostname || :",
+    "id >/tmp/id$(id -u)",
+]
 # Each mount, and a command that records what the step sees of it.
 MOUNTS = [
     ("source=d,target=/m", "ls -A /m"),
@@ -66,16 +144,26 @@ class Generator:
 
         name, gap = rng.choice("ABE"), rng.choice([" ", " \\\n  ", " \\\n# note\n"])
         command = rng.choice(['["a", "$A"]', "a  b $A", "[]", '[""]'])
-        return rng.choice([
-            f"ENV {name}={word()}{gap}F={word()}", f"env {name} {word()} {word()}",
-            f"LABEL k{name}={word()}{gap}l={word()}", f"EXPOSE {rng.randint(1, 99)}{gap}100-102/udp",
-            f"VOLUME /vol/{name}", f"CMD {command}", f"ENTRYPOINT {command}", 'SHELL ["/bin/sh", "-ec"]',
-            f"STOPSIGNAL {rng.choice(['SIGINT', 'SIGRTMAX-1', 'rtmin+2'])}", "HEALTHCHECK NONE",
-            f"ONBUILD LABEL later={word()}", "EXPOSE ${PORT:-80}",
-            f"HEALTHCHECK --interval={rng.randint(1, 200)}s --retries=2 CMD {rng.choice(['a b', '[ -e x ]'])}",
-            f"WORKDIR {rng.choice(['/w', 'sub', '/x/y', '..', '/app', '/linked'])}",
-            "ARG TARGETPLATFORM TARGETVARIANT\nLABEL platform=$TARGETPLATFORM:$TARGETVARIANT",
-        ])
+        return rng.choice(
+            [
+                f"ENV {name}={word()}{gap}F={word()}",
+                f"env {name} {word()} {word()}",
+                f"LABEL k{name}={word()}{gap}l={word()}",
+                f"EXPOSE {rng.randint(1, 99)}{gap}100-102/udp",
+                f"VOLUME /vol/{name}",
+                f"CMD {command}",
+                f"ENTRYPOINT {command}",
+                'SHELL ["/bin/sh", "-ec"]',
+                f"STOPSIGNAL {rng.choice(['SIGINT', 'SIGRTMAX-1', 'rtmin+2'])}",
+                "HEALTHCHECK NONE",
+                f"ONBUILD LABEL later={word()}",
+                "EXPOSE ${PORT:-80}",
+                f"HEALTHCHECK --interval={rng.randint(1, 200)}s --retries=2 "
+                f"CMD {rng.choice(['a b', '[ -e x ]'])}",
+                f"WORKDIR {rng.choice(['/w', 'sub', '/x/y', '..', '/app', '/linked'])}",
+                "ARG TARGETPLATFORM TARGETVARIANT\nLABEL platform=$TARGETPLATFORM:$TARGETVARIANT",
+            ]
+        )
 
     def copy(self, stage: int) -> str:
         rng = self.rng
@@ -91,9 +179,11 @@ class Generator:
             return f"COPY {flags}<<END {target}here\n$C text\nEND"
         if kind < 0.35:
             # Docker doesn't apply --exclude to a source that is a file, and Shoal does.
-            return f"COPY {flags}--exclude={rng.choice(EXCLUDED)} {rng.choice(['.', 'd', 'j/'])} {target}"
+            flags += f"--exclude={rng.choice(EXCLUDED)}"
+            return f"COPY {flags} {rng.choice(['.', 'd', 'j/'])} {target}"
         if stage and kind < 0.6:
-            return f"COPY {flags}--from={rng.choice(['0', 's0'])} /{rng.choice(['first', 'first/*.txt'])} {target}"
+            flags += f"--from={rng.choice(['0', 's0'])}"
+            return f"COPY {flags} /{rng.choice(['first', 'first/*.txt'])} {target}"
         return f"{rng.choice(['COPY', 'COPY', 'ADD'])} {flags}{rng.choice(SOURCES)} {target}"
 
     def run(self) -> str:
@@ -109,19 +199,28 @@ class Generator:
         can_run = rng.random() < 0.7
         own = "--platform=$BUILDPLATFORM " if is_foreign else ""
         foreign = ["--platform=$BUILDPLATFORM ", "--platform=$TARGETPLATFORM ", "", ""]
-        # Without --platform for the build, Docker ignores this flag of `FROM scratch`, and Shoal doesn't.
+        # If the build has no --platform, only Shoal applies this flag of `FROM scratch`.
         foreign += ["--platform=linux/arm/v6 "] * is_foreign
         base = f"{own}base" if can_run else f"{rng.choice(foreign)}scratch"
 
         lines = ["ARG C=global"]
         for stage in range(rng.randint(1, 2)):
             lines += [f"FROM {rng.choice([base, 's0']) if stage else base} AS s{stage}"]
-            lines += [rng.choice(["ARG C", "ARG C=own"]), f"COPY d a.txt /{'second' if stage else 'first'}/"]
+            lines += [
+                rng.choice(["ARG C", "ARG C=own"]),
+                f"COPY d a.txt /{'second' if stage else 'first'}/",
+            ]
             if can_run and rng.random() < 0.3:
                 lines += ["USER user", f"WORKDIR {rng.choice(['/app', '/made'])}"]
             for _ in range(rng.randint(2, 5)):
                 kind = rng.random()
-                lines.append(self.copy(stage) if kind < 0.45 else self.run() if kind < 0.65 and can_run else self.setting())
+                lines.append(
+                    self.copy(stage)
+                    if kind < 0.45
+                    else self.run()
+                    if kind < 0.65 and can_run
+                    else self.setting()
+                )
         lines += rng.choice([[], ["USER 7:${G:-8}"]])
         text = "\n".join(lines) + "\n"
         return text if "<<" in text else text.replace("\n", rng.choice(["\n", "\r\n"]))

@@ -8,8 +8,6 @@ from harness import debian, launch, paths
 from rule import SETUPS
 from situations import SITUATIONS
 
-PEERS = paths.ROOT / "target/tools/peers/bin"
-
 
 def main() -> int:
     arguments = sys.argv[1:]
@@ -23,8 +21,8 @@ def main() -> int:
         names = [name for name in arguments if name in known] or known
 
     status = 0
-    with launch.programs(shoal=paths.SHOAL, docker=PEERS / "docker") as programs:
-        os.environ["DOCKERD_ROOT"] = str(PEERS.parent)
+    with launch.programs(shoal=paths.SHOAL, docker=paths.PEERS / "bin/docker") as programs:
+        os.environ["DOCKERD_ROOT"] = str(paths.PEERS)
         debian.unpack_dockerd()
 
         for setup in setups:

@@ -18,14 +18,9 @@ HERE = Path(__file__).parent
 FACTS_MIN = 100
 
 
-def allowed_differences(docker_major: int) -> list[re.Pattern[str]]:
-    patterns = []
-    for line in (HERE / "differences.txt").read_text().splitlines():
-        if older := re.fullmatch(r"before (\d+): (.*)", line):
-            line = older[2] if docker_major < int(older[1]) else ""
-        if line and not line.startswith("#"):
-            patterns.append(re.compile(line))
-    return patterns
+def allowed_differences() -> list[re.Pattern[str]]:
+    lines = (HERE / "differences.txt").read_text().splitlines()
+    return [re.compile(line) for line in lines if line and not line.startswith("#")]
 
 
 @contextmanager
@@ -53,18 +48,6 @@ def differences(case: Case, docker: Engine, shoal: Engine) -> list[str]:
     return found
 
 
-def without_unsupported(cases: list[Case], docker_major: int, work: Path) -> list[Case]:
-    """Docker 20 asks for every capability, so `--privileged` fails if this machine lacks one."""
-    last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
-    everything = f"CapBnd:\t{(2 << last) - 1:016x}"
-    if docker_major > 20 or everything in Path("/proc/self/status").read_text():
-        return cases
-
-    skipped = [case for case in cases if "--privileged" in case.options + case.exec_options]
-    (work / "skipped").write_text(", ".join(case.name for case in skipped))
-    return [case for case in cases if case not in skipped]
-
-
 def main(work: Path, names: list[str]) -> int:
     if unknown := set(names) - {case.name for case in CASES}:
         sys.exit(f"isolation: no such case: {', '.join(unknown)}; see cases.py")
@@ -76,11 +59,9 @@ def main(work: Path, names: list[str]) -> int:
         shoal.prepare(work / "images.tar", "eth0")
         docker.prepare(work / "images.tar", "127.0.0.1")
         version = docker.docker("version", "-f", "{{.Server.Version}}").strip()
-        major = int(version.split(".")[0])
-        cases = without_unsupported(cases, major, work)
         results = list(pool.map(lambda case: differences(case, docker, shoal), cases))
 
-    allowed = allowed_differences(major)
+    allowed = allowed_differences()
     failed = 0
     for found in results:
         unlisted = [line for line in found if not any(it.fullmatch(line) for it in allowed)]

@@ -13,7 +13,6 @@ from harness.wait import wait_until
 
 HERE = Path(__file__).resolve().parent
 ADDRESS = lab.NODES["node1"]
-DOCKERD = paths.ROOT / "target/clients/dockerd"
 
 
 def fetch_iptables() -> Path:
@@ -27,8 +26,8 @@ def fetch_iptables() -> Path:
 def guest_environment() -> dict[str, str]:
     iptables = fetch_iptables()
     return {
-        "PATH": f"{DOCKERD}/usr/sbin:{DOCKERD}/usr/bin:{iptables}/usr/sbin:{paths.SYSTEM_PATH}",
-        "LD_LIBRARY_PATH": debian.library_path(DOCKERD, iptables),
+        "PATH": f"{paths.PEERS}/bin:{iptables}/usr/sbin:{paths.SYSTEM_PATH}",
+        "LD_LIBRARY_PATH": debian.library_path(iptables),
         "XTABLES_LIBDIR": str(next(iptables.glob("usr/lib/*/xtables"))),
     }
 
@@ -44,8 +43,8 @@ def start_dockerd(machines: lab.Machines) -> Engine:
 
     shell = machines.shell("node1")
     shell.check(
-        "lab dockerd node1 --data-root /run/data --insecure-registry registry.internal:5000 "
-        '>"$DAEMON_LOG" 2>&1 &'
+        f"DOCKERD_ROOT={paths.PEERS} lab dockerd node1 --data-root /run/data "
+        '--insecure-registry registry.internal:5000 >"$DAEMON_LOG" 2>&1 &'
     )
     return Engine(f"unix://{shell.home}/run/docker.sock")
 

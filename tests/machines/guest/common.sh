@@ -50,16 +50,17 @@ copy_modules() {
     done
 }
 
-# Debian's dockerd and its client, with everything that Swarm mode needs.
+# Docker and its client, with everything that Swarm mode needs. DOCKERD_ROOT names another one than
+# Debian 12's.
 copy_docker() {
     tests/support/tools/dockerd
-    local docker=$PWD/target/clients/dockerd iptables=$PWD/target/clients/iptables program
+    local docker=${DOCKERD_ROOT:-$PWD/target/clients/dockerd} iptables=$PWD/target/clients/iptables
+    local path=$docker/usr/sbin:$docker/usr/bin:$docker/bin:$iptables/usr/sbin:$PWD/target/clients:$PATH
     local libraries=lib/x86_64-linux-gnu
     local library_path=$docker/$libraries:$docker/usr/$libraries:$iptables/usr/$libraries
-    for program in "$docker"/usr/sbin/{dockerd,docker-proxy} "$iptables/usr/sbin/iptables" \
-        "$docker"/usr/bin/{containerd,containerd-shim-runc-v2} target/clients/docker \
-        "$(command -v runc)" "$(command -v ip)"; do
-        LD_LIBRARY_PATH=$library_path copy_program "$program" "/bin/${program##*/}"
+    local program
+    for program in dockerd docker-proxy docker containerd containerd-shim-runc-v2 iptables runc ip; do
+        LD_LIBRARY_PATH=$library_path copy_program "$(PATH=$path type -P "$program")" "/bin/$program"
     done
     cp -a "$iptables/usr/$libraries/xtables" "$root/xtables"
     echo "$library_path" >"$root/etc/library-path"

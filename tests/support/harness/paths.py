@@ -13,6 +13,7 @@ WHOAMI = Path(os.environ.get("WHOAMI_BIN", STATIC_BUILD / "whoami")).resolve()
 LAB = Path(os.environ.get("LAB_BIN", TARGET / "debug/lab")).resolve()
 DOCKER = ROOT / "target/clients/conda/bin/docker"
 DEBIAN_DOCKER = ROOT / "target/clients/docker"
+PEERS = ROOT / "target/tools/peers"
 SERVERS = ROOT / "target/tools/servers/usr/bin"
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 

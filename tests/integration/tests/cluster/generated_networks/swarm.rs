@@ -17,7 +17,6 @@ const STANDALONE_NODE: usize = 3;
 const SOURCE: &str = "Tasks see the caller's address";
 const SUBNETS: &str = "Outside hosts may use addresses in the cluster's subnets";
 const INTERNAL: &str = "A published port doesn't open an internal network";
-const OWN_HOST_PORT: &str = "Containers get UDP replies from their own node's host ports";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Mismatch {
@@ -50,7 +49,7 @@ fn the_model_differs_from_swarm_only_as_the_manual_says() {
                     agreed += 1;
                     continue;
                 };
-                match explain(&world, caller, to, protocol, mismatch) {
+                match explain(&world, caller, to, mismatch) {
                     Some(difference) => _ = found.insert(difference),
                     None => unexplained.push(format!("{phase}: {call}{mismatch:?}")),
                 }
@@ -60,7 +59,7 @@ fn the_model_differs_from_swarm_only_as_the_manual_says() {
 
     println!("{agreed} calls agree");
     assert!(unexplained.is_empty(), "{}", unexplained.join("\n"));
-    assert_eq!(found, [SOURCE, SUBNETS, INTERNAL, OWN_HOST_PORT].into());
+    assert_eq!(found, [SOURCE, SUBNETS, INTERNAL].into());
     assert!(found.iter().all(|difference| MANUAL.contains(difference)));
 }
 
@@ -88,7 +87,6 @@ fn explain(
     world: &World,
     caller: &CallerKind,
     to: Destination,
-    protocol: &str,
     mismatch: Mismatch,
 ) -> Option<&'static str> {
     let service = world.service_at(to).map(|index| world.scenario.services[index]);
@@ -117,9 +115,6 @@ fn explain(
         }
         (Mismatch::NoResponse, _, Destination::Outside(address)) if in_ingress(address.ip()) => {
             (own_service?.ports == Ports::Mesh).then_some(SUBNETS)
-        }
-        (Mismatch::NoResponse, CallerKind::Task { .. } | CallerKind::Standalone, _) => {
-            (is_own_node && protocol == "udp").then_some(OWN_HOST_PORT)
         }
         _ => None,
     }

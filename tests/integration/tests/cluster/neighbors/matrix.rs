@@ -141,9 +141,7 @@ fn line((case, ways): (&String, &BTreeSet<String>)) -> String {
 fn record_docker() {
     let lab = neighborhood();
     let host = lab.host(1);
-    // Docker filters IPv6 by default only since version 27.
-    let mut dockerd =
-        host.dockerd().unwrap().args(["--experimental", "--ip6tables"]).spawn().unwrap();
+    let mut dockerd = host.dockerd().unwrap().spawn().unwrap();
     eventually("dockerd", LONG, || Ok(host.docker(lab.folder(), &["version"])?.code == 0)).unwrap();
 
     let matrix = Matrix::deploy(&lab);
