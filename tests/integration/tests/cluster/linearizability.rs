@@ -63,6 +63,14 @@ fn check_under(lab: &Lab, fault: impl Fn(&Host, usize)) {
             has_written.iter().for_each(|flag| flag.store(false, Ordering::Relaxed));
             let have_all_written = || has_written.iter().all(|flag| flag.load(Ordering::Relaxed));
             eventually("a write through each manager", LONG, || Ok(have_all_written())).unwrap();
+
+            // A second fault would cost the quorum until the manager votes again, and its former
+            // Raft ID has been removed. No command shows that last step.
+            let followers = || anyhow::Ok(lab.host(1).run("node ls")?.matches("Reachable").count());
+            eventually("three voters", LONG, || Ok(followers()? == 2)).unwrap();
+            if round + 1 < rounds {
+                hold();
+            }
         }
     });
     eventually("one state on all managers", LONG, || register.read_files(lab).map(|()| true))
