@@ -69,7 +69,15 @@ class Engine:
         return [*shared, *options, images.name_of(case), *MAIN]
 
     def probe_running(self, container: str, case: Case, out: Path) -> None:
-        self.docker("exec", *case.exec_options.split(), container, "/probe", "/out/exec")
+        command = ["exec", *case.exec_options.split(), container, "/probe", "/out/exec"]
+        try:
+            self.docker(*command)
+        except Refused as error:
+            # containerd 2 sometimes times out on its own pipes, although the process has run.
+            if "containerd-shim: opening w/o fifo" not in str(error):
+                raise
+            self.docker(*command)
+
         for name in ("main", "health", "exec"):
             wait_until(str(out / name), (out / name).exists)
 
