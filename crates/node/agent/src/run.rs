@@ -15,6 +15,7 @@ mod network_check;
 mod network_map;
 mod obedience;
 mod options;
+mod orphans;
 mod reports;
 mod standby_images;
 mod survivors;
@@ -23,7 +24,7 @@ mod tasks;
 mod tests;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::{Id, IdGenerator, Millis};
@@ -134,6 +135,8 @@ pub struct Agent<R, N, C, D> {
     orders: watch::Sender<NodeDirectives>,
     updates: mpsc::Receiver<TaskUpdate>,
     tasks: BTreeMap<TaskId, LocalTask>,
+    /// Stopped containers that had no stored task when the agent started.
+    orphans: BTreeSet<String>,
     loops: JoinSet<()>,
     revisions: BTreeMap<(Vec<u8>, u64), v1::AssignedRevision>,
     stored: StoredNode,
@@ -235,6 +238,7 @@ where
             orders,
             updates,
             tasks: BTreeMap::new(),
+            orphans: BTreeSet::new(),
             loops,
             revisions: BTreeMap::new(),
             managers: ManagerChoice::new(stored.managers.clone())

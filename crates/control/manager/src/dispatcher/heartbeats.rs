@@ -124,7 +124,7 @@ impl Dispatcher {
                     self.follow_secret_wait(node, id, status.awaits_secrets());
                     let status = status.at_level(self.view.format_level());
                     let status = self.with_leader_time(node, id, status);
-                    if !self.is_stored(id, &status) {
+                    if !self.has_ended(id) && !self.is_stored(id, &status) {
                         self.batch.report(id, status);
                     }
                 }
@@ -137,6 +137,11 @@ impl Dispatcher {
             self.handle_inventory(node, &named);
         }
         self.flush_soon();
+    }
+
+    /// A task keeps its result. Only a node that has lost its record of the task reports another.
+    fn has_ended(&self, task: TaskId) -> bool {
+        self.view.task(task).is_some_and(|task| task.status.state.is_terminal())
     }
 
     /// Each new session repeats every status, which would otherwise all go through Raft again.

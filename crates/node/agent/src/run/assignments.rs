@@ -5,7 +5,7 @@
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
-use lifecycle::{DesiredTask, TaskObservation};
+use lifecycle::DesiredTask;
 use recovery::Stamp;
 use types::TaskId;
 use wire::agent_v1::StoredTask;
@@ -82,6 +82,9 @@ where
         self.confirm_survivors(&named, &mut batch);
         self.db.write(&batch)?;
         self.apply_staged(&batch, &removed);
+        if full {
+            self.remove_orphans();
+        }
         self.configure_heartbeats(|settings| settings.has_assignments = true);
         Ok(())
     }
@@ -131,7 +134,10 @@ where
                         other
                     });
                 }
-                None => self.start_task(*id, stored.clone(), TaskObservation::Absent),
+                None => {
+                    let observed = self.claim_orphan(*id);
+                    self.start_task(*id, stored.clone(), observed);
+                }
             }
         }
         for id in removed {

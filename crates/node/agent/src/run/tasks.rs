@@ -1,6 +1,4 @@
 //! Starts the loops of new tasks, and of those that an earlier daemon ran.
-//!
-//! A container that belongs to no stored task is removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +43,7 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Resumes the stored tasks with their containers, and removes containers without a task.
+    /// Resumes the stored tasks with their containers, and stops containers without a task.
     pub(super) async fn adopt(
         &mut self,
         shutdown: &mut watch::Receiver<bool>,
@@ -76,10 +74,7 @@ where
             self.start_task(id, task, observed);
         }
         for id in found.into_keys() {
-            tracing::warn!(container.id = id, "removed an orphaned container");
-            if let Err(error) = self.node.runtime.remove(&id).await {
-                tracing::warn!(container.id = id, %error, "cannot remove an orphaned container");
-            }
+            self.keep_orphan(id).await;
         }
         self.detach_unknown().await;
         Ok(())
