@@ -81,8 +81,9 @@ fn a_job_that_a_node_no_longer_knows_does_not_run_again() {
     await_run("unreported");
     worker.kill().unwrap();
     std::fs::remove_file(worker.data_dir().join("swarm/tasks.db")).unwrap();
-    // Otherwise the kernel would still deliver the killed daemon's reports.
-    worker.inside("ss", &["--kill", "--tcp", "dst", manager.address()]).unwrap().ok().unwrap();
+    // On the old connection, the kernel would still deliver the killed daemon's reports.
+    manager.kill().unwrap();
+    manager.start().unwrap();
     route_to_manager("del");
     worker.start().unwrap();
 
