@@ -128,6 +128,11 @@ fn held_updates_of_format_6_open_whole() {
     assert_holds_open_whole(&sample("format-6-holds.tar.gz", record));
 }
 
+#[test]
+fn held_updates_of_format_7_open_whole() {
+    assert_holds_open_whole(&sample("format-7-holds.tar.gz", record));
+}
+
 fn assert_holds_open_whole(archive: &Path) {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);

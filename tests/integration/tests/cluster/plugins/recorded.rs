@@ -65,6 +65,11 @@ fn a_node_of_format_6_opens_whole() {
     assert_opens_whole(&sample("format-6.tar.gz", record));
 }
 
+#[test]
+fn a_node_of_format_7_opens_whole() {
+    assert_opens_whole(&sample("format-7.tar.gz", record));
+}
+
 fn assert_opens_whole(archive: &Path) {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
