@@ -96,7 +96,7 @@ async fn store_service(step: &ClusterRequest, mut spec: ServiceSpec) -> Result<(
     }
 
     let old = step.view.service_by_name(&spec.name).filter(|old| old.spec.stack() == spec.stack());
-    spec.respell_labels(old.map(|old| &*old.spec), step.view.format_level())?;
+    spec.respell_labels(old.map(|old| &*old.spec));
     match old {
         Some(old) => {
             let phase = imports::phase_of(&step.view, &old.spec);

@@ -4,15 +4,14 @@
 //! A request that came from another manager is never forwarded again. A response that may be stale
 //! says how old it is.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use docker_api::object::DEPLOY_HEADER;
 use docker_api::{ApiResult, Body, ErrorOrigin, error_response};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use manager::leader::{
-    FORWARD_ATTEMPTS_MAX, ForwardOutcome, LeaderLocation, leader_unreachable, replaced_meanwhile,
-    unless_replaced,
+    FORWARD_ATTEMPTS_MAX, ForwardOutcome, LEADER_HEADER, LeaderLocation, leader_unreachable,
+    replaced_meanwhile, unless_replaced,
 };
 use manager::{ClusterApi, Freshness, not_leader};
 use tokio::time::Instant;
@@ -21,11 +20,15 @@ use types::limits::DEPLOY_ID_BYTES_MAX;
 use types::{ErrorCode, Fault, FaultCause};
 
 use crate::caller::caller_of;
-use crate::legacy_grpc::LegacyLeaderClient as OlderLeader;
-use crate::router::{RouteMatch, RouteScope};
+use crate::router::RouteMatch;
 
 /// Marks the response of a manager that has not carried out a request because it doesn't lead.
 pub(crate) const NOT_LEADER_HEADER: &str = "shoal-not-leader";
+/// Marks the response of a leader that changes nothing until all nodes have been upgraded.
+const AWAITS_UPGRADE_HEADER: &str = "shoal-awaits-upgrade";
+/// The routes that name the nodes which such a leader waits for, and that give up on them.
+const PROBLEMS_PATH: &str = "/shoal/problems";
+const REPLACE_TASKS_PATH: &str = "/shoal/replace-tasks";
 /// The routes that make a single change, so that a rejected request has had no effect.
 const REPEATABLE_ROOTS: [&str; 6] =
     ["/services", "/secrets", "/configs", "/nodes", "/networks/create", "/swarm/update"];
@@ -52,13 +55,11 @@ pub(crate) async fn handle(
     responded.unwrap_or_else(|fault| error_response(&fault, ErrorOrigin::Cluster))
 }
 
-/// Handles a request on this manager. `older` is the address of a legacy leader, which makes the
-/// changes and queries the nodes, while reads use the local copy.
+/// Handles a request on this manager.
 pub(crate) async fn handle_locally(
     cluster: &ClusterApi,
     found: &RouteMatch<'_>,
     request: Request<Body>,
-    older: Option<&str>,
 ) -> ApiResult {
     let (view, freshness) = match found.is_read() {
         true => cluster.read().await?,
@@ -66,19 +67,17 @@ pub(crate) async fn handle_locally(
     };
     let mut cluster_request = cluster.request(view, caller_of(request.extensions()));
     cluster_request.deploy = deploy_of(&request)?;
-    if let Some(address) = older.filter(|_| !found.is_read()) {
-        cluster_request =
-            cluster_request.with_legacy_leader(Arc::new(OlderLeader::connect(cluster, address)?));
-    }
     let none = || Fault::new(ErrorCode::NotFound, "page not found");
     let handler = found.route.leader.as_ref().ok_or_else(none)?;
     let request = found.request(request);
     crate::token_access::check_objects(&cluster_request, found.route, &request)?;
     let mut response = handler(cluster_request, request).await?;
     if !freshness.leader_known || freshness.behind.0 > 0 {
-        let leader = if older.is_some() { "older" } else { "none" };
-        response.headers_mut().insert("shoal-leader", HeaderValue::from_static(leader));
+        response.headers_mut().insert(LEADER_HEADER, HeaderValue::from_static("none"));
         response.headers_mut().insert("shoal-behind-ms", freshness.behind.0.into());
+    }
+    if !cluster.is_leader() && cluster.is_elected() {
+        response.headers_mut().insert(AWAITS_UPGRADE_HEADER, HeaderValue::from_static("true"));
     }
     Ok(response)
 }
@@ -94,17 +93,22 @@ async fn read(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Bod
             Some(ForwardOutcome::Answered(response)) if is_no_leader(&response) => {
                 request = clone_request(&again);
             }
-            Some(ForwardOutcome::Answered(response)) => return Ok(response),
-            Some(ForwardOutcome::LegacyLeader(request)) => {
-                return handle_locally(cluster, found, *request, Some(&address)).await;
+            // A leader of an older release doesn't know what this manager is waiting for.
+            Some(ForwardOutcome::Answered(response))
+                if found.route.pattern == PROBLEMS_PATH
+                    && !response.headers().contains_key(AWAITS_UPGRADE_HEADER)
+                    && cluster.snapshot().awaits_upgrade() =>
+            {
+                return handle_locally(cluster, found, again).await;
             }
+            Some(ForwardOutcome::Answered(response)) => return Ok(response),
             Some(ForwardOutcome::Unreachable | ForwardOutcome::Lost) => {
                 request = clone_request(&again);
                 break;
             }
         }
     }
-    handle_locally(cluster, found, request, None).await
+    handle_locally(cluster, found, request).await
 }
 
 fn deploy_of(request: &Request<Body>) -> Result<String, Fault> {
@@ -117,6 +121,10 @@ fn deploy_of(request: &Request<Body>) -> Result<String, Fault> {
 /// Sends a write again if the manager that got it had handed over without storing it.
 async fn write(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Body>) -> ApiResult {
     let pattern = found.route.pattern;
+    if pattern != REPLACE_TASKS_PATH {
+        cluster.check_upgraded().await?;
+    }
+
     let is_one_change = REPEATABLE_ROOTS.iter().any(|root| pattern.starts_with(root));
     let length = request.body().size_hint().exact();
     if !is_one_change || length.is_none_or(|length| length > REPEATABLE_BYTES_MAX) {
@@ -157,24 +165,13 @@ async fn write_once(
     request: Request<Body>,
 ) -> ApiResult {
     let address = match cluster.leader().locate().await {
-        LeaderLocation::Local => return handle_locally(cluster, found, request, None).await,
+        LeaderLocation::Local => return handle_locally(cluster, found, request).await,
         LeaderLocation::NoLeader => return Err(not_leader(None)),
         LeaderLocation::Remote(address) => address,
     };
     let replaced = cluster.leader().wait_until_replaced(&address);
     match unless_replaced(cluster.leader().forward(&address, request), replaced).await {
         Some(ForwardOutcome::Answered(response)) => Ok(response),
-        Some(ForwardOutcome::LegacyLeader(request))
-            if found.route.scope != RouteScope::Container =>
-        {
-            handle_locally(cluster, found, *request, Some(&address)).await
-        }
-        // Only that leader can have the container's node open a connection, and it cannot yet.
-        Some(ForwardOutcome::LegacyLeader(_)) => {
-            let message = format!("the leader at {address} runs an older release");
-            Err(Fault::new(ErrorCode::Unavailable, message)
-                .hint("run the command on that manager, or upgrade it first"))
-        }
         Some(ForwardOutcome::Unreachable) => Err(leader_unreachable(&address)),
         Some(ForwardOutcome::Lost) | None => Err(replaced_meanwhile()),
     }

@@ -12,7 +12,6 @@ mod dry_run;
 mod forward;
 mod git_sync;
 mod hsts;
-mod legacy_grpc;
 mod router;
 mod routes;
 mod server;

@@ -25,7 +25,7 @@ use types::{Caller, ErrorCode, Fault, NodeId, Permission};
 use crate::router::{RouteMatch, RouteScope, RouteTable};
 use crate::routes::node::builds::Builds;
 use crate::routes::{exec, explain_local_network, table};
-use crate::{caller, forward, legacy_grpc, token_access};
+use crate::{caller, forward, token_access};
 
 /// Header of an answer to another node: the object of the request, for that node's log.
 const OBJECT: HeaderName = HeaderName::from_static("shoal-object");
@@ -172,10 +172,6 @@ impl ApiServer {
         from: RequestSource,
         mut request: Request<Body>,
     ) -> Response<Body> {
-        if docker_api::is_grpc(&request) {
-            let forwarded = matches!(from, RequestSource::Follower(_));
-            return legacy_grpc::handle(self, caller, forwarded, request).await;
-        }
         let method = request.method().clone();
         let shows_only_message =
             matches!(from, RequestSource::Client) && docker_api::is_docker_cli(request.headers());
@@ -284,10 +280,10 @@ impl ApiServer {
         let found = found.filter(|found| found.route.leader.is_some()).ok_or_else(not_found)?;
         token_access::check_route(caller, found.route)?;
         let cluster = self.cluster().await?;
-        if !cluster.is_leader() {
+        if !cluster.is_elected() {
             return Err(cluster.leader().redirection().await);
         }
-        forward::handle_locally(&cluster, &found, request, None).await
+        forward::handle_locally(&cluster, &found, request).await
     }
 
     async fn handle_container_request(

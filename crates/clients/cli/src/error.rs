@@ -125,11 +125,6 @@ impl CliError {
         self
     }
 
-    /// Also `true` for a missing object, which an older daemon reports with the same status.
-    pub(crate) fn is_unknown_route(&self) -> bool {
-        matches!(self.code, Some(ErrorCode::NotFound | ErrorCode::Unimplemented))
-    }
-
     pub(crate) fn is_not_found(&self) -> bool {
         self.code == Some(ErrorCode::NotFound)
     }

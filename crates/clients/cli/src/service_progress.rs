@@ -12,7 +12,7 @@ use types::{Diagnosis, TaskState};
 
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
-use crate::commands::{now, print_line, service_logs};
+use crate::commands::{now, print_line};
 use crate::error::CliError;
 use crate::output::printable;
 use crate::output::status::one_line;
@@ -64,7 +64,7 @@ pub(crate) async fn wait_with(
         return print_line(format!("Use `shoal service ps {name}` to check progress."));
     };
     if outcome == Outcome::Failed {
-        return Err(failed(daemon, &progress, waiting).await);
+        return Err(failed(&progress));
     }
 
     if let Some(note) = note(&progress) {
@@ -101,29 +101,14 @@ pub(crate) fn hint(diagnosis: &Diagnosis) -> String {
     Vec::from_iter(diagnosis.lines_after_cause().map(printable)).join("\n  ")
 }
 
-pub(crate) async fn failed(
-    daemon: &mut Daemon,
-    progress: &ServiceProgress,
-    waiting: &Waiting,
-) -> CliError {
+pub(crate) fn failed(progress: &ServiceProgress) -> CliError {
     if let Some(diagnosis) = &progress.diagnosis {
         return CliError::failed(printable(&diagnosis.cause)).hint(hint(diagnosis));
     }
 
-    // An older manager has no diagnosis, and leaves it to us to read the log.
     let name = &progress.name;
-    let exited = progress.last_exit.as_ref().filter(|exit| !exit.is_rejected);
-    let task = progress.failed_task_id.as_ref().or(exited.map(|exit| &exit.task_id));
-    let mut hint = match progress.is_login_missing {
-        true => "check the image's name. If it is private, run `shoal login`, and try again with \
-                 --with-registry-auth"
-            .to_owned(),
-        false => format!("for the details and what to do, run `shoal explain {name}`"),
-    };
-    if let Some(task) = task.filter(|_| !waiting.omits_logs).and_then(|id| id.parse().ok()) {
-        hint += &service_logs::excerpt(daemon, task).await;
-    }
-    CliError::failed(format!("service {name}: {}", progress.message)).hint(hint)
+    CliError::failed(format!("service {name}: {}", progress.message))
+        .hint(format!("for the details and what to do, run `shoal explain {name}`"))
 }
 
 pub(crate) fn timed_out(progress: &ServiceProgress, limit: Millis) -> CliError {

@@ -1,7 +1,5 @@
 //! Follows the managers' verdict on a service, and decides when to stop waiting for it.
 
-pub(crate) mod legacy;
-
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
@@ -10,7 +8,6 @@ use docker_api::object::ServiceProgress;
 use docker_api::percent_encode;
 use types::delivery::{ProgressState, WaitIntent};
 
-use self::legacy::ConvergenceTracker;
 use crate::client::Daemon;
 use crate::commands::now;
 use crate::error::CliError;
@@ -42,8 +39,6 @@ pub(crate) struct ServiceWatch {
     most_ready: u64,
     quotes_logs: bool,
     trial: Option<Trial>,
-    /// Only set if the leader is too old to give a verdict.
-    legacy: Option<Box<ConvergenceTracker>>,
 }
 
 struct Trial {
@@ -61,7 +56,6 @@ impl ServiceWatch {
             most_ready: 0,
             quotes_logs: true,
             trial: None,
-            legacy: None,
         }
     }
 
@@ -76,22 +70,13 @@ impl ServiceWatch {
         poller: Poller,
         service: &str,
     ) -> Result<ServiceProgress, CliError> {
-        if self.legacy.is_none() {
-            match poller.get(daemon, &self.path(service)).await {
-                // If it is the service that is missing, the next request says so.
-                Err(error) if error.is_unknown_route() => {}
-                progress => return Ok(self.with_trial(progress?)),
-            }
-        }
-
-        let new = || Box::new(ConvergenceTracker::for_intent(self.since, self.intent));
-        self.legacy.get_or_insert_with(new).poll(daemon, service, poller.elapsed()).await
+        let progress = poller.get(daemon, &self.path(service)).await?;
+        Ok(self.with_trial(progress))
     }
 
     /// Discounts the time so far, which the service has spent waiting for others.
     pub(crate) fn reset_stuck_timer(&mut self) {
         self.blocked_since = None;
-        self.legacy.iter_mut().for_each(|tracker| tracker.reset_stuck_timer());
     }
 
     pub(crate) fn judge(&mut self, progress: &ServiceProgress, now: Instant) -> Outcome {

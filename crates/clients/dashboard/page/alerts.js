@@ -34,7 +34,7 @@ export const findAlerts = (cluster) => [...Map.groupBy(cluster.Problems, (proble
 function entry(cluster, problems) {
   const first = problems.find(({ Diagnosis }) => Diagnosis) ?? problems[0];
   const { Kind, Message, Hint, Diagnosis, Cause } = first;
-  // Only a service's problem has a diagnosis, and an older leader sends none.
+  // Only a service's problem has a diagnosis.
   const diagnosis = Diagnosis
     ?? { Cause: Message, Evidence: [], NextStep: { Text: Hint, Command: [] } };
 

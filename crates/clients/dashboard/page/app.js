@@ -52,11 +52,6 @@ function route() {
 
 /** @param {Cluster} cluster */
 function prepare(cluster) {
-  // The leader may still run an earlier release.
-  cluster.Problems ??= [{
-    Kind: 'node-unhealthy', ObjectType: 'cluster', Object: '', ObjectID: '', Cause: '',
-    Message: 'the leader runs an older release, which does not report problems', Hint: 'upgrade all managers',
-  }];
   const { Services, Nodes, Networks, Files, Problems } = cluster;
   const troubled = new Set(Problems.map((problem) => problem.ObjectID));
   for (const service of Services) service.HasProblem = troubled.has(service.ID);

@@ -54,7 +54,7 @@ const facts = (lines) => h('div.explanation', {}, lines.map((line) =>
 
 /** @type {(cluster: Cluster, explanation: Explanation) => Child} */
 function explanationView(cluster, { Lines, Diagnoses = [], Details = [] }) {
-  // A healthy object has no diagnosis, and an older leader never sends one.
+  // A healthy object has no diagnosis.
   if (!Diagnoses.length) return facts(Lines);
 
   const entries = Diagnoses.map((one) => h('li.bad', {}, diagnosisView(cluster, one)));

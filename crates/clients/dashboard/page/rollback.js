@@ -9,7 +9,7 @@ import { checkbox, option } from './forms.js';
 import { update } from './store.js';
 import { loaded, warning } from './widgets.js';
 
-/** @typedef {Remote<RollbackPreview> & { isForced: boolean, isUnsupported?: boolean }} Form */
+/** @typedef {Remote<RollbackPreview> & { isForced: boolean }} Form */
 
 const PREVIEW_TIMEOUT_MS = 30_000;
 
@@ -17,20 +17,14 @@ const PREVIEW_TIMEOUT_MS = 30_000;
 const read = (stack, route) => request(`/shoal/stacks/${encodeURIComponent(stack)}/${route}`,
   { signal: AbortSignal.timeout(PREVIEW_TIMEOUT_MS) });
 
-/** @param {unknown} error */
-const isNotFound = (error) => error instanceof Error && error.cause === 404;
-
 /** @type {(form: Form, stack: string, to?: number) => Promise<void>} */
 async function loadPreview(form, stack, to) {
-  update(form, { value: undefined, error: undefined, isForced: false, isUnsupported: false });
+  update(form, { value: undefined, error: undefined, isForced: false });
   try {
     const answer = await read(stack, to ? `rollback?to=${to}` : 'rollback');
     update(form, { value: await answer.json() });
   } catch (error) {
-    // An older leader has neither route. A newer one may just have nothing to return to.
-    const isUnsupported = !to && isNotFound(error)
-      && await read(stack, 'history').then(() => false, isNotFound);
-    update(form, { error: messageOf(error), isUnsupported });
+    update(form, { error: messageOf(error) });
   }
 }
 
@@ -63,16 +57,13 @@ export function rollBackStack(stack, to) {
     name: to ? `${stack} to deploy ${to}` : stack,
     result: `${stack} was rolled back.`,
     prepare: () => loadPreview(form, stack, to),
-    isBlocked: () => (form.value ? form.value.HasFailed && !form.isForced : !form.isUnsupported),
+    isBlocked: () => !form.value || (form.value.HasFailed && !form.isForced),
     words: () => [
       'stack', 'rollback', stack,
       ...option('--to', String(form.value?.To ?? to ?? '')),
       ...option('--if-version', String(form.value?.Version ?? '')),
       ...option('--force', form.isForced && Boolean(form.value?.To)),
     ],
-    effect: () => (form.isUnsupported
-      ? warning('The leader runs an older release, which cannot show what will change. '
-        + 'This undoes the last deploy or rollback.')
-      : loaded(form, (preview) => difference(form, preview))),
+    effect: () => loaded(form, (preview) => difference(form, preview)),
   };
 }

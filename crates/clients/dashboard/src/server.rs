@@ -26,7 +26,7 @@ pub struct DashboardOptions {
     /// Beginning of the commands that the page shows, such as `shoal -H ssh://m1`.
     pub prefix: String,
     pub program: CliProgram,
-    /// The `Caller` of `/shoal/overview`, which older managers leave out.
+    /// The `Caller` of `/shoal/overview`.
     pub caller: Json,
 }
 

@@ -47,7 +47,7 @@ impl LastDeploy {
         Ok(KeptInputs { stored, hidden })
     }
 
-    /// A leader of an older release has no inputs, and the CLI then asks for the values.
+    /// A stack that has no record has no inputs, and the CLI then asks for the values.
     async fn get<T>(&self, daemon: &Daemon, part: &str) -> Result<T, Fault>
     where
         T: Default + DeserializeOwned,

@@ -5,7 +5,7 @@
 
 use http::{HeaderMap, Response, StatusCode, header};
 use serde::{Deserialize, Serialize};
-use types::{ErrorCode, Fault, FaultCause, RejectedObject, legacy_text};
+use types::{ErrorCode, Fault, FaultCause, RejectedObject};
 
 use crate::response::{Body, full, json_with, read_body};
 
@@ -119,7 +119,7 @@ pub fn parse_error_response(status: StatusCode, body: &[u8]) -> Fault {
         }
         None => Fault::new(code_of(status), rejection.message),
     };
-    legacy_text::complete_fault(fault, FaultCause::from_name(&rejection.whole.cause))
+    fault.cause(FaultCause::from_name(&rejection.whole.cause).unwrap_or(FaultCause::Other))
 }
 
 /// The status, and gRPC's name where Docker's cluster answers.

@@ -2,7 +2,6 @@
 //! or have a value that is ignored. They can't be rejected, because stored specs must stay valid.
 
 use types::labels::{self, ISOLATION_STOP, Label, LabelNeed, LabelObject, PREFIX, SCALE};
-use types::limits::FORMAT_LEVEL;
 use types::{Labels, MountKind, ServiceSpec};
 
 /// These limit the work that one request can cause, and the size of the response's header.
@@ -37,7 +36,7 @@ pub fn service_label_warnings(spec: &ServiceSpec) -> Vec<String> {
     warnings.extend(label_warnings(LabelObject::TaskContainer, &container.labels));
     warnings.extend(labels::all().filter_map(|label| unmet_need(spec, label)));
 
-    let faults = spec.delivery_faults(FORMAT_LEVEL).into_iter().take(WARNINGS_MAX);
+    let faults = spec.delivery_faults().into_iter().take(WARNINGS_MAX);
     let volumes = container.mounts.iter().flat_map(|mount| {
         let is_csi = mount.kind == MountKind::Cluster;
         let object = if is_csi { LabelObject::CsiVolume } else { LabelObject::Volume };

@@ -46,7 +46,7 @@ pub use response::{
     json_lines_content_type, list, no_content, pruned, read_body, read_body_limited, stream, text,
     until, with_warning,
 };
-pub use serve::{is_grpc, serve};
+pub use serve::serve;
 
 /// Result of handling a request.
 pub type ApiResult = Result<http::Response<Body>, types::Fault>;

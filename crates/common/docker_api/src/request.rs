@@ -49,31 +49,11 @@ impl ApiRequest {
         client_version(&self.request)
     }
 
-    /// `true` if the client reads the output of a terminal unframed, as Docker's clients do. The
-    /// command line of version 0.1 reads frames only; it is known by its host name `shoal` and a
-    /// missing `Accept` header.
-    #[must_use]
-    pub fn accepts_raw_tty(&self) -> bool {
-        let headers = self.request.headers();
-        let is_own = headers.get(header::HOST).is_some_and(|host| host == "shoal");
-        !is_own || headers.contains_key(header::ACCEPT)
-    }
-
-    /// `true` for Shoal's command line up to version 0.2, which sent no `User-Agent`.
-    #[must_use]
-    pub fn is_from_older_cli(&self) -> bool {
-        let headers = self.request.headers();
-        let is_own = headers.get(header::HOST).is_some_and(|host| host == "shoal");
-        !headers.contains_key(header::USER_AGENT)
-            && (is_own || headers.contains_key(header::AUTHORIZATION))
-    }
-
-    /// `true` for any version of Shoal's command line.
+    /// `true` for Shoal's command line.
     #[must_use]
     pub fn is_from_own_cli(&self) -> bool {
         let agent = self.request.headers().get(header::USER_AGENT);
         agent.is_some_and(|agent| agent.as_bytes().starts_with(b"shoal/"))
-            || self.is_from_older_cli()
     }
 
     #[must_use]
@@ -153,23 +133,5 @@ impl ApiRequest {
             }
         }
         Ok(bytes.freeze())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_legacy_cli_gets_framed_tty_output() {
-        let reads = |headers: &[(&str, &str)]| {
-            let request = Request::get("/containers/x/logs");
-            let request =
-                headers.iter().fold(request, |all, (name, value)| all.header(*name, *value));
-            ApiRequest::new(String::new(), request.body(Body::default()).unwrap()).accepts_raw_tty()
-        };
-        assert!(reads(&[("host", "api.moby.localhost")]) && reads(&[]));
-        assert!(reads(&[("host", "shoal"), ("accept", "*/*")]));
-        assert!(!reads(&[("host", "shoal")]), "version 0.1");
     }
 }

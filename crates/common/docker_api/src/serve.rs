@@ -8,7 +8,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{Request, Response, Version, header};
+use http::{Request, Response, Version};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -110,14 +110,6 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
         }
     };
     served.map_err(io::Error::other)
-}
-
-/// `true` if the request is a gRPC call.
-#[must_use]
-pub fn is_grpc<B>(request: &Request<B>) -> bool {
-    let kind = request.headers().get(header::CONTENT_TYPE);
-    request.version() == Version::HTTP_2
-        && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Reads just enough bytes to tell HTTP/2 from HTTP/1.

@@ -28,7 +28,8 @@ impl<Tx, Rx> SessionLink<Tx, Rx> {
 #[derive(Debug)]
 pub struct DialledSession<Tx, Rx> {
     pub link: SessionLink<Tx, Rx>,
-    /// A link for heartbeats alone. An older manager expects them on `link`.
+    /// A link for heartbeats alone. A leader before release 0.4 offers none, and would mark a
+    /// node as down in the middle of an upgrade if it got none on `link`.
     pub heartbeats: Option<SessionLink<Tx, Rx>>,
     /// Set before `link` closes, if the connection has failed.
     pub failure: Arc<OnceLock<String>>,

@@ -25,13 +25,21 @@ pub struct AppliedProposal {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub term: u64,
-    /// This manager leads and has applied everything that was committed before it did.
+    /// This manager leads, has applied everything that was committed before it did, and may act.
     pub is_leader: bool,
+    /// It would lead, but must change nothing while [`Snapshot::awaits_upgrade`].
+    pub awaits_upgrade: bool,
     /// The leader's Raft ID and address, if there is a leader.
     pub leader: Option<(u64, String)>,
 }
 
 impl Leadership {
+    /// `true` if this manager answers as the leader, even if it may change nothing yet.
+    #[must_use]
+    pub fn is_elected(&self) -> bool {
+        self.is_leader || self.awaits_upgrade
+    }
+
     /// The term that this manager leads, if any. Leader state is only valid for one term, because a
     /// delayed loop may never notice that another manager led in between.
     #[must_use]
@@ -53,6 +61,9 @@ pub enum ProposeError {
     TooLarge { bytes: usize, max: usize },
     #[error("no space left in {path}: {missing_bytes} more bytes are needed")]
     NoSpace { path: PathBuf, missing_bytes: u64 },
+    /// See [`Snapshot::awaits_upgrade`].
+    #[error("this manager changes nothing until all nodes have been upgraded")]
+    AwaitsUpgrade,
     /// Timeout: it is unknown if the proposal will be applied.
     #[error(
         "timed out waiting for a quorum of managers: the change may or may not have been stored"

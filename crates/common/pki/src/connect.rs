@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use rustls::{AlertDescription, ClientConfig};
+use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use streams::Watched;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -188,23 +188,6 @@ impl TlsDialer {
             _ => address.to_owned(),
         }
     }
-}
-
-/// `true` if the other end has refused the connection because it does not know its protocol: it is
-/// of an older release.
-#[must_use]
-pub fn is_unknown_protocol(error: &(dyn std::error::Error + 'static)) -> bool {
-    let rejected = rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol);
-    let mut next = Some(error);
-    while let Some(error) = next {
-        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        let inner = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        if inner.or_else(|| error.downcast_ref()) == Some(&rejected) {
-            return true;
-        }
-        next = error.source();
-    }
-    false
 }
 
 /// `true` if [`TlsDialer::open`] has failed although a manager of this cluster may be listening: it

@@ -46,9 +46,7 @@ pub use ca_key::CaKeyError;
 pub use client_tls::{
     ClientAcceptor, ClientConnector, ClientSubject, ClientTlsError, ClientTlsFiles,
 };
-pub use connect::{
-    ExpectedPeer, TlsDialer, connector, connector_for, is_from_own_cluster, is_unknown_protocol,
-};
+pub use connect::{ExpectedPeer, TlsDialer, connector, connector_for, is_from_own_cluster};
 pub use data_key::{DataKey, DataKeyError};
 pub use divert::{DivertedConnection, ProtocolDivert, diverted_stream};
 pub use files::{IdentityFiles, IdentityFilesError, create_private_dir, write_atomic};

@@ -44,15 +44,6 @@ pub use log::{
     encode_proposal, encode_snapshot,
 };
 
-/// Without the credentials, which no log may hold.
-impl std::fmt::Debug for v1::PullImageRequest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PullImageRequest")
-            .field("reference", &self.reference)
-            .finish_non_exhaustive()
-    }
-}
-
 /// The version of the node protocol that this build speaks.
 pub const PROTOCOL_VERSION: u32 = 1;
 /// The gRPC header that ties a stream of heartbeats to its session.

@@ -3,12 +3,11 @@
 //!
 //! A certificate's role is always the one in the store, whatever the node asks for.
 
-use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use base::{Id, IdGenerator};
-use interfaces::store::Store;
+use interfaces::store::{ProposeError, Store};
 use interfaces::{AnyClock, AnyStore, Clock};
 use parking_lot::Mutex;
 use pki::{AllowedRoles, JoinToken};
@@ -62,6 +61,7 @@ impl CertificateApi {
         let leadership = self.store.leadership().borrow().clone();
         match leadership.is_leader {
             true => Ok(()),
+            false if leadership.awaits_upgrade => Err(proposal_fault(&ProposeError::AwaitsUpgrade)),
             false => Err(not_leader(leadership.leader.map(|(_, address)| address).as_deref())),
         }
     }
@@ -94,11 +94,7 @@ impl CertificateApi {
         Ok(signed)
     }
 
-    async fn issue_new(
-        &self,
-        request: v1::IssueRequest,
-        from: Option<IpAddr>,
-    ) -> Result<v1::IssueResponse, Fault> {
+    async fn issue_new(&self, request: v1::IssueRequest) -> Result<v1::IssueResponse, Fault> {
         let token = JoinToken::from_str(&request.token)
             .map_err(|error| Fault::invalid("--token", error.to_string()))?;
         self.check_leads()?;
@@ -117,9 +113,6 @@ impl CertificateApi {
         let SignedCertificate { response: mut issued, expires } =
             self.sign(&request.csr, id, role).await?;
         issued.warnings.extend(namesake_warning(&self.store.snapshot(), &request.hostname));
-        issued
-            .warnings
-            .extend(from.and_then(|from| cleartext_warning(&self.store.snapshot(), from)));
         let node = Node {
             id,
             meta: types::ObjectMeta::default(),
@@ -334,19 +327,6 @@ fn namesake_warning(view: &Snapshot, hostname: &str) -> Option<String> {
     ))
 }
 
-/// Warns a node from another site that some nodes can't encrypt their traffic with it.
-fn cleartext_warning(view: &Snapshot, from: IpAddr) -> Option<String> {
-    if types::site::is_private(from) {
-        return None;
-    }
-    let older = view.nodes_without_sites().next()?;
-    Some(format!(
-        "traffic between this node and others is not all encrypted, because {} or a manager runs \
-         an older release. Upgrade all nodes, then give this one the label shoal.site=none",
-        older.hostname()
-    ))
-}
-
 fn to_response<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
     result.map(Response::new).map_err(|fault| fault_to_status(&fault))
 }
@@ -373,8 +353,7 @@ impl Bootstrap for CertificateApi {
         &self,
         request: Request<v1::IssueRequest>,
     ) -> Result<Response<v1::IssueResponse>, Status> {
-        let from = request.extensions().get::<pki::PeerInfo>().map(|peer| peer.addr.ip());
-        to_response(self.issue_new(request.into_inner(), from).await)
+        to_response(self.issue_new(request.into_inner()).await)
     }
 }
 

@@ -12,7 +12,7 @@ use interfaces::{Clock, Store};
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use types::{ErrorCode, Fault, Feature, Node, NodeId};
+use types::{ErrorCode, Fault, Node, NodeId};
 use wire::v1::image_report::Report;
 use wire::v1::{ImageReport, PeerReply, PeerRequest};
 
@@ -52,10 +52,6 @@ impl PeerRelay {
         };
         store.read_barrier().await.map_err(|error| proposal_fault(&error))?;
         let view = store.snapshot();
-        if !view.supports(Feature::Peers) {
-            let message = "images will be shared with other nodes once all managers are upgraded";
-            return Err(Fault::new(ErrorCode::FailedPrecondition, message));
-        }
         let sender = view.node(node).ok_or_else(|| removed_error(node))?;
         let records = match report.report.ok_or_else(|| Fault::invalid("report", "is missing"))? {
             Report::Named(image) => Vec::from_iter(decide_name(&view, sender, image.try_into()?)?),

@@ -7,18 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use docker_api::{Body, HttpConnection};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Uri};
 use interfaces::AnyStore;
 use interfaces::store::{Leadership, ProposeError, Store};
 use parking_lot::Mutex;
 use pki::{ExpectedPeer, NodeTls, TlsDialer};
-use tonic::transport::Channel;
 use types::{ErrorCode, Fault, FaultCause};
-use wire::v1;
-use wire::v1::control_client::ControlClient;
 
 /// The ALPN protocol for Docker API requests between managers.
 pub const PROTOCOL: &[u8] = b"shoal-engine";
+/// Marks a response that no leader with a quorum has confirmed.
+pub const LEADER_HEADER: &str = "shoal-leader";
 /// How many successive leaders a read is forwarded to, before this manager answers it itself.
 pub const FORWARD_ATTEMPTS_MAX: usize = 2;
 /// Connections to the leader that are kept for the next request.
@@ -59,6 +58,10 @@ pub fn proposal_fault(error: &ProposeError) -> Fault {
     let code = match error {
         ProposeError::NotLeader { leader } => return not_leader(leader.as_deref()),
         ProposeError::NoQuorum => return not_leader(None),
+        ProposeError::AwaitsUpgrade => {
+            let hint = "`shoal status` names the nodes that it waits for";
+            return Fault::new(ErrorCode::FailedPrecondition, error.to_string()).hint(hint);
+        }
         ProposeError::TooLarge { .. } => ErrorCode::Invalid,
         ProposeError::NoSpace { .. } => ErrorCode::NoSpace,
         ProposeError::TimedOut => ErrorCode::TimedOut,
@@ -95,9 +98,6 @@ const HANDOVER_GRACE: Duration = Duration::from_millis(750);
 #[derive(Clone)]
 pub struct LeaderClient {
     store: AnyStore,
-    tls: Arc<NodeTls>,
-    /// For calls of gRPC, kept while the leader stays the same.
-    channel: Arc<Mutex<Option<(String, Channel)>>>,
     pool: Arc<ConnectionPool>,
     /// A wait for a leader has timed out. Until there is one again, requests don't wait.
     given_up: Arc<AtomicBool>,
@@ -117,17 +117,15 @@ pub enum ForwardOutcome {
     Answered(Response<Body>),
     /// The leader did not accept the connection.
     Unreachable,
-    /// The leader is of a release that does not know this protocol.
-    LegacyLeader(Box<Request<Body>>),
     /// The request was sent, and then the connection broke.
     Lost,
 }
 
 impl LeaderClient {
-    pub(crate) fn new(store: AnyStore, tls: Arc<NodeTls>) -> Result<Self, pki::TlsError> {
-        let connector = pki::connector_for(&tls, ExpectedPeer::default(), PROTOCOL)?;
+    pub(crate) fn new(store: AnyStore, tls: &Arc<NodeTls>) -> Result<Self, pki::TlsError> {
+        let connector = pki::connector_for(tls, ExpectedPeer::default(), PROTOCOL)?;
         let pool = Arc::new(ConnectionPool { connector, idle: Mutex::default() });
-        Ok(Self { store, tls, channel: Arc::default(), pool, given_up: Arc::default() })
+        Ok(Self { store, pool, given_up: Arc::default() })
     }
 
     #[must_use]
@@ -146,7 +144,7 @@ impl LeaderClient {
     pub async fn locate(&self) -> LeaderLocation {
         let own = self.store.raft_id();
         let leads = move |now: &Leadership| {
-            now.is_leader || now.leader.as_ref().is_some_and(|(id, _)| *id != own)
+            now.is_elected() || now.leader.as_ref().is_some_and(|(id, _)| *id != own)
         };
         let mut leadership = self.store.leadership();
         if !leads(&leadership.borrow_and_update()) && !self.given_up.load(Ordering::Relaxed) {
@@ -158,7 +156,7 @@ impl LeaderClient {
             self.given_up.store(false, Ordering::Relaxed);
         }
         match now.leader {
-            _ if now.is_leader => LeaderLocation::Local,
+            _ if now.is_elected() => LeaderLocation::Local,
             Some((id, address)) if id != own => LeaderLocation::Remote(address),
             _ => LeaderLocation::NoLeader,
         }
@@ -181,13 +179,13 @@ impl LeaderClient {
             LeaderLocation::NoLeader => return false,
             LeaderLocation::Remote(address) => address,
         };
-        let Ok(channel) = self.channel(&address) else { return false };
-        // Every release answers this call and reports how fresh the result is. No node has this ID,
-        // so the response stays small.
-        let none = v1::ListNodesRequest { ids: vec!["-".to_owned()], ..Default::default() };
-        let response = ControlClient::new(channel).list_nodes(none).await;
-        let freshness = response.ok().and_then(|response| response.into_inner().freshness);
-        freshness.is_some_and(|fresh| fresh.leader_known && fresh.behind_ms == 0)
+        // No node has this ID, so the response stays small.
+        let mut query = Request::new(Body::default());
+        *query.uri_mut() = Uri::from_static("/nodes?filters=%7B%22id%22:%5B%22-%22%5D%7D");
+        let ForwardOutcome::Answered(response) = self.forward(&address, query).await else {
+            return false;
+        };
+        response.status().is_success() && !response.headers().contains_key(LEADER_HEADER)
     }
 
     /// Returns when the manager at `address` no longer counts as the leader: another one has taken
@@ -225,27 +223,6 @@ impl LeaderClient {
     pub async fn forward(&self, address: &str, request: Request<Body>) -> ForwardOutcome {
         self.pool.forward(address, request).await
     }
-
-    /// A channel to the leader at `address`, for the gRPC of the first release.
-    ///
-    /// # Errors
-    /// Only when the address is none.
-    pub fn channel(&self, address: &str) -> Result<Channel, Fault> {
-        let mut kept = self.channel.lock();
-        if let Some((known, channel)) = kept.as_ref()
-            && known == address
-        {
-            return Ok(channel.clone());
-        }
-        let internal = |problem: String| Fault::new(ErrorCode::Internal, problem);
-        let expected = ExpectedPeer::default();
-        let connector =
-            pki::connector(&self.tls, expected).map_err(|error| internal(error.to_string()))?;
-        let channel =
-            pki::channel(address, connector).map_err(|error| internal(error.to_string()))?;
-        *kept = Some((address.to_owned(), channel.clone()));
-        Ok(channel)
-    }
 }
 
 /// Idle connections to the leader.
@@ -269,9 +246,6 @@ impl ConnectionPool {
         }
         let opened = match self.connector.open(address).await {
             Ok(stream) => HttpConnection::open(stream).await,
-            Err(error) if pki::is_unknown_protocol(&error) => {
-                return ForwardOutcome::LegacyLeader(Box::new(request));
-            }
             Err(error) => Err(error),
         };
         let mut line = match opened {
@@ -283,10 +257,6 @@ impl ConnectionPool {
         };
         match line.send(request).await {
             Ok(response) => self.answered(address, line, response),
-            Err(unsent) if pki::is_unknown_protocol(&unsent.error) => match unsent.request {
-                Some(request) => ForwardOutcome::LegacyLeader(request),
-                None => ForwardOutcome::Lost,
-            },
             Err(unsent) if unsent.request.is_some() => ForwardOutcome::Unreachable,
             Err(_) => ForwardOutcome::Lost,
         }

@@ -26,9 +26,7 @@ pub mod request_limits;
 mod server;
 mod set_aside;
 
-pub use api::{
-    ClusterApi, ClusterEventLog, ClusterRequest, Freshness, LegacyLeader, LogBroker, new_unlock_key,
-};
+pub use api::{ClusterApi, ClusterEventLog, ClusterRequest, Freshness, LogBroker, new_unlock_key};
 pub use ca::{CertificateSigner, SignedCertificate, SuppliedCa, replace_ca};
 pub use callbacks::{PROTOCOL as CALL_PROTOCOL, PendingCalls, accept_callbacks};
 pub use certificates::CertificateApi;

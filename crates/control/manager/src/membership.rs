@@ -27,7 +27,7 @@ pub fn run(
         let mut leadership = store.leadership();
         let mut changes = store.watch();
         loop {
-            let leads = leadership.borrow_and_update().is_leader;
+            let leads = leadership.borrow_and_update().is_elected();
             let is_settled = !leads || is_settled(&store);
             let at = Millis(clock.monotonic().0 + timing.membership_period.0);
             let concerns = |event: &_| matches!(event, StateEvent::Node(_) | StateEvent::Cluster);
@@ -76,6 +76,9 @@ async fn step(store: &AnyStore, clock: &AnyClock, dispatcher: &DispatcherHandle)
     let view = store.snapshot();
     let members = store.members();
     let step = view.isolate("membership", StoredObject::Cluster, || {
+        if view.awaits_upgrade() {
+            return cluster::decide_end_of_wait(&view, &dispatcher.releases.lock());
+        }
         decide_membership(&view, &members, store.raft_id())
             .or_else(|| decide_format_level(&view, &members, &dispatcher.format_levels()))
             .or_else(|| decide_ca_rotation(&view, clock.now()))

@@ -4,10 +4,8 @@
 //! Every call except `Bootstrap` needs a certificate of this cluster, from a node that has not been
 //! removed. Manager calls also need the store to list the node as a manager.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use docker_api::{Body, ErrorOrigin};
 use futures::future::BoxFuture;
@@ -26,7 +24,7 @@ use types::{Fault, NodeId};
 use wire::fault_to_status;
 use wire::v1::bootstrap_server::BootstrapServer;
 use wire::v1::certificates_server::CertificatesServer;
-use wire::v1::control_server::SERVICE_NAME as CONTROL;
+use wire::v1::control_server::{Control, ControlServer};
 use wire::v1::dispatcher_server::{Dispatcher, DispatcherServer};
 use wire::v1::membership_server::MembershipServer;
 use wire::v1::{self, ManagerMessage, NodeMessage};
@@ -35,6 +33,7 @@ use crate::api::LogBroker;
 use crate::authorize::{authorize_manager, authorize_node};
 use crate::certificates::CertificateApi;
 use crate::dispatcher::DispatcherHandle;
+use crate::leader::proposal_fault;
 use crate::network_connect::NetworkConnector;
 use crate::options::OUTBOX_MAX;
 use crate::request_limits::RequestLimits;
@@ -66,7 +65,7 @@ pub fn router(managers: ManagerServices) -> Routes {
         .add_service(limits.wrap(CertificatesServer::new(managers.certificates.clone())))
         .add_service(limits.wrap(MembershipServer::new(managers.certificates.clone())))
         .add_service(limits.wrap(dispatcher))
-        .add_service(ForwardedControl { managers })
+        .add_service(limits.wrap(ControlServer::new(managers)))
 }
 
 /// Serves the Docker API requests that other managers forward, until the stream ends.
@@ -134,33 +133,16 @@ impl ManagerServices {
     }
 }
 
-/// The service `Control` of the first release, whose managers forward its calls.
-#[derive(Clone)]
-struct ForwardedControl {
-    managers: ManagerServices,
-}
-
-impl tonic::server::NamedService for ForwardedControl {
-    const NAME: &'static str = CONTROL;
-}
-
-impl tower::Service<http::Request<tonic::body::Body>> for ForwardedControl {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<tonic::body::Body>) -> Self::Future {
-        let peer = request.extensions().get::<PeerInfo>().cloned();
-        let responded = self.managers.forwarded(peer, request.map(docker_api::boxed));
-        Box::pin(async move {
-            let rejected =
-                |status: Status| status.into_http::<tonic::body::Body>().map(docker_api::boxed);
-            Ok(responded.await.unwrap_or_else(rejected))
-        })
+#[tonic::async_trait]
+impl Control for ManagerServices {
+    async fn list_nodes(
+        &self,
+        request: Request<v1::ListNodesRequest>,
+    ) -> Result<Response<v1::NodeList>, Status> {
+        authorize_manager(&self.store, &request, self.clock.now())?;
+        let confirmed = self.store.read_barrier().await.map_err(|error| proposal_fault(&error));
+        let freshness = Some(v1::Freshness { leader_known: true });
+        to_response(confirmed.map(|()| v1::NodeList { freshness }))
     }
 }
 
@@ -211,11 +193,9 @@ impl Dispatcher for DispatcherService {
         let rx = Box::pin(request.into_inner().map_while(Result::ok));
         let session = self.managers.dispatcher.attach_stream(node, address, tx, rx).await;
 
+        // A follower only redirects the node, but it may be elected before it reads the session.
         let mut response = Response::<Out>::new(Box::pin(ReceiverStream::new(outbox).map(Ok)));
-        // A follower only redirects the node, which then needs no second stream.
-        if self.managers.store.leadership().borrow().is_leader {
-            response.metadata_mut().insert(wire::SESSION_HEADER, session.into());
-        }
+        response.metadata_mut().insert(wire::SESSION_HEADER, session.into());
         Ok(response)
     }
 

@@ -110,7 +110,10 @@ impl ReplicatedStore {
         Box::pin(async move {
             let store = RaftStore::open(options).await?;
             let (tx, leadership) = watch::channel(Leadership::default());
-            let forwarding = forward_leadership(store.leadership(), tx);
+            let views = store.views();
+            let awaits_upgrade = move || views.load().awaits_upgrade();
+            let forwarding =
+                forward_leadership(store.leadership(), changes.clone(), awaits_upgrade, tx);
             tokio::spawn(supervision::essential("leadership", forwarding));
             Ok(Self { store, changes, leadership, guard: None })
         })
@@ -138,19 +141,27 @@ impl ReplicatedStore {
 /// Converts leadership updates for the `Store` interface, until the store or all readers are gone.
 async fn forward_leadership(
     mut from: watch::Receiver<crate::RaftLeadership>,
+    log: ChangeLog,
+    awaits_upgrade: impl Fn() -> bool,
     to: watch::Sender<Leadership>,
 ) {
+    let is_about_cluster = |event: &StateEvent| matches!(event, StateEvent::Cluster);
     loop {
+        let mut changes = log.watch();
         let now = from.borrow_and_update().clone();
+        let is_elected = now.is_me && now.ready;
+        let awaits_upgrade = is_elected && awaits_upgrade();
         to.send_replace(Leadership {
             term: now.term,
-            is_leader: now.is_me && now.ready,
+            is_leader: is_elected && !awaits_upgrade,
+            awaits_upgrade,
             leader: now.leader.map(|leader| (leader.raft_id, leader.address)),
         });
         tokio::select! {
             biased;
             () = to.closed() => return,
             changed = from.changed() => if changed.is_err() { return },
+            () = changes.wait_for(is_about_cluster), if awaits_upgrade => {}
         }
     }
 }
@@ -169,11 +180,17 @@ impl Store for ReplicatedStore {
         term: Option<u64>,
         proposal: Proposal,
     ) -> Result<AppliedProposal, ProposeError> {
+        let view = self.store.view();
+        if view.awaits_upgrade() && !proposal.only_raises_format_level() {
+            return Err(ProposeError::AwaitsUpgrade);
+        }
+
         let bytes = wire::encode_proposal(&proposal);
-        let room = match proposal.is_allowed_on_low_disk(&self.store.view()) {
+        let room = match proposal.is_allowed_on_low_disk(&view) {
             true => SpaceNeeded::Little,
             false => SpaceNeeded::Plenty,
         };
+        drop(view);
         let started = std::time::Instant::now();
         tokio::select! {
             biased;
@@ -273,10 +290,10 @@ async fn wait_until_deposed(
     wait: std::time::Duration,
 ) {
     loop {
-        if leadership.wait_for(|now| !now.is_leader).await.is_err() {
+        if leadership.wait_for(|now| !now.is_elected()).await.is_err() {
             return;
         }
-        let regained = leadership.wait_for(|now| now.is_leader);
+        let regained = leadership.wait_for(Leadership::is_elected);
         if tokio::time::timeout(wait, regained).await.is_err() {
             return;
         }

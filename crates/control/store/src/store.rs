@@ -138,6 +138,11 @@ impl<M: Machine> RaftStore<M> {
         self.inner.applier.view()
     }
 
+    /// Where each new view is published. Holding it doesn't keep the store open.
+    pub(crate) fn views(&self) -> Arc<arc_swap::ArcSwap<M::View>> {
+        self.inner.applier.views()
+    }
+
     /// `true` if the view has everything that this manager ever served. Until then, only a leader
     /// can answer reads.
     #[must_use]

@@ -9,8 +9,7 @@ use manager::ClusterApi;
 use pki::web::CheckedPair;
 use state::{Change, ChangeAuthor, Snapshot};
 use types::{
-    ErrorCode, Fault, Feature, IssuedPair, Record, RedactedString, SecretOrConfigId, WebCa,
-    WebCertificate,
+    ErrorCode, Fault, IssuedPair, Record, RedactedString, SecretOrConfigId, WebCa, WebCertificate,
 };
 use web::certificates::{self, WantedCertificate};
 use web::{KeyPolicy, PortHolders};
@@ -156,11 +155,7 @@ impl Issuer {
 
         certificates::describe_waits(&mut next, now);
         certificates::honour_waits(&mut next, &view.web_settings());
-        if view.supports(Feature::WebSafety) {
-            next.awaits_port = next.failures > 0 && !self.holders.names.is_empty();
-        } else {
-            next.ca_waits.clear();
-        }
+        next.awaits_port = next.failures > 0 && !self.holders.names.is_empty();
         self.store(&next).await.map(drop)
     }
 

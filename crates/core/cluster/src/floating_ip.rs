@@ -13,7 +13,7 @@ use types::floating_ip::{
     FloatingClaim, FloatingIp, FloatingOutage, FloatingReport, FloatingState,
 };
 use types::site::{NO_SITE, is_private};
-use types::{ConditionCode, Feature, Node, NodeId, NodeRole, NodeState};
+use types::{ConditionCode, Node, NodeId, NodeRole, NodeState};
 
 /// How long a successor may take to report the result of its probes.
 const REPORT_TIMEOUT: Millis = Millis::from_secs(5);
@@ -290,7 +290,6 @@ fn may_hold(node: &Node, ip: &FloatingIp) -> bool {
     !node.is_lost()
         && !is_leaving
         && node.spec.accepts_floating_ips()
-        && node.supports(Feature::FloatingIps)
         && (ip.site.is_empty() || ip.site == site_of(node, ip))
 }
 

@@ -6,6 +6,7 @@
 mod down_nodes;
 mod drain;
 pub mod floating_ip;
+mod releases;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,7 @@ pub use down_nodes::{
     decide_node_removal, removal_time, sole_copies, sole_images, sole_volumes, why_node_is_kept,
 };
 pub use drain::{CopyFacts, DrainProgress};
+pub use releases::{Release, Releases, awaited_upgrades, decide_end_of_wait};
 
 /// One membership change. Decide again after it.
 #[derive(Clone, Debug, PartialEq)]

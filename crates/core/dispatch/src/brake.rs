@@ -55,11 +55,10 @@ impl ReplacementBrake {
     }
 
     /// `true` if the silent node shouldn't even be marked as down. During an outage it should, so
-    /// that it gets no traffic and no new tasks, unless the store can't say that it is awaited.
+    /// that it gets no traffic and no new tasks.
     #[must_use]
-    pub fn defers_down(&self, view: &Snapshot, node: NodeId) -> bool {
-        let can_store = ConditionCode::Awaited.is_known_at(view.format_level());
-        self.awaits(node) && (self.reconnections.is_some() || !can_store)
+    pub fn defers_down(&self, node: NodeId) -> bool {
+        self.awaits(node) && self.reconnections.is_some()
     }
 
     /// Starts and ends the waits. `silent` has all nodes that have missed their heartbeats.

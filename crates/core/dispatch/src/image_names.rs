@@ -6,8 +6,7 @@
 
 use state::Snapshot;
 use types::{
-    ErrorCode, Fault, Feature, ImageKey, ImageName, ImageOrigin, Node, NodeId, NodeRole,
-    SharedImage, limits,
+    ErrorCode, Fault, ImageKey, ImageName, ImageOrigin, Node, NodeId, NodeRole, SharedImage, limits,
 };
 
 /// A user has given a name to an image on `node`. Only name, ID, origin and platforms are read
@@ -20,8 +19,8 @@ pub fn decide_name(
     node: &Node,
     reported: SharedImage,
 ) -> Result<Option<SharedImage>, Fault> {
-    let reported = with_stored_id(view, reported);
-    let role = naming_role(view, node);
+    let reported = with_stored_id(reported);
+    let role = node.role;
     if role == NodeRole::Worker {
         // Loading one archive on every node is common, and changes nothing.
         let known = view.image_named(&reported.name).filter(|known| known.id == reported.id);
@@ -36,27 +35,20 @@ pub fn decide_name(
             && (known.origin == reported.origin || known.origin == ImageOrigin::Built)
             && !known.pruned_by.contains(&node.id)
     });
-    let is_recorded = view.supports(Feature::ImageTrust);
     Ok((!is_known).then(|| SharedImage {
         node: node.id,
         is_current: true,
         replicas: vec![node.id],
-        named_by: is_recorded.then_some(role),
-        version: if is_recorded { view.index() + 1 } else { 0 },
+        named_by: Some(role),
+        version: view.index() + 1,
         pruned_by: Vec::new(),
         ..reported
     }))
 }
 
-/// A node reports a multi-platform image under the ID of its own variant. That is all that managers
-/// below format level 4 can store, and all that workers below it can fetch.
-fn with_stored_id(view: &Snapshot, reported: SharedImage) -> SharedImage {
-    let too_old = Feature::Peers.level()..Feature::ImageIndex.level();
-    let has_old_node = view.nodes().any(|node| too_old.contains(&node.description.format_level));
-    match view.supports(Feature::ImageIndex) && !has_old_node {
-        true => SharedImage { id: reported.pinned_id().to_owned(), ..reported },
-        false => SharedImage { index: None, ..reported },
-    }
+/// A node reports a multi-platform image under the ID of its own variant.
+fn with_stored_id(reported: SharedImage) -> SharedImage {
+    SharedImage { id: reported.pinned_id().to_owned(), ..reported }
 }
 
 /// A node offers a name from before it joined, or from before a restore. The cluster's name stays,
@@ -69,7 +61,7 @@ pub fn decide_offer(
     node: &Node,
     reported: SharedImage,
 ) -> Result<Option<SharedImage>, Fault> {
-    let reported = with_stored_id(view, reported);
+    let reported = with_stored_id(reported);
     let version = reported.version;
     let is_from_before_restore =
         view.restore_info().is_some_and(|restored| (1..restored.index).contains(&version));
@@ -89,12 +81,11 @@ pub fn decide_offer(
 }
 
 /// A user has removed a name on `node`, or pulled it from a registry. A name that a worker doesn't
-/// hold stays. That is no error, because nodes of format 3 would repeat the report forever.
+/// hold stays.
 #[must_use]
 pub fn decide_withdrawal(view: &Snapshot, node: &Node, key: &ImageKey) -> Option<SharedImage> {
     let known = view.image_named(&key.0).filter(|known| known.has_image(&key.1))?;
-    let is_allowed =
-        naming_role(view, node) == NodeRole::Manager || is_held_by_worker(view, known, node.id);
+    let is_allowed = node.role == NodeRole::Manager || is_held_by_worker(view, known, node.id);
     is_allowed.then(|| SharedImage { is_current: false, ..(**known).clone() })
 }
 
@@ -123,9 +114,6 @@ pub fn decide_prune(
             return Err(rejection("no other node has a copy"));
         }
         if was_replica {
-            if !view.supports(Feature::ImageTrust) {
-                return Err(rejection("not all managers are upgraded"));
-            }
             image.pruned_by.retain(|other| *other != node.id && view.node(*other).is_some());
             image.pruned_by.push(node.id);
             let others =
@@ -161,15 +149,6 @@ pub fn is_image_needed(view: &Snapshot, id: &str, names: &[String]) -> bool {
         }
         None => names.contains(&wanted.to_string()),
     })
-}
-
-/// From level 4 on, a manager names the result of a build that it gave to a builder. Managers of
-/// format 3 wait for the builder to do that.
-fn naming_role(view: &Snapshot, node: &Node) -> NodeRole {
-    match node.spec.is_builder() && !view.supports(Feature::ImageTrust) {
-        true => NodeRole::Manager,
-        false => node.role,
-    }
 }
 
 fn is_held_by_worker(view: &Snapshot, image: &SharedImage, worker: NodeId) -> bool {

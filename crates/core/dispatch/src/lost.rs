@@ -24,7 +24,7 @@ pub fn lost_tasks(
         .filter(|id| !has.contains(id))
         .filter_map(|id| view.task(id))
         .filter(|task| accepted(task))
-        .map(|task| (task.id, final_status(task, now).at_level(view.format_level())))
+        .map(|task| (task.id, final_status(task, now)))
         .collect()
 }
 
@@ -86,21 +86,5 @@ mod tests {
         assert_eq!(lost(&[]), all);
         let status = lost_tasks(&fixture.view, node_id("a"), &named(&[]), fixture.now);
         assert!(status.iter().all(|(_, status)| status.error.is_some()));
-    }
-
-    #[test]
-    fn the_cause_is_stored_from_level_5_on() {
-        for (level, stated) in [(4, None), (5, Some(TaskCause::TaskLost))] {
-            let fixture = fixture(&format!(
-                "now 12:00:00
-                 level {level}
-                 node a ready
-                 service web replicas=1
-                 task web.1 @a running"
-            ));
-            let lost = lost_tasks(&fixture.view, node_id("a"), &BTreeSet::new(), fixture.now);
-            assert_eq!(lost[0].1.stated_cause, stated);
-            assert!(lost[0].1.ended_with_node());
-        }
     }
 }

@@ -13,7 +13,7 @@ use state::{ChangeAuthor, SetAsideReasons, Snapshot};
 use types::labels::REQUEST_ALERTS;
 use types::web::FailedRequests;
 use types::{
-    BadPath, BrokenPath, ConditionCode, Feature, Network, NetworkId, Node, NodeId, PortBinding,
+    BadPath, BrokenPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding,
     PortProtocol, PortSpec, PublishMode, Service, ServiceId, ServiceReason, Task,
 };
 
@@ -103,16 +103,6 @@ impl<'a> ReachabilityProblems<'a> {
         let problems = plan.problems(self.view, service.id);
         let mut reasons =
             Vec::from_iter(problems.into_iter().map(|it| reason(it.code, it.message, 0)));
-        let older = self.view.nodes_without(Feature::Web);
-        let outdated = older.filter(|node| {
-            self.view.active_tasks_on(node.id) > 0 && self.runs_on(service, node.id)
-        });
-        let outdated: BTreeSet<_> = outdated.map(|node| node.hostname().to_owned()).collect();
-        if !outdated.is_empty() {
-            let names = shortened(outdated.into_iter(), ", ");
-            let message = format!("the proxy cannot reach tasks on {names}: upgrade Shoal there");
-            reasons.push(reason(web::WebProblem::NOT_SERVED, message, 0));
-        }
         for port in [types::web::HTTP_PORT, types::web::HTTPS_PORT] {
             let publisher = self.view.mesh_port(PortProtocol::Tcp, port);
             let nodes = self.taken.get(&(PortProtocol::Tcp, port));

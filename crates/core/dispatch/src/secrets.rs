@@ -163,7 +163,7 @@ mod tests {
         spec.task.container.registry_auth.0 = "held".into();
         let expect = web.meta.spec_version;
         let change = Change::UpdateService { id: web.id, expect, spec: spec.into() };
-        apply(&mut view, ChangeAuthor::Api, change);
+        testkit::apply_decided(&mut view, ChangeAuthor::Api, change);
 
         let task = view.tasks().next().unwrap();
         let sent = SentSecrets::default().update(&view, node_id("a")).added;

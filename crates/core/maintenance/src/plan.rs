@@ -8,8 +8,7 @@ use types::{ErrorCode, Fault, Node, NodeId};
 use crate::{ClusterFacts, HostState, Job, LOCK_TIME, Phase, Plan, Run, SkipReason, Upload, drain};
 
 /// The first release that opens each format level.
-pub(crate) const FIRST_RELEASES: [(u32, [u32; 3]); 5] =
-    [(3, [0, 2, 0]), (4, [0, 2, 0]), (5, [0, 3, 0]), (6, [0, 4, 0]), (7, [0, 5, 0])];
+pub(crate) const FIRST_RELEASES: [(u32, [u32; 3]); 2] = [(7, [0, 5, 0]), (8, [0, 6, 0])];
 
 /// The responses of the nodes that were reachable.
 pub type Inventory = BTreeMap<NodeId, HostState>;

@@ -356,8 +356,9 @@ fn a_release_that_cannot_open_the_stored_format_is_rejected() {
 
 #[test]
 fn going_back_is_allowed_until_the_level_rises() {
-    assert!(plan::check_format(&upgrade("shoal_0.2.0_amd64.deb"), 4).is_ok());
-    assert!(plan::check_format(&upgrade("shoal_0.1.0_amd64.deb"), 4).is_err());
+    assert!(plan::check_format(&upgrade("shoal_0.5.0_amd64.deb"), 7).is_ok());
+    assert!(plan::check_format(&upgrade("shoal_0.5.0_amd64.deb"), 8).is_err());
+    assert!(plan::check_format(&upgrade("shoal_0.4.0_amd64.deb"), 7).is_err());
     assert_eq!(plan::FIRST_RELEASES.last().unwrap().0, types::limits::FORMAT_LEVEL);
 }
 

@@ -11,8 +11,8 @@ use rollout::{SlotOutcome, SlotRules, SlotView, slots_of};
 use state::{Change, ChangeAuthor, ChangeSet, DecisionContext, Plan, Snapshot};
 use types::delivery::ScaleCause;
 use types::{
-    Feature, JobRun, NodeId, Rebalance, RestartHistory, Revision, Service, ServiceReason, SlotKey,
-    Task, TaskId, TaskState, UpdateStatus,
+    JobRun, NodeId, Rebalance, RestartHistory, Revision, Service, ServiceReason, SlotKey, Task,
+    TaskId, TaskState, UpdateStatus,
 };
 
 use crate::paused::PausedUpdate;
@@ -264,7 +264,6 @@ impl<'a> ServiceDecision<'a> {
     }
 
     pub(crate) fn set_update(&mut self, status: Option<UpdateStatus>) {
-        let status = status.map(|status| status.at_level(self.view.format_level()));
         if self.service.update != status {
             self.update = Some(status);
         }
@@ -283,7 +282,6 @@ impl<'a> ServiceDecision<'a> {
     }
 
     pub(crate) fn roll_back(&mut self, status: UpdateStatus) {
-        let status = status.at_level(self.view.format_level());
         let expect = self.service.meta.spec_version;
         self.overriding_change =
             Some(Change::RollBack { id: self.service.id, expect, status, forget: true });
@@ -314,9 +312,7 @@ impl<'a> ServiceDecision<'a> {
             changes.push(Change::SetRestartHistory { service, slot, tally });
         }
         if let Some(status) = self.update {
-            // Older managers do not know that field.
-            let has_versions = self.view.supports(Feature::Rollbacks);
-            let expect = if has_versions { self.service.meta.spec_version } else { 0 };
+            let expect = self.service.meta.spec_version;
             changes.push(Change::SetUpdateStatus { id: service, expect, status });
         }
         if let Some(balance) = self.balance {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use base::Timestamp;
 use rollout::{SlotOutcome, SlotView};
 use types::{
-    ContainerSpec, Feature, ImageName, JobRun, NodeId, ServiceMode, ServiceReason, SlotKey, Task,
-    TaskState, labels,
+    ContainerSpec, ImageName, JobRun, NodeId, ServiceMode, ServiceReason, SlotKey, Task, TaskState,
+    labels,
 };
 
 use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
@@ -117,10 +117,7 @@ fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bo
     let earlier =
         view.tasks_of_service(id).find(|it| it.revision != run.revision && it.holds_resources());
     let Some(task) = earlier else { return false };
-    if run.has_ended()
-        || !view.supports(Feature::Delivery)
-        || !view.services().any(|other| view.is_prerequisite(id, other))
-    {
+    if run.has_ended() || !view.services().any(|other| view.is_prerequisite(id, other)) {
         return false;
     }
 
@@ -135,7 +132,7 @@ fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bo
 fn waits_for_removed_tasks(decision: &mut ServiceDecision<'_>) -> bool {
     let view = decision.view;
     let job = decision.service;
-    if !view.supports(Feature::Delivery) || job.spec.is_scheduled() || job.spec.is_one_off() {
+    if job.spec.is_scheduled() || job.spec.is_one_off() {
         return false;
     }
 

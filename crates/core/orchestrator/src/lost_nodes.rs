@@ -6,7 +6,7 @@
 
 use rollout::SlotView;
 use state::TaskPhase;
-use types::{Feature, Task, TaskState, UpdateOrder};
+use types::{Task, TaskState, UpdateOrder};
 
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::drain_config;
@@ -28,11 +28,10 @@ pub(crate) fn may_return(decision: &ServiceDecision<'_>, task: &Task) -> bool {
         && !decision.has_fixed_addresses()
 }
 
-/// A job has one task per slot, and an older leader could start the replacement too early.
+/// A job has one task per slot.
 fn can_prepare_beside_fenced(decision: &ServiceDecision<'_>, task: &Task) -> bool {
     fence::stopped_by(decision, task).is_some_and(|until| until > decision.now)
         && !decision.service.spec.mode.is_job()
-        && decision.view.supports(Feature::ReturningNodes)
 }
 
 /// `true` if the task's node is lost, but it gets no replacement yet. Either the leader awaits

@@ -62,7 +62,7 @@ impl ReplacementBudget {
             // The old task is stopped once its replacement runs. See `restart::decide_surplus`.
             true => decision.create(slot.key, TaskState::Running),
             // The old task is stopped once its replacement is prepared.
-            false if crate::preparation::prepares_first(decision, current) => {
+            false if crate::preparation::awaits_update(decision, current) => {
                 decision.create(slot.key, TaskState::Ready)
             }
             // The replacement is only prepared. `restart::decide_release` starts it once the old

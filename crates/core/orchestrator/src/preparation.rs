@@ -9,11 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rollout::SlotView;
 use scheduler::Succession;
-use state::{Change, ChangeAuthor, ChangeSet, Snapshot, TaskPhase};
-use types::{
-    Feature, Mount, NodeId, Revision, Task, TaskCause, TaskState, UpdateOrder, UpdateState,
-    volume_plugin,
-};
+use state::{Change, ChangeAuthor, ChangeSet, TaskPhase};
+use types::{Mount, Revision, Task, TaskCause, TaskState, UpdateOrder, UpdateState, volume_plugin};
 
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::parallelism::active_config;
@@ -21,16 +18,9 @@ use crate::restart::resume_at;
 use crate::single_writer;
 use crate::update::is_up_to_date;
 
-/// `true` if the task must keep running until its replacement is prepared.
-pub(crate) fn prepares_first(decision: &ServiceDecision<'_>, old: &Task) -> bool {
-    let spec = &decision.revision.spec;
-    let is_possible =
-        decision.view.supports(Feature::PreparedUpdates) || decision.view.uses_secret_drivers(spec);
-    is_possible && awaits_update(decision, old)
-}
-
-/// `true` if the task is working, and only an update wants to replace it.
-fn awaits_update(decision: &ServiceDecision<'_>, old: &Task) -> bool {
+/// `true` if the task is working, and only an update wants to replace it. It must then keep running
+/// until its replacement is prepared.
+pub(crate) fn awaits_update(decision: &ServiceDecision<'_>, old: &Task) -> bool {
     matches!(decision.view.phase(old), TaskPhase::Ready | TaskPhase::NotListening)
         && !is_up_to_date(decision, old)
         && decision.view.node_of(old).is_some_and(|node| !node.is_drained())
@@ -80,7 +70,7 @@ pub(crate) fn keeps_running(decision: &ServiceDecision<'_>, old: &Task, current:
             && is_prepared(decision, current)
             && resume_at(decision, current) <= decision.now
     };
-    prepares_first(decision, old) && stops_first(decision, old, current) && !could_start()
+    awaits_update(decision, old) && stops_first(decision, old, current) && !could_start()
 }
 
 /// `true` if the task has got as far as it can while its predecessor runs.
@@ -146,7 +136,7 @@ pub(crate) fn place_successors(
         let origins = BTreeSet::from_iter(successions.iter().map(|it| (it.new.id, it.old.node)));
         for (task, node) in places {
             let stays = origins.contains(&(task, Some(node)));
-            if stays && can_share_place(view, revision, node) {
+            if stays && can_share_place(revision) {
                 pairs.push((task, node));
             } else if stays || !may_free_node() {
                 decision.needs_old_place.insert(task);
@@ -160,14 +150,10 @@ pub(crate) fn place_successors(
     }
 }
 
-/// Named resources and CSI volumes are claimed with the assignment, and an older node would fail to
-/// prepare a task whose host port is in use.
-fn can_share_place(view: &Snapshot, revision: &Revision, node: NodeId) -> bool {
-    let waits_for_ports = view.node(node).is_some_and(|it| it.supports(Feature::PreparedUpdates));
-    view.supports(Feature::PreparedUpdates)
-        && revision.spec.resources.reservations.generic.is_empty()
+/// Named resources and CSI volumes are claimed with the assignment.
+fn can_share_place(revision: &Revision) -> bool {
+    revision.spec.resources.reservations.generic.is_empty()
         && !revision.spec.container.has_csi_mounts()
-        && (revision.host_ports.is_empty() || waits_for_ports)
 }
 
 /// A replacement whose secrets come from drivers only counts once the leader's trial has succeeded.
@@ -179,7 +165,7 @@ fn unplaced_succession<'a>(
     let new = slot.current().filter(|task| task.desired == TaskState::Ready)?;
     let old = slot
         .surplus()
-        .find(|old| prepares_first(decision, old) && stops_first(decision, old, new))?;
+        .find(|old| awaits_update(decision, old) && stops_first(decision, old, new))?;
 
     let has_secrets = new.status.cause() == TaskCause::SecretsAvailable
         || !view.uses_secret_drivers(&view.revision(new.service, new.revision)?.spec);

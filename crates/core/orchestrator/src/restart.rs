@@ -89,7 +89,7 @@ fn was_released_too_early(
             && decision.now < rollout::exit_deadline(view, old)
     };
     slot.stopping().any(has_returned)
-        || slot.surplus().any(|old| preparation::prepares_first(decision, old))
+        || slot.surplus().any(|old| preparation::awaits_update(decision, old))
             && is_blocked_by_predecessor(decision, current)
 }
 

@@ -11,7 +11,7 @@ use types::stack::{
     ALL_SOURCES_BYTES_MAX, DeployEntry, DeployResult, DeployedService, SOURCE_BYTES_MAX,
     ServiceMark, StackDeploy, StackRecord,
 };
-use types::{Feature, Service, ServiceId, ServiceVersion, VersionCause, describe_version_changes};
+use types::{Service, ServiceId, ServiceVersion, VersionCause, describe_version_changes};
 
 use crate::{StackRollbackPlan, StackRollbackStep};
 
@@ -25,8 +25,7 @@ const DIGEST_CHARS: usize = 12;
 pub fn updated(view: &Snapshot, stored: &StackRecord, now: Timestamp) -> StackRecord {
     let mut record = stored.clone();
     let number = record.next_number();
-    let Some(current) = record.current.as_mut().filter(|_| view.supports(Feature::StackHistory))
-    else {
+    let Some(current) = record.current.as_mut() else {
         return record;
     };
 
@@ -46,18 +45,18 @@ pub fn next_entry(
     record: &StackRecord,
     caller: &str,
     now: Timestamp,
-) -> Option<DeployEntry> {
+) -> DeployEntry {
     let unchanged = |service: &Arc<Service>| {
         let mark = Some(view.mark_of(service));
         (service.id, DeployedService { name: service.spec.name.clone(), before: mark, after: mark })
     };
-    view.supports(Feature::StackHistory).then(|| DeployEntry {
+    DeployEntry {
         number: record.next_number(),
         created: now,
         caller: caller.to_owned(),
         services: view.members_of_stack(&record.name).map(unchanged).collect(),
         ..DeployEntry::default()
-    })
+    }
 }
 
 /// Drops the oldest entries that exceed the limits of this stack, or of all stacks together.

@@ -7,7 +7,7 @@ use base::Timestamp;
 use rollout::SlotView;
 use state::RollbackTarget;
 use types::{
-    ConditionCode, FailureAction, Feature, SlotKey, Task, TaskState, UpdateCause, UpdateConfig,
+    ConditionCode, FailureAction, SlotKey, Task, TaskState, UpdateCause, UpdateConfig,
     UpdateDetail, UpdateOrder, UpdateState, UpdateStatus,
 };
 
@@ -134,10 +134,11 @@ fn complete(decision: &mut ServiceDecision<'_>, status: UpdateStatus, has_failed
         _ => (UpdateState::Completed, "update completed"),
     };
     // Later rollbacks must skip a version whose update only completed because it had to continue.
-    let is_recorded =
-        state == UpdateState::Completed && decision.view.supports(Feature::VersionOutcomes);
-    let cause =
-        if has_failed && is_recorded { UpdateCause::TasksFailed } else { UpdateCause::Other };
+    let cause = if has_failed && state == UpdateState::Completed {
+        UpdateCause::TasksFailed
+    } else {
+        UpdateCause::Other
+    };
     let mut done = UpdateStatus::new(state, status.started, cause, message);
     done.completed = decision.now;
     if status.is_automatic_rollback() {

@@ -1,14 +1,12 @@
-//! Finds the host names whose certificates can't be issued, renewed or kept from workers.
+//! Finds the host names whose certificates can't be issued or renewed.
 
 use state::Snapshot;
-use web::{KeyPolicy, WebPlan};
+use web::WebPlan;
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts) -> Vec<Problem> {
-    let policy = KeyPolicy::new(view);
-    if view.web_certificates().all(|it| it.error.is_empty() && policy.outdated_holder(it).is_none())
-    {
+    if view.web_certificates().all(|it| it.error.is_empty()) {
         return Vec::new();
     }
     let plan = facts.web_plan.clone().unwrap_or_else(|| WebPlan::new(view));
@@ -25,14 +23,5 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts) -> Vec<Problem> {
             hint,
         ))
     };
-    let shared = |name: &String| {
-        let node = policy.outdated_holder(view.web_certificate(name)?)?.hostname();
-        Some(Problem::new(
-            ProblemKind::CertificateFailed,
-            Subject::named("certificate", name),
-            format!("worker {node} has the key of {name}, which is valid for the API's name"),
-            format!("upgrade Shoal on {node}, so that the key can be replaced"),
-        ))
-    };
-    plan.certificates.keys().filter_map(|name| problem(name).or_else(|| shared(name))).collect()
+    plan.certificates.keys().filter_map(problem).collect()
 }

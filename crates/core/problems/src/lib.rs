@@ -14,6 +14,7 @@ mod maintenance;
 mod nodes;
 mod notify;
 mod paths;
+mod releases;
 mod requests;
 mod restore;
 mod schedules;
@@ -271,6 +272,10 @@ pub struct LiveFacts {
     pub stalled_leader: Option<NodeId>,
     /// Nodes that count as ready, although they have no session with the leader.
     pub disconnected_nodes: BTreeSet<NodeId>,
+    /// Nodes that get no orders, because their release is too old.
+    pub refused_nodes: BTreeSet<NodeId>,
+    /// Nodes that have to be upgraded before this manager changes anything.
+    pub awaited_upgrades: BTreeSet<NodeId>,
     /// Nodes whose grace period has passed, but which the leader doesn't mark as down yet.
     pub overdue_nodes: BTreeSet<NodeId>,
     /// The first reason why a replicated volume could not fail over now.

@@ -2,7 +2,6 @@
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
-use types::site::DEFAULT_SITE;
 use types::{ConditionCode, Node, NodeCondition};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject, paths};
@@ -21,11 +20,12 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
     found.extend(delayed_replacement(view, facts));
     found
         .extend(facts.stalled_leader.and_then(|id| view.node(id)).map(|node| stalled(node, facts)));
-    let has_sites = view.nodes().any(|node| node.site() != Some(DEFAULT_SITE));
     for node in view.nodes() {
         view.isolate("problems", node.id, || {
             found.extend(blocks_ca_rotation(view, node, now));
-            if view.is_unheard(node.id) {
+            if let Some(problem) = crate::releases::find(node, facts) {
+                found.push(problem);
+            } else if view.is_unheard(node.id) {
                 found.push(unheard(view, node));
             } else if !node.is_lost() {
                 let conditions = node.status.conditions.iter();
@@ -38,7 +38,6 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
                     facts.lagging_managers.contains(&node.id).then(|| lagging_manager(node, facts)),
                 );
                 found.extend(certificate(view, facts, node, now));
-                found.extend(has_sites.then(|| lacks_sites(node)).flatten());
             } else if !node.is_drained() {
                 // A drained node is down for maintenance.
                 found.push(down(view, node, now));
@@ -325,23 +324,12 @@ fn blocks_ca_rotation(view: &Snapshot, node: &Node, now: Timestamp) -> Option<Pr
     let hint = match () {
         () if node.certificate_expires <= now => return None,
         () if node.is_lost() => format!("bring it back, or run `shoal node rm --force {name}`"),
-        () if node.lacks_staged_ca_rotation() => format!("upgrade Shoal on {name}"),
         () => return None,
     };
 
     let message = format!("the CA rotation is waiting for node {name}");
     let problem = Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint);
     Some(problem.about("ca-rotation").caused_by(node.is_lost().then_some(node.id)))
-}
-
-/// Such a node uses plain VXLAN with all others, wherever they are.
-fn lacks_sites(node: &Node) -> Option<Problem> {
-    let name = node.hostname();
-    node.description.data_path.lacks_sites().then(|| {
-        let message = format!("traffic between node {name} and other sites is not encrypted");
-        let hint = format!("upgrade Shoal on {name} and on all managers");
-        Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint).about("sites")
-    })
 }
 
 #[cfg(test)]

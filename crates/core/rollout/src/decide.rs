@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use state::{ApplyError, Change, ChangeSet, EntryStamp, Snapshot, StateEvent, Transition};
 use types::delivery::{HoldCause, HoldPhase, HoldStep, Verdict};
-use types::{Feature, Service, ServiceId, ServiceMode, ServiceSpec, VersionCause};
+use types::{Service, ServiceId, ServiceMode, ServiceSpec, VersionCause};
 
 use crate::draft::Draft;
 use crate::event::{Event, SpecChange};
@@ -30,7 +30,7 @@ pub fn decide(
     deploy: &str,
     change_set: ChangeSet,
 ) -> Result<Decided, ApplyError> {
-    if !view.supports(Feature::Rollout) || !change_set.changes.iter().any(is_relevant) {
+    if !change_set.changes.iter().any(is_relevant) {
         return Ok(Decided { change_set, has_transitions: false });
     }
 

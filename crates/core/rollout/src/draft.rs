@@ -6,8 +6,7 @@ use base::Timestamp;
 use state::{ApplyError, KeptTasks, PreviousSpec, Revert, Snapshot, Transition, TransitionBasis};
 use types::delivery::{HoldCause, HoldDecision, HoldPhase, Verdict};
 use types::{
-    ErrorCode, Fault, Feature, Service, UpdateCause, UpdateState, UpdateStatus, VersionCause,
-    limits,
+    ErrorCode, Fault, Service, UpdateCause, UpdateState, UpdateStatus, VersionCause, limits,
 };
 
 use crate::event::{Event, SpecChange};
@@ -88,10 +87,6 @@ impl<'a> Draft<'a> {
     /// Stores whether the version before the change has failed, since the change resets the status
     /// that shows it.
     fn record_outcome(&mut self, change: &SpecChange<'_>) {
-        if !self.view.supports(Feature::VersionOutcomes) {
-            return;
-        }
-
         let delivery = &mut self.service.delivery;
         match change.has_failed {
             true => delivery.failed_versions.insert(change.before.number),

@@ -213,7 +213,7 @@ fn suits(view: &Snapshot, service: &Service, spec: &ServiceSpec, restored: &Serv
     spec == restored
         || ports(spec).is_ok_and(|wanted| wanted.is_subset(&known))
             && spec.validate(level).is_ok()
-            && spec.validate_delivery(level, Some(restored)).is_ok()
+            && spec.validate_delivery(Some(restored)).is_ok()
             && view.check_scaling(service, spec).is_ok()
 }
 

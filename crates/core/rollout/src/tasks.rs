@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
-use types::{Feature, FileReference, Revision, Service, ServiceSpec, Task, TaskState, limits};
+use types::{FileReference, Revision, Service, ServiceSpec, Task, TaskState, limits};
 
 /// This many short runs in a row are a crash loop, until a task has run for [`STABLE_RUN`].
 const CRASH_LOOP_FAILURES: usize = 3;
@@ -101,9 +101,7 @@ fn exceeds_lowered_limit(view: &Snapshot, task: &Task, old: &Revision, new: &Rev
     let limit = new.spec.placement.max_replicas;
     let before = old.spec.placement.max_replicas;
     let is_lowered = limit > 0 && (before == 0 || before > limit);
-    // Without preparation, the task would be stopped for a replacement that may have no node.
-    let can_move = view.supports(Feature::PreparedUpdates);
-    let Some(node) = task.node.filter(|_| is_lowered && can_move) else { return false };
+    let Some(node) = task.node.filter(|_| is_lowered) else { return false };
 
     let order = |task: &Task| (task.meta.spec_version, task.id);
     let older = view.tasks_on_node(node).filter(|other| {

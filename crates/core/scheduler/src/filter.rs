@@ -54,7 +54,6 @@ pub(crate) struct FilterMisses {
     pub missing_plugin: String,
     pub host_ports: usize,
     pub max_replicas: usize,
-    pub secret_drivers: usize,
     /// A message about the volume that pins the task.
     pub volume: Option<String>,
 }
@@ -86,10 +85,6 @@ impl FilterMisses {
             (
                 self.max_replicas,
                 format!("max replicas per node limit exceed on {}", nodes(self.max_replicas)),
-            ),
-            (
-                self.secret_drivers,
-                format!("secret drivers need a newer Shoal on {}", nodes(self.secret_drivers)),
             ),
         ]
         .into_iter()

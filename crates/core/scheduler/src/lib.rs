@@ -13,7 +13,6 @@ mod ports;
 mod prefetch;
 mod reason;
 mod replacements;
-mod secret_drivers;
 mod succession;
 mod trial;
 mod volumes;
@@ -166,7 +165,6 @@ fn decide_group(
     pairs: &mut Vec<(TaskId, NodeId)>,
 ) -> Option<(usize, FilterMisses)> {
     let allowed = filters.allowed_nodes(view, nodes, group.revision, pairs);
-    let allowed = secret_drivers::without_older_nodes(view, nodes, group.revision, allowed);
     if group.revision.spec.container.has_csi_mounts() {
         return csi::place(view, group, nodes, filters, &allowed, taken, pairs);
     }
@@ -187,7 +185,7 @@ fn place_group(
     if group.service.spec.mode.is_global() && !group.revision.spec.is_pre_deploy() {
         return place::confirm_global(view, group, nodes, allowed, taken, pairs);
     }
-    if view.follows_volumes(group.service) {
+    if group.service.spec.follows_volumes() {
         return volumes::place(view, group, nodes, filters, allowed, taken, pairs);
     }
     if let Some(anchor) = view.node_with_data_of(group.service) {

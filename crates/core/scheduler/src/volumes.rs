@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use state::{ServiceClass, Snapshot};
-use types::{Feature, Mount, NodeId, Service, Slot, Task, TaskId, Volume, VolumePhase};
+use types::{Mount, NodeId, Service, Slot, Task, TaskId, Volume, VolumePhase};
 
 use crate::filter::{AllowedNodes, FilterCache, FilterMisses};
 use crate::nodes::NodeTable;
@@ -170,8 +170,7 @@ fn is_record_coming(view: &Snapshot, name: &str, mount: &Mount) -> bool {
         let mut names = service.spec.followed_volumes(Slot::Replica(1));
         !service.spec.mode.is_job() && names.any(|(other, _)| other == name)
     };
-    view.supports(Feature::JobVolumes)
-        && view.volumes_named(name).next().is_none()
+    view.volumes_named(name).next().is_none()
         && (mount.asks_for_protection()
             || view.services_in(ServiceClass::HasMounts).any(is_follower))
 }

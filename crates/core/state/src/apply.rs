@@ -8,8 +8,7 @@ mod claims;
 pub(crate) mod conflicts;
 mod connection;
 pub(crate) mod encryption;
-mod hold_revisions;
-mod level_5;
+mod hold_steps;
 pub(crate) mod network;
 mod plugins;
 mod recovery;
@@ -22,9 +21,10 @@ mod transition;
 use std::sync::Arc;
 
 use base::{IdGenerator, Timestamp};
+use types::replay::Gate;
 use types::{
-    Cluster, ClusterSpec, Feature, Node, NodeId, NodeSpec, ObjectMeta, Service, ServiceId, Slot,
-    Task, TaskId, TaskState, TaskStatus, limits,
+    Cluster, ClusterSpec, Node, NodeId, NodeSpec, ObjectMeta, Service, ServiceId, Slot, Task,
+    TaskId, TaskState, TaskStatus, limits,
 };
 
 pub use self::rollback::RollbackTarget;
@@ -326,7 +326,7 @@ impl Snapshot {
         types::validate_node_spec(spec).map_err(ApplyError::Invalid)?;
         let found = self.nodes.get(&id).map(|n| n.meta.spec_version);
         check_version(&format!("node {id}"), found, expect)?;
-        let keeps_time = self.supports(Feature::ChangeTimes);
+        let keeps_time = self.follows(Gate::ChangeTimes);
         self.with_node(stamp, id, events, |n| {
             if keeps_time && n.spec.availability != spec.availability {
                 n.available_since = stamp.time;
@@ -505,8 +505,7 @@ impl Snapshot {
     ) {
         let Some(known) = self.tasks.get(&id).map(|task| &task.status) else { return };
         let runs = TaskState::Running;
-        let begins =
-            self.supports(Feature::ChangeTimes) && status.state == runs && known.state < runs;
+        let begins = self.follows(Gate::ChangeTimes) && status.state == runs && known.state < runs;
         // Use the clock that will also report the exit, so that the difference is right.
         let ran_since = if begins { status.at } else { known.ran_since };
         let status = TaskStatus { ran_since, ..status.clone() };
@@ -556,7 +555,7 @@ pub(crate) fn missing(kind: &str, id: &impl std::fmt::Display) -> ApplyError {
     ApplyError::Missing { what: format!("{kind} {id}") }
 }
 
-fn out_of_date(service: &Service) -> ApplyError {
+pub(crate) fn out_of_date(service: &Service) -> ApplyError {
     ApplyError::OutOfDate { what: format!("the update of service {}", service.spec.name) }
 }
 

@@ -400,6 +400,13 @@ pub struct Proposal {
 }
 
 impl Proposal {
+    /// `true` if it does nothing but raise the format level.
+    #[must_use]
+    pub fn only_raises_format_level(&self) -> bool {
+        let mut changes = self.change_sets.iter().flat_map(|set| &set.changes);
+        changes.all(|change| matches!(change, Change::RaiseFormatLevel(_)))
+    }
+
     /// Creates a proposal without a caller.
     #[must_use]
     pub fn new(time: Timestamp, change_sets: Vec<ChangeSet>) -> Self {

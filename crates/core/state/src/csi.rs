@@ -12,9 +12,10 @@ use std::sync::Arc;
 use types::csi::{
     self, CsiAttachment, CsiClaim, CsiMountReport, CsiMountState, CsiSecrets, CsiSource, CsiVolume,
 };
+use types::replay::Gate;
 use types::{
-    ErrorCode, Fault, Feature, Mount, Node, NodeId, Record, RecordKind, RedactedString,
-    SecretOrConfigId, SecretOrConfigKind, ServiceSpec, Slot, Task, TaskId, VolumeId,
+    ErrorCode, Fault, Mount, Node, NodeId, Record, RecordKind, RedactedString, SecretOrConfigId,
+    SecretOrConfigKind, ServiceSpec, Slot, Task, TaskId, VolumeId,
 };
 
 pub use self::obstacle::CsiObstacle;
@@ -158,7 +159,7 @@ impl Snapshot {
             let report = &node.description.csi;
             // A node that is down may have got the driver after the backup.
             let may_have_driver = report.driver(volume.driver()).is_some()
-                || node.is_lost() && node.supports(Feature::Csi);
+                || node.is_lost() && Gate::Csi.is_in(node.description.format_level);
             let is_silent = node.meta.created < restored.at && report.restore < restored.index;
             self.is_unheard(node.id) || may_have_driver && is_silent
         };
@@ -236,7 +237,7 @@ impl Snapshot {
     }
 
     fn check_new_csi_volume(&self, volume: &CsiVolume) -> Result<(), ApplyError> {
-        if !self.supports(Feature::Csi) {
+        if !self.follows(Gate::Csi) {
             let message = "upgrade all managers before you use cluster volumes";
             return Err(ApplyError::Invalid(Fault::new(ErrorCode::FailedPrecondition, message)));
         }

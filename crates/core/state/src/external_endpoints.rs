@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
+use types::replay::Gate;
 use types::{
-    ErrorCode, ExternalEndpoint, Fault, Feature, Network, NetworkId, NodeId, TaskId,
-    is_valid_endpoint_name, limits,
+    ErrorCode, ExternalEndpoint, Fault, Network, NetworkId, NodeId, TaskId, is_valid_endpoint_name,
+    limits,
 };
 
 use crate::apply::conflicts::network_in_use;
@@ -44,7 +45,7 @@ impl Snapshot {
     /// stops at such an entry even if it is rejected.
     pub fn check_external_endpoint(&self, endpoint: &ExternalEndpoint) -> Result<(), ApplyError> {
         let refuse = |code, message: String| Err(ApplyError::Invalid(Fault::new(code, message)));
-        if !self.supports(Feature::ExternalEndpoints) {
+        if !self.follows(Gate::ExternalEndpoints) {
             let message =
                 "standalone containers can join cluster networks once all managers are upgraded";
             return refuse(ErrorCode::FailedPrecondition, message.to_owned());

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use base::{IdGenerator, Timestamp};
 use imbl::OrdMap;
+use types::replay::Gate;
 use types::{
-    DeployMark, Feature, FileRevisions, SecretOrConfig, SecretOrConfigId, Service, ServiceHistory,
+    DeployMark, FileRevisions, SecretOrConfig, SecretOrConfigId, Service, ServiceHistory,
     ServiceId, ServiceSpec, ServiceVersion, VersionCause, limits,
 };
 
@@ -185,7 +186,7 @@ impl Snapshot {
         before: &ServiceHistory,
         new: &NewVersion<'_>,
     ) -> bool {
-        if !self.supports(Feature::History) {
+        if !self.follows(Gate::History) {
             return false;
         }
         let mut history = before.clone();

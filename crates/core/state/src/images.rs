@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use types::{
-    ErrorCode, Fault, Feature, ImageKey, ImageName, NodeId, NodeRole, SharedImage, limits,
-};
+use types::replay::Gate;
+use types::{ErrorCode, Fault, ImageKey, ImageName, NodeId, NodeRole, SharedImage, limits};
 
 use crate::apply::missing;
 use crate::{ApplyError, Snapshot, StateEvent};
@@ -79,7 +78,7 @@ impl Snapshot {
     /// Records who named each image, and ends the names that workers may not hold. Services that
     /// pin such an image keep it. Called whenever the format level or the settings change.
     pub(crate) fn enforce_image_trust(&mut self, events: &mut Vec<StateEvent>) {
-        if !self.supports(Feature::ImageTrust) {
+        if !self.follows(Gate::ImageTrust) {
             return;
         }
         let table = self.images.clone();

@@ -3,6 +3,7 @@
 //! After `reindex(old, new)`, the indexes equal what rebuilding them from the tables would give.
 
 use imbl::{OrdMap, OrdSet};
+use types::replay::Gate;
 use types::{NodeId, Resources, Task, TaskState};
 
 use crate::Snapshot;
@@ -128,7 +129,7 @@ impl Snapshot {
             let is_baseline = s.baseline().is_some_and(|baseline| baseline.revision == key.1);
             s.revision == key.1
                 || s.stable().is_some_and(|stable| stable.revision == key.1)
-                || is_baseline && self.supports(types::Feature::VersionOutcomes)
+                || is_baseline && self.follows(Gate::VersionOutcomes)
         });
         if !current && !self.revision_users.contains_key(&key) {
             self.revisions.remove(&key);

@@ -33,6 +33,7 @@ mod quota;
 mod readiness;
 mod records;
 mod removed_stacks;
+mod replay;
 mod restore;
 mod roles;
 mod secret_drivers;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 use ipnet::IpNet;
-use types::{Feature, Node, NodeId, NodeRole};
+use types::{Node, NodeId, NodeRole};
 
 use crate::Snapshot;
 use crate::index::rekey;
@@ -16,7 +16,6 @@ use crate::visits::counted;
 pub(crate) struct NodeIndexes {
     classes: OrdSet<(NodeClass, NodeId)>,
     numbers: OrdSet<(u32, NodeId)>,
-    levels: OrdSet<(u32, NodeId)>,
     /// The MTUs that nodes have reported for their data paths.
     mtus: OrdSet<(u32, NodeId)>,
     pub(crate) routes: SubnetIndex,
@@ -25,13 +24,12 @@ pub(crate) struct NodeIndexes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum NodeClass {
     Manager,
-    LacksSites,
     HasConditions,
     UsesIpv6,
 }
 
 impl NodeClass {
-    const ALL: [Self; 4] = [Self::Manager, Self::LacksSites, Self::HasConditions, Self::UsesIpv6];
+    const ALL: [Self; 3] = [Self::Manager, Self::HasConditions, Self::UsesIpv6];
 
     fn includes(self, node: &Node) -> bool {
         let path = &node.description.data_path;
@@ -39,7 +37,6 @@ impl NodeClass {
             Self::Manager => {
                 [node.spec.role, node.role].contains(&NodeRole::Manager) || node.manager.is_some()
             }
-            Self::LacksSites => path.lacks_sites(),
             Self::HasConditions => !node.status.conditions.is_empty(),
             Self::UsesIpv6 => path.address.is_some_and(|address| address.is_ipv6()),
         }
@@ -55,8 +52,6 @@ impl NodeIndexes {
 
         let number = |node: &Node| (node.number, id);
         rekey(&mut self.numbers, old.map(number), new.map(number));
-        let level = |node: &Node| (node.description.format_level, id);
-        rekey(&mut self.levels, old.map(level), new.map(level));
         let mtu = |node: &Node| Some((node.description.data_path.mtu, id)).filter(|it| it.0 != 0);
         rekey(&mut self.mtus, old.and_then(mtu), new.and_then(mtu));
         self.routes.replace(id.0, &routes_of(old), &routes_of(new));
@@ -89,20 +84,8 @@ impl Snapshot {
         self.managers().filter(|node| node.role == NodeRole::Manager).count() < self.nodes.len()
     }
 
-    /// The nodes that can't encrypt their traffic with other sites, because of an older release.
-    pub fn nodes_without_sites(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.nodes_in(NodeClass::LacksSites)
-    }
-
     pub fn nodes_with_conditions(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes_in(NodeClass::HasConditions)
-    }
-
-    /// The nodes that don't support this feature, oldest release first. That includes nodes
-    /// that haven't described themselves yet.
-    pub fn nodes_without(&self, feature: Feature) -> impl Iterator<Item = &Arc<Node>> {
-        let older = self.node_indexes.levels.range(..(feature.level(), NodeId::MIN));
-        counted(older).filter_map(|(_, id)| self.nodes.get(id))
     }
 
     /// The smallest MTU that a node has reported for its data path.

@@ -1,14 +1,15 @@
 //! Gives a one-off command the secret and config contents that its service runs with.
 
 use types::delivery::HoldPhase;
-use types::{Feature, FileRevisions, ServiceSpec, one_off};
+use types::replay::Gate;
+use types::{FileRevisions, ServiceSpec, one_off};
 
 use crate::Snapshot;
 
 impl Snapshot {
     /// Managers of earlier releases ignore the label, and all managers must apply entries alike.
     pub(crate) fn treats_as_one_off(&self, spec: &ServiceSpec) -> bool {
-        self.supports(Feature::OneOff) && spec.is_one_off()
+        self.follows(Gate::OneOff) && spec.is_one_off()
     }
 
     /// For a one-off command, returns the files of the version that takes its service's traffic.

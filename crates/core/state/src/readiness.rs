@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use types::{Feature, PortProtocol, ServiceSpec, Task, TaskState};
+use types::replay::Gate;
+use types::{PortProtocol, ServiceSpec, Task, TaskState};
 
 use crate::Snapshot;
 
@@ -126,9 +127,9 @@ impl Snapshot {
     pub fn is_silent(&self, task: &Task) -> bool {
         // An older node reports that a port is silent, but not when that ends.
         task.status.is_not_listening()
-            && self
-                .node_of(task)
-                .is_some_and(|node| !node.is_lost() && node.supports(Feature::Monitoring))
+            && self.node_of(task).is_some_and(|node| {
+                !node.is_lost() && Gate::Monitoring.is_in(node.description.format_level)
+            })
     }
 
     /// The published and proxied TCP ports that the tasks of this spec should listen on.

@@ -88,6 +88,15 @@ impl Snapshot {
         cluster.map_or(LabelDialect::Shoal, |it| it.spec.label_dialect(it.format_level))
     }
 
+    /// The most routes that the cluster may have. Every leader must drop the same ones.
+    #[must_use]
+    pub fn web_routes_max(&self) -> usize {
+        match self.supports(types::Feature::ManyRoutes) {
+            true => types::limits::WEB_ROUTES_MAX,
+            false => types::limits::WEB_ROUTES_MAX_AT_LEVEL_7,
+        }
+    }
+
     #[must_use]
     pub fn web_settings(&self) -> WebSettings {
         self.cluster.as_ref().map(|cluster| cluster.spec.web_settings()).unwrap_or_default()

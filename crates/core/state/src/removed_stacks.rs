@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use base::Timestamp;
+use types::replay::Gate;
 use types::stack::RemovedStack;
-use types::{Feature, Record, RecordKind, ServiceSpec};
+use types::{Record, RecordKind, ServiceSpec};
 
 use crate::Snapshot;
 
@@ -26,7 +27,7 @@ impl Snapshot {
         // Only a name with an underscore can start with another stack's prefix.
         let Some(name) = spec.stack().filter(|name| name.contains('_')) else { return };
         let mut mounts = spec.task.container.mounts.iter();
-        if !self.supports(Feature::RemovedStacks) || !mounts.any(|mount| mount.is_named_volume()) {
+        if !self.follows(Gate::RemovedStacks) || !mounts.any(|mount| mount.is_named_volume()) {
             return;
         }
 

@@ -106,6 +106,13 @@ impl Snapshot {
         feature.is_in(self.format_level())
     }
 
+    /// `true` if the state is older than the previous release. It may then only be read, or raised
+    /// to that release's level.
+    #[must_use]
+    pub fn awaits_upgrade(&self) -> bool {
+        self.format_level() < types::limits::OLDEST_PEER_LEVEL
+    }
+
     /// A secret or a config.
     #[must_use]
     pub fn data(&self, id: SecretOrConfigId) -> Option<&Arc<SecretOrConfig>> {

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use types::{Feature, PortSpec, Revision, Service, Task};
+use types::replay::Gate;
+use types::{PortSpec, Revision, Service, Task};
 
 use crate::Snapshot;
 
@@ -25,7 +26,7 @@ impl Snapshot {
 
     /// Call this before the service gets a new revision.
     pub(crate) fn record_last_ports(&mut self, service: &Service) {
-        if !self.supports(Feature::RevisionPorts) || !service.spec.needs_ingress() {
+        if !self.follows(Gate::RevisionPorts) || !service.spec.needs_ingress() {
             return;
         }
         let Some(current) = self.revision(service.id, service.revision) else { return };

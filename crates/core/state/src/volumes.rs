@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 
-use types::{
-    Fault, Feature, Node, NodeId, Service, ServiceId, ServiceSpec, Task, Volume, VolumePhase,
-};
+use types::{Fault, Node, NodeId, Service, ServiceId, ServiceSpec, Task, Volume, VolumePhase};
 
 use crate::ApplyError;
 use crate::{Snapshot, StateEvent};
@@ -76,7 +74,7 @@ impl Snapshot {
                 && (!volume.services.is_empty() || volume.unrelated_services.is_empty())
         };
 
-        let records = self.volumes_named(name).filter(|_| self.supports(Feature::JobVolumes));
+        let records = self.volumes_named(name);
         records
             .filter(|it| is_followable(it) && (is_allowed(it) || is_bound(it) || is_in_stack(it)))
             .min_by_key(|it| {
@@ -120,12 +118,6 @@ impl Snapshot {
 
     pub fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
         self.volumes.values()
-    }
-
-    /// `true` if the service's tasks go where their volumes are.
-    #[must_use]
-    pub fn follows_volumes(&self, service: &Service) -> bool {
-        service.spec.follows_volumes() && self.supports(Feature::Peers)
     }
 
     /// The node that has the data from when the service had a single replica. Replica 1 stays there

@@ -135,7 +135,7 @@ pub struct RestoreInfo {
     /// Workers that have not yet reported which tasks they run.
     pub awaited: Vec<NodeId>,
     /// The incarnations that the cluster has been through, ending with this one. Empty if the
-    /// restore was made below [`crate::Feature::Recovery`].
+    /// restore was made below format level 5.
     pub lineage: Vec<u64>,
     /// The cluster is a test copy, which must not act in place of the real one.
     pub is_rehearsal: bool,

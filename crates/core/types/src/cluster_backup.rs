@@ -3,9 +3,8 @@
 use base::{Millis, Timestamp};
 
 use crate::volume_policy::{RETRY_FIRST, RETRY_LONGEST, is_bucket, parse_keep};
-use crate::{AttemptHistory, BackupRetention, Cluster, Fault, Feature, RedactedString, Schedule};
+use crate::{AttemptHistory, BackupRetention, Cluster, Fault, RedactedString, Schedule};
 
-/// Stored from [`crate::Feature::VolumeSafety`] on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterBackup {
     /// Tells one setup from the next, so that a late result cannot bring back an old one.
@@ -23,9 +22,9 @@ pub struct ClusterBackup {
     pub done: Option<Timestamp>,
     /// Name of the last file that was written.
     pub file: String,
-    /// The value of [`Cluster::trust`] in that file. Stored from [`crate::Feature::Recovery`] on.
+    /// The value of [`Cluster::trust`] in that file.
     pub trust: String,
-    /// Stored from [`crate::Feature::Recovery`] on.
+    ///
     pub skips_images: bool,
 }
 
@@ -75,8 +74,7 @@ impl Cluster {
         // A manager that only knows the old CA rejects the certificates of a staged rotation.
         let has_new_ca = self.ca_rotation.is_none()
             || matches!(self.ca_phase(), Some(crate::CaPhase::Renew | crate::CaPhase::Retire));
-        Feature::Recovery.is_in(self.format_level)
-            && has_new_ca
+        has_new_ca
             && self.backup.as_ref().is_some_and(|it| it.done.is_some() && it.trust != self.trust)
     }
 

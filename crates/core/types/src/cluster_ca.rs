@@ -8,7 +8,7 @@ use std::fmt::{self, Debug, Formatter};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Feature, Labels, Node, RedactedString};
+use crate::{Cluster, Labels, Node, RedactedString};
 
 /// A server that signs node certificates, with the field names of Docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,14 +116,7 @@ impl Debug for CaRotation {
     }
 }
 
-impl Node {
-    /// Returns `true` if the node has reported a release that can't confirm the phases.
-    #[must_use]
-    pub fn lacks_staged_ca_rotation(&self) -> bool {
-        let description = &self.description;
-        !description.engine_version.is_empty() && !Feature::CustomCa.is_in(description.format_level)
-    }
-}
+impl Node {}
 
 impl Cluster {
     /// Returns the phase of a staged rotation, if there is one.

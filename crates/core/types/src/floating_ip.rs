@@ -197,13 +197,12 @@ mod tests {
         };
         let valid = spec("10.0.0.5, fd00::5,::ffff:10.0.0.5");
         assert_eq!(valid.floating_ips().len(), 2);
-        assert_eq!(crate::validate_cluster_spec(&valid, 5), Ok(()));
-        assert!(crate::validate_cluster_spec(&valid, 4).is_err());
+        assert_eq!(crate::validate_cluster_spec(&valid), Ok(()));
 
         let many = (1..=17).map(|host| format!("10.0.0.{host}")).collect::<Vec<_>>().join(",");
         for list in ["10.0.0.5/24", "name", "127.0.0.1", "::", "fe80::1", "224.0.0.1", &many] {
             assert_eq!(
-                crate::validate_cluster_spec(&spec(list), 5).unwrap_err().field,
+                crate::validate_cluster_spec(&spec(list)).unwrap_err().field,
                 FLAG,
                 "{list}"
             );

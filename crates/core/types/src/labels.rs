@@ -16,7 +16,7 @@ mod tests;
 use base::Millis;
 
 pub(crate) use self::checks::check_cluster;
-pub use self::checks::{all, check_changed, find, is_supported, settable_on};
+pub use self::checks::{all, check_changed, find, settable_on};
 pub use self::definition::{Label, LabelNeed, LabelObject, LabelSection};
 pub use self::reference::fill_reference;
 pub use self::spelling::respell;

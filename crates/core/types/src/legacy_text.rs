@@ -1,13 +1,9 @@
-//! Derives causes from the messages of nodes, daemons and stored records that state none.
+//! Derives causes from the messages of stored records that state none.
 //!
 //! These are the texts of format 4 and earlier, so they never change, and no code that writes a
-//! message shares them. A stated cause always wins. Below [`crate::Feature::Causes`], the
-//! store holds no causes, so the statuses of current nodes are read here too.
+//! message shares them. A stated cause always wins.
 
-use crate::{
-    ErrorCode, Fault, FaultCause, RetainCause, TaskCause, TaskStatus, UpdateCause, UpdateDetail,
-    UpdateState, foreign_text,
-};
+use crate::{RetainCause, TaskCause, TaskStatus, UpdateCause, UpdateDetail, UpdateState};
 
 #[must_use]
 pub fn task_cause(status: &TaskStatus) -> TaskCause {
@@ -41,48 +37,6 @@ pub fn retain_cause(reason: &str) -> RetainCause {
     match reason.starts_with("was the copy before the primary's data was replaced or rolled back") {
         true => RetainCause::RolledBack,
         false => RetainCause::Other,
-    }
-}
-
-/// `true` if a network check blames a path's problem on a peer that is down.
-#[must_use]
-pub fn is_peer_down(problem: &str) -> bool {
-    problem.starts_with("node ") && problem.ends_with(" is down")
-}
-
-/// Gives a received fault the cause that its sender has stated, or else the one in its message.
-#[must_use]
-pub fn complete_fault(fault: Fault, stated: Option<FaultCause>) -> Fault {
-    if let Some(cause) = stated {
-        return fault.cause(cause);
-    }
-
-    if (fault.code, fault.field.as_str()) == (ErrorCode::NotFound, "--network")
-        && let Some(rest) = fault.message.strip_prefix("network ")
-        && let Some(name) = rest.strip_suffix(" not found")
-    {
-        let subject = name.into();
-        return Fault { subject, ..fault }.cause(FaultCause::ServiceNetworkMissing);
-    }
-    Fault { cause: fault_cause(&fault), ..fault }
-}
-
-fn fault_cause(fault: &Fault) -> FaultCause {
-    let says = |text| fault.message.contains(text);
-    let file_error = foreign_text::file_error(&fault.message);
-    let is_missing = file_error == FaultCause::FileNotFound;
-    let is_denied = file_error == FaultCause::FileNotAccessible;
-
-    match fault.code {
-        ErrorCode::Unavailable if fault.field == "leader" => FaultCause::NotLeader,
-        ErrorCode::PermissionDenied if says("was removed from swarm") => FaultCause::NodeRemoved,
-        ErrorCode::Internal if says("transport error") => FaultCause::ConnectionLost,
-        ErrorCode::NotFound if says("image") => FaultCause::ImageMissing,
-        _ if says("could not choose an IP address") => FaultCause::AmbiguousAddress,
-        _ if says("cannot be a manager") => FaultCause::ManagerUnreachable,
-        _ if is_missing && says("OCI runtime") => FaultCause::CommandNotFound,
-        _ if is_denied && says("OCI runtime") => FaultCause::CommandNotExecutable,
-        _ => file_error,
     }
 }
 

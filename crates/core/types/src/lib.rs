@@ -54,6 +54,7 @@ mod plugin;
 mod port_mapping;
 mod random_name;
 mod record;
+pub mod replay;
 pub mod request_log;
 pub mod retained;
 pub mod sandbox;

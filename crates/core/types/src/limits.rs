@@ -97,7 +97,9 @@ pub const DEPLOY_ID_BYTES_MAX: usize = 64;
 pub const FLOATING_IPS_MAX: usize = 16;
 pub const TOKENS_MAX: usize = 1_000;
 /// The most routes in a cluster. Every node that serves the web is sent all of them.
-pub const WEB_ROUTES_MAX: usize = 2_000;
+pub const WEB_ROUTES_MAX: usize = 20_000;
+/// The most routes while a manager may still run release 0.5.
+pub const WEB_ROUTES_MAX_AT_LEVEL_7: usize = 2_000;
 /// The shortest interval at which a registry is asked about a followed tag.
 pub const FOLLOW_TAG_PERIOD_MIN: Millis = Millis::from_secs(5);
 pub const PLUGIN_NAME_BYTES_MAX: usize = 255;
@@ -246,7 +248,11 @@ pub const SNAPSHOT_INTERVAL_DEFAULT: u64 = 10_000;
 /// From a node's last heartbeat until its tasks are replaced: three heartbeats, as Swarm's.
 pub const DOWN_GRACE_DEFAULT: Millis = Millis::from_secs(15);
 /// Highest format level that this build knows.
-pub const FORMAT_LEVEL: u32 = 7;
+pub const FORMAT_LEVEL: u32 = 8;
+/// The format level of the previous release, which is the oldest that this one works with.
+pub const OLDEST_PEER_LEVEL: u32 = 7;
+/// The name of that release.
+pub const OLDEST_PEER_RELEASE: &str = "0.5";
 
 /// The total number of secrets and configs, and their total size. Every manager keeps them all in
 /// memory.

@@ -9,9 +9,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::json::is_default;
-use crate::{
-    Feature, Labels, NodeEncryption, NodeId, ObjectMeta, PortBinding, ResourceClaims, Resources,
-};
+use crate::{Labels, NodeEncryption, NodeId, ObjectMeta, PortBinding, ResourceClaims, Resources};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeRole {
@@ -183,40 +181,6 @@ pub struct NodeDescription {
     pub csi: crate::csi::CsiReport,
 }
 
-impl NodeDescription {
-    /// Returns the part of the description that managers at format `level` can store.
-    #[must_use]
-    pub fn downgraded_to(mut self, level: u32) -> Self {
-        if !Feature::NodeResources.is_in(level) {
-            self.devices.clear();
-            self.named.clear();
-            self.resources.generic.clear();
-            self.platform.variant.clear();
-            self.trust.clear();
-        }
-        if !Feature::NodeLevels.is_in(level) {
-            self.format_level = 0;
-        }
-        if !Feature::Monitoring.is_in(level) {
-            self.volumes = None;
-        }
-        self.plugins.retain(|plugin| plugin.kind.format_level() <= level);
-        if !Feature::Sandbox.is_in(level) {
-            self.has_user_namespaces = false;
-            self.runtimes.clear();
-            self.default_sandbox = crate::sandbox::DefaultSandbox::Plain;
-        }
-        if !Feature::Csi.is_in(level) {
-            self.csi = crate::csi::CsiReport::default();
-        }
-        if !Feature::Sites.is_in(level) {
-            self.data_path.far_port = 0;
-            self.data_path.site = crate::site::SiteOrigin::Unknown;
-        }
-        self
-    }
-}
-
 /// A node's VXLAN endpoint, and the host routes that subnets must not overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataPath {
@@ -327,22 +291,6 @@ impl ConditionCode {
         Self::NetworkFailed,
     ];
 
-    /// `true` if managers at format `level` can store the condition.
-    #[must_use]
-    pub fn is_known_at(self, level: u32) -> bool {
-        match self {
-            Self::LoopFailing => Feature::FailingLoops.is_in(level),
-            Self::HostFindings => Feature::HostFindings.is_in(level),
-            Self::StoreDamaged
-            | Self::LogSetAside
-            | Self::ManagersBehind
-            | Self::UnlockKeyStale => Feature::StoreHealth.is_in(level),
-            Self::Awaited => Feature::ReturningNodes.is_in(level),
-            Self::NetworkFailed => Feature::FailedNetworks.is_in(level),
-            _ => self < Self::DiskLow || Feature::Monitoring.is_in(level),
-        }
-    }
-
     #[must_use]
     pub fn from_number(number: i32) -> Option<Self> {
         Self::ALL.into_iter().find(|code| *code as i32 == number)
@@ -444,6 +392,7 @@ impl Node {
         self.status.state == NodeState::Ready
             && self.spec.availability == Availability::Active
             && !self.status.has(ConditionCode::ShuttingDown)
+            && !self.is_too_old()
     }
 
     /// `true` if the node is down. Its tasks are replaced, unless it is awaited.
@@ -458,17 +407,17 @@ impl Node {
         self.is_lost() && self.status.has(ConditionCode::Awaited) && !self.is_drained()
     }
 
-    /// `true` if the node's release has the feature. Managers store a node's level only from
-    /// [`Feature::NodeLevels`] on.
+    /// `true` if the node has reported a release that the managers send no orders to.
     #[must_use]
-    pub fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.description.format_level)
+    pub fn is_too_old(&self) -> bool {
+        let NodeDescription { engine_version, format_level, .. } = &self.description;
+        !engine_version.is_empty() && *format_level < crate::limits::OLDEST_PEER_LEVEL
     }
 
-    /// `true` if the node is reachable and its version can exchange data with other nodes.
+    /// `true` if the node is reachable, and so can exchange data with other nodes.
     #[must_use]
     pub fn is_peer(&self) -> bool {
-        self.status.state == NodeState::Ready && self.supports(Feature::Peers)
+        self.status.state == NodeState::Ready
     }
 
     /// `true` if it is drained only for a reboot, which is no reason to copy its volumes.

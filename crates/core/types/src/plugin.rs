@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Constraint, Fault, Feature, ImageName, Node, RedactedString, TaskSpec, limits};
+use crate::{Constraint, Fault, ImageName, Node, RedactedString, TaskSpec, limits};
 
 /// What a plugin provides. One plugin may be of several kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,16 +29,6 @@ impl PluginKind {
         Self::CsiController,
         Self::CsiNode,
     ];
-
-    /// The lowest format level that can store the kind.
-    #[must_use]
-    pub const fn format_level(self) -> u32 {
-        match self {
-            Self::Volume | Self::Log | Self::Network | Self::Ipam => Feature::Plugins.level(),
-            Self::SecretProvider => Feature::SecretDrivers.level(),
-            Self::CsiController | Self::CsiNode => Feature::Csi.level(),
-        }
-    }
 
     /// The name of the kind in messages.
     #[must_use]

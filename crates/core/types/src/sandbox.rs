@@ -9,8 +9,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub use crate::labels::{RUNTIME, USERNS};
+use crate::replay::Gate;
 use crate::validate::needs_upgrade;
-use crate::{CAPABILITIES, Capability, ContainerSpec, Fault, Feature, Labels, NodeDescription};
+use crate::{CAPABILITIES, Capability, ContainerSpec, Fault, Labels, NodeDescription};
 
 /// The container gets its own range of host IDs.
 pub const USERNS_AUTO: &str = "auto";
@@ -226,7 +227,7 @@ impl ContainerSpec {
 
         // An older leader would place the task on nodes that ignore the label.
         let other_runtime = self.runtime().filter(|name| !is_built_in_runtime(name));
-        let is_too_old = !Feature::Sandbox.is_in(level);
+        let is_too_old = !Gate::Sandbox.is_in(level);
         match self.wants_userns() {
             Some(true) if is_too_old => Err(needs_upgrade(USERNS)),
             Some(true) => Ok(self.check_for_userns(other_runtime)?),
@@ -433,11 +434,11 @@ mod tests {
     #[test]
     fn the_labels_need_a_valid_value_and_upgraded_managers() {
         for label in [(USERNS, "auto"), (RUNTIME, "crun")] {
-            assert_eq!(labelled(&[label]).validate_sandbox(Feature::Sandbox.level()), Ok(()));
-            assert!(labelled(&[label]).validate_sandbox(Feature::Sandbox.level() - 1).is_err());
+            assert_eq!(labelled(&[label]).validate_sandbox(Gate::Sandbox.level()), Ok(()));
+            assert!(labelled(&[label]).validate_sandbox(Gate::Sandbox.level() - 1).is_err());
         }
         for label in [(USERNS, "true"), (USERNS, ""), (RUNTIME, ""), (RUNTIME, "/bin/sh")] {
-            let fault = labelled(&[label]).validate_sandbox(Feature::Sandbox.level()).unwrap_err();
+            let fault = labelled(&[label]).validate_sandbox(Gate::Sandbox.level()).unwrap_err();
             assert_eq!(fault.field, label.0);
         }
     }

@@ -9,8 +9,8 @@ use base::Timestamp;
 
 use crate::constraint::Constraint;
 use crate::{
-    Feature, Node, ObjectMeta, PortSpec, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec,
-    UpdateCause, VirtualAddress, legacy_text,
+    Node, ObjectMeta, PortSpec, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec, UpdateCause,
+    VirtualAddress, legacy_text,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -288,12 +288,6 @@ impl UpdateStatus {
     pub fn detail(&self) -> UpdateDetail {
         let stated = self.stated_detail.clone();
         stated.unwrap_or_else(|| legacy_text::update_detail(self.state, &self.message))
-    }
-
-    /// Returns the status as a cluster at this format level may store it.
-    #[must_use]
-    pub fn at_level(self, level: u32) -> Self {
-        Self { stated_detail: self.stated_detail.filter(|_| Feature::Causes.is_in(level)), ..self }
     }
 
     /// `true` if the update has completed although its version failed, as `failure_action:

@@ -72,12 +72,6 @@ impl SiteOrigin {
 }
 
 impl DataPath {
-    /// Returns `true` if the node, or the cluster's format, is from a release without sites.
-    #[must_use]
-    pub fn lacks_sites(&self) -> bool {
-        self.address.is_some() && self.far_port == 0
-    }
-
     /// Returns `true` if there is NAT between the node and a manager that sees it at this address.
     /// A node with a separate network for its data path has a route to both addresses.
     #[must_use]

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::json::{self, is_default};
 use crate::omitted::TaskTemplateJson;
 use crate::{
-    ContainerSpec, EndpointMode, Feature, Healthcheck, IpFamily, Labels, NetworkId, OmittedFields,
-    Platform, PortProtocol, PublishMode, Slot, limits,
+    ContainerSpec, EndpointMode, IpFamily, Labels, NetworkId, OmittedFields, Platform,
+    PortProtocol, PublishMode, Slot, limits,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -419,30 +419,6 @@ pub struct PortSpec {
 }
 
 impl ServiceSpec {
-    /// Drops details that managers at format `level` can't store and that users won't miss:
-    /// fractions of milliseconds, an explicit `init: false`, and the record of omitted fields.
-    #[must_use]
-    pub fn downgraded_to(mut self, level: u32) -> Self {
-        let container = &mut self.task.container;
-        if !Feature::ExactSpecs.is_in(level) {
-            self.task.absent = OmittedFields::default();
-            for length in container.healthcheck.iter_mut().flat_map(Healthcheck::durations) {
-                *length = length.as_millis().into();
-            }
-        }
-        if !Feature::FullSpecs.is_in(level) {
-            container.init = container.init.filter(|init| *init);
-            let restart = &mut self.task.restart;
-            for length in [&mut restart.delay, &mut restart.window] {
-                *length = length.as_millis().into();
-            }
-        }
-        if !Feature::GivenOrder.is_in(level) {
-            self.set_order_given(None);
-        }
-        self
-    }
-
     /// See [`UpdateConfig::is_order_given`].
     #[must_use]
     pub fn is_order_given(&self) -> Option<bool> {

@@ -2,7 +2,7 @@
 //!
 //! Managers of format 4 and earlier know no causes, and recognize these messages instead.
 
-use crate::{Feature, Task, TaskCause, TaskState, TaskStatus, legacy_text};
+use crate::{Task, TaskCause, TaskState, TaskStatus, legacy_text};
 
 pub const NODE_RESTARTED: &str = "the node restarted";
 pub const CONTAINER_LOST: &str = "the container was lost: its exit status is unknown";
@@ -12,42 +12,12 @@ pub const NOT_LISTENING: &str = "started, but it did not listen on all of its pu
 /// The start of the message of a task that failed its health check. The check's output follows.
 pub const HEALTH_CHECK_FAILED: &str = "the last health check";
 
-impl TaskCause {
-    /// `true` for the causes that came with [`Feature::StartCauses`].
-    #[must_use]
-    pub const fn is_of_start(self) -> bool {
-        matches!(
-            self,
-            Self::ImageMissing
-                | Self::PullFailed
-                | Self::InvalidCommand
-                | Self::InvalidUser
-                | Self::InvalidWorkdir
-                | Self::InvalidMount
-        )
-    }
-}
+impl TaskCause {}
 
 impl TaskStatus {
     #[must_use]
     pub fn cause(&self) -> TaskCause {
         self.stated_cause.unwrap_or_else(|| legacy_text::task_cause(self))
-    }
-
-    /// Returns the status as a cluster at this format level may store it.
-    #[must_use]
-    pub fn at_level(self, level: u32) -> Self {
-        // An older manager would store `Other`, and its state would differ from ours.
-        let is_known = |cause: TaskCause| !cause.is_of_start() || Feature::StartCauses.is_in(level);
-        let cause = self.stated_cause.map(|it| if is_known(it) { it } else { TaskCause::Other });
-        Self {
-            stated_cause: cause.filter(|_| Feature::Causes.is_in(level)),
-            missing_binds: self.missing_binds.filter(|_| Feature::BindSources.is_in(level)),
-            has_closed_connections: self.has_closed_connections
-                && Feature::ClosedConnections.is_in(level),
-            silent_ports: self.silent_ports.filter(|_| Feature::Rollout.is_in(level)),
-            ..self
-        }
     }
 
     /// `true` if the task ended with its node, which says nothing about the service or about the
@@ -97,15 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cause_of_a_failed_start_is_stored_from_level_7() {
-        let stated_cause = Some(TaskCause::InvalidUser);
-        let status = TaskStatus { stated_cause, ..TaskStatus::default() };
-        assert_eq!(status.clone().at_level(7).stated_cause, stated_cause);
-        assert_eq!(status.at_level(6).stated_cause, Some(TaskCause::Other));
-    }
-
-    #[test]
-    fn the_messages_keep_their_causes_in_a_cluster_with_older_managers() {
+    fn a_stored_status_without_a_cause_gets_that_of_its_message() {
         for (text, cause) in [
             (NODE_RESTARTED, TaskCause::NodeRestarted),
             (CONTAINER_LOST, TaskCause::ContainerLost),
@@ -116,13 +78,9 @@ mod tests {
             let status = TaskStatus {
                 message: Some(text.into()),
                 error: Some(text.into()),
-                stated_cause: Some(cause),
                 ..TaskStatus::default()
             };
-            assert_eq!(status.clone().at_level(5), status);
-
-            let stored = status.at_level(4);
-            assert_eq!((stored.stated_cause, stored.cause()), (None, cause));
+            assert_eq!(status.cause(), cause);
         }
     }
 }

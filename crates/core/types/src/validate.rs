@@ -23,14 +23,15 @@ pub use secret_or_config::{validate_secret_or_config, validate_secret_value};
 
 use crate::limits::{
     CERTIFICATE_EXPIRY_MAX, CERTIFICATE_EXPIRY_MIN, CPU_NANOS_MIN, DATA_PATH_PORT_DEFAULT,
-    DURATION_MAX, ENCRYPTION_PORTS_DEFAULT, HEARTBEAT_MAX, HEARTBEAT_MIN, LABEL_BYTES_MAX,
-    LABELS_MAX, LIST_ENTRIES_MAX, MEMORY_BYTES_MIN, NAME_CHARS_MAX, REPLICAS_MAX,
-    SNAPSHOTS_KEPT_MAX, TASK_HISTORY_MAX, TEXT_BYTES_MAX,
+    DURATION_MAX, ENCRYPTION_PORTS_DEFAULT, HEARTBEAT_MIN, LABEL_BYTES_MAX, LABELS_MAX,
+    LIST_ENTRIES_MAX, MEMORY_BYTES_MIN, NAME_CHARS_MAX, REPLICAS_MAX, SNAPSHOTS_KEPT_MAX,
+    TASK_HISTORY_MAX, TEXT_BYTES_MAX,
 };
+use crate::replay::Gate;
 use crate::{
     ClusterSpec, Constraint, ConstraintComparison, ConstraintKey, ConstraintOperator,
-    FailureAction, Fault, Feature, Labels, NodeSpec, Resources, ServiceMode, ServiceSpec,
-    TaskResources, TaskSpec, UpdateConfig,
+    FailureAction, Fault, Labels, NodeSpec, Resources, ServiceMode, ServiceSpec, TaskResources,
+    TaskSpec, UpdateConfig,
 };
 
 impl ServiceSpec {
@@ -48,7 +49,7 @@ impl ServiceSpec {
             }
             ServiceMode::Replicated(_) | ServiceMode::Global => {}
             ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob
-                if !Feature::FullSpecs.is_in(level) =>
+                if !Gate::FullSpecs.is_in(level) =>
             {
                 return Err(needs_upgrade("--mode"));
             }
@@ -64,12 +65,12 @@ impl ServiceSpec {
             }
         }
         match self.labels.keys().find(|label| label.starts_with(crate::labels::PREFIX)) {
-            Some(label) if !Feature::ServiceLabels.is_in(level) => {
+            Some(label) if !Gate::ServiceLabels.is_in(level) => {
                 return Err(needs_upgrade(label));
             }
             _ => self.validate_shoal_labels()?,
         }
-        if !Feature::FullSpecs.is_in(level) && (self.update.is_some() || self.rollback.is_some()) {
+        if !Gate::FullSpecs.is_in(level) && (self.update.is_some() || self.rollback.is_some()) {
             return Err(needs_upgrade("spec.update"));
         }
         for (field, config) in [("--update", &self.update), ("--rollback", &self.rollback)] {
@@ -117,7 +118,7 @@ impl TaskSpec {
             [("--restart-delay", self.restart.delay), ("--restart-window", self.restart.window)]
         {
             validate_duration(field, length.as_millis())?;
-            if !Feature::FullSpecs.is_in(level) && length.split().1 > 0 {
+            if !Gate::FullSpecs.is_in(level) && length.split().1 > 0 {
                 return Err(needs_upgrade(field));
             }
         }
@@ -128,7 +129,7 @@ impl TaskSpec {
                 matches!(item.operator, ConstraintOperator::Equal | ConstraintOperator::NotEqual)
                     && item.key != ConstraintKey::Service
             };
-            if !Feature::FullSpecs.is_in(level)
+            if !Gate::FullSpecs.is_in(level)
                 && (constraint.soft
                     || constraint.alternatives.len() > 1
                     || !constraint.alternatives.iter().all(is_dockers))
@@ -136,7 +137,7 @@ impl TaskSpec {
                 return Err(needs_upgrade("--constraint"));
             }
         }
-        if !Feature::FullSpecs.is_in(level)
+        if !Gate::FullSpecs.is_in(level)
             && self.placement.platforms.iter().any(|item| !item.variant.is_empty())
         {
             return Err(needs_upgrade("Placement.Platforms"));
@@ -144,8 +145,7 @@ impl TaskSpec {
         validate_generic_resources(&self.resources, level)?;
         validate_list("--placement-pref", &self.placement.spread)?;
         // Newer managers accept what Docker does. If no node has the label, nothing is spread.
-        for descriptor in self.placement.spread.iter().filter(|_| !Feature::FullSpecs.is_in(level))
-        {
+        for descriptor in self.placement.spread.iter().filter(|_| !Gate::FullSpecs.is_in(level)) {
             validate_spread(descriptor)?;
         }
         container::validate_swap(&self.resources, level)?;
@@ -227,28 +227,17 @@ pub fn validate_udp_ports(data_path: u32, encryption: &[u32]) -> Result<(u16, [u
 const UDP_PORTS: std::ops::RangeInclusive<u16> = 1_024..=49_151;
 
 /// Rejects cluster settings that are out of range.
-pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
-    if !Feature::ClusterSettings.is_in(level)
-        && (spec.entries_kept.is_some() || spec.force_rotate > 0)
-    {
-        return Err(needs_upgrade("spec.raft"));
-    }
+pub fn validate_cluster_spec(spec: &ClusterSpec) -> Result<(), Fault> {
     validate_labels("labels", &spec.labels)?;
-    crate::labels::check_cluster(&spec.labels, level)?;
+    crate::labels::check_cluster(&spec.labels)?;
     spec.validate_web_settings()?;
-    log_driver::validate_default(spec.log_driver.as_ref(), level)?;
-    external_ca::validate(&spec.external_cas, level)?;
+    log_driver::validate_default(spec.log_driver.as_ref())?;
+    external_ca::validate(&spec.external_cas)?;
     if spec.task_history_limit > TASK_HISTORY_MAX {
         return Err(Fault::invalid(
             "--task-history-limit",
             format!("must be at most {TASK_HISTORY_MAX}"),
         ));
-    }
-    // Later managers take any, as Docker's do: see `ClusterSpec::heartbeat`.
-    if !Feature::ExactSpecs.is_in(level) {
-        let min = HEARTBEAT_MIN;
-        let max = HEARTBEAT_MAX;
-        validate_range("--dispatcher-heartbeat", spec.dispatcher_heartbeat, min, max)?;
     }
     validate_range("down_grace", spec.down_grace, HEARTBEAT_MIN, DURATION_MAX)?;
     if spec.certificate_expiry < CERTIFICATE_EXPIRY_MIN {
@@ -269,10 +258,7 @@ pub fn validate_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault
         let message = format!("must be at most {SNAPSHOTS_KEPT_MAX}");
         return Err(Fault::invalid("--max-snapshots", message));
     }
-    match spec.autolock && !Feature::ClusterSettings.is_in(level) {
-        true => Err(needs_upgrade("--autolock")),
-        false => Ok(()),
-    }
+    Ok(())
 }
 
 fn validate_range(field: &str, value: Millis, min: Millis, max: Millis) -> Result<(), Fault> {
@@ -331,7 +317,7 @@ fn validate_generic_resources(resources: &TaskResources, level: u32) -> Result<(
     if !resources.limits.generic.is_empty() {
         return wrong("generic resources can be reserved but not limited");
     }
-    if !Feature::FullSpecs.is_in(level) && !reserved.is_empty() {
+    if !Gate::FullSpecs.is_in(level) && !reserved.is_empty() {
         return Err(needs_upgrade("--generic-resource"));
     }
     if reserved.len() > LIST_ENTRIES_MAX {
@@ -515,13 +501,12 @@ mod tests {
     }
 
     #[test]
-    fn new_fields_are_rejected_until_all_managers_are_upgraded() {
+    fn an_old_entry_is_rejected_again_for_a_field_that_its_level_lacked() {
         let fine =
             crate::Healthcheck { interval: base::Nanos(2_003_004_000), ..Default::default() };
         let newest = spec(|s| s.task.container.healthcheck = Some(fine.clone()));
         assert_eq!(newest.validate(2).unwrap_err().field, "--health-interval");
         assert_eq!(newest.validate(FORMAT_LEVEL), Ok(()));
-        assert_eq!(newest.downgraded_to(2).validate(2), Ok(()));
         let cases = [
             ("spec.update", spec(|s| s.update = Some(UpdateConfig::default()))),
             ("--init", spec(|s| s.task.container.init = Some(false))),
@@ -531,8 +516,6 @@ mod tests {
         for (field, spec) in cases {
             assert_eq!(spec.validate(1).unwrap_err().field, field);
             assert_eq!(spec.validate(FORMAT_LEVEL), Ok(()), "{field}");
-            let fits = spec.downgraded_to(1).validate(1).is_ok();
-            assert_eq!(fits, ["--init", "--restart-delay"].contains(&field), "{field}");
         }
     }
 
@@ -541,17 +524,15 @@ mod tests {
         let with = |change: fn(&mut ClusterSpec)| {
             let mut spec = ClusterSpec::default();
             change(&mut spec);
-            validate_cluster_spec(&spec, FORMAT_LEVEL)
+            validate_cluster_spec(&spec)
         };
         assert_eq!(with(|_| {}), Ok(()));
         let fast = ClusterSpec { dispatcher_heartbeat: Millis(1), ..ClusterSpec::default() };
-        assert_eq!(validate_cluster_spec(&fast, FORMAT_LEVEL), Ok(()));
+        assert_eq!(validate_cluster_spec(&fast), Ok(()));
         assert_eq!(fast.heartbeat(), HEARTBEAT_MIN);
-        assert_eq!(validate_cluster_spec(&fast, 2).unwrap_err().field, "--dispatcher-heartbeat");
         assert_eq!(with(|s| s.certificate_expiry = Millis(1)).unwrap_err().field, "--cert-expiry");
         assert_eq!(with(|s| s.snapshot_interval = 0).unwrap_err().field, "--snapshot-interval");
         let locked = ClusterSpec { autolock: true, ..ClusterSpec::default() };
-        assert_eq!(validate_cluster_spec(&locked, FORMAT_LEVEL), Ok(()));
-        assert_eq!(validate_cluster_spec(&locked, 1).unwrap_err().field, "--autolock");
+        assert_eq!(validate_cluster_spec(&locked), Ok(()));
     }
 }

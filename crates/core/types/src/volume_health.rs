@@ -6,7 +6,7 @@ use base::{Millis, Timestamp};
 use crate::NodeId;
 
 /// An event that may have cost acknowledged writes. It is stored in the volume's record from
-/// [`crate::Feature::WriteLoss`] on.
+/// format level 5 on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteLoss {
     pub at: Timestamp,

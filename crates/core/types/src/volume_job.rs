@@ -1,7 +1,7 @@
 //! Jobs that a node runs for a volume, such as backups and restores, and their results.
 //!
 //! Everything beyond a job's number, node and action, and an outcome's number and result, is stored
-//! only from [`crate::Feature::VolumeSafety`] on.
+//! only from format level 4 on.
 
 use base::{Millis, Timestamp};
 

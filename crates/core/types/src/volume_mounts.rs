@@ -5,8 +5,7 @@
 
 use crate::volume_policy::{COPIES, FOLLOW, parse_follow};
 use crate::{
-    Fault, Feature, Labels, Mount, MountKind, ServiceMode, ServiceSpec, Slot, UpdateOrder,
-    VolumePolicy,
+    Fault, Labels, Mount, MountKind, ServiceMode, ServiceSpec, Slot, UpdateOrder, VolumePolicy,
 };
 
 impl Mount {
@@ -86,15 +85,11 @@ impl ServiceSpec {
     /// Validates the volume labels, and rejects those that could have no effect on this service.
     /// This is separate from [`Self::check`], which must also accept specs that earlier releases
     /// stored with such labels.
-    pub fn validate_volumes(&self, level: u32) -> Result<(), Fault> {
+    pub fn validate_volumes(&self) -> Result<(), Fault> {
         parse_follow(&self.labels)?;
         for mount in &self.task.container.mounts {
             let policy = VolumePolicy::parse(mount.volume_labels())?;
             let Some(label) = policy.protection() else { continue };
-            let feature = if self.mode.is_job() { Feature::JobVolumes } else { Feature::Peers };
-            if !feature.is_in(level) {
-                return Err(Fault::invalid(label, "requires all managers to be upgraded first"));
-            }
             self.validate_followed_mount(mount).map_err(|reason| Fault::invalid(label, reason))?;
             let mut configs = self.update.iter().chain(&self.rollback);
             if policy.is_replicated && configs.any(|config| config.order == UpdateOrder::StartFirst)

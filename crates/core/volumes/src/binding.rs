@@ -7,9 +7,7 @@
 use std::cmp::Reverse;
 
 use base::IdGenerator;
-use types::{
-    Feature, Labels, LossGuard, NodeId, Service, ServiceId, Task, Volume, VolumeId, VolumePolicy,
-};
+use types::{Labels, LossGuard, NodeId, Service, ServiceId, Task, Volume, VolumeId, VolumePolicy};
 
 use crate::records::{MountingService, allowed_nodes, allows, is_spread, running_on, tasks};
 use crate::{VolumeInput, discovery, namesakes};
@@ -170,10 +168,6 @@ impl<'a> Bindings<'a> {
 
         let Some(at) = existing.or_else(|| self.create(ids, &service.spec.name)) else {
             // Until it can have a record, the scheduler keeps it on the node of its last task.
-            let first = self.records.first_mut().filter(|_| !has_namesakes_level(self.input));
-            if let Some(record) = first.filter(|_| !was_unfollowed && can_create(self.input)) {
-                record.volume.unrelated_services.push(service.id);
-            }
             return;
         };
         self.records[at].users.push(user);
@@ -181,7 +175,7 @@ impl<'a> Bindings<'a> {
 
         let policy = VolumePolicy::parse(labels).unwrap_or_default();
         let was_unprotected = was_unfollowed && existing.is_none() && policy.protection().is_some();
-        if was_unprotected && has_namesakes_level(self.input) {
+        if was_unprotected {
             self.records[at].volume.unprotected_until = Some(self.input.now);
         }
     }
@@ -255,20 +249,13 @@ impl<'a> Bindings<'a> {
         }
         let mut volume = Volume::new(VolumeId(ids.generate()), name.to_owned(), input.now);
 
-        if has_namesakes_level(input) {
-            let numbered = (2..).map(|number: u32| format!("{service}-{number}"));
-            let is_free = |qualifier: &String| {
-                input.view.volume(&Volume::key_of(name, qualifier)).is_none()
-                    && self.position(|record| record.volume.qualifier == *qualifier).is_none()
-            };
-            let mut qualifiers = [String::new(), service.to_owned()].into_iter().chain(numbered);
-            volume.qualifier = qualifiers.find(is_free)?;
-        } else if let Some(Record { volume: only, users, .. }) = self.records.first() {
-            // Some managers can store only one record for each name.
-            let is_unused = users.is_empty() && only.standby.is_none() && only.job.is_none();
-            volume.version = is_unused.then_some(only.version)?;
-            self.records.clear();
-        }
+        let numbered = (2..).map(|number: u32| format!("{service}-{number}"));
+        let is_free = |qualifier: &String| {
+            input.view.volume(&Volume::key_of(name, qualifier)).is_none()
+                && self.position(|record| record.volume.qualifier == *qualifier).is_none()
+        };
+        let mut qualifiers = [String::new(), service.to_owned()].into_iter().chain(numbered);
+        volume.qualifier = qualifiers.find(is_free)?;
         self.records.push(Record::new(volume));
         Some(self.records.len() - 1)
     }
@@ -337,10 +324,6 @@ fn can_create(input: VolumeInput<'_>) -> bool {
     input.has_all_reports() && !input.view.is_settling(input.now)
 }
 
-fn has_namesakes_level(input: VolumeInput<'_>) -> bool {
-    input.view.supports(Feature::Namesakes)
-}
-
 fn update_labels(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingService<'_>]) {
     let known = |labels: &Labels| -> Labels {
         let all = labels.clone().into_iter();
@@ -386,9 +369,6 @@ fn update_owners(
     users: &[MountingService<'_>],
     bound: &[&Service],
 ) {
-    if !has_namesakes_level(input) {
-        return;
-    }
     let is_user = |name: &String| users.iter().any(|(service, _)| service.spec.name == *name);
     let has_left = |name: &String| {
         bound.iter().any(|service| service.spec.name == *name)

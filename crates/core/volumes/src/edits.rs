@@ -10,7 +10,7 @@ mod second_writers;
 use std::collections::BTreeSet;
 
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
-use types::{FailoverRisk, Fault, Feature, Service};
+use types::{FailoverRisk, Fault, Service};
 
 use self::data::{MountedVolume, ServiceData};
 use self::second_writers::OtherWriters;
@@ -131,9 +131,7 @@ fn job_warnings(input: VolumeInput<'_>, job: &ServiceData<'_>) -> Vec<String> {
         if view.placing_services(record).any(|it| it.id == job.service.id) {
             continue;
         }
-        let problem = if !view.supports(Feature::JobVolumes) {
-            "it may get an empty volume on another node until all managers are upgraded".to_owned()
-        } else if view.volume_for_job(job.service, volume).is_none() {
+        let problem = if view.volume_for_job(job.service, volume).is_none() {
             "its constraints exclude that node, so it gets another volume, which may be empty"
                 .into()
         } else if !records::allows(view, job.service, primary) {

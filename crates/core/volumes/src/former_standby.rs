@@ -3,7 +3,7 @@
 //! Meanwhile the primary takes leases only from the managers. So nobody but the previous standby
 //! can have promised anything, and it can simply get its role back if the primary falls silent.
 
-use types::{Feature, NodeId, ReplicaState, Volume, VolumePhase};
+use types::{NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::VolumeInput;
 use crate::group::VolumeGroup;
@@ -20,14 +20,9 @@ pub(crate) fn replace_standby(input: VolumeInput<'_>, volume: &mut Volume, new: 
     set_standby(volume, new);
     volume.standby_is_complete = is_return;
 
-    if is_supported(input, volume) && new.is_some() {
+    if new.is_some() {
         volume.former_standby = former.filter(|id| Some(*id) != new && input.is_responsive(*id));
     }
-}
-
-/// A primary of an earlier release would take leases from the replacement.
-fn is_supported(input: VolumeInput<'_>, volume: &Volume) -> bool {
-    input.primary_supports(volume, Feature::FormerStandby)
 }
 
 /// Goes back to the previous standby if the primary is in trouble, and forgets it once it is of no
@@ -69,7 +64,6 @@ fn is_useless(input: VolumeInput<'_>, volume: &Volume) -> bool {
     // A move needs its target to stay the standby, and a restore replaces the data.
     !matches!(volume.phase, VolumePhase::Open | VolumePhase::Missing)
         || !volume.is_leased()
-        || !is_supported(input, volume)
         || input.is_lost(former)
         || is_too_old
 }

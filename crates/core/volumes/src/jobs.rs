@@ -10,10 +10,7 @@ mod schedule;
 mod status;
 
 use base::Millis;
-use state::Snapshot;
-use types::{
-    Feature, HandoverKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase,
-};
+use types::{HandoverKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase};
 
 use self::outcome::{end, fail};
 pub use self::request::{JobRefusal, JobRequest, cancel_job, request_job};
@@ -52,22 +49,9 @@ pub(crate) fn on_failover(input: VolumeInput<'_>, volume: &mut Volume, reason: &
     }
 }
 
-/// `true` once every manager can store a [`types::BackupState`].
-fn can_store_backup_state(input: VolumeInput<'_>) -> bool {
-    input.view.supports(Feature::VolumeSafety)
-}
-
 /// `true` if jobs for the node may have a [`VolumeJob::group`].
 fn runs_group_jobs(input: VolumeInput<'_>, node: NodeId) -> bool {
-    can_store_backup_state(input)
-        && input.report(node).is_some_and(|report| report.volumes.runs_group_jobs)
-}
-
-/// `false` if the node runs an earlier release that would take a namesake's backups for this
-/// volume's.
-#[must_use]
-pub fn can_keep_backups_apart(view: &Snapshot, volume: &Volume, node: NodeId) -> bool {
-    volume.qualifier.is_empty() || view.node(node).is_some_and(|it| it.supports(Feature::Namesakes))
+    input.report(node).is_some_and(|report| report.volumes.runs_group_jobs)
 }
 
 fn is_in_job(volume: &Volume, job: &VolumeJob) -> bool {
@@ -159,10 +143,6 @@ fn find_obstacle(
 ) -> Option<String> {
     if input.is_lost(job.node) {
         return Some(format!("{} is down", input.view.node_name(job.node)));
-    }
-    if !members.iter().all(|volume| can_keep_backups_apart(input.view, volume, job.node)) {
-        let node = input.view.node_name(job.node);
-        return Some(format!("upgrade {node} first, because another volume has the same name"));
     }
     let is_taken = |volume: &&&mut Volume| {
         volume.primary != Some(job.node) && is_occupied(input, volume, job.node)

@@ -29,12 +29,12 @@ use std::collections::BTreeMap;
 
 use base::{Millis, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot, StoredObject};
-use types::{Feature, NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase};
+use types::{NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase};
 
 pub use condition::condition;
 pub use edits::{ServiceEdit, check_edit};
 pub use group::{can_have_standby, group_of};
-pub use jobs::{JobRefusal, JobRequest, can_keep_backups_apart, cancel_job, request_job};
+pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};
 pub use reports::{CONFIRMATION_MAX, NodeVolumeReport, VolumeReports};
 pub use risks::failover_risks;
 pub use status::{check_start, check_target, explain, start_warnings, status};
@@ -60,9 +60,6 @@ pub struct VolumeTimers {
 /// Decides the next step of every volume.
 #[must_use]
 pub fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers) -> Vec<ChangeSet> {
-    if !input.view.supports(Feature::Peers) {
-        return Vec::new();
-    }
     memory.avoided_nodes.retain(|_, until| *until > input.monotonic);
     memory.timers.begin_turn();
     let mut atoms = Vec::new();

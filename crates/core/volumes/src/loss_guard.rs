@@ -3,7 +3,7 @@
 //! While the guard is on, the primary pauses its tasks when `shoal.max-loss` is used up. The record
 //! changes before the primary may write for longer, so every later leader knows which bound holds.
 
-use types::{Feature, LossGuard, Volume, VolumePhase, loss_bound};
+use types::{LossGuard, Volume, VolumePhase, loss_bound};
 
 use crate::{VolumeInput, failover};
 
@@ -13,10 +13,7 @@ pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
         return;
     }
     let has_tasks = volume.phase.admits_tasks() || volume.phase == VolumePhase::Stopping;
-    if !input.view.supports(Feature::VolumeSafety)
-        || !has_tasks
-        || failover::is_stranded(input, volume)
-    {
+    if !has_tasks || failover::is_stranded(input, volume) {
         return;
     }
     let Some(report) = input.replica(volume, volume.primary) else { return };

@@ -4,7 +4,7 @@
 
 use base::Millis;
 use types::{
-    Feature, HandoverKind, LocalVolume, LossCause, NodeId, RetainCause, Volume, WriteLoss, retained,
+    HandoverKind, LocalVolume, LossCause, NodeId, RetainCause, Volume, WriteLoss, retained,
 };
 
 use crate::VolumeInput;
@@ -19,9 +19,6 @@ const ROLLBACK_INTERVAL: Millis = Millis::from_secs(30);
 /// Runs after all other decisions about the volume.
 pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
     let Some(stored) = input.view.volume(&volume.key()) else { return };
-    if !input.view.supports(Feature::WriteLoss) {
-        return;
-    }
 
     let is_new = |node: &NodeId| volume.standby_is_complete && !volume.copied_to.contains(node);
     let standby = volume.standby.filter(is_new);
@@ -37,8 +34,7 @@ pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
         None
     } else {
         let copy = input.replica(volume, volume.primary).filter(|it| it.state.is_copy());
-        let is_unverified = input.view.supports(Feature::DataWarnings)
-            && copy.is_some_and(|copy| !copy.is_verified());
+        let is_unverified = copy.is_some_and(|copy| !copy.is_verified());
         handover_loss(volume).map(|loss| WriteLoss {
             is_unverified: is_unverified && loss.cause == LossCause::Failover,
             ..loss

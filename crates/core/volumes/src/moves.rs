@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use base::Millis;
 use types::{
-    Feature, HandoverKind, JobOutcome, NodeId, ReplicaState, Service, ServiceId, Task, Volume,
+    HandoverKind, JobOutcome, NodeId, ReplicaState, Service, ServiceId, Task, Volume,
     VolumeHandover, VolumePhase,
 };
 
@@ -88,7 +88,7 @@ fn decide_opening(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &mut
         memory.avoided_nodes.extend(volume.primary.map(|failed| ((volume.id, failed), until)));
         change_primary(input, volume, origin, HandoverKind::Move);
         if let Some(arrival) = &mut volume.handover {
-            arrival.is_reverted = input.view.supports(Feature::VolumeSafety);
+            arrival.is_reverted = true;
         }
         // The node has nothing to open: it marks the directory that it still has.
         volume.phase = VolumePhase::Open;

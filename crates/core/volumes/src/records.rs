@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::IdGenerator;
 use state::{Snapshot, StoredObject};
 use types::{
-    Feature, Labels, LocalVolume, NodeId, Service, ServiceId, Slot, Task, TaskState, Volume,
-    VolumePolicy, limits,
+    Labels, LocalVolume, NodeId, Service, ServiceId, Slot, Task, TaskState, Volume, VolumePolicy,
+    limits,
 };
 
 use crate::{VolumeInput, binding};
@@ -71,8 +71,8 @@ fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<Mountin
                 .flat_map(|slot| service.spec.followed_volumes(slot))
             {
                 // A job goes to data that exists, unless its labels ask for a record.
-                let may_bind = view.supports(Feature::JobVolumes)
-                    && (mount.asks_for_protection() || view.volumes_named(&name).next().is_some());
+                let may_bind =
+                    mount.asks_for_protection() || view.volumes_named(&name).next().is_some();
                 if may_bind || !service.spec.mode.is_job() {
                     users.entry(name).or_default().push((service, mount.volume_labels()));
                 }

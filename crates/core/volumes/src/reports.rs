@@ -10,8 +10,7 @@ use base::Millis;
 use types::limits::SUSPICION_PERIOD;
 use types::volume_policy::LEASE_PROMISE;
 use types::{
-    Feature, LocalVolume, NodeId, NodeVolumes, ReplicaReport, ReplicaState, Volume, VolumeId,
-    VolumePhase,
+    LocalVolume, NodeId, NodeVolumes, ReplicaReport, ReplicaState, Volume, VolumeId, VolumePhase,
 };
 
 use crate::VolumeInput;
@@ -151,13 +150,6 @@ impl<'a> VolumeInput<'a> {
     pub(crate) fn is_known_to_primary(self, volume: &Volume) -> bool {
         let seen = self.primary_report(volume).and_then(|report| report.seen.get(&volume.id));
         seen == Some(&volume.version) && crate::is_stored(self.view, volume)
-    }
-
-    /// `true` if the managers and the volume's primary all have the feature.
-    pub(crate) fn primary_supports(self, volume: &Volume, feature: Feature) -> bool {
-        let primary = volume.primary.and_then(|id| self.view.node(id));
-        let level = primary.map_or(0, |node| node.description.format_level);
-        feature.is_in(level) && self.view.supports(feature)
     }
 
     fn primary_report(self, volume: &Volume) -> Option<&'a NodeVolumeReport> {

@@ -4,8 +4,7 @@
 
 use base::Millis;
 use types::{
-    FailoverRisk, Feature, LossGuard, Node, ReplicaState, Resources, Revision, Volume, limits,
-    loss_bound,
+    FailoverRisk, LossGuard, Node, ReplicaState, Resources, Revision, Volume, limits, loss_bound,
 };
 
 use crate::group::VolumeGroup;
@@ -105,11 +104,10 @@ fn copy_risk(input: VolumeInput<'_>, volume: &Volume, standby: &Node) -> Option<
     (!loss_bound::allows_failover(&policy, lag, is_enforced)).then_some(FailoverRisk::Unguarded)
 }
 
-/// `true` if the loss guard is as strong as the nodes' releases allow.
+/// `true` once the primary has had the chance to confirm its loss guard.
 fn is_guard_settled(input: VolumeInput<'_>, volume: &Volume) -> bool {
     match volume.loss_guard {
-        LossGuard::Off => !input.view.supports(Feature::VolumeSafety),
-        // A primary of an earlier release never confirms it.
+        LossGuard::Off => false,
         LossGuard::Requested => input.is_known_to_primary(volume),
         LossGuard::Enforced => true,
     }

@@ -4,7 +4,7 @@
 //! copy is never promoted automatically, so it needs no lease promise.
 
 use base::Millis;
-use types::{Feature, NodeId, ReplicaState, Volume, VolumePhase};
+use types::{NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::VolumeInput;
 use crate::group::VolumeGroup;
@@ -20,7 +20,6 @@ pub(crate) fn must_wait(input: VolumeInput<'_>, group: &VolumeGroup, next: NodeI
             && volume.standby == Some(standby)
             && volume.standby_is_complete
             && input.problem(volume, volume.standby).is_none()
-            && input.primary_supports(volume, Feature::StandbySuccessor)
     };
 
     standby != next

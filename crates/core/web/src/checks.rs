@@ -7,7 +7,7 @@ use types::web::{
     CertificateSource, HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTP_PREVIEW,
     HTTP_PRIORITY, HTTPS_PORT, LabelDialect, WebSpec, host_matches,
 };
-use types::{ErrorCode, Fault, Feature, PortProtocol, ServiceId, ServiceSpec, labels, limits};
+use types::{ErrorCode, Fault, PortProtocol, ServiceId, ServiceSpec};
 
 use crate::plan::{Owner, has_labels, is_listed};
 use crate::{WebPlan, WebProblem};
@@ -28,10 +28,8 @@ pub fn check_service(
         let message = format!("upgrade all managers before you use {HTTP}");
         return Err(Fault::new(ErrorCode::FailedPrecondition, message));
     }
-    crate::delivery::check_nodes(view, id, spec)?;
     let mut web = spec.public_web(dialect, &view.web_settings())?;
     web.warnings.append(&mut web.rejections);
-    check_level(view, spec, &web)?;
     let had_labels = id.and_then(|id| view.service(id)).is_some_and(|it| has_labels(&it.spec));
     if !had_labels && !has_labels(spec) && proxy_ports(spec).next().is_none() {
         return Ok(web);
@@ -47,8 +45,8 @@ pub fn check_service(
         let hint = "publish a different port, or serve the service by name with --http";
         return Err(Fault::invalid("--publish", message).hint(hint));
     }
-    if !web.routes.is_empty() && others + web.routes.len() > limits::WEB_ROUTES_MAX {
-        let message = format!("a cluster can have at most {} routes", limits::WEB_ROUTES_MAX);
+    if !web.routes.is_empty() && others + web.routes.len() > view.web_routes_max() {
+        let message = format!("a cluster can have at most {} routes", view.web_routes_max());
         return Err(Fault::invalid(HTTP, message));
     }
     check_conflicts(view, &plan, id, &web)?;
@@ -129,20 +127,6 @@ fn check_names_and_secrets(
     Ok(())
 }
 
-fn check_level(view: &Snapshot, spec: &ServiceSpec, web: &WebSpec) -> Result<(), Fault> {
-    let level = view.format_level();
-    for label in labels::all().filter(|it| spec.labels.contains_key(it.name)) {
-        if label.feature == Some(Feature::WebSafety) && label.name.starts_with(HTTP) {
-            Feature::WebSafety.require(level, label.name)?;
-        }
-    }
-
-    match web.login_ports.is_empty() {
-        true => Ok(()),
-        false => Feature::WebSafety.require(level, "a port without a name in shoal.http"),
-    }
-}
-
 fn check_conflicts(
     view: &Snapshot,
     plan: &WebPlan,
@@ -192,10 +176,6 @@ fn add_consequences(
 /// Describes the nodes and services that keep the proxy from working.
 fn proxy_warnings(view: &Snapshot, id: Option<ServiceId>, spec: &ServiceSpec) -> Vec<String> {
     let mut warnings = Vec::new();
-    if let Some(node) = view.nodes_without(Feature::Web).next() {
-        let name = node.hostname();
-        warnings.push(format!("the proxy cannot reach tasks on {name} until you upgrade it"));
-    }
 
     let requests = [HTTP_PORT, HTTPS_PORT]
         .into_iter()

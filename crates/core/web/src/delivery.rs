@@ -5,18 +5,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use state::Snapshot;
-use types::delivery::{BLUE_GREEN, CANARY, LoadOrder, SCALE, SLEEP_AFTER, ScaleTarget};
+use types::delivery::{LoadOrder, ScaleTarget};
 use types::web::{HTTP_PREVIEW, RouteAction, RouteTarget, WebPart, WebRoute};
-use types::{
-    ErrorCode, FailureAction, Fault, Feature, Service, ServiceId, ServiceSpec, UpdateState,
-};
+use types::{FailureAction, Service, ServiceId, ServiceSpec, UpdateState};
 
 /// Returns what the nodes should measure for this service, if anything.
 #[must_use]
 pub fn load_order(view: &Snapshot, service: &Service) -> Option<LoadOrder> {
     let spec = &service.spec;
     let is_on = service.is_asleep() || service.wanted_replicas().is_some_and(|count| count > 0);
-    if !is_on || !view.supports(Feature::Delivery) {
+    if !is_on {
         return None;
     }
 
@@ -150,27 +148,4 @@ pub(crate) fn target(view: &Snapshot, id: ServiceId, route: &WebRoute, port: u16
         _ => port,
     };
     RouteTarget::Service { id: id.to_string(), port }
-}
-
-/// Rejects a new label that depends on load reports while some node can't send any.
-pub(crate) fn check_nodes(
-    view: &Snapshot,
-    id: Option<ServiceId>,
-    spec: &ServiceSpec,
-) -> Result<(), Fault> {
-    let known = id.and_then(|id| view.service(id));
-    let is_added = |label: &&str| {
-        spec.labels.contains_key(*label)
-            && known.is_none_or(|known| !known.spec.labels.contains_key(*label))
-    };
-    let Some(label) = [CANARY, BLUE_GREEN, SCALE, SLEEP_AFTER].into_iter().find(is_added) else {
-        return Ok(());
-    };
-
-    // A node that has just joined hasn't described itself yet.
-    let mut nodes = view.nodes().filter(|it| !it.is_lost() && !it.description.hostname.is_empty());
-    nodes.find(|it| !it.supports(Feature::Delivery)).map_or(Ok(()), |node| {
-        let message = format!("upgrade node {} before you use {label}", node.hostname());
-        Err(Fault::new(ErrorCode::FailedPrecondition, message))
-    })
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use state::Snapshot;
 use types::web::host_matches;
-use types::{Feature, IssuedPair, Node, NodeRole, WebCertificate};
+use types::{IssuedPair, Node, NodeRole, WebCertificate};
 
 use crate::certificates;
 
@@ -17,14 +17,12 @@ use crate::certificates;
 pub enum WebAudience {
     Managers,
     Workers,
-    /// Workers whose release can't pass connections through to a manager.
-    OutdatedWorkers,
     /// Nodes that don't serve the web.
     Others,
 }
 
 impl WebAudience {
-    pub const ALL: [Self; 4] = [Self::Managers, Self::Workers, Self::OutdatedWorkers, Self::Others];
+    pub const ALL: [Self; 3] = [Self::Managers, Self::Workers, Self::Others];
 
     /// A manager counts as a worker from the start of its demotion.
     #[must_use]
@@ -32,16 +30,9 @@ impl WebAudience {
         match (node.spec.role, node.role) {
             _ if !node.spec.serves_web() => Self::Others,
             (NodeRole::Manager, NodeRole::Manager) => Self::Managers,
-            _ if node.description.format_level == Feature::Web.level() => Self::OutdatedWorkers,
             _ => Self::Workers,
         }
     }
-}
-
-/// The nodes that would stop serving a wildcard whose key stays on the managers.
-pub(crate) fn workers_needing_shared_keys(view: &Snapshot) -> impl Iterator<Item = &Node> {
-    let older = view.nodes_without(Feature::WebSafety).map(|node| &**node);
-    older.filter(|node| WebAudience::of(node) == WebAudience::OutdatedWorkers && !node.is_lost())
 }
 
 /// `true` if the certificate that is stored under `name` is valid for the API's name.
@@ -54,8 +45,6 @@ pub struct KeyPolicy<'a> {
     api_name: Option<String>,
     /// The keys of all certificates that are valid for the API's name.
     api_keys: BTreeSet<&'a str>,
-    /// Every manager can store where a key has been, and accept connections from workers.
-    is_upgraded: bool,
 }
 
 impl<'a> KeyPolicy<'a> {
@@ -75,8 +64,7 @@ impl<'a> KeyPolicy<'a> {
             let covering = records.filter(|it| covers_api(api_name, &it.name, &it.current));
             api_keys.extend(covering.map(|record| record.current.key.0.as_str()));
         }
-        let is_upgraded = view.supports(Feature::WebSafety);
-        Self { view, api_name, api_keys, is_upgraded }
+        Self { view, api_name, api_keys }
     }
 
     fn is_api_key(&self, name: &str, pair: &IssuedPair) -> bool {
@@ -93,11 +81,8 @@ impl<'a> KeyPolicy<'a> {
         match audience {
             WebAudience::Managers => true,
             WebAudience::Others => false,
-            _ if record.current.is_confined || self.is_api_record(record) => false,
-            // The release is only the worker's claim, so `outdated_holder` reports this.
-            WebAudience::OutdatedWorkers => true,
             WebAudience::Workers => {
-                !(self.is_upgraded && self.is_api_key(&record.name, &record.current))
+                !record.current.is_confined && !self.is_api_key(&record.name, &record.current)
             }
         }
     }
@@ -107,31 +92,19 @@ impl<'a> KeyPolicy<'a> {
     #[must_use]
     pub fn is_exposed(&self, record: &WebCertificate) -> bool {
         let pair = &record.current;
-        if !self.is_upgraded || pair.is_confined || !self.is_api_key(&record.name, pair) {
+        if pair.is_confined || !self.is_api_key(&record.name, pair) {
             return false;
         }
 
         // Only an administrator can replace a secret, who isn't asked to without any workers.
-        self.is_api_record(record)
-            || workers_needing_shared_keys(self.view).next().is_none()
-                && (self.view.has_workers() || pair.issuer != IssuedPair::SECRET)
-    }
-
-    /// Returns a worker that is still sent this key, although it is valid for the API's name.
-    #[must_use]
-    pub fn outdated_holder(&self, record: &WebCertificate) -> Option<&'a Node> {
-        let is_shared = self.is_upgraded
-            && self.is_api_key(&record.name, &record.current)
-            && self.may_send(record, WebAudience::OutdatedWorkers);
-        is_shared.then(|| workers_needing_shared_keys(self.view).next()).flatten()
+        self.is_api_record(record) || self.view.has_workers() || pair.issuer != IssuedPair::SECRET
     }
 
     /// Returns `true` if the record must outlive its route. The same secret could come back with
     /// its stack, and would then pass for a key that no worker has had.
     #[must_use]
     pub fn must_remember(&self, record: &WebCertificate) -> bool {
-        record.current.issuer == IssuedPair::SECRET
-            && (self.is_exposed(record) || self.outdated_holder(record).is_some())
+        record.current.issuer == IssuedPair::SECRET && self.is_exposed(record)
     }
 
     /// Returns when the record of a name that is no longer served is removed.
@@ -147,7 +120,7 @@ impl<'a> KeyPolicy<'a> {
     /// than one.
     #[must_use]
     pub fn lacks_names(&self, pair: &IssuedPair) -> bool {
-        self.is_upgraded && pair.issuer == IssuedPair::SECRET && pair.names.is_empty()
+        pair.issuer == IssuedPair::SECRET && pair.names.is_empty()
     }
 
     /// Returns when the next attempt for this request is due.
@@ -173,9 +146,6 @@ impl<'a> KeyPolicy<'a> {
     /// Prepares a new certificate for the store, and decides whether its key stays on the managers.
     #[must_use]
     pub fn admit(&self, name: &str, pair: IssuedPair) -> IssuedPair {
-        if !self.is_upgraded {
-            return IssuedPair { names: Vec::new(), is_confined: false, ..pair };
-        }
         let shares_it = |it: &WebCertificate| it.current.key == pair.key && !it.current.is_confined;
         let is_confined =
             self.is_api_key(name, &pair) && !self.view.web_certificates().any(shares_it);
@@ -193,13 +163,11 @@ mod tests {
     const LATER: Timestamp = Timestamp(1_000);
 
     /// A cluster with one worker, whose API is `api.a.test`.
-    fn cluster(level: u32, worker_level: u32, records: &[WebCertificate]) -> Snapshot {
+    fn cluster(records: &[WebCertificate]) -> Snapshot {
         let fixture = testkit::fixture("node w ready").view;
         let mut cluster = (**fixture.cluster().unwrap()).clone();
-        cluster.format_level = level;
         cluster.spec.labels.insert(types::web::API_NAME.into(), "api.a.test".into());
-        let mut worker = (**fixture.nodes().next().unwrap()).clone();
-        worker.description.format_level = worker_level;
+        let worker = (**fixture.nodes().next().unwrap()).clone();
 
         let mut builder = SnapshotBuilder::new(1, Timestamp(1));
         builder.cluster(cluster);
@@ -218,37 +186,25 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_replaces_each_exposed_key_as_soon_as_no_node_needs_it() {
+    fn an_exposed_key_is_replaced_at_once() {
         let records = [record("api.a.test", "1"), record("*.a.test", "2"), record("b.test", "3")];
-        for (level, worker_level, expected) in
-            [(4, 4, [false; 3]), (5, 4, [true, false, false]), (5, 5, [true, true, false])]
-        {
-            let view = cluster(level, worker_level, &records);
-            let policy = KeyPolicy::new(&view);
-            assert_eq!(records.each_ref().map(|it| policy.due(Some(it), "") < LATER), expected);
-            assert!(!policy.may_send(&records[0], WebAudience::OutdatedWorkers));
-
-            let failed = WebCertificate { failures: 1, ..records[0].clone() };
-            assert_eq!(policy.due(Some(&failed), ""), LATER);
-        }
-    }
-
-    #[test]
-    fn claiming_an_older_release_gets_a_worker_no_new_key() {
-        let mut wildcard = record("*.a.test", "new");
-        let view = cluster(5, 4, &[record("*.a.test", "old")]);
+        let view = cluster(&records);
         let policy = KeyPolicy::new(&view);
-        wildcard.current = policy.admit(&wildcard.name, wildcard.current);
-        assert!(!policy.may_send(&wildcard, WebAudience::OutdatedWorkers));
+        let is_due = records.each_ref().map(|it| policy.due(Some(it), "") < LATER);
+        assert_eq!(is_due, [true, true, false]);
+
+        let failed = WebCertificate { failures: 1, ..records[0].clone() };
+        assert_eq!(policy.due(Some(&failed), ""), LATER);
     }
 
     #[test]
-    fn a_worker_that_holds_back_a_replacement_is_named() {
-        let records = [record("*.a.test", "1"), record("b.test", "2")];
-        for (worker_level, expected) in [(4, [true, false]), (5, [false, false])] {
-            let view = cluster(5, worker_level, &records);
-            let policy = KeyPolicy::new(&view);
-            assert_eq!(records.each_ref().map(|it| policy.outdated_holder(it).is_some()), expected);
+    fn the_release_that_a_worker_claims_gets_it_no_key() {
+        let wildcard = record("*.a.test", "1");
+        let view = cluster(std::slice::from_ref(&wildcard));
+        let mut worker = Node::clone(view.nodes().next().unwrap());
+        for level in 0..=types::limits::FORMAT_LEVEL {
+            worker.description.format_level = level;
+            assert!(!KeyPolicy::new(&view).may_send(&wildcard, WebAudience::of(&worker)));
         }
     }
 
@@ -259,25 +215,16 @@ mod tests {
             record.current.issuer = IssuedPair::SECRET.into();
             record.current.not_after = LATER;
         }
-        for worker_level in [4, 5] {
-            let view = cluster(5, worker_level, &records);
-            let times = records.each_ref().map(|it| KeyPolicy::new(&view).removal_time(it));
-            assert_eq!(times, [LATER, Timestamp::ZERO]);
-        }
+        let view = cluster(&records);
+        let times = records.each_ref().map(|it| KeyPolicy::new(&view).removal_time(it));
+        assert_eq!(times, [LATER, Timestamp::ZERO]);
     }
 
     #[test]
     fn a_key_is_withheld_under_every_name_that_uses_it() {
         let records = [record("*.a.test", "1"), record("b.test", "1"), record("c.test", "2")];
-        let view = cluster(5, 5, &records);
+        let view = cluster(&records);
         let sent = records.map(|it| KeyPolicy::new(&view).may_send(&it, WebAudience::Workers));
         assert_eq!(sent, [false, false, true]);
-    }
-
-    #[test]
-    fn nothing_new_is_stored_before_all_managers_can_read_it() {
-        let pair = IssuedPair { names: vec!["api.a.test".into()], ..IssuedPair::default() };
-        let stored = KeyPolicy::new(&cluster(4, 4, &[])).admit("api.a.test", pair);
-        assert_eq!(stored, IssuedPair::default());
     }
 }

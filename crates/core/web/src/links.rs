@@ -9,7 +9,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use state::Snapshot;
 use types::web::{Middleware, RouteStep, WebRoute, WebSpec};
-use types::{ServiceId, ServiceSpec, limits};
+use types::{ServiceId, ServiceSpec};
 
 use crate::delegation::all_steps;
 use crate::delivery::Serving;
@@ -113,8 +113,8 @@ impl Links {
     }
 
     /// `true` if there may be too many routes. One more can then displace any other.
-    pub(crate) fn may_exceed_limit(&self) -> bool {
-        self.routes > limits::WEB_ROUTES_MAX
+    pub(crate) fn may_exceed_limit(&self, view: &Snapshot) -> bool {
+        self.routes > view.web_routes_max()
     }
 
     /// The services that have this link. What the settings read is read by every Traefik router.

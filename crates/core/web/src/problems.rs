@@ -1,10 +1,8 @@
 //! Says why a service's names don't work as its labels ask.
 
-use std::collections::BTreeSet;
-
 use base::Timestamp;
 use state::Snapshot;
-use types::{Feature, IssuedPair, ServiceId};
+use types::{IssuedPair, ServiceId};
 
 use crate::WebPlan;
 use crate::certificates::WantedCertificate;
@@ -33,7 +31,6 @@ impl WebPlan {
             let Some(message) = self.certificate_problem(view, name) else { continue };
             add_once(&mut problems, WebProblem { code: WebProblem::CERTIFICATE, message });
         }
-        problems.extend(self.outdated_nodes_problem(view, service));
         problems
     }
 
@@ -51,24 +48,6 @@ impl WebPlan {
                 format!("cannot renew the certificate for {name}, valid until {expiry}: {error}")
             }
         })
-    }
-
-    fn outdated_nodes_problem(&self, view: &Snapshot, service: ServiceId) -> Option<WebProblem> {
-        let (_, unsuited) =
-            self.routes_of(service).filter(|(_, it)| !it.route.suits_older_nodes()).last()?;
-        let outdated = view.nodes_without(Feature::WebSafety).filter(|node| {
-            node.supports(Feature::Web) && node.spec.serves_web() && !node.is_lost()
-        });
-        let names: BTreeSet<_> = outdated.map(|node| node.hostname()).collect();
-
-        let first = names.first()?;
-        let nodes = match names.len() - 1 {
-            0 => format!("node {first}"),
-            more => format!("node {first} and {more} more"),
-        };
-        let host = &unsuited.route.host;
-        let message = format!("a route of {host} is not served on {nodes}: upgrade Shoal there");
-        Some(WebProblem { code: WebProblem::NOT_SERVED, message })
     }
 }
 

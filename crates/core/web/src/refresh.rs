@@ -17,7 +17,7 @@ use types::{
 use crate::WebPlan;
 use crate::delegation::delegated_stacks;
 use crate::delivery::Serving;
-use crate::keys::{KeyPolicy, covers_api, workers_needing_shared_keys};
+use crate::keys::{KeyPolicy, covers_api};
 use crate::links::Link;
 use crate::parts::manager_addresses;
 use crate::plan::{Group, Owner, has_labels, invalid_labels};
@@ -48,7 +48,6 @@ pub(crate) struct Basis {
 struct KeyHolders {
     managers: Vec<IpAddr>,
     has_workers: bool,
-    has_outdated_workers: bool,
 }
 
 /// What has to be derived again.
@@ -128,11 +127,7 @@ impl Basis {
 
 impl KeyHolders {
     fn of(view: &Snapshot) -> Self {
-        Self {
-            managers: manager_addresses(view),
-            has_workers: view.has_workers(),
-            has_outdated_workers: workers_needing_shared_keys(view).next().is_some(),
-        }
+        Self { managers: manager_addresses(view), has_workers: view.has_workers() }
     }
 }
 
@@ -153,7 +148,7 @@ impl WebPlan {
             return;
         }
 
-        let was_at_limit = self.links.may_exceed_limit();
+        let was_at_limit = self.links.may_exceed_limit(view);
         let before = std::mem::replace(&mut self.basis.definitions, now.clone());
         let mut outdated = self.relink_services(view, &before, &now);
         for secret in before.changed_files(&now).filter(|it| it.kind == SecretOrConfigKind::Secret)
@@ -168,7 +163,7 @@ impl WebPlan {
 
         // A service that is set aside can block any host, and its secrets are unknown.
         let was_incomplete = self.is_incomplete;
-        let is_entangled = was_incomplete || was_at_limit || self.links.may_exceed_limit();
+        let is_entangled = was_incomplete || was_at_limit || self.links.may_exceed_limit(view);
         let affects_all = is_entangled && !outdated.services.is_empty()
             || was_incomplete && before.changed_files(&now).next().is_some();
         if !affects_all {
@@ -208,7 +203,7 @@ impl WebPlan {
             services.extend(self.links.holders(&Link::Login(name)));
         }
 
-        let is_at_limit = self.links.may_exceed_limit() || plan.links.may_exceed_limit();
+        let is_at_limit = self.links.may_exceed_limit(view) || plan.links.may_exceed_limit(view);
         if !is_at_limit && !self.is_incomplete {
             let outdated = Outdated { services, former_links, ..Outdated::default() };
             let affected = plan.derive_again(view, outdated, Some(change));

@@ -7,7 +7,7 @@ use types::web::{
     ANY_HOST, EntryPoints, HTTP_PRIORITY, Middleware, ProxyRoute, RouteAction, RouteTarget,
     WebRoute, WebSpec, hosts_overlap,
 };
-use types::{ServiceId, labels, limits};
+use types::{ServiceId, labels};
 
 use crate::WebProblem;
 use crate::catalog::{Catalog, Unresolved};
@@ -165,12 +165,15 @@ impl<'a> Routing<'a> {
                 list.retain(|it| !is_rival(it));
             }
             None if is_free_twin(list, wanted) => {}
-            None if self.count >= limits::WEB_ROUTES_MAX => {
+            None if self.count >= self.view.web_routes_max() => {
                 // The host's other routers would get its requests.
                 list.iter_mut()
                     .filter(|it| new.restricts() && new.outranks(it))
                     .for_each(Candidate::block);
-                return Err(format!("the cluster has {} routes already", limits::WEB_ROUTES_MAX));
+                return Err(format!(
+                    "the cluster has {} routes already",
+                    self.view.web_routes_max()
+                ));
             }
             None => self.count += 1,
         }

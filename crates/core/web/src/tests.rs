@@ -222,33 +222,13 @@ fn a_token_cannot_change_or_read_the_middlewares_of_other_stacks() {
 }
 
 #[test]
-fn a_higher_priority_moves_a_name_once_all_managers_know_the_label() {
+fn a_higher_priority_moves_a_name() {
     let blue = "blue shoal.http=a.test";
     let green = "green shoal.http=a.test shoal.http-priority=1";
     let check = |level, text: &str| check_new(&cluster_at(level, &[blue]), &spec(text));
     assert!(check(5, "green shoal.http=a.test").is_err());
-    assert!(check(4, green).is_err());
     assert!(check(5, green).is_ok());
     assert_eq!(routers(&[blue, green]), ["green/"]);
-}
-
-#[test]
-fn every_route_label_is_refused_below_the_level_of_its_feature() {
-    let check = |level, text: &str| check_new(&cluster_at(level, &[]), &spec(text));
-    for (label, value) in [
-        (labels::HTTP, "a.test"),
-        (labels::HTTP_ALLOW, "10.0.0.0/8"),
-        (labels::HTTP_COMPRESS, "true"),
-        (labels::HTTP_MAINTENANCE, "true"),
-        (labels::HTTP_PRIORITY, "1"),
-        (labels::HTTP_RATE_LIMIT, "5/s"),
-        (labels::HTTP_STICKY, "true"),
-    ] {
-        let level = labels::find(label).unwrap().feature.unwrap().level();
-        let text = format!("web shoal.http=a.test {label}={value}");
-        assert_eq!(check(level, &text).map(drop), Ok(()), "{label}");
-        assert!(check(level - 1, &text).unwrap_err().message.contains("upgrade all"), "{label}");
-    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use base::Millis;
 use imbl::{OrdMap, OrdSet};
 use state::Snapshot;
 use types::web::host_matches;
-use types::{Feature, IssuedPair, WebCertificate};
+use types::{IssuedPair, WebCertificate};
 
 use crate::certificates::WantedCertificate;
 use crate::keys::covers_api;
@@ -119,9 +119,7 @@ impl WebPlan {
         wildcard: &str,
     ) -> Sharing {
         let request = self.requests.get(host);
-        if !view.supports(Feature::WebSafety)
-            || request.is_none_or(|it| it.wanted != WantedCertificate::Acme || it.is_unshared)
-        {
+        if request.is_none_or(|it| it.wanted != WantedCertificate::Acme || it.is_unshared) {
             return Sharing::default();
         }
 

@@ -38,9 +38,7 @@ use slices::SliceUpdate;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use types::{
-    NetworkMapUpdate, NodeCondition, NodeDescription, NodeId, TaskId, TaskState, TaskStatus,
-};
+use types::{NodeCondition, NodeDescription, NodeId, TaskId, TaskState, TaskStatus};
 use wire::agent_v1::{StoredNode, StoredTask};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
@@ -115,8 +113,6 @@ struct Session {
     partial: Vec<v1::Assignments>,
     /// Parts received so far of a network map update.
     slices: Option<SliceUpdate>,
-    /// The same, from a leader that is too old to send slices.
-    network_map: Option<NetworkMapUpdate>,
 }
 
 /// The agent of one node.
@@ -378,7 +374,6 @@ where
                     inventory_due: true,
                     partial: Vec::new(),
                     slices: None,
-                    network_map: None,
                 }));
                 self.send_hello();
             }
@@ -405,7 +400,6 @@ where
             format_level: types::limits::FORMAT_LEVEL,
             answers_calls: true,
             declines_web: self.declines_web,
-            reads_shared_parts: true,
             slices: Some(self.resume_network_map()),
             incarnation: self.stored.incarnation,
         };
@@ -483,7 +477,6 @@ where
             Some(In::Directive(directive)) => self.apply_directive(directive)?,
             Some(In::Assignments(assignments)) => self.assign(assignments)?,
             Some(In::DataFiles(files)) => secrets::apply_update(&self.secrets, files),
-            Some(In::NetworkMap(network_map)) => self.receive_network_map(network_map),
             Some(In::Slices(slices)) => self.receive_slices(slices),
             Some(In::Subscribe(subscription)) => self.upload(subscription),
             Some(In::Check(question)) => self.check(question),

@@ -3,7 +3,6 @@
 //! When the build ends, the image is on this node as if it had been built here.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use buildkit::proto::Exporter;
 use buildkit::{BuildError, RemoteBuilder};
@@ -18,13 +17,11 @@ use crate::{Build, Result, export};
 impl Build<'_> {
     /// Returns `None` if this node should build.
     pub(crate) async fn delegate(self, options: &JobOptions) -> Result<Option<BuildOutput>> {
-        let Some((place, name)) = self.job.placement.as_ref().zip(self.portable_name(options))
-        else {
-            return Ok(None);
-        };
+        let can_move = self.portable_name(options).is_some();
+        let Some(place) = self.job.placement.as_ref().filter(|_| can_move) else { return Ok(None) };
         let Some(builder) = place(None).await? else { return Ok(None) };
         let attrs = self.job.attrs.clone();
-        let built = self.build_on(builder, attrs, self.job.exporters.clone(), &name).await?;
+        let built = self.build_on(builder, attrs, self.job.exporters.clone()).await?;
         Ok(Some(BuildOutput::Image(vec![built])))
     }
 
@@ -40,8 +37,7 @@ impl Build<'_> {
             |exporter| ExportOptions::parse(exporter).is_ok_and(|it| it.rewrites_times);
         let can_move = !platform.matches_ignoring_variant(&options.plan.build_platform)
             && self.is_portable(options)
-            && !self.job.exporters.iter().any(rewrites_times)
-            && self.image_sharing().names_delegated_builds();
+            && !self.job.exporters.iter().any(rewrites_times);
         let Some(place) = self.job.placement.as_ref().filter(|_| can_move) else { return Ok(None) };
         let Some(builder) = place(Some(platform.architecture.clone())).await? else {
             return Ok(None);
@@ -49,29 +45,23 @@ impl Build<'_> {
         let mut attrs = self.job.attrs.clone();
         attrs.insert("platform".to_owned(), platform.to_string());
         let unnamed = Exporter { kind: "moby".to_owned(), ..Exporter::default() };
-        self.build_on(builder, attrs, vec![unnamed], "").await.map(Some)
+        self.build_on(builder, attrs, vec![unnamed]).await.map(Some)
     }
 
-    /// `name` is the one that the exporters give to the image.
     async fn build_on(
         self,
         RemoteBuilder { name: node, id: node_id, connection }: RemoteBuilder,
         mut attrs: BTreeMap<String, String>,
         exporters: Vec<Exporter>,
-        name: &str,
     ) -> Result<BuiltImage> {
         let vertex = self.job.vertex(&format!("[internal] build on node {node}"));
         vertex.run(async { Ok(()) }).await?;
-        let is_named_here = self.image_sharing().names_delegated_builds();
-        attrs.extend(is_named_here.then(|| (NAMED_BY_MANAGER.to_owned(), "true".to_owned())));
+        attrs.insert(NAMED_BY_MANAGER.to_owned(), "true".to_owned());
         let response = buildkit::client::delegate(connection, self.job, attrs, exporters).await?;
         let id = response.get(export::ID_KEYS[0]).filter(|id| id.starts_with("sha256:"));
         let id = id.ok_or_else(|| format!("node {node} returned no image"))?;
         let vertex = self.job.vertex(&format!("fetching the image from node {node}"));
-        match is_named_here {
-            true => vertex.run(self.fetch_result(&node_id, id)).await,
-            false => vertex.run(self.fetch_by_name(name, id)).await,
-        }
+        vertex.run(self.fetch_result(&node_id, id)).await
     }
 
     /// `false` if the build depends on something that only this node has.
@@ -116,25 +106,7 @@ impl Build<'_> {
         let image = runtime::StackImage { config_json: image.config_json, stack: snapshot };
         Ok(Some(BuiltImage { image, steps: Vec::new(), epoch: None }))
     }
-
-    /// Below format level 4 the builder names the image, and it comes back under that name.
-    async fn fetch_by_name(self, name: &str, id: &str) -> Result<BuiltImage> {
-        // The record of the name may reach this node a moment later.
-        for _ in 0..TRIES_MAX {
-            if self.image_sharing().shared_image(name).is_some_and(|image| image.id == id) {
-                self.image_sharing().provide_image(name).await.map_err(BuildError::new)?;
-            }
-            if let Some(outcome) = self.outcome_of(id).await? {
-                return Ok(outcome);
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        Err(format!("{name} was built, but the cluster has not recorded it as {id}").into())
-    }
 }
 
 /// Frontend option that tells the builder not to name the image in the cluster.
 pub(crate) const NAMED_BY_MANAGER: &str = "shoal.named-by-manager";
-
-const TRIES_MAX: u32 = 200;
-const PAUSE: Duration = Duration::from_millis(50);

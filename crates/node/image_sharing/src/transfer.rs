@@ -22,7 +22,7 @@ use streams::Watched;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
-use types::{Feature, NodeId};
+use types::NodeId;
 use wire::v1::PeerRequest;
 use wire::v1::image_report::Report;
 
@@ -99,13 +99,6 @@ impl ImageSharing {
         }
         let last = last.unwrap_or_else(|| io::Error::other("the nodes that have it are busy"));
         Err(fetch_failed(image, &last))
-    }
-
-    /// `true` if this node is a manager that names the results of the builds it gives to builders.
-    /// Below format level 4, the builders do that themselves.
-    pub fn names_delegated_builds(&self) -> bool {
-        let state = self.cluster.cluster_state();
-        state.is_some_and(|state| state.supports(Feature::ImageTrust))
     }
 
     /// Fetches the image with this ID from the node that has built it for this manager.

@@ -20,7 +20,7 @@ use pki::DataKey;
 use state::Snapshot;
 use store::export::BackupPlace;
 use tokio::time::Instant;
-use types::{ClusterBackup, ErrorCode, Fault, Feature, SecretOrConfigKind, limits};
+use types::{ClusterBackup, ErrorCode, Fault, SecretOrConfigKind, limits};
 
 use self::files::Files;
 pub use self::save_images::BackupStream;
@@ -191,9 +191,7 @@ impl Membership {
         let (name, retention) = written.await?;
 
         backup.file = name;
-        if view.supports(Feature::Recovery) {
-            backup.trust.clone_from(&cluster_record(&view)?.trust);
-        }
+        backup.trust.clone_from(&cluster_record(&view)?.trust);
         let images = match saved {
             Ok(missing) => missing.describe("the backup lacks"),
             Err(error) => Some(format!("the backup lacks images: {error}")),

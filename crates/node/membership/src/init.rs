@@ -44,7 +44,7 @@ impl InitPlan {
         now: Timestamp,
     ) -> Result<Self, Fault> {
         let spec = request.spec.clone();
-        types::validate_cluster_spec(&spec, types::limits::FORMAT_LEVEL)?;
+        types::validate_cluster_spec(&spec)?;
         types::validate_address_pools(&request.address_pools, request.address_pool_mask)?;
         let (data_path_port, encryption_ports) =
             types::validate_udp_ports(request.data_path_port, &request.encryption_ports)?;
@@ -174,7 +174,7 @@ impl Membership {
         let started = async {
             manager.store().raft().bootstrap().await.context("cannot initialize the Raft store")?;
             let mut leadership = manager.store().leadership();
-            let leads = leadership.wait_for(|now| now.is_leader);
+            let leads = leadership.wait_for(|now| now.is_elected());
             tokio::time::timeout(JOIN_TIMEOUT, leads)
                 .await
                 .context("this manager did not become the leader")??;

@@ -111,8 +111,7 @@ impl VolumeWorker {
             // The managers fail over to a copy with known damage only if a user accepts the loss.
             copy.fill_gaps()?;
         } else if !copy.is_built() {
-            // The primary is from an earlier release and asked for no proof, or this node has
-            // restarted since.
+            // This node has restarted since the primary asked for its proof.
             let began = Instant::now();
             copy.begin_scrub()?;
             while !copy.scrub_locally(CHECK_BYTES)? && began.elapsed() < LAST_CHECK_MAX {

@@ -218,6 +218,9 @@ impl VolumeWorker {
         if head.name != self.shared.name {
             return Err(aborted("the stream belongs to another volume"));
         }
+        if !head.is_extended {
+            return Err(aborted("the primary's release is too old"));
+        }
         let dir = self.host.copy_dir(self.shared.id);
         let own = Replica::read_header(&dir)?;
         let disposal = own.map(|own| decide_overwrite(&version_of(&own), &version_of(&head)));
@@ -281,23 +284,6 @@ impl VolumeWorker {
             let prepared = PreparedSync::new(&self.host, &self.shared, primary, round);
             commit_sync(link, copy, move |copied_at| prepared.commit(copied_at))?;
             self.report_scrub(copy);
-            if !head.is_extended {
-                self.scrub_for_old_primary(copy)?;
-            }
-        }
-    }
-
-    /// Scrubs for a primary of an earlier release, which repairs damage on its next stream.
-    fn scrub_for_old_primary(&self, copy: &mut Replica) -> io::Result<()> {
-        let began = Instant::now();
-        while !copy.scrub_locally(CHECK_BYTES)?
-            && copy.checksums().verified_at().is_none()
-            && began.elapsed() < TICK / 2
-        {}
-        self.report_scrub(copy);
-        match copy.checksums().damaged_blocks() {
-            0 => Ok(()),
-            _ => Err(aborted("the copy is damaged")),
         }
     }
 

@@ -243,31 +243,17 @@ impl SyncSchedule {
         if !self.prove(volume, None).await? {
             return Ok((None, Instant::now()));
         }
-        let build =
-            |sender: &mut ReplicationSender, link: &mut BlockingStream| match sender.can_verify() {
-                true => sender.request_build(link),
-                false => Ok(()),
-            };
-        self.with_stream(build).await?;
+        self.with_stream(|sender, link| sender.request_build(link)).await?;
         Ok((Some(ReplicaState::Sealed { version: volume.version }), Instant::now() + 3_600 * TICK))
     }
 
     /// Has the target read back what it has not read since the move began. Returns `false` if
     /// another sync has to come first.
     async fn prove(&mut self, volume: &Volume, deadline: Option<Instant>) -> io::Result<bool> {
-        let is_first = self.set_proving(true).await?;
+        self.set_proving(true).await?;
         loop {
             match self.with_stream(|sender, link| sender.verify(link, BATCH_BYTES)).await? {
                 VerifyOutcome::Verified => return Ok(true),
-                // An earlier release reads its copy only when a stream starts over.
-                VerifyOutcome::Unsupported if is_first && deadline.is_some() => {
-                    let start_over = |sender: &mut ReplicationSender, _: &mut BlockingStream| {
-                        sender.start_over();
-                        Err(aborted("the target has to compare its whole copy"))
-                    };
-                    return self.with_stream(start_over).await;
-                }
-                VerifyOutcome::Unsupported => return Ok(true),
                 VerifyOutcome::Unfinished => {}
                 verdict => {
                     self.needs_repair(verdict);
@@ -281,10 +267,9 @@ impl SyncSchedule {
         }
     }
 
-    /// Returns `true` if that is a change.
-    async fn set_proving(&mut self, is_proving: bool) -> io::Result<bool> {
+    async fn set_proving(&mut self, is_proving: bool) -> io::Result<()> {
         if self.is_proving == Some(is_proving) {
-            return Ok(false);
+            return Ok(());
         }
         let set = move |sender: &mut ReplicationSender, _: &mut BlockingStream| {
             sender.set_proving(is_proving);
@@ -292,7 +277,7 @@ impl SyncSchedule {
         };
         self.with_stream(set).await?;
         self.is_proving = Some(is_proving);
-        Ok(true)
+        Ok(())
     }
 
     fn needs_repair(&mut self, verdict: VerifyOutcome) -> bool {

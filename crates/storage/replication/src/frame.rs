@@ -22,9 +22,6 @@ pub enum Frame {
     /// promise.
     #[prost(message, tag = "2")]
     Questions(SyncHeader),
-    /// `true` if the standby has the sync that the greeting names, or the one after it.
-    #[prost(bool, tag = "3")]
-    Welcome(bool),
     /// Requests the hashes of everything that the standby has, computed with this seed.
     #[prost(fixed64, tag = "4")]
     Seed(u64),
@@ -41,7 +38,7 @@ pub enum Frame {
     /// The standby's response to `Seed`, `End` and `Commit`.
     #[prost(message, tag = "9")]
     Done(()),
-    /// Replaces `Welcome` if the greeting has `is_extended`. The frames below need it.
+    /// The standby's response to `Rounds`.
     #[prost(message, tag = "10")]
     Offer(Offer),
     /// The primary's tree, so that the standby can match the data it already has by path.
@@ -83,7 +80,7 @@ pub struct SyncHeader {
     /// The time of the sync's data by the sender's clock, in milliseconds since the epoch.
     #[prost(uint64, tag = "8")]
     pub moment_ms: u64,
-    /// The sender understands `Offer` and the frames after it.
+    /// Set in every greeting. A standby rejects one without it, whose counters mean nothing.
     #[prost(bool, tag = "9")]
     pub is_extended: bool,
     /// Identifies the primary's directory. Zero from earlier releases.
@@ -233,7 +230,7 @@ pub struct BlockData {
 
 #[derive(Clone, PartialEq, Message)]
 struct Envelope {
-    #[prost(oneof = "Frame", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "Frame", tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     frame: Option<Frame>,
 }
 

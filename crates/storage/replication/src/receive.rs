@@ -39,21 +39,16 @@ pub fn answer_greeting<L: Read + Write>(
     reusable: ReusableData<'_>,
 ) -> io::Result<()> {
     let own = copy.head();
-    // An earlier release can repair the copy only by comparing all of it.
     let can_resume = head.round > 0
         && own.seed == head.seed
         && own.round >= head.round
-        && copy.damage.blocks() == 0
-        && (head.is_extended || copy.checksums.damaged_blocks() == 0);
+        && copy.damage.blocks() == 0;
     let wants_names = match own.round {
         0 => !reusable.directories.is_empty(),
         _ => !copy.has_numbers_of(head),
     };
     let is_verified = copy.checksums.verified_at().is_some();
-    let response = match head.is_extended {
-        true => Frame::Offer(Offer { can_resume, wants_names, is_verified }),
-        false => Frame::Welcome(can_resume),
-    };
+    let response = Frame::Offer(Offer { can_resume, wants_names, is_verified });
     if can_resume {
         copy.checksums.use_seed(head.seed);
         return send_frame(link, &response);

@@ -1,8 +1,7 @@
 //! The primary's end of a stream of syncs.
 //!
 //! A stream begins with a greeting, in which the standby either resumes or reports the hashes of
-//! all it has. Each sync is then data, the tree, and a commit. A standby from an earlier release
-//! responds with `Welcome` instead of `Offer`, and is sent none of the newer frames.
+//! all it has. Each sync is then data, the tree, and a commit.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
@@ -14,7 +13,7 @@ use types::NodeId;
 use types::lineage::Lineage;
 
 use crate::blocks::BLOCK;
-use crate::frame::{BlockData, CopyState, Frame, Offer, SyncHeader, TreePatch};
+use crate::frame::{BlockData, CopyState, Frame, SyncHeader, TreePatch};
 use crate::listing::identity;
 use crate::sync_pass::now;
 use crate::verify::Verification;
@@ -35,8 +34,6 @@ pub struct ReplicationSender {
     head: SyncHeader,
     /// The standby has exactly the scanner's tree and hashes.
     pub(crate) is_confirmed: bool,
-    /// The standby understands the newer frames.
-    pub(crate) is_extended: bool,
     /// The tree of the last sync on the present stream.
     base: Option<Arc<FileTree>>,
     pub(crate) verification: Verification,
@@ -51,7 +48,6 @@ impl ReplicationSender {
             counts_syncs: true,
             head: SyncHeader::default(),
             is_confirmed: false,
-            is_extended: false,
             base: None,
             verification: Verification::default(),
         }
@@ -75,12 +71,9 @@ impl ReplicationSender {
         self.head.progress = sync_counter::read(&self.scanner.dir);
         self.head.lineage = sync_counter::read_lineage(&self.scanner.dir).to_bytes();
         self.base = None;
-        let (offer, is_extended) = match exchange_frames(link, &Frame::Rounds(self.head.clone()))? {
-            Frame::Offer(offer) => (offer, true),
-            Frame::Welcome(can_resume) => (Offer { can_resume, ..Offer::default() }, false),
-            _ => return Err(unexpected_frame()),
+        let Frame::Offer(offer) = exchange_frames(link, &Frame::Rounds(self.head.clone()))? else {
+            return Err(unexpected_frame());
         };
-        self.is_extended = is_extended;
         if !offer.can_resume || !offer.is_verified {
             self.verification.restart();
         }
@@ -157,7 +150,7 @@ impl ReplicationSender {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, problem));
         }
         let tree = self.scanner.tree();
-        let base = self.base.as_ref().filter(|_| self.is_extended);
+        let base = self.base.as_ref();
         Ok(match base.and_then(|base| TreePatch::between(base, tree, head.clone())) {
             Some(patch) => Frame::Patch(patch),
             None => Frame::End(CopyState { head: head.clone(), tree: tree.clone() }),

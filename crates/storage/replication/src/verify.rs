@@ -27,8 +27,6 @@ pub enum VerifyOutcome {
     Damaged(u64),
     /// Nothing can be checked until a sync has succeeded.
     NeedsSync,
-    /// The standby is from a release that cannot verify its copy.
-    Unsupported,
 }
 
 #[derive(Debug, Default)]
@@ -80,21 +78,12 @@ impl ReplicationSender {
         self.verification.has_finished_once
     }
 
-    /// `false` if the standby, as last greeted, is from a release that cannot verify its copy.
-    #[must_use]
-    pub fn can_verify(&self) -> bool {
-        self.is_extended
-    }
-
     /// Has the standby check about this many bytes.
     pub fn verify<L: Read + Write>(
         &mut self,
         link: &mut L,
         bytes: u64,
     ) -> io::Result<VerifyOutcome> {
-        if !self.is_extended {
-            return Ok(VerifyOutcome::Unsupported);
-        }
         if !self.is_confirmed {
             return Ok(VerifyOutcome::NeedsSync);
         }

@@ -10,11 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use hyper_util::rt::TokioIo;
 use integration::{Host, IMAGE, LONG, Lab, eventually, in_namespace, joined, whoami_tcp};
-use tonic::transport::Endpoint;
-use wire::v1::control_client::ControlClient;
-use wire::v1::{ListTasksRequest, TaskState};
 
 use crate::dns::address_query;
 use crate::figure::Figure;
@@ -42,10 +38,9 @@ pub fn measure(trials: usize) -> Result<Vec<Figure>> {
             Ok(Prober { inside: host.task_netns(&task.id), mesh: host.port_v4(0), host })
         })
         .collect::<Result<_>>()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut lags: [Vec<f64>; 3] = Default::default();
     for trial in 0..trials {
-        for (way, lag) in one_trial(&lab, &asking, &runtime, trial)? {
+        for (way, lag) in one_trial(&lab, &asking, trial)? {
             lags[way].push(lag);
         }
     }
@@ -70,12 +65,7 @@ struct Prober<'a> {
 }
 
 /// Milliseconds of each way and node.
-fn one_trial(
-    lab: &Lab,
-    asking: &[Prober<'_>],
-    runtime: &tokio::runtime::Runtime,
-    trial: usize,
-) -> Result<Vec<(usize, f64)>> {
+fn one_trial(lab: &Lab, asking: &[Prober<'_>], trial: usize) -> Result<Vec<(usize, f64)>> {
     let manager = lab.host(1);
     let name = format!("reached{trial}");
     let published = FIRST_PORT + trial as u16;
@@ -108,7 +98,7 @@ fn one_trial(
     for thread in threads {
         seen.push(thread.join().map_err(|_| anyhow!("a client thread panicked"))??);
     }
-    let running = runtime.block_on(running_since(manager, &name))?;
+    let running = running_since(manager, &name)?;
     manager.shoal(&["service", "rm", &name])?.ok()?;
     let lag = |(way, at): (usize, f64)| (way, (at - running).max(0.0));
     Ok(seen.into_iter().map(lag).collect())
@@ -150,26 +140,12 @@ pub(crate) fn look_up(name: &str) -> Result<Option<Ipv4Addr>> {
 }
 
 /// When the task of a service began to run, as its node says.
-async fn running_since(manager: &Host, service: &str) -> Result<f64> {
-    let socket = manager.socket();
-    let connector = tower::service_fn(move |_| {
-        let socket = socket.clone();
-        async move { tokio::net::UnixStream::connect(socket).await.map(TokioIo::new) }
-    });
-    let channel = Endpoint::from_static("http://shoal").connect_with_connector(connector).await?;
-    let request = ListTasksRequest { services: vec![service.into()], ..Default::default() };
-    let started = Instant::now();
-    let mut client = ControlClient::new(channel);
-    while started.elapsed() < TIMEOUT {
-        let tasks = client.list_tasks(request.clone()).await?.into_inner().tasks;
-        let mut states = tasks.iter().filter_map(|view| view.task.as_ref()?.status.as_ref());
-        let running = i32::from(TaskState::Running);
-        if let Some(status) = states.find(|status| status.state == running) {
-            return Ok(status.at as f64);
-        }
-        tokio::time::sleep(POLL_PERIOD).await;
-    }
-    bail!("no task of {service} runs")
+fn running_since(manager: &Host, service: &str) -> Result<f64> {
+    let task = manager.wait_for_running(service, 1, LONG)?.remove(0);
+    let shown = manager.run(&format!("inspect {}", task.id))?;
+    let shown: serde_json::Value = serde_json::from_str(&shown)?;
+    let at = shown[0]["Status"]["Timestamp"].as_str().context("the task has no timestamp")?;
+    Ok((base::time::parse_rfc3339_ns(at).context("invalid timestamp")? / 1_000_000) as f64)
 }
 
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));

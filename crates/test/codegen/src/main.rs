@@ -22,7 +22,6 @@ fn main() -> Result<()> {
         .boxed(".shoal.store.v1.NamedRecord.record.git_follow")
         .boxed(".shoal.store.v1.Change.change.set_rollout")
         // The contents must never be logged, so the crate implements `Debug` without them.
-        .skip_debug([".shoal.v1.PullImageRequest"])
         .compile_fds(descriptors)
         .context("the generator failed")
 }

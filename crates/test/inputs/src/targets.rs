@@ -82,7 +82,7 @@ pub fn target(name: &str) -> Target {
 /// Anything that parses must serialize to something that parses to the same value.
 fn api_body(bytes: &[u8]) {
     if let Ok(spec) = docker_api::decode_json::<ServiceSpec>(bytes) {
-        drop(spec.validate_volumes(types::limits::FORMAT_LEVEL));
+        drop(spec.validate_volumes());
         let written = serde_json::to_vec(&spec).expect("a spec is written");
         let read: ServiceSpec =
             docker_api::decode_json(&written).expect("what was written is read");

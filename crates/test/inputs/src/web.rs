@@ -36,13 +36,13 @@ pub(crate) fn labels(bytes: &[u8]) {
     for value in spec.labels.values() {
         drop(parse_users(value));
     }
-    assert_eq!(spec.validate_delivery(types::limits::FORMAT_LEVEL, Some(&spec)), Ok(()));
+    assert_eq!(spec.validate_delivery(Some(&spec)), Ok(()));
     assert!(spec.scale_policy().is_none_or(|it| (1..=it.max).contains(&it.min)));
 
     let mut respelled = spec.clone();
-    respelled.respell_labels(None, types::limits::FORMAT_LEVEL).expect("the level has it");
+    respelled.respell_labels(None);
     let once = respelled.clone();
-    respelled.respell_labels(None, 1).expect("a stored spelling needs no format level");
+    respelled.respell_labels(None);
     assert_eq!(respelled.labels, once.labels);
     drop(docker_api::service_label_warnings(&spec));
 

@@ -256,6 +256,7 @@ impl Inner {
         for (number, seat) in self.seats.iter().enumerate().filter(hearing) {
             let known = self.leader.filter(|leader| seat.alive && self.can_reach(*leader, number));
             seat.leadership.send_replace(Leadership {
+                awaits_upgrade: false,
                 term: self.term,
                 is_leader: known == Some(number),
                 leader: known.map(|leader| (leader as u64 + 1, address(leader))),

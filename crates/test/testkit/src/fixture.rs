@@ -50,6 +50,17 @@ pub fn apply(view: &mut Snapshot, author: ChangeAuthor, change: Change) {
         .expect("a change that is taken");
 }
 
+/// Like [`apply`], with the steps of rollouts that the leader would add.
+///
+/// # Panics
+/// If the change is rejected.
+pub fn apply_decided(view: &mut Snapshot, author: ChangeAuthor, change: Change) {
+    let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
+    let decided = rollout::decide(view, stamp.time, "", ChangeSet::one(author, change));
+    let change_set = decided.expect("a change that can be decided").change_set;
+    view.apply(stamp, &change_set, &mut Vec::new()).expect("a change that is taken");
+}
+
 /// The ID that a node of this name has in every fixture.
 #[must_use]
 pub fn node_id(name: &str) -> NodeId {

@@ -23,7 +23,7 @@ mod skip;
 mod time_goal;
 mod wait;
 
-pub use fixture::{Fixture, apply, fixture, node_id, service_id};
+pub use fixture::{Fixture, apply, apply_decided, fixture, node_id, service_id};
 pub use harness::{Test, run_tests};
 pub use print::print_plan;
 pub use secret_driver::add_driver_secret;

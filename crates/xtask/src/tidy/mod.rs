@@ -10,6 +10,7 @@ mod links;
 mod lints;
 mod manifest;
 mod modules;
+mod replay;
 mod sources;
 mod test_names;
 
@@ -65,6 +66,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
             let text = std::fs::read_to_string(path)
                 .with_context(|| format!("cannot read {}", path.display()))?;
             findings.extend(sources::check(relative(root, path), &text));
+            findings.extend(replay::check(relative(root, path), &text));
         }
     }
     findings.sort();

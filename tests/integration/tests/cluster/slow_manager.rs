@@ -5,26 +5,22 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use integration::{IMAGE, LONG, Lab, SHORT, Task, containers, eventually, joined, load_image};
-use wire::v1;
-use wire::v1::control_client::ControlClient;
-
-const DOWN_GRACE: Duration = Duration::from_secs(3);
+use types::limits::DOWN_GRACE_DEFAULT;
 
 #[test]
 fn a_paused_manager_stops_no_task() {
     let lab = joined(1, 1).unwrap();
     let ledger = start_on_worker(&lab, "ledger", "--isolation-stop 10m");
-    shorten_down_grace(&lab);
 
     // The worker resumes last, so that none of its heartbeats is waiting when the manager does.
     let worker = lab.host(2).pause();
     let manager = lab.host(1).pause();
-    sleep(2 * DOWN_GRACE);
+    sleep(Duration::from_millis(DOWN_GRACE_DEFAULT.0) + Duration::from_secs(3));
     drop(manager);
-    sleep(DOWN_GRACE / 10);
+    sleep(Duration::from_millis(300));
     drop(worker);
 
-    sleep(DOWN_GRACE);
+    sleep(Duration::from_secs(3));
     assert_undisturbed(&lab, ledger);
 }
 
@@ -87,25 +83,4 @@ fn assert_undisturbed(lab: &Lab, ledger: Task) {
     let is_running = containers(lab.host(2)).unwrap().contains(&ledger.id);
     assert_eq!(lab.host(1).tasks("ledger").unwrap(), [ledger]);
     assert!(is_running, "the worker has stopped the task");
-}
-
-/// Only the gRPC API has this setting.
-fn shorten_down_grace(lab: &Lab) {
-    // The grace period is never shorter than two heartbeats.
-    lab.host(1).run("swarm update --dispatcher-heartbeat 1s").unwrap();
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let mut control = ControlClient::new(crate::legacy_grpc::dial(lab.host(1).socket()).await);
-        let cluster = control.get_cluster(v1::GetClusterRequest {}).await.unwrap().into_inner();
-
-        let down_grace_ms = DOWN_GRACE.as_millis() as u64;
-        let request = v1::UpdateClusterRequest {
-            spec_version: cluster.meta.unwrap().spec_version,
-            spec: Some(v1::ClusterSpec { down_grace_ms, ..cluster.spec.unwrap() }),
-            add_address_pools: Vec::new(),
-        };
-        control.update_cluster(request).await.unwrap();
-    });
-
-    // A node's deadline changes with its next heartbeat.
-    sleep(Duration::from_secs(2));
 }

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use integration::steps::busybox;
-use integration::{Host, IMAGE, LONG, eventually, joined, program};
-use types::Feature;
+use integration::{Host, IMAGE, LONG, eventually, joined};
 use types::limits::FORMAT_LEVEL;
 
-use crate::level;
+use crate::{level, upgrade};
 
 const WORKER: usize = 4;
 
@@ -16,9 +15,6 @@ const WORKER: usize = 4;
 fn a_paused_update_stays_paused_and_a_running_job_completes_once() {
     let lab = joined(3, 1).unwrap();
     let manager = lab.host(1);
-    if manager.run("web ls").is_err() || level(manager) < Feature::Rollout.level() {
-        return testkit::skip("the earlier release doesn't record where an update began");
-    }
 
     manager.run(&format!("service create -q --name web --replicas 3 {IMAGE}")).unwrap();
     let update = "service update -q --update-order start-first --entrypoint /missing web";
@@ -72,12 +68,6 @@ fn check_stop_first_on_worker(manager: &Host) -> Result<()> {
     let new = manager.wait_for_running("db", 1, LONG)?;
     ensure!(new[0].id != old[0].id, "the task wasn't replaced");
     Ok(())
-}
-
-fn upgrade(host: &Host) -> Result<()> {
-    host.stop()?;
-    host.set_program(program("shoal", "SHOAL_NEW_BIN", false)?);
-    host.start()
 }
 
 fn running(manager: &Host) -> Result<BTreeSet<String>> {

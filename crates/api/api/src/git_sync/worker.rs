@@ -13,7 +13,7 @@ use state::Snapshot;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use types::git_follow::{FollowSettings, GitDeploy, GitFollow};
-use types::{ErrorCode, Fault, Feature, RedactedString, ServiceSpec};
+use types::{ErrorCode, Fault, RedactedString, ServiceSpec};
 
 use super::secrets::FollowSecrets;
 use super::{drift, images, is_relevant};
@@ -267,8 +267,7 @@ impl SyncWorker {
     /// Nobody watches a deploy from Git, so its warnings are logged and kept until the next one.
     fn storable_warnings(&self, plan: &DeploySteps) -> Vec<String> {
         plan.warnings.iter().for_each(|warning| tracing::warn!(stack = self.stack, "{warning}"));
-        let is_supported = self.cluster.snapshot().supports(Feature::DataWarnings);
-        plan.warnings.iter().take(WARNINGS_MAX).filter(|_| is_supported).cloned().collect()
+        plan.warnings.iter().take(WARNINGS_MAX).cloned().collect()
     }
 
     /// Waits for migrations and blue-green switches that a deploy would interrupt.

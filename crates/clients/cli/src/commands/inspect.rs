@@ -6,7 +6,7 @@ use docker_api::percent_encode;
 use serde_json::Value as Json;
 use types::ErrorCode;
 
-use super::{Failures, legacy_output, print_inspected};
+use super::{Failures, print_inspected};
 use crate::args::InspectFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
@@ -106,12 +106,10 @@ async fn show(
             daemon.get_raw(&format!("/containers/{name}/json?size={}", args.size)).await
         }
         Kind::Image => daemon.get_raw(&format!("/images/{name}/json")).await,
-        Kind::Network => {
-            daemon.get_raw(&format!("/networks/{name}")).await.map(legacy_output::network)
-        }
+        Kind::Network => daemon.get_raw(&format!("/networks/{name}")).await,
         Kind::Service => {
             let path = format!("/services/{name}?status=true&insertDefaults=true");
-            daemon.get_raw(&path).await.map(legacy_output::service)
+            daemon.get_raw(&path).await
         }
         Kind::Task => daemon.get_raw(&format!("/tasks/{name}")).await,
         Kind::Volume => daemon.get_raw(&format!("/volumes/{name}")).await,

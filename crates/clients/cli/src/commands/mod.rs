@@ -18,7 +18,6 @@ pub(crate) mod explain;
 pub(crate) mod help;
 pub(crate) mod image;
 pub(crate) mod inspect;
-mod legacy_output;
 pub(crate) mod login;
 mod maintenance;
 pub(crate) mod network;

@@ -14,9 +14,7 @@ use serde_json::json;
 use types::ErrorCode;
 
 use super::batch;
-use super::{
-    Failures, confirm, legacy_output, print_inspected, print_line, prompt, unknown_filter,
-};
+use super::{Failures, confirm, print_inspected, print_line, prompt, unknown_filter};
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
@@ -281,7 +279,6 @@ fn list_filters(filters: &[(String, String)]) -> Result<ListFilters, CliError> {
 async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
     let path = |name: &str| format!("/networks/{name}?verbose={}", args.verbose);
     let (found, failures) = batch::fetch_all(daemon, &args.networks, &path).await;
-    let found: Vec<_> = found.into_iter().map(legacy_output::network).collect();
     print_inspected(&InspectFormat { format: args.format.clone(), pretty: false }, &found)?;
     failures.finish()
 }

@@ -6,7 +6,6 @@ use docker_api::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
 use docker_api::percent_encode;
 use http::Method;
 use serde_json::json;
-use types::legacy_text;
 
 use crate::args::ListFormat;
 use crate::client::{Daemon, JsonLines, request};
@@ -30,9 +29,7 @@ pub(super) async fn run_for_node(daemon: &mut Daemon, name: Option<&str>) -> Res
         paths = collect(daemon, &args).await?;
         // A peer that is down is not this node's problem.
         paths.retain(|path| {
-            let is_down =
-                path.peer_down.unwrap_or_else(|| legacy_text::is_peer_down(&path.problem));
-            name.is_none_or(|name| path.node == name) && (path.peer.is_empty() || !is_down)
+            name.is_none_or(|name| path.node == name) && (path.peer.is_empty() || !path.peer_down)
         });
         if paths.iter().all(|path| path.problem.is_empty()) {
             break;
@@ -176,7 +173,7 @@ mod tests {
             mtu: 1_450,
             mtu_wanted: 1_450,
             problem: String::new(),
-            peer_down: None,
+            peer_down: false,
             tunnel: None,
         }
     }

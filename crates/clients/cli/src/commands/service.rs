@@ -18,8 +18,7 @@ use super::pin_image::pin;
 use super::service_change::{ChangeOptions, change};
 use super::task::{self, PsOptions, without_digest};
 use super::{
-    Failures, legacy_output, print, print_inspected, print_line, service_history, service_logs,
-    unknown_filter,
+    Failures, print, print_inspected, print_line, service_history, service_logs, unknown_filter,
 };
 use crate::args::service_options::{Create, Update, Waiting};
 use crate::args::{Filters, InspectFormat, ListFormat};
@@ -258,7 +257,7 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
     crate::hints::warn_of_late_option(&args.image_and_args);
     let mut spec = spec::create(args)?;
     resolve_secret_ids(daemon, &mut spec).await?;
-    spec.respell_labels(None, types::limits::FORMAT_LEVEL).map_err(CliError::from_daemon)?;
+    spec.respell_labels(None);
     // Before a registry is asked, which may take a while.
     spec.validate(types::limits::FORMAT_LEVEL).map_err(CliError::from_daemon)?;
     let login = pin(daemon, &mut spec.task.container.image, &args.common).await?;
@@ -390,7 +389,7 @@ async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
     for name in &args.services {
         let shown =
             daemon.get_raw(&format!("{}?status=true&insertDefaults=true", path(name))).await;
-        found.extend(failures.collect(shown.map_err(missing(name))).map(legacy_output::service));
+        found.extend(failures.collect(shown.map_err(missing(name))));
     }
     print_inspected(&args.format, &found)?;
     failures.finish()

@@ -138,8 +138,7 @@ pub(super) async fn roll_back(
         let path = format!("/shoal/services/{id}/rollback?to={to}&version={version}");
         daemon.execute(Method::POST, &path).await?;
     } else {
-        // A daemon of an earlier release has no history.
-        let history: ServiceHistory = daemon.get(&history_path(id)).await.unwrap_or_default();
+        let history: ServiceHistory = daemon.get(&history_path(id)).await?;
         let path = format!("/services/{id}/update?version={version}&rollback=previous");
         let response: Created = daemon.post(&path, &*service.spec).await?;
         let warnings = response.warnings.unwrap_or_default();

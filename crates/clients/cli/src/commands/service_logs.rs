@@ -9,7 +9,7 @@ use bytes::Bytes;
 use docker_api::{LogPosition, Query, StdStream, StreamDemuxer, percent_encode};
 use http::{Method, Response};
 use jiff::civil::DateTime;
-use types::{ErrorCode, TaskId};
+use types::ErrorCode;
 
 use super::now;
 use crate::client::{Daemon, next_chunk, request};
@@ -103,34 +103,6 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError
             since = since.max(Timestamp((newest / 1_000_000).saturating_sub(OVERLAP.0)));
         }
     }
-}
-
-/// A task's last log lines, to append to an error. It is empty if they can't be read.
-pub(crate) async fn excerpt(daemon: &mut Daemon, task: TaskId) -> String {
-    let options = "stdout=1&stderr=1&timestamps=1&details=1";
-    let path = format!("/shoal/logs?{options}&tail={EXCERPT_LINES}&target={task}");
-    let mut frames = StreamDemuxer::default();
-    let read = async {
-        let request = request(Method::GET, &path, docker_api::Body::default())?;
-        let mut body = daemon.send(request).await?.into_body();
-        while let Some(bytes) = next_chunk(&mut body).await? {
-            frames.push(&bytes);
-        }
-        Ok::<(), CliError>(())
-    };
-    // The task's node may be down, which must not hide the error that is being reported.
-    let _ = tokio::time::timeout(EXCERPT_TIMEOUT, read).await;
-
-    let mut text = String::new();
-    while let Ok(Some((_, frame))) = frames.next_frame() {
-        let Some(line) = LogLine::parse(&frame) else { continue };
-        if text.is_empty() {
-            text = format!("\nlast log lines of {}:", line.task_name);
-        }
-        text.push_str("\n  ");
-        text.push_str(String::from_utf8_lossy(&line.text).trim_end());
-    }
-    text
 }
 
 fn path(args: &Logs, tail: Option<u64>, since: Timestamp) -> String {
@@ -283,8 +255,6 @@ const SOURCE_DETAILS: [&str; 5] = [
 /// How long lines that are followed may be without a leader that carries them.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(60);
 const LEADER_POLL: Duration = Duration::from_millis(500);
-const EXCERPT_LINES: u64 = 20;
-const EXCERPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a reconnect, this much of the past is requested again, because lines of different tasks
 /// arrive out of order and those of a node that was down arrive late.
 const OVERLAP: Millis = Millis::from_secs(120);

@@ -310,9 +310,8 @@ async fn init(daemon: &mut Daemon, args: Init) -> Result<(), CliError> {
 
 /// The daemon only sees a forced cluster's settings afterwards, and forcing can't be undone.
 fn check_settings(mut spec: ClusterSpec) -> Result<(), types::Fault> {
-    let level = types::limits::FORMAT_LEVEL;
-    types::labels::respell(types::labels::LabelObject::Cluster, &mut spec.labels, None, level)?;
-    types::validate_cluster_spec(&spec, level)
+    types::labels::respell(types::labels::LabelObject::Cluster, &mut spec.labels, None);
+    types::validate_cluster_spec(&spec)
 }
 
 /// The daemon finishes an `init` or `join` even if the user presses Ctrl-C.

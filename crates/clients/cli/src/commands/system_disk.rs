@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use clap::Subcommand;
 use docker_api::object::{ContainerSummary, DiskUsageTotals, ImageSummary, StoppedNode};
-use http::Method;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -91,8 +90,7 @@ const SPACE: ListLayout = ListLayout {
 struct Usage {
     images: Vec<ImageSummary>,
     containers: Vec<ContainerSummary>,
-    /// Disk usage of all images; `None` from an older daemon, which does not report it.
-    image_usage: Option<DiskUsageTotals>,
+    image_usage: DiskUsageTotals,
     build_cache_usage: DiskUsageTotals,
 }
 
@@ -119,17 +117,8 @@ pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
 
 fn images(usage: &Usage) -> Row {
     let used: BTreeSet<&str> = usage.containers.iter().map(|item| item.image_id.as_str()).collect();
-    let size = |images: &mut dyn Iterator<Item = &ImageSummary>| -> u64 {
-        images.map(|image| image.size).sum()
-    };
     let is_used = |image: &&ImageSummary| used.contains(image.id.as_str());
-    let (all, free) = match &usage.image_usage {
-        Some(output) => (output.total_size, output.reclaimable),
-        None => {
-            let unused = &mut usage.images.iter().filter(|image| !is_used(image));
-            (size(&mut usage.images.iter()), size(unused))
-        }
-    };
+    let DiskUsageTotals { total_size: all, reclaimable: free, .. } = usage.image_usage;
     let share = free.saturating_mul(100).checked_div(all).unwrap_or(0);
     row_of(json!({
         "Type": "Images", "TotalCount": usage.images.len(),
@@ -146,10 +135,6 @@ pub(super) async fn stop(daemon: &mut Daemon) -> Result<(), CliError> {
             Ok(())
         }
         Ok(_) => Ok(()),
-        // A daemon of an earlier release lacks that route, and only stops standalone containers.
-        Err(error) if error.is_not_found() || error.code == Some(types::ErrorCode::NotAManager) => {
-            daemon.execute(Method::POST, "/shoal/containers/stop").await
-        }
         Err(error) => Err(error),
     }
 }
@@ -176,11 +161,7 @@ pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(),
         return super::cluster_disk::prune(daemon, (args.common.all, args.volumes), &wanted).await;
     }
     // Containers go first, since they keep the other objects in use.
-    let mut reclaimed = match container::prune::remove_stopped(daemon, &wanted).await {
-        // A daemon of an earlier release has no standalone containers.
-        Err(error) if error.code == Some(types::ErrorCode::Unimplemented) => 0,
-        removed => removed?,
-    };
+    let mut reclaimed = container::prune::remove_stopped(daemon, &wanted).await?;
     network::remove_unused(daemon, &wanted).await?;
     if args.volumes {
         reclaimed += volume::remove_unused(daemon, &wanted).await?;
@@ -205,12 +186,10 @@ mod tests {
             containers: vec![container],
             ..Usage::default()
         };
-        let row = images(&usage);
-        assert_eq!((&row["Active"], &row["Size"]), (&json!(1), &json!("4kB")));
-        assert_eq!(row["Reclaimable"], "1kB (25%)");
+        assert_eq!(images(&usage)["Active"], 1);
         let output =
             DiskUsageTotals { total_size: 3_500, reclaimable: 500, ..DiskUsageTotals::default() };
-        let row = images(&Usage { image_usage: Some(output), ..usage });
+        let row = images(&Usage { image_usage: output, ..usage });
         assert_eq!((&row["Size"], &row["Reclaimable"]), (&json!("3.5kB"), &json!("500B (14%)")));
         assert_eq!(images(&Usage::default())["Reclaimable"], "0B (0%)");
     }

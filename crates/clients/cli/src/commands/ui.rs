@@ -73,16 +73,9 @@ fn own_executable() -> std::io::Result<PathBuf> {
 
 async fn manager_and_caller(host: &Host) -> Result<(String, serde_json::Value), CliError> {
     let mut daemon = connect(host).await?;
-    let overview = daemon.get::<docker_api::object::Overview>("/shoal/overview").await;
-    let overview = overview.map_err(|error| match error.is_not_found() {
-        true => CliError::failed("the managers run a release that does not support the dashboard")
-            .hint("upgrade the managers"),
-        false => error,
-    })?;
+    let overview: docker_api::object::Overview = daemon.get("/shoal/overview").await?;
     let name = daemon.get_raw("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned();
-    // Managers of format level 4 don't name the caller.
-    let caller = Some(overview.caller).filter(|caller| !caller.role.is_empty());
-    Ok((name, serde_json::json!(caller)))
+    Ok((name, serde_json::json!(overview.caller)))
 }
 
 async fn open_browser(link: &str) {

@@ -82,11 +82,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
 async fn renew_failed(daemon: &mut Daemon) -> Result<(), CliError> {
     let mut routes: Vec<WebRouteSummary> = daemon.get("/shoal/web").await?;
     let mut seen = BTreeSet::new();
-    routes.retain(|route| {
-        // An older daemon doesn't name the certificate.
-        let name = if route.certificate.is_empty() { &route.host } else { &route.certificate };
-        !route.error.is_empty() && seen.insert(name.clone())
-    });
+    routes.retain(|route| !route.error.is_empty() && seen.insert(route.certificate.clone()));
     if routes.is_empty() {
         return print_line("No certificate has failed.");
     }

@@ -7,7 +7,7 @@ use crate::output::printable;
 
 const BLOCKED: &str = "blocked";
 
-/// Older daemons have no such list, and a warning is no reason to fail a command.
+/// A warning is no reason to fail a command.
 pub(super) async fn routes(daemon: &mut Daemon) -> Vec<WebRouteSummary> {
     daemon.get("/shoal/web").await.unwrap_or_default()
 }

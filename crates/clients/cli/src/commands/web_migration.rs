@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use docker_api::object::{WebImport, WebPorts, WebRouteSummary};
 use docker_api::percent_encode;
 use serde_json::json;
-use types::ErrorCode;
 use types::web::{
     ImportOutcome, ImportedName, TRAEFIK_CONSTRAINT, TRAEFIK_FILE, TRAEFIK_LABELS,
     TRAEFIK_MIDDLEWARES, WebPreview,
@@ -187,11 +186,7 @@ async fn wait_for_ports(daemon: &mut Daemon) -> Result<(), CliError> {
 
     let started = Instant::now();
     loop {
-        let ports: WebPorts = match daemon.get("/shoal/web/ports").await {
-            // The leader runs an older release.
-            Err(error) if error.code == Some(ErrorCode::NotFound) => return Ok(()),
-            response => response?,
-        };
+        let ports: WebPorts = daemon.get("/shoal/web/ports").await?;
         if ports.listening.is_empty() {
             for node in &ports.missing {
                 warn(&[format!("cannot confirm that ports 80 and 443 are free on {node}")]);

@@ -6,8 +6,7 @@ use types::{ErrorCode, Fault};
 use crate::error::CliError;
 
 impl CliError {
-    /// For the check of a whole deploy. Older managers don't say which object they have rejected,
-    /// and their error stays as it is.
+    /// For the check of a whole deploy. An error that names no object stays as it is.
     pub(crate) fn locate(mut self, project: &Project) -> Self {
         let Some(object) = self.object.take() else { return self };
         let fault = Fault::invalid(object.field, object.message);

@@ -66,7 +66,8 @@ mod tests {
             PortSpec { mode: PublishMode::Host, ..port(Tcp, 8084, 92, "") },
         ];
         let endpoint = Some(Arc::new(ServiceEndpoint { vips: Vec::new(), ports }));
-        let service = Service { endpoint, ..crate::wait::legacy::tests::service(1, &[]) };
+        let view = testkit::fixture("service web replicas=1").view;
+        let service = Service { endpoint, ..Service::clone(view.services().next().unwrap()) };
         let expected = "*:8080-8081->80-81/tcp, *:8082->90/tcp, 192.0.2.1:8083->91/tcp, \
                         *:53->53/udp";
         assert_eq!(published_ports(&service), expected);
@@ -80,7 +81,9 @@ mod tests {
             published,
             host: host.into(),
         };
-        let mut task = crate::wait::legacy::tests::seen(1, 1, types::TaskState::Running, "").task;
+        let view =
+            testkit::fixture("node a ready\nservice web replicas=1\ntask web.1 @a running").view;
+        let mut task = types::Task::clone(view.tasks().next().unwrap());
         assert_eq!(task_ports(&task), "");
         task.status.ports = Some(Arc::new(vec![port(Tcp, 32_768, ""), port(Udp, 53, "10.0.0.1")]));
         assert_eq!(task_ports(&task), "*:32768->53/tcp,10.0.0.1:53->53/udp");

@@ -43,9 +43,8 @@ pub struct CheckedPath {
     pub mtu_wanted: u32,
     /// Empty: it is as it should be.
     pub problem: String,
-    /// The problem is that the peer is down. Older releases leave this out.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub peer_down: Option<bool>,
+    /// The problem is that the peer is down.
+    pub peer_down: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnel: Option<TunnelStatus>,
 }

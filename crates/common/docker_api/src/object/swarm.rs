@@ -381,7 +381,7 @@ mod tests {
             let spec: SwarmSpec = crate::decode_json(text.as_bytes()).unwrap();
             let checked = spec.reject_unsupported().and_then(|()| {
                 let spec = spec.to_spec(&ClusterSpec::default());
-                types::validate_cluster_spec(&spec, types::limits::FORMAT_LEVEL)
+                types::validate_cluster_spec(&spec)
             });
             checked.map_err(|fault| fault.field)
         };

@@ -4,7 +4,7 @@
 use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
-use types::{ErrorCode, Fault, FaultCause, legacy_text};
+use types::{ErrorCode, Fault, FaultCause};
 
 use crate::v1;
 
@@ -46,7 +46,7 @@ pub fn status_to_fault(status: &Status) -> Fault {
         subject: error.subject.into(),
         ..Fault::new(code, error.message)
     };
-    legacy_text::complete_fault(fault, FaultCause::from_number(error.cause))
+    fault.cause(FaultCause::from_number(error.cause).unwrap_or(FaultCause::Other))
 }
 
 fn to_grpc_code(code: ErrorCode) -> Code {

@@ -2,95 +2,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use base::Id;
 use bytes::Bytes;
 use types::{
-    EndpointMode, EndpointPart, Fault, LocalNodePart, NetworkDriver, NetworkMapUpdate, NetworkPart,
-    PeerPart, PortPart, PortProtocol, PublishMode, ServicePart,
+    EndpointMode, EndpointPart, Fault, LocalNodePart, NetworkDriver, NetworkPart, PeerPart,
+    PortPart, PortProtocol, PublishMode, ServicePart,
 };
 
 use super::{all, id, malformed, octets, optional_id, required, unknown};
 use crate::{id_bytes, v1};
-
-impl From<&NetworkMapUpdate> for v1::NetworkMap {
-    fn from(update: &NetworkMapUpdate) -> Self {
-        Self {
-            epoch: 0,
-            index: update.index,
-            full: update.full,
-            more: false,
-            shared: Vec::new(),
-            web: super::web::web_changes_to_wire(&update.web),
-            far: update.far.as_ref().map(Into::into),
-            own: update.own.as_ref().map(Into::into),
-            networks: update.networks.iter().map(Into::into).collect(),
-            removed_networks: update.removed_networks.iter().map(|id| id_bytes(id.0)).collect(),
-            peers: update.peers.iter().map(Into::into).collect(),
-            removed_peers: update.removed_peers.iter().map(|(n, id)| removed(n.0, id.0)).collect(),
-            services: update.services.iter().map(Into::into).collect(),
-            removed_services: update
-                .removed_services
-                .iter()
-                .map(|(n, id)| removed(n.0, id.0))
-                .collect(),
-            endpoints: update.endpoints.iter().map(Into::into).collect(),
-            removed_endpoints: update
-                .removed_endpoints
-                .iter()
-                .map(|key @ (n, id)| v1::RemovedPart {
-                    is_closed: update.closed_endpoints.contains(key),
-                    ..removed(n.0, id.0)
-                })
-                .collect(),
-        }
-    }
-}
-
-impl TryFrom<v1::NetworkMap> for NetworkMapUpdate {
-    type Error = Fault;
-
-    fn try_from(mut update: v1::NetworkMap) -> Result<Self, Fault> {
-        for parts in std::mem::take(&mut update.shared) {
-            prost::Message::merge(&mut update, parts)
-                .map_err(|error| Fault::invalid("network_map.shared", error.to_string()))?;
-        }
-
-        let network = |bytes: &Bytes| id(bytes, "network_map.removed_networks");
-        Ok(Self {
-            full: update.full,
-            index: update.index,
-            own: update.own.map(TryInto::try_into).transpose()?,
-            networks: all(update.networks)?,
-            removed_networks: update
-                .removed_networks
-                .iter()
-                .map(network)
-                .collect::<Result<_, _>>()?,
-            peers: all(update.peers)?,
-            removed_peers: removals(&update.removed_peers)?,
-            services: all(update.services)?,
-            removed_services: removals(&update.removed_services)?,
-            endpoints: all(update.endpoints)?,
-            removed_endpoints: removals(&update.removed_endpoints)?,
-            closed_endpoints: removals(update.removed_endpoints.iter().filter(|it| it.is_closed))?,
-            web: super::web::web_changes_from_wire(update.web),
-            far: update.far.map(TryInto::try_into).transpose()?,
-        })
-    }
-}
-
-fn removed(network: Id, id: Id) -> v1::RemovedPart {
-    v1::RemovedPart { network: id_bytes(network), id: id_bytes(id), is_closed: false }
-}
-
-fn removals<'a, N: From<Id>, T: From<Id>, All: FromIterator<(N, T)>>(
-    parts: impl IntoIterator<Item = &'a v1::RemovedPart>,
-) -> Result<All, Fault> {
-    let item = |part: &v1::RemovedPart| {
-        Ok((id(&part.network, "removed.network")?, id(&part.id, "removed.id")?))
-    };
-    parts.into_iter().map(item).collect()
-}
 
 impl From<&LocalNodePart> for v1::OwnPart {
     fn from(own: &LocalNodePart) -> Self {

@@ -26,6 +26,5 @@ fn missing_bind_sources_are_stored_from_level_5() {
     let status = TaskStatus::try_from(v1::TaskStatus::decode(stored).unwrap()).unwrap();
     assert_eq!(status.missing_binds, Some(Arc::new(vec![0, 2])));
 
-    assert_eq!(v1::TaskStatus::from(&status.clone().at_level(5)).encode_to_vec(), stored);
-    assert_eq!(status.at_level(4).missing_binds, None);
+    assert_eq!(v1::TaskStatus::from(&status).encode_to_vec(), stored);
 }

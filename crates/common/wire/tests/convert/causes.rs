@@ -30,7 +30,9 @@ fn update() -> UpdateStatus {
 fn recorded_causes_are_read_whole() {
     // Later samples have these causes.
     let later = [TaskCause::AwaitsSecrets, TaskCause::SecretsAvailable, TaskCause::AwaitsPorts];
-    let causes = TaskCause::ALL.iter().filter(|it| !later.contains(it) && !it.is_of_start());
+    let causes = TaskCause::ALL
+        .iter()
+        .filter(|it| !later.contains(it) && (**it as i32) < TaskCause::ImageMissing as i32);
     let reports = causes.map(|cause| (TaskId::MAX, task(*cause))).collect();
     let update = Change::SetUpdateStatus { id: ServiceId::MAX, expect: 2, status: Some(update()) };
     let changes = vec![
@@ -52,12 +54,19 @@ fn recorded_causes_are_read_whole() {
 #[test]
 fn a_status_of_level_4_gains_no_field_on_its_way_into_a_snapshot() {
     let error = Some("the node restarted".into());
-    let entry =
-        v1::TaskStatus::from(&TaskStatus { error, ..task(TaskCause::NodeRestarted) }.at_level(4));
+    let entry = v1::TaskStatus::from(&TaskStatus {
+        error,
+        stated_cause: None,
+        ..task(TaskCause::NodeRestarted)
+    });
     let applied = TaskStatus::try_from(entry).unwrap();
     assert!(applied.ended_with_node());
     assert_eq!(v1::TaskStatus::from(&applied).cause, 0);
 
-    let applied = UpdateStatus::try_from(v1::UpdateStatus::from(&update().at_level(4))).unwrap();
+    let applied = UpdateStatus::try_from(v1::UpdateStatus::from(&UpdateStatus {
+        stated_detail: None,
+        ..update()
+    }))
+    .unwrap();
     assert_eq!(v1::UpdateStatus::from(&applied).detail, None);
 }

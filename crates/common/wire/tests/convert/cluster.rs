@@ -65,7 +65,6 @@ fn a_recorded_default_log_driver_is_read_whole() {
     let stored = include_bytes!("../recorded/level-5/default-log-driver").as_slice();
     let spec = ClusterSpec::from(wire::v1::ClusterSpec::decode(stored).unwrap());
     assert_eq!(wire::v1::ClusterSpec::from(&spec).encode_to_vec(), stored);
-    assert_eq!(types::validate_cluster_spec(&spec, 4).unwrap_err().field, "--log-driver");
 }
 
 #[test]

@@ -33,8 +33,6 @@ fn a_failed_network_is_stored_from_level_6_on() {
 }
 
 fn check_recorded(level: u32, codes: &[ConditionCode], sample: &str) {
-    assert!(codes.iter().all(|code| code.is_known_at(level) && !code.is_known_at(level - 1)));
-
     let conditions = codes.iter().map(|code| NodeCondition::new(*code, "m")).collect();
     let status = NodeStatus { state: NodeState::Ready, conditions, ..NodeStatus::default() };
     let change = Change::SetNodeStatus { id: NodeId::MAX, status };

@@ -29,17 +29,11 @@ fn a_foreign_status_keeps_its_message() {
 }
 
 #[test]
-fn only_an_older_managers_message_decides_the_cause() {
+fn a_message_never_decides_the_cause() {
     let message = "Permission denied: node x was removed from swarm";
     let code = ErrorCode::PermissionDenied;
-    let mut status = fault_to_status(&Fault::new(code, message));
+    let status = fault_to_status(&Fault::new(code, message));
     assert_eq!(status_to_fault(&status).cause, FaultCause::Other);
-
-    let older =
-        wire::v1::Error { code: code as i32, message: message.into(), ..Default::default() };
-    let details = MetadataValue::from_bytes(&older.encode_to_vec());
-    status.metadata_mut().insert_bin("shoal-error-bin", details);
-    assert_eq!(status_to_fault(&status).cause, FaultCause::NodeRemoved);
 }
 
 #[test]

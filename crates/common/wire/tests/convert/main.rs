@@ -16,7 +16,6 @@ mod floating_ip;
 mod load;
 mod local_network;
 mod log;
-mod messages;
 mod network;
 mod network_check;
 mod network_map;

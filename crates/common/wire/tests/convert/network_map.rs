@@ -112,27 +112,60 @@ fn update() -> NetworkMapUpdate {
     }
 }
 
+fn body(update: &NetworkMapUpdate) -> v1::SliceBody {
+    let endpoint = |part: &EndpointPart| v1::SliceEndpoint {
+        part: Some(part.into()),
+        ..v1::SliceEndpoint::default()
+    };
+    v1::SliceBody {
+        networks: update.networks.iter().map(Into::into).collect(),
+        peers: update.peers.iter().map(Into::into).collect(),
+        services: update.services.iter().map(Into::into).collect(),
+        endpoints: update.endpoints.iter().map(endpoint).collect(),
+        web: wire::web_changes_to_wire(&update.web),
+        suspected_nodes: Vec::new(),
+    }
+}
+
+fn read(body: v1::SliceBody) -> Result<NetworkMapUpdate, types::Fault> {
+    fn all<T, U: TryFrom<T>>(parts: Vec<T>) -> Result<Vec<U>, U::Error> {
+        parts.into_iter().map(U::try_from).collect()
+    }
+    Ok(NetworkMapUpdate {
+        networks: all(body.networks)?,
+        peers: all(body.peers)?,
+        services: all(body.services)?,
+        endpoints: all(body.endpoints.into_iter().filter_map(|it| it.part).collect())?,
+        web: wire::web_changes_from_wire(body.web),
+        ..update()
+    })
+}
+
 #[test]
-fn an_update_round_trips() {
+fn every_part_round_trips() {
     let update = update();
-    assert_eq!(NetworkMapUpdate::try_from(v1::NetworkMap::from(&update)), Ok(update));
+    assert_eq!(read(body(&update)).as_ref(), Ok(&update));
+
+    let own = update.own.unwrap();
+    assert_eq!(v1::OwnPart::from(&own).try_into(), Ok(own));
+    let far = update.far.unwrap();
+    assert_eq!(v1::FarMap::from(&far).try_into(), Ok(far));
 }
 
 #[test]
 fn errors_name_the_invalid_field() {
-    type Break = fn(&mut v1::NetworkMap);
-    let broken: [(Break, &str); 6] = [
+    type Break = fn(&mut v1::SliceBody);
+    let broken: [(Break, &str); 5] = [
         (|d| d.peers[0].address = Bytes::new(), "peer.address"),
-        (|d| d.endpoints[0].v4 = Bytes::from_static(b"12"), "endpoint.v4"),
+        (|d| d.endpoints[0].part.as_mut().unwrap().v4 = Bytes::from_static(b"12"), "endpoint.v4"),
         (|d| d.services[0].mode = 9, "service.mode"),
         (|d| d.services[0].ports[0].target = 70_000, "port.target"),
         (|d| d.networks[0].subnets[0].net = "x".into(), "network.subnets.net"),
-        (|d| d.removed_networks[0] = Bytes::new(), "network_map.removed_networks"),
     ];
     for (change, field) in broken {
-        let mut message = v1::NetworkMap::from(&update());
+        let mut message = body(&update());
         change(&mut message);
-        assert_eq!(NetworkMapUpdate::try_from(message).unwrap_err().field, field);
+        assert_eq!(read(message).unwrap_err().field, field);
     }
 }
 
@@ -194,6 +227,5 @@ fn closed_connections_are_stored_from_level_6() {
     let status = TaskStatus::try_from(v1::TaskStatus::decode(stored).unwrap()).unwrap();
     assert!(status.has_closed_connections);
 
-    assert_eq!(v1::TaskStatus::from(&status.clone().at_level(6)).encode_to_vec(), stored);
-    assert!(!status.at_level(5).has_closed_connections);
+    assert_eq!(v1::TaskStatus::from(&status).encode_to_vec(), stored);
 }

@@ -51,7 +51,6 @@ fn a_recorded_removed_stack_is_read_whole() {
 #[test]
 fn recorded_silent_ports_are_read_whole() {
     let status = TaskStatus { silent_ports: Some(vec![9000].into()), ..TaskStatus::default() };
-    assert_eq!(status.clone().at_level(5).silent_ports, None);
     assert_recorded("silent-ports", Change::ReportTasks(vec![(TaskId::MAX, status)]));
 }
 

@@ -7,14 +7,13 @@ use interfaces::Clock;
 use interfaces::store::Store;
 use problems::Problem;
 use state::{AlertChange, Change, ChangeAuthor, ChangeSet, Proposal, Snapshot, StoredObject};
-use types::{AlertTarget, ErrorCode, Fault, Feature};
+use types::{AlertTarget, ErrorCode, Fault};
 
 use super::{ClusterApi, ClusterRequest, cluster_record};
 use crate::leader::proposal_fault;
 
 impl ClusterRequest {
     pub async fn add_alert(&self, target: AlertTarget) -> Result<(), Fault> {
-        self.require(Feature::Monitoring, "alerts")?;
         target.validate()?;
         alerts::check_url(&target.url.0)?;
         self.write(vec![Change::Alert(AlertChange::Add(target))]).await.map(drop)

@@ -2,7 +2,7 @@
 
 use interfaces::Store;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
-use types::{ClusterBackup, ErrorCode, Fault, Feature};
+use types::{ClusterBackup, ErrorCode, Fault};
 
 use super::{ClusterApi, ClusterRequest};
 use crate::leader::proposal_fault;
@@ -19,26 +19,14 @@ impl ClusterRequest {
         }
     }
 
-    /// Rejects a schedule that some manager could not store.
     pub fn check_cluster_backup(&self, backup: &ClusterBackup) -> Result<(), Fault> {
-        if !self.view.supports(Feature::VolumeSafety) {
-            let message = "upgrade all managers before scheduling cluster backups";
-            return Err(Fault::new(ErrorCode::FailedPrecondition, message));
-        }
-        if backup.skips_images {
-            self.require(Feature::Recovery, "--no-images")?;
-        }
         self.check_not_rehearsal("backups")?;
         backup.validate()
     }
 
     /// Replaces the schedule; `None` turns it off.
     pub async fn set_cluster_backup(&self, backup: Option<ClusterBackup>) -> Result<(), Fault> {
-        match &backup {
-            Some(backup) => self.check_cluster_backup(backup)?,
-            None if !self.view.supports(Feature::VolumeSafety) => return Ok(()),
-            None => {}
-        }
+        backup.iter().try_for_each(|backup| self.check_cluster_backup(backup))?;
         let change = Change::SetClusterBackup { expect: None, backup: backup.map(Box::new) };
         self.write(vec![change]).await.map(drop)
     }

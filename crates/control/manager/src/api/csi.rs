@@ -9,8 +9,8 @@ use interfaces::store::Store;
 use state::{Change, RollbackTarget, Snapshot};
 use types::csi::{CsiPhase, CsiSource, CsiSpec, CsiVolume, CsiVolumeRequest};
 use types::{
-    ErrorCode, Fault, Feature, Node, PluginKind, PluginRef, SecretOrConfigKind, Service,
-    ServiceMode, Slot, VolumeId,
+    ErrorCode, Fault, Node, PluginKind, PluginRef, SecretOrConfigKind, Service, ServiceMode, Slot,
+    VolumeId,
 };
 
 use super::{ClusterApi, ClusterRequest};
@@ -37,7 +37,6 @@ impl ClusterRequest {
         &self,
         mut wanted: CsiVolumeRequest,
     ) -> Result<CsiVolume, Fault> {
-        self.require(Feature::Csi, "cluster volumes")?;
         self.check_not_rehearsal("cluster volumes")?;
         wanted.validate()?;
         self.check_controller(&wanted.driver)?;

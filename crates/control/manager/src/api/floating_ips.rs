@@ -18,7 +18,7 @@ use state::{Change, ChangeAuthor, Snapshot, StoredObject};
 use tokio::process::Command;
 use tokio::time::sleep;
 use types::floating_ip::{FLAG, FloatingIp, FloatingOutage};
-use types::{ClusterSpec, Fault, Feature, NodeId};
+use types::{ClusterSpec, Fault, NodeId};
 
 use self::running_hooks::RunningHooks;
 use super::ClusterApi;
@@ -85,8 +85,7 @@ impl ClusterApi {
         hooks: &RunningHooks<'_>,
         has_hook: bool,
     ) -> Vec<FloatingPlan> {
-        let is_enabled = view.supports(Feature::FloatingIps) && !view.is_rehearsal();
-        let cluster = view.cluster().filter(|_| is_enabled);
+        let cluster = view.cluster().filter(|_| !view.is_rehearsal());
         let addresses = cluster.map(|it| it.spec.floating_ips()).unwrap_or_default();
         deciders.retain(|address, _| addresses.contains(address));
 

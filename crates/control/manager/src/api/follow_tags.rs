@@ -9,7 +9,7 @@ use interfaces::runtime::RegistryAuth;
 use registry::RegistryClient;
 use state::{Change, ChangeAuthor, ServiceClass, Snapshot, StateEvent, StoredObject};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use types::{Feature, ImageName, RecordKind, Service, ServiceId, labels};
+use types::{ImageName, RecordKind, Service, ServiceId, labels};
 use web::follow_tag::{decide, followed_name};
 
 use super::ClusterApi;
@@ -121,8 +121,7 @@ fn is_relevant(event: &StateEvent) -> bool {
 
 fn followers(view: &Snapshot) -> Vec<(&Service, Duration, Lookup)> {
     // A new image would start a rehearsal's jobs.
-    let is_on = view.supports(Feature::Web) && !view.is_rehearsal();
-    let services = view.services_in(ServiceClass::FollowsTag).filter(|_| is_on);
+    let services = view.services_in(ServiceClass::FollowsTag).filter(|_| !view.is_rehearsal());
     services
         .filter_map(|service| view.isolate("tag-check", service.id, || follower(service))?)
         .collect()

@@ -2,7 +2,7 @@
 
 use state::{Change, ChangeAuthor};
 use types::git_follow::{FollowSettings, GitFollow};
-use types::{ErrorCode, Fault, Feature, RecordKind, SecretOrConfigId, SecretOrConfigKind, stack};
+use types::{ErrorCode, Fault, RecordKind, SecretOrConfigId, SecretOrConfigKind, stack};
 
 use super::{ClusterApi, ClusterRequest, cluster_record};
 
@@ -14,7 +14,6 @@ impl ClusterRequest {
     }
 
     pub fn check_follow(&self, name: &str, settings: &FollowSettings) -> Result<(), Fault> {
-        self.require(Feature::Stacks, "`stack follow`")?;
         self.epoch_for_sync()?;
         settings.validate(name)
     }

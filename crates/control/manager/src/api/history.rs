@@ -3,8 +3,8 @@
 use state::{Change, RollbackTarget};
 use types::delivery::HoldPhase;
 use types::{
-    ErrorCode, Fault, Feature, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateCause,
-    UpdateState, UpdateStatus, VersionCause, describe_runtime_changes, describe_version_changes,
+    ErrorCode, Fault, Service, ServiceHistory, ServiceId, ServiceVersion, UpdateCause, UpdateState,
+    UpdateStatus, VersionCause, describe_runtime_changes, describe_version_changes,
 };
 
 use super::ClusterRequest;
@@ -71,7 +71,6 @@ impl ClusterRequest {
         expect: u64,
         number: u64,
     ) -> Result<(), Fault> {
-        self.require(Feature::History, "--to")?;
         let name = &service.spec.name;
         if self.view.history(service).current().is_some_and(|current| current.number == number) {
             let message = format!("service {name} is already at version {number}");
@@ -87,7 +86,6 @@ impl ClusterRequest {
     pub(super) fn rollback_status(&self) -> UpdateStatus {
         let message = "manually requested rollback";
         UpdateStatus::new(UpdateState::RollbackStarted, self.api.now(), UpdateCause::Other, message)
-            .at_level(self.view.format_level())
     }
 }
 

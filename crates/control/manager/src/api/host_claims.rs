@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use base::{Id, Millis};
+use base::Millis;
 use interfaces::Clock;
 use state::Change;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -29,18 +29,18 @@ impl Default for HostLocks {
 }
 
 impl ClusterRequest {
-    /// Checks the routes of a new spec, and makes the change that stores it. Returns the result of
-    /// [`Self::write`], and the warnings about the routes.
+    /// Checks the routes of a new spec, and makes the change that stores it. Returns the warnings
+    /// about the routes.
     pub(super) async fn write_service(
         &self,
         id: Option<ServiceId>,
         spec: &ServiceSpec,
         change: Change,
-    ) -> Result<(Option<Id>, Vec<String>), Fault> {
+    ) -> Result<Vec<String>, Fault> {
         let wanted = self.locks_needed(id, spec);
         if wanted.is_empty() {
             let warnings = self.check_routes(id, spec)?;
-            return Ok((self.write(vec![change]).await?, warnings));
+            return self.write(vec![change]).await.map(|()| warnings);
         }
 
         let locks = self.lock_hosts(wanted).await?;
@@ -50,7 +50,6 @@ impl ClusterRequest {
         // If the client disconnects, this future is dropped, but its proposal is still committed.
         let request = Self {
             deploy: self.deploy.clone(),
-            legacy_leader: self.legacy_leader.clone(),
             ..self.api.request(self.view.clone(), self.caller.clone())
         };
         let writing = tokio::spawn(async move {
@@ -58,7 +57,7 @@ impl ClusterRequest {
             request.write(vec![change]).await
         });
         let stopped = |_| Fault::new(ErrorCode::Internal, "the write stopped unexpectedly");
-        Ok((writing.await.map_err(stopped)??, warnings))
+        writing.await.map_err(stopped)?.map(|()| warnings)
     }
 
     async fn lock_hosts(&self, wanted: BTreeSet<usize>) -> Result<Vec<OwnedMutexGuard<()>>, Fault> {

@@ -228,10 +228,7 @@ impl ClusterRequest {
     /// # Errors
     /// A target does not exist.
     pub async fn logs(&self, request: LogRequest) -> Result<LogStream, Fault> {
-        let pieces = match &self.legacy_leader {
-            Some(older) => older.logs(request).await?,
-            None => self.api.log_chunks(request).await?,
-        };
+        let pieces = self.api.log_chunks(request).await?;
         Ok(Box::pin(join_lines(pieces, self.api.clock.clone())))
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster API as typed Rust calls, independent of HTTP and gRPC.
+//! The cluster API as typed Rust calls, independent of HTTP.
 //!
 //! A write only succeeds once it is replicated.
 
@@ -47,6 +47,7 @@ mod stacks;
 pub mod tasks;
 mod tokens;
 mod unknown_tasks;
+mod upgrade_wait;
 mod volumes;
 mod web;
 mod web_import;
@@ -55,14 +56,13 @@ mod writes;
 use std::sync::Arc;
 
 use base::{Id, IdGenerator, Millis, Timestamp};
-use futures::future::BoxFuture;
 use interfaces::store::Store;
 use interfaces::{AnyClock, AnyStore, Clock, Latencies};
 use parking_lot::Mutex;
 use pki::NodeTls;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use tokio::sync::watch;
-use types::{Caller, ConditionCode, ErrorCode, Fault, Feature, NodeCondition};
+use types::{Caller, ConditionCode, ErrorCode, Fault, NodeCondition};
 
 use crate::ca::CertificateSigner;
 use crate::dispatcher::DispatcherHandle;
@@ -122,24 +122,8 @@ pub struct ClusterRequest {
     pub caller: Caller,
     /// The client's ID for the deploy that this request belongs to, if any.
     pub deploy: String,
-    legacy_leader: Option<Arc<dyn LegacyLeader>>,
     /// In a dry run, the copy of the state that takes the writes.
     dry_state: Option<Box<Mutex<Snapshot>>>,
-}
-
-/// A leader of the first release, which only accepts writes and node queries through its own gRPC
-/// API.
-pub trait LegacyLeader: Send + Sync {
-    /// Asks the leader to make the changes. Returns the ID of an object that it created.
-    fn write(&self, changes: Vec<Change>) -> BoxFuture<'_, Result<Option<Id>, Fault>>;
-
-    fn logs(&self, request: LogRequest) -> BoxFuture<'_, Result<LogStream, Fault>>;
-
-    fn check_networks(
-        &self,
-        names: Vec<String>,
-        only_bad: bool,
-    ) -> BoxFuture<'_, Result<CheckStream, Fault>>;
 }
 
 /// How up to date a read is.
@@ -165,7 +149,7 @@ impl ClusterApi {
         conditions: watch::Receiver<Vec<NodeCondition>>,
     ) -> Result<Self, pki::TlsError> {
         let signer = Arc::new(CertificateSigner::new(Some(Arc::clone(&tls))));
-        let leader = LeaderClient::new(store.clone(), tls)?;
+        let leader = LeaderClient::new(store.clone(), &tls)?;
         let ids = Arc::new(Mutex::new(ids));
         let events = ClusterEventLog::default();
         let deliveries = ::alerts::DeliveryLog::default();
@@ -269,7 +253,7 @@ impl ClusterApi {
     pub async fn read(&self) -> Result<(Snapshot, Freshness), Fault> {
         self.check_store()?;
 
-        let leads = self.is_leader();
+        let leads = self.is_elected();
         let confirmed = leads && self.store.read_barrier().await.is_ok();
         if !leads && !self.store.is_caught_up() {
             let hint = "this manager has not caught up with the cluster state yet";
@@ -290,24 +274,11 @@ impl ClusterApi {
     /// Starts a request by `caller` on this snapshot.
     #[must_use]
     pub fn request(&self, view: Snapshot, caller: Caller) -> ClusterRequest {
-        ClusterRequest {
-            api: self.clone(),
-            view,
-            caller,
-            deploy: String::new(),
-            legacy_leader: None,
-            dry_state: None,
-        }
+        ClusterRequest { api: self.clone(), view, caller, deploy: String::new(), dry_state: None }
     }
 }
 
 impl ClusterRequest {
-    /// Sends writes and node queries through a leader of the first release.
-    #[must_use]
-    pub fn with_legacy_leader(self, older: Arc<dyn LegacyLeader>) -> Self {
-        Self { legacy_leader: Some(older), ..self }
-    }
-
     /// Turns this request into a dry run, whose writes only reach a copy of the state. Each call
     /// makes the earlier steps visible in `view`.
     pub fn next_dry_step(&mut self) -> &Self {
@@ -316,32 +287,18 @@ impl ClusterRequest {
         self
     }
 
-    /// Rejects a feature that some manager could not store.
-    fn require(&self, feature: Feature, usage: &str) -> Result<(), Fault> {
-        feature.require(self.view.format_level(), usage)
-    }
-
-    /// Proposes a user's change and waits until it is applied. Returns the new object's ID if a
-    /// legacy leader chose a different one.
-    async fn write(&self, changes: Vec<Change>) -> Result<Option<Id>, Fault> {
+    /// Proposes a user's change and waits until it is applied.
+    async fn write(&self, changes: Vec<Change>) -> Result<(), Fault> {
         access::authorize_changes(&self.view, &self.caller, &changes)?;
         changes.iter().try_for_each(|it| ::web::check_withdrawn_middlewares(&self.view, it))?;
-        if let Some(older) = &self.legacy_leader {
-            return older.write(changes).await;
-        }
 
         let mut proposal = Proposal::new(self.api.clock.now(), Vec::new());
-        if self.view.supports(Feature::Callers) {
-            proposal.caller.clone_from(&self.caller.name);
-        }
-        if self.view.supports(Feature::History) {
-            proposal.deploy.clone_from(&self.deploy);
-        }
+        proposal.caller.clone_from(&self.caller.name);
+        proposal.deploy.clone_from(&self.deploy);
         let change_set = ChangeSet { author: ChangeAuthor::Api, changes };
         match &self.dry_state {
-            Some(state) => writes::apply_to_copy(&mut state.lock(), proposal, change_set)?,
-            None => _ = self.api.decide_and_propose(proposal, change_set).await?,
+            Some(state) => writes::apply_to_copy(&mut state.lock(), proposal, change_set),
+            None => self.api.decide_and_propose(proposal, change_set).await.map(drop),
         }
-        Ok(None)
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::{Fault, Network, NetworkDriver, NodeId, TunnelCheck};
 
-use super::{ClusterApi, ClusterRequest, find};
+use super::{ClusterApi, find};
 use crate::options::{CHECK_TIMEOUT, CONCURRENT_CHECKS};
 
 /// Items waiting for the reader.
@@ -57,23 +57,10 @@ type Sender = mpsc::Sender<CheckItem>;
 /// The reader has disconnected.
 struct ReaderGone;
 
-impl ClusterRequest {
+impl ClusterApi {
     /// Checks these networks, or all of them. Fails if a network doesn't exist or has no paths
     /// between nodes.
-    pub async fn check_networks(
-        &self,
-        names: Vec<String>,
-        only_bad: bool,
-    ) -> Result<CheckStream, Fault> {
-        match &self.legacy_leader {
-            Some(older) => older.check_networks(names, only_bad).await,
-            None => self.api.check_networks(&names, only_bad),
-        }
-    }
-}
-
-impl ClusterApi {
-    fn check_networks(&self, names: &[String], only_bad: bool) -> Result<CheckStream, Fault> {
+    pub fn check_networks(&self, names: &[String], only_bad: bool) -> Result<CheckStream, Fault> {
         let view = self.snapshot();
         let networks: Vec<Arc<Network>> = match names.is_empty() {
             true => view.networks().filter(|network| is_checkable(network)).cloned().collect(),

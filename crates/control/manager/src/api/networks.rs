@@ -10,8 +10,8 @@ use interfaces::Clock;
 use ipnet::IpNet;
 use state::{Change, Snapshot};
 use types::{
-    Attachment, ErrorCode, Fault, Feature, Network, NetworkId, NetworkSpec, Node, NodeEncryption,
-    NodeId, PruneFilter, Task, TaskState, nets_overlap,
+    Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, Node, NodeEncryption, NodeId,
+    PruneFilter, Task, TaskState, nets_overlap,
 };
 
 use super::{ClusterApi, ClusterRequest};
@@ -48,14 +48,7 @@ impl ClusterRequest {
     async fn try_create_network(&self, mut spec: NetworkSpec) -> Result<NetworkId, Fault> {
         allocator::resolve_size_requests(&self.api.snapshot(), &mut spec)?;
         types::validate_network_spec(&spec)?;
-        if spec.plugins.is_used() {
-            self.require(Feature::Plugins, "network plugins")?;
-        }
         types::validate_labels("--ipam-opt", &spec.plugins.ipam_options)?;
-        if !self.view.supports(Feature::Plugins) {
-            // They have no effect, and an older manager couldn't read them.
-            spec.plugins.ipam_options.clear();
-        }
 
         check_routes(&self.view, &spec)?;
         // A repeated request must still learn that the name is taken.
@@ -64,7 +57,7 @@ impl ClusterRequest {
         }
         let id = self.api.new_id();
         let change = Change::CreateNetwork { id: NetworkId(id), spec: Arc::new(spec) };
-        Ok(NetworkId(self.write(vec![change]).await?.unwrap_or(id)))
+        self.write(vec![change]).await.map(|()| NetworkId(id))
     }
 
     pub async fn remove_network(&self, id: NetworkId) -> Result<(), Fault> {

@@ -10,9 +10,7 @@ use interfaces::Clock;
 use interfaces::store::{ProposeError, Store};
 use state::{Change, Snapshot};
 use types::labels::{self, LabelObject};
-use types::{
-    ConditionCode, ErrorCode, Fault, Feature, Node, NodeCondition, NodeId, NodeRole, NodeSpec,
-};
+use types::{ConditionCode, ErrorCode, Fault, Node, NodeCondition, NodeId, NodeRole, NodeSpec};
 
 use super::{ClusterApi, ClusterRequest};
 use crate::ca::SigningCa;
@@ -73,7 +71,7 @@ impl ClusterRequest {
     pub async fn hand_over_before_demotion(&self, node: &Node) -> Result<(), Fault> {
         let store = &self.api.store;
         let is_own = node.manager.as_ref().is_some_and(|it| it.raft_id == store.raft_id());
-        if !is_own || !self.api.is_leader() || !self.view.supports(Feature::RedirectedWrites) {
+        if !is_own || !self.api.is_leader() {
             return Ok(());
         }
 
@@ -97,6 +95,11 @@ impl ClusterRequest {
         let Some(nodes) = dispatcher.give_up_awaited_nodes().await else {
             return Err(self.api.leader.redirection().await);
         };
+
+        // The decision only takes effect once the other nodes have been upgraded.
+        if self.view.awaits_upgrade() {
+            return Ok(nodes.into_iter().map(|id| self.view.node_name(id)).collect());
+        }
 
         let stored = async {
             loop {

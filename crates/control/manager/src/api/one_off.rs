@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use state::{Change, ChangeAuthor, StateEvent, StoredObject};
 use tokio::time::{Instant, sleep};
 use types::one_off::{self, OneOffPhase, OneOffRequest, OneOffStatus};
-use types::{Fault, Feature, Service, ServiceId, TaskState, container_id};
+use types::{Fault, Service, ServiceId, TaskState, container_id};
 
 use super::one_off_spec::job_spec;
 use super::{ClusterApi, ClusterRequest};
@@ -42,7 +42,6 @@ impl ClusterRequest {
         service: &Service,
         request: OneOffRequest,
     ) -> Result<ServiceId, Fault> {
-        self.require(Feature::OneOff, "`service run` with a command")?;
         // The job lacks some of the service's settings, so the caller must be allowed both.
         access::authorize_changes(&self.view, &self.caller, &[Change::RunJob(service.id)])?;
 

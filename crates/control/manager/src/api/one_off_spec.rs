@@ -5,7 +5,7 @@ use state::Snapshot;
 use types::delivery::SECRET_ENV_PREFIX;
 use types::one_off::{self, OneOffRequest};
 use types::{
-    ContainerSpec, ErrorCode, Fault, Feature, Healthcheck, Labels, Mount, MountKind, ReplicatedJob,
+    ContainerSpec, ErrorCode, Fault, Healthcheck, Labels, Mount, MountKind, ReplicatedJob,
     RestartCondition, Service, ServiceMode, ServiceSpec, Slot, labels, limits,
 };
 
@@ -25,8 +25,6 @@ pub(super) fn job_spec(
     }
 
     task.restart.condition = RestartCondition::None;
-    let outdated = view.nodes().filter(|node| !node.supports(Feature::OneOff));
-    task.placement.constraints.extend(outdated.map(|node| format!("node.id!={}", node.id)));
     for network in &mut task.networks {
         network.aliases.clear();
         network.addresses.clear();

@@ -1,7 +1,7 @@
 //! Adds, changes and removes the plugins that the cluster installs on its nodes.
 
 use state::Change;
-use types::{ClusterPlugin, ErrorCode, Fault, Feature, is_same_plugin};
+use types::{ClusterPlugin, ErrorCode, Fault, is_same_plugin};
 
 use super::ClusterRequest;
 
@@ -16,7 +16,6 @@ impl ClusterRequest {
 
     /// Stores a plugin. Its revision must be the one that it replaces, or empty if it is new.
     pub async fn set_cluster_plugin(&self, mut plugin: ClusterPlugin) -> Result<(), Fault> {
-        self.require(Feature::Plugins, "cluster plugins")?;
         plugin.validate()?;
         let name = plugin.name.clone();
         let expect = std::mem::replace(&mut plugin.revision, self.api.new_id().to_string());

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::Millis;
+use cluster::Release;
 use interfaces::Clock;
 use interfaces::store::Store;
 use problems::{LiveFacts, Problem, find_problems};
@@ -77,8 +78,14 @@ impl ClusterApi {
             view.cluster().and_then(|it| pki::CaCertificate::from_pem(&it.ca_certificate).ok());
         let signing = view.cluster().and_then(|it| SigningCa::from_cluster(it).ok());
         let external = signing.filter(SigningCa::is_external);
+        let releases = self.dispatcher.releases.lock().clone();
+        let refused = releases.iter().filter(|(_, release)| **release == Release::TooOld);
+        // While it awaits an upgrade, a manager also answers by itself if it has a leader.
+        let has_leader = view.awaits_upgrade() && self.leader.address().is_some();
         let mut facts = LiveFacts {
-            is_leaderless,
+            is_leaderless: is_leaderless && !has_leader,
+            refused_nodes: refused.map(|(node, _)| *node).collect(),
+            awaited_upgrades: cluster::awaited_upgrades(view, &releases).map(|it| it.id).collect(),
             recovery_advice: self.recovery_advice.borrow().as_ref().map(|it| it.text.clone()),
             web_plan: self.dispatcher.checked_web_plan(view),
             unreachable_services: reasons.filter(|(_, reasons)| !reasons.is_empty()).collect(),

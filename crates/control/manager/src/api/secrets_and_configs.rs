@@ -27,7 +27,7 @@ impl ClusterRequest {
             access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
             self.check_new_driver_secret(&spec.name, driver).await?;
         }
-        Ok(SecretOrConfigId(self.write(vec![change]).await?.unwrap_or(id)))
+        self.write(vec![change]).await.map(|()| SecretOrConfigId(id))
     }
 
     async fn check_new_driver_secret(&self, name: &str, driver: &str) -> Result<(), Fault> {

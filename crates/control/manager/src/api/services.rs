@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dispatch::ReachabilityProblems;
 use state::{Change, Snapshot};
 use types::{
-    ErrorCode, Fault, FaultCause, Feature, NetworkId, PortProtocol, Rebalance, Service, ServiceId,
+    ErrorCode, Fault, FaultCause, NetworkId, PortProtocol, Rebalance, Service, ServiceId,
     ServiceMode, ServiceSpec, Task, TaskState, limits,
 };
 
@@ -25,13 +25,13 @@ impl ClusterRequest {
         spec: ServiceSpec,
     ) -> Result<(ServiceId, Vec<String>), Fault> {
         let spec = Arc::new(validated(&self.view, spec)?);
-        spec.validate_delivery(self.view.format_level(), None)?;
+        spec.validate_delivery(None)?;
         let id = self.api.new_id();
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
         // Errors about routes name other services, so permissions are checked first.
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        let (chosen, warnings) = self.write_service(None, &spec, change).await?;
-        Ok((ServiceId(chosen.unwrap_or(id)), warnings))
+        let warnings = self.write_service(None, &spec, change).await?;
+        Ok((ServiceId(id), warnings))
     }
 
     /// Replaces a service's spec; `expect` is the version that the user has seen.
@@ -44,7 +44,7 @@ impl ClusterRequest {
         let mut spec = validated(&self.view, spec)?;
 
         let known = self.view.service(id);
-        spec.validate_delivery(self.view.format_level(), known.map(|known| &*known.spec))?;
+        spec.validate_delivery(known.map(|known| &*known.spec))?;
         known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;
         if let Some(known) = known.filter(|_| spec.task.container.registry_auth.0.is_empty()) {
             // The credentials are never returned, so a client can't send them back.
@@ -66,7 +66,6 @@ impl ClusterRequest {
 
     /// Starts a run of a job now, whatever its schedule.
     pub async fn run_job(&self, service: &Service) -> Result<(), Fault> {
-        self.require(Feature::History, "`service run`")?;
         let name = &service.spec.name;
         let rejection = |message: String, hint: String| {
             Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
@@ -113,7 +112,7 @@ impl ClusterRequest {
     }
 }
 
-fn validated(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
+fn validated(view: &Snapshot, mut spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
     let bytes = wire::service_spec_bytes(&spec);
     if bytes > limits::SPEC_BYTES_MAX {
         let max = limits::SPEC_BYTES_MAX;
@@ -122,10 +121,8 @@ fn validated(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
             format!("is {bytes} bytes, but at most {max} are allowed"),
         ));
     }
-    let level = view.format_level();
-    let mut spec = spec.downgraded_to(level);
-    spec.validate(level)?;
-    spec.validate_volumes(level)?;
+    spec.validate(view.format_level())?;
+    spec.validate_volumes()?;
     // A template that cannot be filled in would fail on every node.
     template::TemplateContext::sample().expand_spec(&mut spec.task.container.clone())?;
     resolve_networks(view, &mut spec)?;

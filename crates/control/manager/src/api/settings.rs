@@ -49,7 +49,7 @@ impl ClusterRequest {
         let log_driver = spec.log_driver.or_else(|| known.spec.log_driver.clone());
         spec.log_driver = log_driver.filter(|driver| *driver != types::LogDriver::default());
 
-        types::validate_cluster_spec(&spec, view.format_level())?;
+        types::validate_cluster_spec(&spec)?;
         super::floating_ips::check_new_addresses(&view, &known.spec, &spec)?;
         if spec.log_driver != known.spec.log_driver {
             check_log_plugin(&view, &spec)?;
@@ -74,8 +74,7 @@ impl ClusterRequest {
         supplied: &SuppliedCa,
     ) -> Result<(Option<Change>, Option<String>), Fault> {
         let api = &self.api;
-        let Some(target) = ca::plan_rotation(&api.snapshot(), known, (spec, supplied), api.now())?
-        else {
+        let Some(target) = ca::plan_rotation(known, (spec, supplied), api.now())? else {
             let (external_cas, warning) =
                 ca::decide_external_cas(known, spec.external_cas.clone())?;
             spec.external_cas = external_cas;

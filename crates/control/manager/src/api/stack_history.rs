@@ -3,14 +3,13 @@
 use docker_api::object::{StackAction, StackHistoryEntry};
 use orchestrator::stack_history;
 use types::stack::StackRecord;
-use types::{ErrorCode, Fault, Feature};
+use types::{ErrorCode, Fault};
 
 use super::ClusterRequest;
 
 impl ClusterRequest {
     /// Oldest first. The list is empty if only Docker's clients have deployed the stack.
     pub fn stack_history(&self, name: &str) -> Result<Vec<StackHistoryEntry>, Fault> {
-        self.require(Feature::StackHistory, "`stack history`")?;
         let record = self.stack_with_history(name)?;
         let history = record.history();
 

@@ -12,7 +12,7 @@ use orchestrator::{
 use state::{Change, RollbackTarget};
 use types::delivery::HoldPhase;
 use types::stack::{DeployEntry, DeployResult, ServiceMark, StackDeploy, StackRecord};
-use types::{ErrorCode, Fault, Feature, Service};
+use types::{ErrorCode, Fault, Service};
 
 use super::ClusterRequest;
 use super::stack_history::nothing_found;
@@ -59,7 +59,6 @@ impl ClusterRequest {
         request: StackRollbackRequest,
     ) -> Result<StackRollback<'_>, Fault> {
         debug_assert!(!self.deploy.is_empty());
-        self.require(Feature::History, "`stack rollback`")?;
         self.view.services_of_stack(stack).next().ok_or_else(|| nothing_found(stack))?;
         let mut record = self.stack_with_history(stack)?;
         // Docker's CLI stores no record, so its stacks are at the version of their last change.
@@ -110,7 +109,6 @@ impl ClusterRequest {
     }
 
     fn target_entry(&self, record: &StackRecord, number: u64) -> Result<Target<'_>, Fault> {
-        self.require(Feature::StackHistory, "--to")?;
         let stack = &record.name;
         let refuse = |message: String| {
             let hint = format!("choose a deploy from `shoal stack history {stack}`");
@@ -228,8 +226,8 @@ impl ClusterRequest {
     fn rolled_back(&self, mut record: StackRecord, target: &Target<'_>) -> StackRecord {
         let Some(restored) = &target.restored else { return record };
         let now = self.api.now();
-        let entry = stack_history::next_entry(&self.view, &record, &self.caller.name, now)
-            .map(|entry| DeployEntry { restored: restored.number().or(Some(0)), ..entry });
+        let entry = stack_history::next_entry(&self.view, &record, &self.caller.name, now);
+        let entry = Some(DeployEntry { restored: restored.number().or(Some(0)), ..entry });
 
         record.is_modified = target.is_modified;
         record.roll_back_expiry(now);

@@ -8,7 +8,7 @@ use orchestrator::stack_history;
 use state::Change;
 use types::stack::{self, ExpiryTerms, StackDeploy, StackExpiry, StackRecord};
 use types::{
-    AccessRole, Caller, CallerTransport, ErrorCode, Fault, Feature, Permission, RecordKind, limits,
+    AccessRole, Caller, CallerTransport, ErrorCode, Fault, Permission, RecordKind, limits,
 };
 
 use super::tokens::LIFETIME_MAX;
@@ -24,7 +24,6 @@ impl ClusterRequest {
         name: &str,
         request: &StackDeployRequest,
     ) -> Result<(), Fault> {
-        self.require(Feature::Stacks, "--expires or --if-version")?;
         self.validate_deploy(name, request)?;
         let requested = self.requested_expiry(name, request)?;
         let terms = request.lifetime_ms.map(|lifetime| ExpiryTerms {
@@ -40,7 +39,7 @@ impl ClusterRequest {
             let view = self.api.snapshot();
             *record = stack_history::updated(&view, record, self.api.now());
             let entry = stack_history::next_entry(&view, record, &deploy.caller, self.api.now());
-            record.pending = Some(StackDeploy { entry: entry.map(Arc::new), ..deploy.clone() });
+            record.pending = Some(StackDeploy { entry: Some(Arc::new(entry)), ..deploy.clone() });
             stack_history::trim(&view, record);
 
             record.is_modified = false;
@@ -221,7 +220,7 @@ impl ClusterRequest {
         let used: usize = stored.map(StackDeploy::size).sum();
         let room = stack::ALL_SOURCES_BYTES_MAX.saturating_sub(used).min(stack::SOURCE_BYTES_MAX);
 
-        let inputs = request.inputs.clone().filter(|_| self.view.supports(Feature::StackHistory));
+        let inputs = request.inputs.clone();
         let mut deploy = StackDeploy {
             id: self.deploy.clone(),
             caller: self.caller.name.clone(),

@@ -7,9 +7,7 @@ use base::{Millis, Timestamp};
 use sha2::{Digest as _, Sha256};
 use state::{Change, Snapshot};
 use types::stack::StackQuota;
-use types::{
-    AccessRole, ApiToken, Caller, ErrorCode, Fault, Feature, Permission, Record, RecordKind,
-};
+use types::{AccessRole, ApiToken, Caller, ErrorCode, Fault, Permission, Record, RecordKind};
 
 use super::{ClusterApi, ClusterRequest};
 
@@ -73,11 +71,7 @@ impl TokenSpec {
 impl ClusterRequest {
     /// Returns the new token. Only its digest is stored.
     pub async fn create_token(&self, spec: TokenSpec) -> Result<String, Fault> {
-        self.require(Feature::Web, "tokens")?;
         spec.validate()?;
-        if spec.quota.is_set() || spec.stacks.iter().any(|name| name.ends_with('*')) {
-            self.require(Feature::Stacks, "stack patterns or quotas")?;
-        }
 
         let host =
             |name: &String| types::web::parse_host(name).map_err(|it| Fault::invalid("--http", it));

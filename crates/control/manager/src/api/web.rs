@@ -7,8 +7,8 @@ use base::Timestamp;
 use state::{Change, EntryStamp, Snapshot};
 use types::web::{CertificateSource, HTTP_CERT, TRAEFIK_LABELS, WebPreview, check_users, key_id};
 use types::{
-    ClusterSpec, ErrorCode, Fault, Feature, Record, RecordKind, SecretOrConfigId, ServiceId,
-    ServiceSpec, WebCertificate, labels,
+    ClusterSpec, ErrorCode, Fault, Record, RecordKind, SecretOrConfigId, ServiceId, ServiceSpec,
+    WebCertificate, labels,
 };
 
 use super::ClusterRequest;
@@ -33,7 +33,6 @@ impl ClusterRequest {
         spec: &ServiceSpec,
     ) -> Result<Vec<String>, Fault> {
         if spec.follow_tag_period()?.is_some() {
-            self.require(Feature::Web, labels::FOLLOW_TAG)?;
             if ::web::follow_tag::followed_name(spec).is_none() {
                 return Err(Fault::invalid(
                     labels::FOLLOW_TAG,
@@ -155,7 +154,7 @@ impl ClusterRequest {
             };
         }
 
-        types::validate_cluster_spec(&spec, self.view.format_level())?;
+        types::validate_cluster_spec(&spec)?;
         follow_settings(&self.view, &self.api.web_plan(&self.view), &spec)?;
         Ok(::web::preview(&self.view, &spec, self.api.now()))
     }
@@ -182,7 +181,6 @@ impl ClusterRequest {
 
     /// Makes a new certificate due for every name, and returns the IDs of their current keys.
     pub async fn rotate_web_keys(&self) -> Result<BTreeMap<String, String>, Fault> {
-        self.require(Feature::WebSafety, "web rotate-keys")?;
         self.check_not_rehearsal("certificate renewals")?;
 
         let _writing = self.api.lock_certificates().await;
@@ -247,10 +245,6 @@ impl super::ClusterApi {
     pub async fn web_ca(&self) -> Result<types::WebCa, Fault> {
         let view = self.snapshot();
         if view.web_ca().is_none() {
-            if !view.supports(Feature::Web) {
-                let message = "upgrade all managers before you use the HTTP proxy";
-                return Err(Fault::new(ErrorCode::FailedPrecondition, message));
-            }
             let cluster = super::cluster_record(&view)?.id.to_string();
             let (certificate, key) =
                 pki::web::generate_ca(&cluster, self.now()).map_err(|error| {

@@ -11,7 +11,7 @@ use base::Timestamp;
 use pki::web::WebCertificateError;
 use state::{Change, Snapshot};
 use types::web::{ImportOutcome, ImportedName, parse_host};
-use types::{Fault, Feature, IssuedPair, Record, RedactedString, WebCertificate, limits};
+use types::{Fault, IssuedPair, Record, RedactedString, WebCertificate};
 
 use super::ClusterRequest;
 use super::web::RECORDS_PER_WRITE;
@@ -23,16 +23,15 @@ impl ClusterRequest {
         file: &str,
         is_dry_run: bool,
     ) -> Result<Vec<ImportedName>, Fault> {
-        self.require(Feature::WebSafety, "web import")?;
         let entries = ::web::parse_acme_file(file).map_err(|it| Fault::invalid("acme.json", it))?;
 
         let _writing = self.api.lock_certificates().await;
         let view = self.api.snapshot();
         let (report, changes) =
             plan_import(&view, &self.api.web_plan(&view), &entries, self.api.now());
-        if changes.len() > limits::WEB_ROUTES_MAX {
+        if changes.len() > view.web_routes_max() {
             let message =
-                format!("it has more than {} names: remove unused ones", limits::WEB_ROUTES_MAX);
+                format!("it has more than {} names: remove unused ones", view.web_routes_max());
             return Err(Fault::invalid("acme.json", message));
         }
 

@@ -3,11 +3,11 @@
 
 use base::Timestamp;
 use pki::{CaCertificate, JoinToken, RootCa, trust_digest};
-use state::{Change, Snapshot};
+use state::Change;
 use types::limits::TRUSTED_CAS_MAX;
 use types::{
-    CaPhase, CaRotation, Cluster, ClusterSpec, ErrorCode, ExternalCa, Fault, Feature, Node,
-    NodeState, OutgoingCa, RedactedString,
+    CaPhase, CaRotation, Cluster, ClusterSpec, ErrorCode, ExternalCa, Fault, OutgoingCa,
+    RedactedString,
 };
 
 use super::{SigningCa, internal};
@@ -21,7 +21,6 @@ pub struct SuppliedCa {
 
 /// Returns the CA to rotate to, if the new settings ask for one.
 pub(crate) fn plan_rotation(
-    view: &Snapshot,
     cluster: &Cluster,
     (spec, supplied): (&ClusterSpec, &SuppliedCa),
     now: Timestamp,
@@ -37,20 +36,6 @@ pub(crate) fn plan_rotation(
         return Ok(None);
     };
 
-    let staged = !can_cross_sign(cluster, &target)?;
-    if staged && !view.supports(Feature::CustomCa) {
-        return Err(refusal("upgrade all managers before you use your own CA".to_owned()));
-    }
-    let is_older = |node: &Node| match staged {
-        true => node.lacks_staged_ca_rotation() && node.certificate_expires > now,
-        false => node.status.state == NodeState::Ready && node.description.trust.is_empty(),
-    };
-    if let Some(node) = view.nodes().find(|node| is_older(node)) {
-        let kind = if staged { "your own CA" } else { "CA rotation" };
-        let name = node.hostname();
-        let message = format!("{name} runs a version of Shoal that does not support {kind}");
-        return Err(refusal(message).hint("upgrade Shoal on that node first"));
-    }
     Ok(Some(target))
 }
 
@@ -129,7 +114,7 @@ fn trusted_cas(cluster: &Cluster) -> Result<Vec<OutgoingCa>, Fault> {
     Ok(all)
 }
 
-/// Cross-signing also works with the nodes of older releases.
+/// Cross-signing needs only one phase.
 fn can_cross_sign(cluster: &Cluster, target: &SigningCa) -> Result<bool, Fault> {
     let current = SigningCa::new(&cluster.ca_certificate, &cluster.ca_key, &[])?;
     let is_generated = current.certificate.is_generated() && !current.is_external();

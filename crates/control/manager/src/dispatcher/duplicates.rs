@@ -6,8 +6,8 @@
 
 use base::Millis;
 use interfaces::Clock;
+use types::NodeId;
 use types::limits::SUSPICION_PERIOD;
-use types::{Feature, NodeId};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
@@ -33,12 +33,7 @@ pub(super) struct Contender {
 impl Dispatcher {
     /// Opens the session, or holds it back while the node's current session is probed.
     pub(super) fn admit(&mut self, node: NodeId, address: String, link: NodeLink) {
-        // Older releases don't answer probes.
-        if self
-            .sessions
-            .get(&node)
-            .is_none_or(|known| !Feature::Monitoring.is_in(known.format_level))
-        {
+        if self.sessions.get(&node).is_none_or(|known| !known.is_identified()) {
             return self.open_session(node, address, link);
         }
         let probe = self.handle.next_number();

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use types::DataPath;
 use types::site::SiteOrigin;
-use types::{Feature, NodeDescription, NodeId, NodeState, RaftGroupId, TaskId};
+use types::{NodeDescription, NodeId, NodeState, RaftGroupId, TaskId};
 use wire::v1::manager_message::Message as Out;
 use wire::v1::node_message::Message as In;
 use wire::v1::{self, NodeMessage};
@@ -31,7 +31,7 @@ use super::networks::NetworkSync;
 use super::report_batch::ReportBatch;
 use super::secret_calls::SecretCalls;
 use super::secret_trials::SecretTrials;
-use super::session::{Session, has_room};
+use super::session::Session;
 use super::session_info::SessionPublisher;
 use super::session_reader::read_session;
 use super::task_lane::TaskLane;
@@ -50,6 +50,8 @@ pub struct Dispatcher {
     pub(super) led_term: Option<u64>,
     /// While this is `false`, the sessions of `led_term` are kept, but nothing is decided.
     pub(super) has_quorum: bool,
+    /// While this is `true`, all sessions are parked, and nothing is stored.
+    pub(super) awaits_upgrade: bool,
     /// The state after the last batch of changes.
     pub(super) view: Snapshot,
     /// Nodes whose clocks count, of `view`.
@@ -123,6 +125,7 @@ impl Dispatcher {
             changes,
             led_term: None,
             has_quorum: false,
+            awaits_upgrade: false,
             view: Snapshot::default(),
             managers: BTreeSet::new(),
             sessions: BTreeMap::new(),
@@ -212,6 +215,13 @@ impl Dispatcher {
 
     /// Sessions outlast a short gap in the quorum, because each new one costs a handshake.
     fn follow_leadership(&mut self, now: Leadership) {
+        // The end of the wait is like a new term, in which the parked nodes connect again.
+        if now.is_elected() && self.awaits_upgrade != now.awaits_upgrade {
+            self.awaits_upgrade = now.awaits_upgrade;
+            self.set_leading(None, now.leader.clone().map(|(_, address)| address));
+        }
+
+        let now = Leadership { is_leader: now.is_elected(), ..now };
         if !std::mem::replace(&mut self.has_quorum, now.is_leader) && now.is_leader {
             self.flush_soon();
         }
@@ -236,6 +246,7 @@ impl Dispatcher {
         }
 
         self.handle.responder.reset(term);
+        self.handle.releases.lock().clear();
         self.handle.elected_at.send_replace(self.clock.monotonic());
         self.handle.overdue_nodes.send_modify(BTreeSet::clear);
         self.liveness = Liveness::default();
@@ -348,18 +359,8 @@ impl Dispatcher {
         self.mark_volume_report_stale(node);
         self.handle.load.monitor.lock().forget_node(node);
         self.handle.responder.open(node, number);
-
-        // A strong sender would keep the session open after the loop has ended it.
-        let replies = link.tx.downgrade();
-        let responder = Arc::clone(&self.handle.responder);
-        let answer = move |beat: v1::Heartbeat| {
-            let reply = responder.answer(node, number, beat);
-            if let Some((reply, tx)) = reply.zip(replies.upgrade().filter(has_room)) {
-                let _ = tx.try_send(reply);
-            }
-        };
         self.sessions.insert(node, Session::new(number, address, link.tx));
-        self.readers.spawn(read_session(node, number, link.rx, self.handle.inbox.clone(), answer));
+        self.readers.spawn(read_session(node, number, link.rx, self.handle.inbox.clone()));
     }
 
     fn handle_node_message(&mut self, node: NodeId, message: NodeMessage) {
@@ -368,9 +369,13 @@ impl Dispatcher {
         {
             return self.end_session(node);
         }
+        let is_parked = self.sessions.get(&node).is_some_and(|session| session.is_parked);
         match message.message {
+            Some(In::Probe(reply)) => self.handle_probe_reply(node, reply),
+            _ if is_parked => {}
+            Some(In::Hello(hello)) if self.park_if_needed(node, &hello) => {}
             Some(In::Hello(hello)) => self.handle_hello(node, hello),
-            // The reader has passed it to the responder.
+            // Heartbeats are only answered on their own stream.
             Some(In::Heartbeat(_)) => {}
             Some(In::Report(report)) => self.handle_report(node, report),
             Some(In::Description(description)) => self.handle_description(node, description),
@@ -380,7 +385,6 @@ impl Dispatcher {
             Some(In::Survivors(survivors)) => self.handle_unknown_tasks(node, survivors),
             Some(In::Load(report)) => self.handle_load_report(node, report),
             Some(In::Uses(report)) => self.handle_use_report(node, report),
-            Some(In::Probe(reply)) => self.handle_probe_reply(node, reply),
             None => tracing::debug!(node.id = %node, "ignoring a message of an unknown kind"),
         }
         self.record_contact(node);
@@ -399,9 +403,7 @@ impl Dispatcher {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.has_hello = true;
             session.term = term;
-            session.format_level = hello.format_level;
             self.published.set_session(node, session.number, hello.format_level);
-            session.answers_calls = hello.answers_calls;
             session.network_map = MapSender::new(hello.slices, hello.declines_web);
             self.handle.add_floating_node(node, hello.declines_web);
         }
@@ -417,7 +419,7 @@ impl Dispatcher {
         self.flush_soon();
     }
 
-    fn handle_description(&mut self, node: NodeId, form: v1::NodeDescription) {
+    pub(super) fn handle_description(&mut self, node: NodeId, form: v1::NodeDescription) {
         let Some(form) = super::report_limits::description(form) else {
             return tracing::warn!(node.id = %node, "ignoring a description that is too large");
         };
@@ -444,10 +446,6 @@ impl Dispatcher {
     /// Decides on the site that a node has unless a label names one.
     fn place(&self, node: NodeId, path: &DataPath) -> SiteOrigin {
         let Some(known) = self.view.node(node) else { return SiteOrigin::Unknown };
-        // This is stored once the managers have been upgraded, when the node is already in use.
-        if !self.view.supports(Feature::Sites) && path.far_port != 0 {
-            return SiteOrigin::Kept;
-        }
         let seen = self.sessions.get(&node).map(|session| session.address.as_str());
         let mut others = self.view.managers().filter(|manager| manager.id != node);
         let is_passed_on = others.any(|manager| Some(&*manager.status.address) == seen);

@@ -71,7 +71,7 @@ impl Dispatcher {
     }
 
     pub(super) fn can_write(&self) -> bool {
-        self.has_quorum && self.writer.write.is_none()
+        self.has_quorum && !self.awaits_upgrade && self.writer.write.is_none()
     }
 
     pub(super) fn flush(&mut self) {
@@ -160,10 +160,8 @@ impl Dispatcher {
                 return false;
             }
 
-            // The first map may be large, and an older node needs its own copy of every update.
-            let sender = &session.network_map;
-            session.awaits_map = !sender.has_started()
-                || !sender.shares_bytes() && sender.pending().is_some() && networks.queue.is_full();
+            // The first map may be large.
+            session.awaits_map = !session.network_map.has_started();
             if session.awaits_map {
                 networks.queue.push(node, Priority::Requested);
                 return true;

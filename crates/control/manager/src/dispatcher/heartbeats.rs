@@ -63,7 +63,6 @@ impl Dispatcher {
         if state == NodeState::Down && self.liveness.awaits(node) {
             conditions.push(NodeCondition::new(ConditionCode::Awaited, AWAITED_MESSAGE));
         }
-        conditions.retain(|condition| condition.code.is_known_at(self.view.format_level()));
         conditions.sort();
 
         let status = NodeStatus {
@@ -122,7 +121,6 @@ impl Dispatcher {
                 (Ok(id), Ok(status)) => {
                     named.insert(id);
                     self.follow_secret_wait(node, id, status.awaits_secrets());
-                    let status = status.at_level(self.view.format_level());
                     let status = self.with_leader_time(node, id, status);
                     if !self.has_ended(id) && !self.is_stored(id, &status) {
                         self.batch.report(id, status);
@@ -150,7 +148,7 @@ impl Dispatcher {
             // A status that was stored at an older format level lacks the newer fields.
             let stated_cause = known.stated_cause.and(status.stated_cause);
             let TaskStatus { ran_since, has_closed_connections, .. } = *known;
-            let status = status.clone().at_level(self.view.format_level());
+            let status = status.clone();
             *known == TaskStatus { ran_since, stated_cause, has_closed_connections, ..status }
         };
         !self.batch.has_report_on(task)

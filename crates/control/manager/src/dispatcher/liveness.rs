@@ -226,8 +226,8 @@ impl Liveness {
         self.brake.awaits(node)
     }
 
-    pub(super) fn defers_down(&self, view: &Snapshot, node: NodeId) -> bool {
-        self.brake.defers_down(view, node)
+    pub(super) fn defers_down(&self, node: NodeId) -> bool {
+        self.brake.defers_down(node)
     }
 }
 

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use base::Millis;
 use network_map::{NetworkMap, SentNetworkMap, Urgency};
-use slices::{Inventory, SliceReader, SliceUpdate};
+use slices::Inventory;
 use state::Snapshot;
 use types::limits::BEHIND_AFTER;
-use types::{Fault, NetworkId, NodeId};
+use types::{NetworkId, NodeId};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
@@ -28,8 +28,6 @@ pub(super) struct MapSource<'a> {
 #[derive(Default)]
 pub(super) struct MapSender {
     sent: SentNetworkMap,
-    /// Reads the slices on behalf of a node that is too old for them.
-    expander: Option<SliceReader>,
     /// Set if the map has changed for this node since its last complete update.
     pending: Option<Urgency>,
     /// The index up to which the node has applied the map. Zero until its first confirmation.
@@ -48,17 +46,15 @@ struct Outstanding {
 
 impl MapSender {
     pub(super) fn new(slices: Option<v1::SliceInventory>, declines_web: bool) -> Self {
-        let expander = slices.is_none().then(SliceReader::default);
         // A node whose inventory is unreadable gets a full update.
         let inventory = slices.and_then(|slices| Inventory::try_from(slices).ok());
         let sent = SentNetworkMap::new(inventory, declines_web);
-        Self { sent, expander, pending: Some(Urgency::Urgent), ..Self::default() }
+        Self { sent, pending: Some(Urgency::Urgent), ..Self::default() }
     }
 
     /// Makes the next update a full one.
     pub(super) fn reset(&mut self) {
         self.sent.reset();
-        self.expander.iter_mut().for_each(SliceReader::restart);
         self.mark(Urgency::Urgent);
     }
 
@@ -83,15 +79,15 @@ impl MapSender {
         node: NodeId,
         room: usize,
         now: Millis,
-    ) -> Result<Vec<Out>, Fault> {
+    ) -> Vec<Out> {
         let MapSource { view, map } = source;
         if !map.is_ready_for(view, node) || self.pending.take().is_none() {
-            return Ok(Vec::new());
+            return Vec::new();
         }
-        let Some(update) = map.update(view, node, &mut self.sent) else { return Ok(Vec::new()) };
+        let Some(update) = map.update(view, node, &mut self.sent) else { return Vec::new() };
 
         self.record_sent(update.index, now);
-        self.messages(view, update, room)
+        messages::slices(view, &update, room).map(Out::Slices).collect()
     }
 
     /// Like [`Self::next_update`], for these networks alone.
@@ -101,29 +97,14 @@ impl MapSender {
         node: NodeId,
         room: usize,
         networks: &BTreeSet<NetworkId>,
-    ) -> Result<Vec<Out>, Fault> {
+    ) -> Vec<Out> {
         if self.pending.is_none() || !self.has_started() {
-            return Ok(Vec::new());
+            return Vec::new();
         }
         match source.map.partial_update(source.view, node, &mut self.sent, networks) {
-            Some(update) => self.messages(source.view, update, room),
-            None => Ok(Vec::new()),
+            Some(update) => messages::slices(source.view, &update, room).map(Out::Slices).collect(),
+            None => Vec::new(),
         }
-    }
-
-    fn messages(
-        &mut self,
-        view: &Snapshot,
-        update: SliceUpdate,
-        room: usize,
-    ) -> Result<Vec<Out>, Fault> {
-        Ok(match &mut self.expander {
-            None => messages::slices(view, &update, room).map(Out::Slices).collect(),
-            Some(expander) => {
-                let update = expander.apply(update)?;
-                messages::network_map(view, &update, room).map(Out::NetworkMap).collect()
-            }
-        })
     }
 
     /// Returns `None` unless an update should be pushed. A node that owes a confirmation gets its
@@ -134,11 +115,6 @@ impl MapSender {
             Urgency::Routine => Some(Priority::Routine),
             Urgency::Bulk => None,
         }
-    }
-
-    /// Returns `true` if the node's messages share their bytes with those of other nodes.
-    pub(super) fn shares_bytes(&self) -> bool {
-        self.expander.is_none()
     }
 
     fn record_sent(&mut self, index: u64, now: Millis) {

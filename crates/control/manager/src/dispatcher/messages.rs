@@ -10,14 +10,14 @@ use prost::Message;
 use slices::SliceUpdate;
 use state::{Snapshot, StoredObject};
 use types::{
-    EndpointMode, Feature, HostPort, NetworkMapUpdate, NodeId, PortProtocol, PortSpec,
-    SecretOrConfigId, Service, ServiceId, Task, TaskId, limits,
+    EndpointMode, HostPort, NodeId, PortProtocol, PortSpec, SecretOrConfigId, Service, ServiceId,
+    Task, TaskId, limits,
 };
 use wire::id_bytes;
 use wire::v1;
 use wire::v1::{
     AssignedNetwork, AssignedRevision, Assignments, DataFileItem, DataFiles, Directive,
-    ManagerMessage, NetworkMap, TaskAssignment, manager_message,
+    ManagerMessage, TaskAssignment, manager_message,
 };
 
 use crate::options::PART_BYTES_MAX;
@@ -85,7 +85,6 @@ pub(crate) fn assignments(
     view: &Snapshot,
     difference: &AssignmentChanges,
     full: bool,
-    node_level: u32,
 ) -> (Vec<Assignments>, Vec<TaskId>) {
     let mut revisions = Vec::new();
     let mut unsent: BTreeSet<_> = difference.revisions.iter().copied().collect();
@@ -102,7 +101,7 @@ pub(crate) fn assignments(
                 revisions.extend(revision(view, task.service, task.revision));
                 unsent.remove(&(task.service, task.revision));
             }
-            tasks.extend(assignment(view, *id, node_level));
+            tasks.extend(assignment(view, *id));
         });
         left_out.extend(added.is_none().then_some(*id));
     }
@@ -142,7 +141,7 @@ fn without_login(spec: &types::TaskSpec) -> v1::TaskSpec {
     spec
 }
 
-fn assignment(view: &Snapshot, id: TaskId, node_level: u32) -> Option<TaskAssignment> {
+fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
     let task = view.task(id)?;
     // A node that has lost its record of an ended task would otherwise run it again.
     let desired = match task.status.state.is_terminal() {
@@ -155,7 +154,7 @@ fn assignment(view: &Snapshot, id: TaskId, node_level: u32) -> Option<TaskAssign
         revision: task.revision,
         slot: task.slot.number(),
         desired: desired as i32,
-        network: network(view, task, node_level),
+        network: network(view, task),
         volumes: view
             .volumes_of(task)
             .filter(|volume| view.mounts_volume(task, &volume.name))
@@ -169,7 +168,7 @@ fn assignment(view: &Snapshot, id: TaskId, node_level: u32) -> Option<TaskAssign
 
 /// Returns the network settings in a task's assignment; `None`: its container has outgoing access
 /// only.
-fn network(view: &Snapshot, task: &Task, node_level: u32) -> Option<AssignedNetwork> {
+fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
     let revision = view.revision(task.service, task.revision)?;
     let given = task.network.as_deref();
     if given.is_none() && revision.host_ports.is_empty() {
@@ -188,13 +187,13 @@ fn network(view: &Snapshot, task: &Task, node_level: u32) -> Option<AssignedNetw
         drain_max_ms: limits::DRAIN_LIMIT_DEFAULT.0,
         listens: service
             .filter(|_| !revision.spec.is_pre_deploy())
-            .map(|service| served_tcp_ports(view, service, task, node_level))
+            .map(|service| served_tcp_ports(view, service, task))
             .unwrap_or_default(),
     })
 }
 
 /// The TCP ports on which outside clients reach the service's tasks.
-fn served_tcp_ports(view: &Snapshot, service: &Service, task: &Task, node_level: u32) -> Vec<u32> {
+fn served_tcp_ports(view: &Snapshot, service: &Service, task: &Task) -> Vec<u32> {
     let stable = view.stable_spec(service).filter(|_| !view.is_new_task(task));
     let spec = stable.as_ref().unwrap_or(&service.spec);
     let own = view.ports_of(task).filter(|_| stable.is_none()).unwrap_or(spec.ports());
@@ -208,8 +207,7 @@ fn served_tcp_ports(view: &Snapshot, service: &Service, task: &Task, node_level:
     let spec = baseline.as_ref().unwrap_or(spec);
 
     let dialect = view.label_dialect();
-    // An older agent would keep waiting for a route's port after it has been corrected.
-    if Feature::WebSafety.is_in(node_level) && spec.uses_proxy(dialect) {
+    if spec.uses_proxy(dialect) {
         ports.extend(spec.web(dialect).unwrap_or_default().target_ports());
     }
     ports.into_iter().map(u32::from).collect()
@@ -274,12 +272,12 @@ pub(crate) fn data_files(
     filled.finish(|message| &mut message.more)
 }
 
-/// The changes to shared images since `sent`, which is updated. Older nodes ignore the message.
+/// The changes to shared images since `sent`, which is updated.
 pub(crate) fn images(
     view: &Snapshot,
     sent: &mut Option<state::ImageTable>,
 ) -> Option<v1::SharedImages> {
-    let epoch = view.cluster().filter(|cluster| Feature::Peers.is_in(cluster.format_level))?.epoch;
+    let epoch = view.cluster()?.epoch;
     let known = sent.replace(view.image_table().clone());
     let mut message = v1::SharedImages { full: known.is_none(), epoch, ..Default::default() };
     for ((name, id), image) in view.image_table().changes_since(&known.unwrap_or_default()) {
@@ -318,35 +316,6 @@ pub(crate) fn slices(
     filled.push_all(whole.cleared, |to| &mut to.cleared);
     filled.push_all(whole.slices, |to| &mut to.slices);
     filled.push_all(whole.closed_tasks, |to| &mut to.closed_tasks);
-    filled.finish(|message| &mut message.more).into_iter()
-}
-
-/// The same for a node that is too old to read slices.
-pub(crate) fn network_map(
-    view: &Snapshot,
-    update: &NetworkMapUpdate,
-    room: usize,
-) -> impl Iterator<Item = NetworkMap> {
-    let whole = NetworkMap::from(update);
-    let bytes_max = piece_bytes(&whole, room);
-    let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
-    let head = NetworkMap { epoch, index: whole.index, ..NetworkMap::default() };
-    let first = NetworkMap {
-        full: whole.full,
-        own: whole.own,
-        far: whole.far,
-        networks: whole.networks,
-        removed_networks: whole.removed_networks,
-        ..head.clone()
-    };
-    let mut filled = MessageList { bytes_max, ..MessageList::new(head, first) };
-    filled.push_all(whole.removed_peers, |to| &mut to.removed_peers);
-    filled.push_all(whole.removed_services, |to| &mut to.removed_services);
-    filled.push_all(whole.removed_endpoints, |to| &mut to.removed_endpoints);
-    filled.push_all(whole.peers, |to| &mut to.peers);
-    filled.push_all(whole.services, |to| &mut to.services);
-    filled.push_all(whole.endpoints, |to| &mut to.endpoints);
-    filled.push_all(whole.web, |to| &mut to.web);
     filled.finish(|message| &mut message.more).into_iter()
 }
 
@@ -399,7 +368,7 @@ mod tests {
             tasks: view.tasks().map(|task| task.id).collect(),
             removed: vec![TaskId::MAX],
         };
-        let (messages, _) = assignments(&view, &difference, true, limits::FORMAT_LEVEL);
+        let (messages, _) = assignments(&view, &difference, true);
         let bytes: Vec<usize> = messages.iter().map(Message::encoded_len).collect();
         assert!(bytes.iter().sum::<usize>() > wire::MESSAGE_BYTES_MAX, "{bytes:?}");
         assert!(bytes.iter().all(|bytes| *bytes <= PART_BYTES_MAX), "{bytes:?}");

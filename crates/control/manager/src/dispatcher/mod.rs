@@ -16,6 +16,7 @@ mod messages;
 mod network_check;
 mod networks;
 mod pacing;
+mod parking;
 mod report_batch;
 mod report_limits;
 mod responder;
@@ -140,6 +141,7 @@ pub struct DispatcherHandle {
     pub(crate) elected_at: watch::Sender<base::Millis>,
     /// Nodes whose grace period has passed, but which aren't marked as down yet.
     pub(crate) overdue_nodes: watch::Sender<BTreeSet<NodeId>>,
+    pub(crate) releases: Arc<parking_lot::Mutex<cluster::Releases>>,
     responder: Arc<responder::HeartbeatResponder>,
     last_number: Arc<AtomicU64>,
     calls: PendingCalls,
@@ -187,6 +189,7 @@ impl DispatcherHandle {
                 web_plan: network_map::SharedWebPlan::default(),
                 elected_at: watch::Sender::default(),
                 overdue_nodes: watch::Sender::default(),
+                releases: Arc::default(),
                 responder: Arc::new(responder::HeartbeatResponder::new(store, clock)),
                 last_number: Arc::default(),
                 calls: PendingCalls::default(),

@@ -89,10 +89,9 @@ impl NetworkSync {
         let source = MapSource { view: &self.view, map: &self.network_map };
         let Some(bytes) = session.update_network_map(source, node, only, now) else { return false };
 
-        // Nothing confirms a partial update, so it only counts if it takes memory of its own.
-        let is_shared = session.network_map.shares_bytes();
-        if only.is_none() || !is_shared {
-            self.queue.record_sent(node, bytes, is_shared, now);
+        // Nothing confirms a partial update, so it doesn't count.
+        if only.is_none() {
+            self.queue.record_sent(node, bytes, now);
         }
         true
     }

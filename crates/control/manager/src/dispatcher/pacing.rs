@@ -83,7 +83,9 @@ impl Dispatcher {
     /// Restarts the timers that measure the node's silence, because it has sent a message.
     pub(super) fn record_contact(&mut self, node: NodeId) {
         let now = self.clock.monotonic();
-        self.liveness.record_contact(node, down_grace(&self.view), now);
+        let is_parked = self.sessions.get(&node).is_some_and(|session| session.is_parked);
+        let least = if is_parked { super::parking::PARKED_GRACE } else { Millis::ZERO };
+        self.liveness.record_contact(node, down_grace(&self.view).max(least), now);
         let idle_until = self.sessions.get(&node).and_then(|session| session.idle_until);
         self.expect_heartbeat_from(node, now.max(idle_until.unwrap_or_default()));
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use state::{Change, ChangeSet, Snapshot};
-use types::{NodeDescription, NodeId, NodeState, NodeStatus, TaskId, TaskStatus, limits};
+use types::{NodeDescription, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
 
 use super::event_loop::dispatch_change_set;
 use crate::options::{REPORT_BYTES_PER_PROPOSAL_MAX, REPORTS_PER_PROPOSAL_MAX};
@@ -17,9 +17,6 @@ pub(super) struct ReportBatch {
     reports: BTreeMap<TaskId, TaskStatus>,
     statuses: BTreeMap<NodeId, NodeStatus>,
     descriptions: BTreeMap<NodeId, NodeDescription>,
-    /// Complete descriptions of nodes that were stored shortened, because not all managers could
-    /// read the whole of them yet.
-    shortened: BTreeMap<NodeId, NodeDescription>,
     proposed: Proposed,
 }
 
@@ -115,19 +112,10 @@ impl ReportBatch {
     /// Takes the changes that store descriptions and statuses of nodes that are still there.
     pub(super) fn take_nodes(&mut self, view: &Snapshot) -> Vec<ChangeSet> {
         let exists = |node: &NodeId| view.node(*node).is_some();
-        let level = view.format_level();
-        if level >= limits::FORMAT_LEVEL {
-            for (id, description) in take(&mut self.shortened) {
-                self.descriptions.entry(id).or_insert(description);
-            }
-        }
         let mut described = Vec::new();
         for (id, whole) in take(&mut self.descriptions).into_iter().filter(|(id, _)| exists(id)) {
-            let description = Box::new(whole.clone().downgraded_to(level));
-            self.proposed.descriptions.insert(id, whole.clone());
-            if *description != whole {
-                self.shortened.insert(id, whole);
-            }
+            let description = Box::new(whole.clone());
+            self.proposed.descriptions.insert(id, whole);
             described.push(dispatch_change_set(Change::DescribeNode { id, description }));
         }
 
@@ -156,7 +144,6 @@ impl ReportBatch {
 
 #[cfg(test)]
 mod tests {
-    use state::SnapshotBuilder;
     use testkit::{fixture, node_id};
 
     use super::*;
@@ -177,32 +164,5 @@ mod tests {
         assert!(batch.may_mark_down(node));
         batch.confirm();
         assert!(!batch.may_mark_down(node));
-    }
-
-    #[test]
-    fn new_description_fields_are_stored_once_all_managers_support_them() {
-        let ready = fixture("node a ready").view;
-        let at_level = |format_level| {
-            let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
-            let cluster = (**ready.cluster().unwrap()).clone();
-            restore.cluster(types::Cluster { format_level, ..cluster });
-            ready.nodes().for_each(|node| restore.node((**node).clone()));
-            restore.finish().unwrap()
-        };
-        let stored = |atoms: Vec<ChangeSet>| -> Vec<String> {
-            let trust = |change: &Change| match change {
-                Change::DescribeNode { description, .. } => Some(description.trust.clone()),
-                _ => None,
-            };
-            atoms.iter().flat_map(|atom| &atom.changes).filter_map(trust).collect()
-        };
-        let mut gathered = ReportBatch::default();
-        let output = NodeDescription { trust: "roots".into(), ..NodeDescription::default() };
-        gathered.describe(node_id("a"), output);
-        assert_eq!(stored(gathered.take_nodes(&at_level(1))), [""]);
-        assert_eq!(stored(gathered.take_nodes(&at_level(1))), [""; 0]);
-        let newest = at_level(limits::FORMAT_LEVEL);
-        assert_eq!(stored(gathered.take_nodes(&newest)), ["roots"]);
-        assert_eq!(stored(gathered.take_nodes(&newest)), [""; 0]);
     }
 }

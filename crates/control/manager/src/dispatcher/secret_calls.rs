@@ -13,9 +13,7 @@ use state::Snapshot;
 use supervision::{Backoff, Restarts};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use types::{
-    Feature, NodeId, SecretOrConfigId, SensitiveBytes, ServiceId, TaskId, short_plugin_name,
-};
+use types::{NodeId, SecretOrConfigId, SensitiveBytes, ServiceId, TaskId, short_plugin_name};
 
 use super::event_loop::Dispatcher;
 use super::{DispatcherCommand, DispatcherHandle, secret_request};
@@ -189,12 +187,6 @@ impl SecretFetch {
         let (driver, request) = secret_request::build(&view, self.target)?;
         let name = request["SecretName"].as_str().unwrap_or_default();
 
-        // A successful trial would stop the old task there, and no replacement could follow it.
-        let node = &view.node(self.target.node)?.description;
-        if self.target.session.is_none() && !Feature::SecretDrivers.is_in(node.format_level) {
-            let host = &node.hostname;
-            return Some(Err(format!("cannot get secret {name}: upgrade Shoal on {host} first")));
-        }
         drop(view);
 
         let result = self.dispatcher.plugins.get_secret(&driver, &request).await;

@@ -38,11 +38,11 @@ pub(crate) struct Session {
     /// Tells sessions of one node apart.
     pub number: u64,
     pub address: String,
-    /// The node has sent its hello.
+    /// The node has sent its hello, and has been welcomed.
     pub has_hello: bool,
-    /// Zero until the hello has arrived.
-    pub format_level: u32,
-    /// The leader's term, which is also zero until then.
+    /// The node has sent its hello, but gets no orders. See [`super::parking`].
+    pub is_parked: bool,
+    /// The leader's term, which is zero until then.
     pub term: u64,
     pub last_received: Millis,
     /// Set while the node is idle: its silence only counts from this time on.
@@ -50,8 +50,6 @@ pub(crate) struct Session {
     /// The last period that the node was told.
     pub heartbeat_period: Millis,
     pub sent_messages: u64,
-    /// The node opens connections on request.
-    pub answers_calls: bool,
     pub inventory: Inventory,
     /// It has reported unknown tasks after a restore, and that is not stored yet.
     pub is_unsettled: bool,
@@ -84,13 +82,12 @@ impl Session {
             number,
             address,
             has_hello: false,
-            format_level: 0,
+            is_parked: false,
             term: 0,
             last_received: Millis::ZERO,
             idle_until: None,
             heartbeat_period: Millis::ZERO,
             sent_messages: 0,
-            answers_calls: false,
             inventory: Inventory::Awaited,
             is_unsettled: false,
             sent_volumes: None,
@@ -109,6 +106,10 @@ impl Session {
             sent_images: None,
             directive: None,
         }
+    }
+
+    pub(crate) fn is_identified(&self) -> bool {
+        self.has_hello || self.is_parked
     }
 
     /// Records a heartbeat, and the period in its reply. Without a reply, the last period holds.
@@ -182,8 +183,6 @@ impl Session {
             Some(networks) => self.network_map.partial_update(source, node, room, networks),
             None => self.network_map.next_update(source, node, room, now),
         };
-        let report = |fault: &_| tracing::error!(node.id = %node, %fault, "cannot read a slice");
-        let messages = messages.inspect_err(report).ok()?;
 
         let bytes = messages.iter().map(Out::encoded_len).sum();
         messages.into_iter().all(|message| self.send(message)).then_some(bytes)
@@ -251,7 +250,7 @@ impl Session {
             return true;
         }
         self.has_sent_assignments = true;
-        let (messages, left_out) = messages::assignments(view, difference, full, self.format_level);
+        let (messages, left_out) = messages::assignments(view, difference, full);
 
         for task in left_out.iter().filter_map(|id| view.task(*id)) {
             self.sent_assignments.mark_unsent(task);
@@ -263,9 +262,4 @@ impl Session {
         }
         messages.into_iter().all(|message| self.send(Out::Assignments(message)))
     }
-}
-
-/// `false` if a reply to a heartbeat could crowd out a message that must not be lost.
-pub(super) fn has_room(tx: &mpsc::Sender<ManagerMessage>) -> bool {
-    tx.capacity() > tx.max_capacity() / 4
 }

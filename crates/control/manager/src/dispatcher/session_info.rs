@@ -34,9 +34,8 @@ impl SessionPublisher {
         self.sessions.send_if_modified(|known| known.remove(&node).is_some());
     }
 
-    /// A node from before format levels existed counts as level 1.
     pub(super) fn set_session(&self, node: NodeId, session: u64, level: u32) {
-        let greeting = SessionInfo { session, level: level.max(1) };
+        let greeting = SessionInfo { session, level };
         self.sessions.send_if_modified(|known| known.insert(node, greeting) != Some(greeting));
     }
 

@@ -6,31 +6,22 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::{Semaphore, mpsc};
 use types::NodeId;
-use wire::v1::node_message::Message as In;
-use wire::v1::{Heartbeat, NodeMessage};
+use wire::v1::NodeMessage;
 
 use super::DispatcherCommand;
 
 /// Even an empty message counts this much, so that one session can't fill the loop's inbox.
 const SHARE_BYTES_MIN: usize = wire::MESSAGE_BYTES_MAX / 64;
 
-/// Carries a session's messages into the loop, until either is gone. The heartbeats that an older
-/// node sends here go to `on_heartbeat` instead.
+/// Carries a session's messages into the loop, until either is gone.
 pub(super) async fn read_session(
     node: NodeId,
     session: u64,
     mut rx: BoxStream<'static, NodeMessage>,
     inbox: mpsc::Sender<DispatcherCommand>,
-    on_heartbeat: impl Fn(Heartbeat),
 ) {
     let waiting = Arc::new(Semaphore::new(wire::MESSAGE_BYTES_MAX));
     while let Some(message) = rx.next().await {
-        if let Some(In::Heartbeat(beat)) = message.message {
-            on_heartbeat(beat);
-            tokio::task::coop::consume_budget().await;
-            continue;
-        }
-
         let bytes =
             prost::Message::encoded_len(&message).clamp(SHARE_BYTES_MIN, wire::MESSAGE_BYTES_MAX);
         let Ok(_share) = Arc::clone(&waiting).acquire_many_owned(bytes as u32).await else {
@@ -56,7 +47,7 @@ mod tests {
     fn one_session_cannot_fill_the_dispatchers_inbox() {
         let (inbox, waiting) = mpsc::channel(INBOX_MAX);
         let flood = futures::stream::repeat(NodeMessage::default()).boxed();
-        assert_eq!(read_session(testkit::node_id("a"), 1, flood, inbox, drop).now_or_never(), None);
+        assert_eq!(read_session(testkit::node_id("a"), 1, flood, inbox).now_or_never(), None);
         assert_eq!(waiting.len(), 64);
     }
 }

@@ -45,7 +45,7 @@ impl Dispatcher {
         let TickEffects { should_judge, unrenewed, needs_keep_alive } =
             self.liveness.tick(&self.view, self.clock.monotonic());
         self.flush_if_suspects_are_stale();
-        if should_judge {
+        if should_judge && !self.awaits_upgrade {
             self.judge_silent_nodes();
         }
 
@@ -82,8 +82,8 @@ impl Dispatcher {
         self.allow_renewals_if_safe(node);
     }
 
-    fn allow_renewals_if_safe(&mut self, node: NodeId) {
-        if self.sessions.get(&node).is_none_or(|session| !session.has_hello) {
+    pub(super) fn allow_renewals_if_safe(&mut self, node: NodeId) {
+        if self.sessions.get(&node).is_none_or(|session| !session.is_identified()) {
             return;
         }
 
@@ -115,6 +115,7 @@ impl Dispatcher {
 
     fn mark_down(&mut self, node: NodeId) {
         self.liveness.record_down(node);
+        self.handle.releases.lock().remove(&node);
         self.end_session(node);
         // A node that has left the swarm is already stored as down, with that reason.
         if self.batch.has_status_of(node) || self.view.node(node).is_some_and(|it| !it.is_lost()) {
@@ -146,13 +147,17 @@ impl Dispatcher {
         let urgent = view.isolate("failovers", StoredObject::Cluster, || input.failover_sources());
         let urgent = urgent.unwrap_or_default();
 
-        let is_due = |id: &NodeId| urgent.contains(id) || !self.liveness.defers_down(view, *id);
+        let is_due = |id: &NodeId| urgent.contains(id) || !self.liveness.defers_down(*id);
         self.liveness.overdue().iter().copied().filter(is_due).collect()
     }
 
     /// Stops waiting for the silent nodes, and returns those whose grace period has passed.
     pub(super) fn give_up_awaited_nodes(&mut self) -> Option<BTreeSet<NodeId>> {
         self.led_term?;
+        if self.awaits_upgrade {
+            return Some(self.give_up_silent_upgrades());
+        }
+
         let view = self.store.snapshot();
         let silent = self.liveness.silent();
         let is_awaited = |id: &NodeId| {

@@ -142,7 +142,12 @@ impl Leader {
 
     fn set_quorum(&self, is_leader: bool) {
         let leader = is_leader.then(|| (1, "manager".to_owned()));
-        self.store.leadership.send_replace(Leadership { term: 1, is_leader, leader });
+        self.store.leadership.send_replace(Leadership {
+            term: 1,
+            is_leader,
+            awaits_upgrade: false,
+            leader,
+        });
         *self.store.confirmation_age.lock() = Some(Millis(if is_leader { 50 } else { 2_001 }));
     }
 

@@ -52,12 +52,7 @@ impl Dispatcher {
                 )
                 .ok()
         });
-        // Adoption stores the status, and a restored cluster has the format level of its backup.
-        let storable = |mut item: UnknownTask| {
-            item.task.status = item.task.status.at_level(self.view.format_level());
-            item
-        };
-        let read: Vec<UnknownTask> = read.map(storable).collect();
+        let read: Vec<UnknownTask> = read.collect();
         self.handle.unknown_tasks.send_modify(|known| match is_first {
             true => drop(known.insert(node, read)),
             false => update_statuses(known.entry(node).or_default(), read),

@@ -16,8 +16,8 @@ const LARGE_ROUTINE_PERIOD: Millis = Millis(10);
 /// After a quiet time, this many are pushed at once.
 const PUSH_BURST: u64 = 200;
 const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// A few nodes on slow links must not use up the limit, so each counts for at most this much
-/// of the bytes that it shares with others. An older node's own copy counts in full.
+/// A few nodes on slow links must not use up the limit, so each counts for at most this much. They
+/// share most of their bytes.
 const NODE_BYTES_MAX: usize = 1024 * 1024;
 /// Smaller updates aren't counted.
 const NODE_BYTES_MIN: usize = 16 * 1024;
@@ -133,13 +133,12 @@ impl UpdateQueue {
         }
     }
 
-    pub(super) fn record_sent(&mut self, node: NodeId, bytes: usize, is_shared: bool, now: Millis) {
+    pub(super) fn record_sent(&mut self, node: NodeId, bytes: usize, now: Millis) {
         if bytes >= NODE_BYTES_MIN {
             let earlier = self.in_flight.get(&node).map_or(0, |sent| sent.bytes);
             self.record_arrival(node);
 
-            let bytes = earlier + bytes;
-            let bytes = if is_shared { bytes.min(NODE_BYTES_MAX) } else { bytes };
+            let bytes = (earlier + bytes).min(NODE_BYTES_MAX);
             self.in_flight.insert(node, InFlight { bytes, since: now });
             self.in_flight_bytes += bytes;
         }
@@ -172,7 +171,7 @@ mod tests {
             due.iter().for_each(|node| queue.push(*node, Priority::Routine));
             let mut served = Vec::new();
             while let Some(Turn { node, .. }) = queue.pop(now) {
-                queue.record_sent(node, 100 * NODE_BYTES_MAX, true, now);
+                queue.record_sent(node, 100 * NODE_BYTES_MAX, now);
                 served.push(node);
             }
             served

@@ -64,18 +64,12 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
         }
     }
 
-    // An agent of an earlier release applies only the last order with each name to its tasks.
-    for (node, known) in &mut orders {
-        let primary = wire::id_bytes(node.0);
-        known.orders.sort_by_key(|order| order.volume.as_ref().map(|it| it.home == primary));
-    }
     orders
 }
 
 fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
     let job = volume.job.as_ref().filter(|job| job.node == node);
-    let needs_keys = (volume.primary == Some(node) || job.is_some())
-        && volumes::can_keep_backups_apart(view, volume, node);
+    let needs_keys = volume.primary == Some(node) || job.is_some();
     let keys = needs_keys.then(|| backup_keys(view, volume, Some(node)));
     let (password, target_secret) =
         keys.flatten().map(|keys| (keys.password.0, keys.target_secret)).unzip();

@@ -8,7 +8,7 @@ use base::Millis;
 use interfaces::Clock;
 use state::{Change, ChangeSet, Snapshot, StateEvent, StoredObject};
 use types::volume_policy::LEASE_PROMISE;
-use types::{Feature, NodeId, NodeVolumes, RedactedString, VolumeId};
+use types::{NodeId, NodeVolumes, RedactedString, VolumeId};
 use volumes::{NodeVolumeReport, VolumeInput, VolumeReports};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
@@ -164,9 +164,7 @@ impl Dispatcher {
                 self.handle.responder.mark_undecided(new.id);
             }
         }
-        let lacks_key = view.cluster().is_some_and(|cluster| {
-            cluster.backup_key.0.is_empty() && Feature::Peers.is_in(cluster.format_level)
-        });
+        let lacks_key = view.cluster().is_some_and(|cluster| cluster.backup_key.0.is_empty());
         if lacks_key && let Ok(key) = crate::new_unlock_key() {
             atoms.push(dispatch_change_set(Change::SetBackupKey(RedactedString(key))));
         }

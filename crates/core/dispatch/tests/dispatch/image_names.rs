@@ -140,7 +140,6 @@ fn turning_worker_images_off_ends_their_names_and_takes_no_new_ones() {
     let cluster = (**view.cluster().unwrap()).clone();
     let mut spec = Box::new(cluster.spec);
     spec.labels.insert(labels::WORKER_IMAGES.into(), "off".into());
-    assert!(types::validate_cluster_spec(&spec, 3).is_err(), "an older manager would ignore it");
     apply(
         &mut view,
         ChangeAuthor::Api,
@@ -153,13 +152,12 @@ fn turning_worker_images_off_ends_their_names_and_takes_no_new_ones() {
 #[test]
 fn records_of_format_3_get_their_rank_when_the_level_rises() {
     let mut view = at_level_3(&cluster("node b ready label.shoal.builder=true"));
-    name(&mut view, "b", report(HOSTED, 'a')).unwrap();
-    name(&mut view, "w", report(APP, 'b')).unwrap();
     let hijacked = "registry.example/my/app:2";
     let accepted_by_format_3 =
-        SharedImage { node: node_id("w"), named_by: None, ..report(hijacked, 'c') };
-    store(&mut view, [accepted_by_format_3]);
-    assert!(view.images().all(|image| image.named_by.is_none() && image.version == 0));
+        [("b", HOSTED, 'a'), ("w", APP, 'b'), ("w", hijacked, 'c')].map(|(node, name, id)| {
+            SharedImage { node: node_id(node), named_by: None, ..report(name, id) }
+        });
+    store(&mut view, accepted_by_format_3);
     apply(&mut view, ChangeAuthor::Cluster, Change::RaiseFormatLevel(4));
     assert_eq!(meaning(&view, HOSTED), Some((id('a'), false)));
     assert_eq!(meaning(&view, APP), Some((id('b'), true)));
@@ -241,7 +239,7 @@ fn a_lone_node_prunes_only_images_that_no_service_names() {
 }
 
 #[test]
-fn an_index_is_stored_only_when_every_node_can_read_it() {
+fn a_multi_platform_image_is_stored_under_the_id_of_its_index() {
     let variant = |digit, architecture: &str| types::ImageVariant {
         id: id(digit),
         platform: types::Platform {
@@ -251,16 +249,8 @@ fn an_index_is_stored_only_when_every_node_can_read_it() {
         },
     };
     let index = types::ImageIndex::new(vec![variant('a', "amd64"), variant('b', "arm64")]).unwrap();
-    for (format_level, has_index) in [(3, false), (4, true)] {
-        let mut view = cluster("");
-        for host in ["m", "v", "w"] {
-            let mut description = Box::new(node(&view, host).description);
-            description.format_level = if host == "w" { format_level } else { 4 };
-            let change = Change::DescribeNode { id: node_id(host), description };
-            apply(&mut view, ChangeAuthor::Dispatch, change);
-        }
-        name(&mut view, "m", SharedImage { index: index.clone(), ..report(APP, 'a') }).unwrap();
-        let stored = view.image_named(APP).unwrap();
-        assert_eq!((stored.index.is_some(), stored.id == id('a')), (has_index, !has_index));
-    }
+    let mut view = cluster("");
+    name(&mut view, "m", SharedImage { index, ..report(APP, 'a') }).unwrap();
+    let stored = view.image_named(APP).unwrap();
+    assert!(stored.index.is_some() && stored.id != id('a'));
 }

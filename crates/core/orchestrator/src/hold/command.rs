@@ -8,9 +8,9 @@ use base::IdGenerator;
 use scheduler::Succession;
 use state::TaskPhase;
 use types::delivery::{Hold, HoldCause, HoldPhase, HoldStep, PRE_DEPLOY_TASK, Verdict};
-use types::{Feature, SlotKey, Task, TaskId, TaskState};
+use types::{SlotKey, Task, TaskId, TaskState};
 
-use super::{is_overdue, missed_deadline};
+use super::is_overdue;
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::drain_deadline;
 use crate::judgement::last_stop;
@@ -31,7 +31,7 @@ pub(super) fn next_step(
         return None;
     }
     let Some(task) = hold.command.and_then(|id| view.task(id)) else {
-        return if is_paused { None } else { start(decision, hold, ids) };
+        return if is_paused { None } else { start(decision, ids) };
     };
 
     // If a lost node returns with the result, the paused update continues.
@@ -66,21 +66,12 @@ pub(super) fn next_step(
     })
 }
 
-fn start(
-    decision: &mut ServiceDecision<'_>,
-    hold: &Hold,
-    ids: &mut IdGenerator,
-) -> Option<HoldStep> {
+fn start(decision: &mut ServiceDecision<'_>, ids: &mut IdGenerator) -> Option<HoldStep> {
     if decision.service.spec.is_stopped() {
         return None;
     }
 
-    // Otherwise the command is only prepared now, and `decide_commands` releases it.
-    let starts_at_once = !decision.view.supports(Feature::PreparedUpdates);
-    if starts_at_once && !has_made_way(decision, None) {
-        let verdict = missed_deadline(OLD_TASKS_REMAIN.to_owned());
-        return is_overdue(decision, hold.since).then_some(HoldStep::Fail(verdict));
-    }
+    // The command is only prepared now, and `decide_commands` releases it.
     Some(HoldStep::RunCommand(TaskId(ids.generate())))
 }
 
@@ -152,7 +143,6 @@ fn must_yield(decision: &mut ServiceDecision<'_>, commands: &[&Task]) -> bool {
     if let Some(hold) = decision.service.hold().filter(|hold| hold.phase == HoldPhase::PreDeploy) {
         let command = hold.command.and_then(|id| view.task(id));
         return working.is_empty()
-            || !view.supports(Feature::PreparedUpdates)
             || command.is_some_and(|task| could_start(decision, task, &working));
     }
 
@@ -221,7 +211,7 @@ fn commands<'a>(decision: &ServiceDecision<'a>) -> Vec<&'a Task> {
 fn is_exclusive(decision: &ServiceDecision<'_>) -> bool {
     let view = decision.view;
     decision.is_fenced()
-        || view.follows_volumes(decision.service)
+        || decision.service.spec.follows_volumes()
         || view.exclusive_csi_mount(&decision.service.spec).is_some()
 }
 

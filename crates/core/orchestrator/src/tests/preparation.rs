@@ -57,11 +57,6 @@ fn a_task_that_is_not_working_does_not_wait() {
 }
 
 #[test]
-fn a_cluster_with_older_managers_stops_the_old_task_at_once() {
-    assert!(stops(&updating("", "", "level 6")));
-}
-
-#[test]
 fn a_new_task_is_prepared_in_the_place_of_the_old_one() {
     let pending = format!("task web.1 pending desired=ready age=1s\n{STUCK}");
     for settings in ["port=80", "reserve.mem=700MiB"] {

@@ -436,33 +436,6 @@ fn a_global_task_does_not_wait_for_a_predecessor_that_was_never_assigned() {
 }
 
 #[test]
-fn below_level_5_an_update_stores_only_a_message_that_means_the_same() {
-    let waiting = "now 12:00:00
-         node a ready full
-         service web global
-         change web image=nginx:2
-         update web updating since=11:58:00
-         task web.a running rev=old";
-    for text in [waiting, &failing("restart=none"), &failing("restart=none update.action=rollback")]
-    {
-        let stored_at = |level: u32| {
-            let fixture = testkit::fixture(&format!("{text}\nlevel {level}"));
-            let plan = super::plan(&fixture.view, fixture.now);
-            let mut changes = plan.change_sets.into_iter().flat_map(|set| set.changes);
-            let status = changes.find_map(|change| match change {
-                Change::SetUpdateStatus { status, .. } => status,
-                Change::RollBack { status, .. } => Some(status),
-                _ => None,
-            });
-            status.unwrap()
-        };
-
-        assert_eq!(stored_at(4).stated_detail, None);
-        assert_eq!(stored_at(5).stated_detail, Some(stored_at(4).detail()));
-    }
-}
-
-#[test]
 fn an_update_continues_after_a_pending_replica_has_taken_the_freed_node() {
     let text = "now 12:00:00
          node a ready

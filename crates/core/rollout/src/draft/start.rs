@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use state::{KeptTasks, Transition};
 use types::delivery::{Baseline, Hold, HoldCause, HoldPhase, StableVersion, Verdict};
-use types::{Feature, Service, Task, TaskState, UpdateState};
+use types::{Service, Task, TaskState, UpdateState};
 
 use super::{Draft, is_rolled_back};
 use crate::event::{Event, SpecChange};
@@ -73,9 +73,8 @@ impl Draft<'_> {
     fn keeps_failed_update(&self, change: &SpecChange<'_>) -> bool {
         let Some(update) = &change.old.update else { return false };
         let has_same_tasks = self.service.revision == change.old.revision;
-        self.view.supports(Feature::VersionOutcomes)
-            && (update.state.is_paused() && change.only_scales()
-                || update.has_completed_with_failure() && has_same_tasks)
+        update.state.is_paused() && change.only_scales()
+            || update.has_completed_with_failure() && has_same_tasks
     }
 
     /// Records that another version has taken over the hold. A paused one keeps its verdict.
@@ -125,11 +124,7 @@ impl Draft<'_> {
 
     /// The baseline ends with its update, but later rollbacks must skip the same versions.
     fn record_unproven_versions(&mut self) {
-        let baseline = self.service.delivery.baseline.as_ref();
-        let Some(baseline) = baseline.filter(|_| self.view.supports(Feature::VersionOutcomes))
-        else {
-            return;
-        };
+        let Some(baseline) = &self.service.delivery.baseline else { return };
 
         let skipped = baseline.version + 1..self.version();
         let history = self.view.history(&self.service);

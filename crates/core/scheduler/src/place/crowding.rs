@@ -10,12 +10,12 @@ use state::Snapshot;
 use types::{NodeId, Revision, Service, Slot, Task, TaskId};
 
 use super::{Branch, Rank, SpreadTree, build_tree, failed_nodes, fits, has_scarce_resources};
+use crate::TaskGroup;
 use crate::filter::{FilterCache, FilterMisses};
 use crate::generic_resources::GenericResourceUsage;
 use crate::nodes::NodeTable;
 use crate::ports::HostPorts;
 use crate::replacements::Replacements;
-use crate::{TaskGroup, secret_drivers};
 
 /// Returns one of the `movable` tasks of a replicated service that has a less crowded place to go.
 ///
@@ -30,7 +30,7 @@ pub fn crowded_task(
 ) -> Option<TaskId> {
     let group = &TaskGroup { service, revision, tasks: &[] };
     // Volumes and failures matter more to a placement than an even spread.
-    if view.follows_volumes(service)
+    if service.spec.follows_volumes()
         || revision.spec.container.has_csi_mounts()
         || !failed_nodes(view, group).is_empty()
     {
@@ -40,7 +40,6 @@ pub fn crowded_task(
     let nodes = NodeTable::new(view);
     let mut filters = FilterCache::default();
     let allowed = filters.allowed_nodes(view, &nodes, revision, &[]);
-    let allowed = secret_drivers::without_older_nodes(view, &nodes, revision, allowed);
     let roomy = allowed.without(&nodes.full_disks);
     let allowed = roomy.as_ref().unwrap_or(&allowed);
     let images = filters.with_image(&nodes, &revision.spec.container.image);

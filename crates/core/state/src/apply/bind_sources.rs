@@ -3,7 +3,8 @@
 //! The record is part of the service, so it outlives tasks, updates and leaders. A source that has
 //! existed never counts as created again.
 
-use types::{BindSource, Feature, Service, Task, TaskId, TaskState, TaskStatus, limits};
+use types::replay::Gate;
+use types::{BindSource, Service, Task, TaskId, TaskState, TaskStatus, limits};
 
 use crate::apply::EntryStamp;
 use crate::{Snapshot, StateEvent};
@@ -48,7 +49,7 @@ impl Snapshot {
                     mount.creates_source() && is_undecided(service.bind_sources.get(&path), task)
                 })
         };
-        self.supports(Feature::BindSources)
+        self.follows(Gate::BindSources)
             && can_decide(task)
             && self.tasks_of_service(task.service).any(|other| {
                 other.status.missing_binds.is_none()

@@ -8,9 +8,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use types::replay::Gate;
 use types::{
-    Attachment, ErrorCode, Fault, Feature, Network, NetworkId, NetworkSpec, PortSpec, PublishMode,
-    Service, ServiceEndpoint, ServiceId, ServiceSpec, Subnet, Task, TaskId, TaskNetwork, TaskState,
+    Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, PortSpec, PublishMode, Service,
+    ServiceEndpoint, ServiceId, ServiceSpec, Subnet, Task, TaskId, TaskNetwork, TaskState,
     TaskStatus, limits, nets_overlap,
 };
 
@@ -182,7 +183,7 @@ impl Snapshot {
     /// returns.
     fn is_stopping_on_lost_node(&self, task: &Task) -> bool {
         let is_lost = self.node_of(task).is_some_and(|node| node.is_lost());
-        self.supports(Feature::LostTaskNetworks) && task.desired > TaskState::Running && is_lost
+        self.follows(Gate::LostTaskNetworks) && task.desired > TaskState::Running && is_lost
     }
 
     fn allocate_network(

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use types::replay::Gate;
 use types::{
-    ErrorCode, Fault, Feature, FileRevisions, Service, ServiceId, ServiceSpec, ServiceVersion,
-    UpdateStatus, VersionCause,
+    ErrorCode, Fault, FileRevisions, Service, ServiceId, ServiceSpec, ServiceVersion, UpdateStatus,
+    VersionCause,
 };
 
 use super::service::first_run;
@@ -98,7 +99,7 @@ impl Snapshot {
     /// If the service was scaled during an update, its previous spec is the failing one too.
     /// Returns the version before that update.
     fn version_before_scaled_update(&self, service: &Service) -> Option<u64> {
-        if !self.supports(Feature::History) {
+        if !self.follows(Gate::History) {
             return None;
         }
         let history = self.history(service);

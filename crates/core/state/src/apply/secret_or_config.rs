@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
+use types::replay::Gate;
 use types::{
-    ErrorCode, Fault, Feature, FileReference, SecretOrConfig, SecretOrConfigId, SecretOrConfigKind,
+    ErrorCode, Fault, FileReference, SecretOrConfig, SecretOrConfigId, SecretOrConfigKind,
     SecretOrConfigSpec, Service, ServiceHistory, ServiceSpec, VersionCause, limits,
 };
 
@@ -35,8 +36,7 @@ impl Snapshot {
             return Err(conflict("Name", message));
         }
         self.data_names.insert((kind, name), id);
-        let content_version =
-            if !self.supports(Feature::ContentVersions) { 0 } else { stamp.index };
+        let content_version = if !self.follows(Gate::ContentVersions) { 0 } else { stamp.index };
         let meta = new_meta(stamp);
         let spec = (**spec).clone();
         let object = SecretOrConfig { id, kind, meta, spec, content_version, content_changes: 0 };
@@ -94,12 +94,12 @@ impl Snapshot {
         }
         self.check_total_size(spec.content.0.len())?;
         let is_new = (&old.spec.content, &old.spec.template) != (&spec.content, &spec.template);
-        let content_version = match self.format_level() {
-            ..3 => 0,
-            _ if is_new => stamp.index,
-            _ => old.content_since(),
+        let content_version = match is_new {
+            _ if !self.follows(Gate::ContentVersions) => 0,
+            true => stamp.index,
+            false => old.content_since(),
         };
-        let is_versioned = is_new && self.supports(Feature::History);
+        let is_versioned = is_new && self.follows(Gate::History);
         let content_changes = old.content_changes + u64::from(is_versioned);
         // Read the histories first, because a service that has none yet uses the newest content.
         let users = self.versioned_users(id);
@@ -165,7 +165,7 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let is_continued = self.record_version(stamp, old.id, history, new);
-        let can_be_undone = self.supports(Feature::History);
+        let can_be_undone = self.follows(Gate::History);
         self.add_revision(old.id, stamp.index, &old.spec);
         self.with_service(stamp, old.id, events, |service| {
             service.revision = stamp.index;

@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
+use types::replay::Gate;
 use types::{
-    ErrorCode, Fault, Feature, JobRun, Rebalance, RestartHistory, Revision, Service,
-    ServiceHistory, ServiceId, ServiceReason, ServiceSpec, SlotKey, Task, UpdateCause, UpdateState,
-    UpdateStatus, VersionCause, limits,
+    ErrorCode, Fault, JobRun, Rebalance, RestartHistory, Revision, Service, ServiceHistory,
+    ServiceId, ServiceReason, ServiceSpec, SlotKey, Task, UpdateCause, UpdateState, UpdateStatus,
+    VersionCause, limits,
 };
 
 use crate::apply::{ChangeOrigin, EntryStamp, check_version, missing, new_meta, touch};
@@ -158,7 +159,7 @@ impl Snapshot {
         // A service that was rolled back to an old content keeps it through unrelated updates.
         let files = self.resolve_files(spec, &self.history(&old).files());
         let new = NewVersion { spec: Arc::clone(spec), files, cause: VersionCause::Update, origin };
-        let resets_status = self.supports(Feature::UpdateStatus);
+        let resets_status = self.follows(Gate::UpdateStatus);
         self.replace_spec(stamp, &old, &new, events, |s| {
             let state = s.update.as_ref().map(|update| update.state);
             // A change by a user resumes a paused update, unless the leader's transition keeps it.
@@ -351,7 +352,7 @@ impl Snapshot {
     }
 
     /// Adds events for tasks that are unchanged, but may have gained or lost their traffic.
-    pub(super) fn announce_tasks(
+    pub(crate) fn announce_tasks(
         &self,
         service: ServiceId,
         is_affected: fn(&Task) -> bool,
@@ -361,7 +362,7 @@ impl Snapshot {
         events.extend(tasks.map(|it| StateEvent::Task { task: it.id, service, node: it.node }));
     }
 
-    pub(super) fn release_stable_revision(&mut self, old: &Service) {
+    pub(crate) fn release_stable_revision(&mut self, old: &Service) {
         if let Some(stable) = old.stable() {
             self.release_revision((old.id, stable.revision));
         }

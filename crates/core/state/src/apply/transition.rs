@@ -10,7 +10,8 @@ use super::{ChangeOrigin, EntryStamp, missing, out_of_date};
 use crate::history::NewVersion;
 use crate::{ApplyError, Change, PreviousSpec, Revert, Snapshot, StateEvent, Transition};
 
-/// The services whose rollouts the leader has decided. The others get the rules of level 5.
+/// The services whose rollouts the leader has decided. Below level 8, the others get the rules in
+/// `replay`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Decided<'a> {
     #[default]

@@ -7,8 +7,7 @@ use base::Millis;
 
 use super::values::parse_period;
 use super::{BlueGreen, Canary, ScalePolicy, ScaleTarget, parse_command};
-use crate::labels::{self, BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SLEEP_AFTER};
-use crate::validate::needs_upgrade;
+use crate::labels::{BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SLEEP_AFTER};
 use crate::web::{HTTP, HTTP_PREVIEW, parse_host};
 use crate::{Fault, NetworkId, ServiceMode, ServiceSpec, TaskSpec};
 
@@ -67,16 +66,16 @@ impl ServiceSpec {
 
     /// Validates the delivery labels of a submitted spec. A problem that the `stored` spec already
     /// has is accepted, so that such a service can still be scaled and updated.
-    pub fn validate_delivery(&self, level: u32, stored: Option<&Self>) -> Result<(), Fault> {
-        let known = stored.map(|spec| spec.delivery_faults(level)).unwrap_or_default();
-        let mut faults = self.delivery_faults(level).into_iter();
+    pub fn validate_delivery(&self, stored: Option<&Self>) -> Result<(), Fault> {
+        let known = stored.map(|spec| spec.delivery_faults()).unwrap_or_default();
+        let mut faults = self.delivery_faults().into_iter();
         faults.find(|fault| !known.contains(fault)).map_or(Ok(()), Err)
     }
 
     /// The problems of the delivery labels. In a stored spec, each means that a label is ignored.
     #[must_use]
-    pub fn delivery_faults(&self, level: u32) -> Vec<Fault> {
-        let mut faults = self.secret_env_faults(level);
+    pub fn delivery_faults(&self) -> Vec<Fault> {
+        let mut faults = self.secret_env_faults();
         if self.task.is_pre_deploy() {
             faults.push(Fault::invalid(PRE_DEPLOY_TASK, "is set by Shoal: remove the label"));
         }
@@ -87,14 +86,11 @@ impl ServiceSpec {
                 CANARY => self.read_canary(text).err(),
                 BLUE_GREEN => self.read_blue_green(text).err(),
                 HTTP_PREVIEW => self.read_preview(text).err(),
-                SCALE => self.read_scale(text).and_then(|it| self.check_at(it.max, level)).err(),
+                SCALE => self.read_scale(text).and_then(|it| self.check_at(it.max)).err(),
                 SLEEP_AFTER => self.read_sleep(text).err(),
                 _ => continue,
             };
-            faults.extend(match problem {
-                Some(message) => Some(Fault::invalid(label.as_str(), message)),
-                None => (!labels::is_supported(label, level)).then(|| needs_upgrade(label)),
-            });
+            faults.extend(problem.map(|message| Fault::invalid(label.as_str(), message)));
         }
         faults
     }
@@ -152,9 +148,11 @@ impl ServiceSpec {
         Ok(period)
     }
 
-    fn check_at(&self, replicas: u64, level: u32) -> Result<(), String> {
+    fn check_at(&self, replicas: u64) -> Result<(), String> {
         let scaled = Self { mode: ServiceMode::Replicated(replicas), ..self.clone() };
-        let result = scaled.validate(level).and_then(|()| scaled.validate_volumes(level));
+        let result = scaled
+            .validate(crate::limits::OLDEST_PEER_LEVEL)
+            .and_then(|()| scaled.validate_volumes());
         result.map_err(|fault| format!("the service cannot run {replicas} replicas: {fault}"))
     }
 

@@ -3,8 +3,7 @@
 //! They are container labels, so Docker's clients preserve them, nodes receive them with the task,
 //! and a change replaces the tasks.
 
-use crate::labels::{self, SECRET_ENV_PREFIX};
-use crate::validate::needs_upgrade;
+use crate::labels::SECRET_ENV_PREFIX;
 use crate::{ContainerSpec, Fault, FileReference, ServiceSpec};
 
 impl ContainerSpec {
@@ -39,17 +38,16 @@ impl ContainerSpec {
 }
 
 impl ServiceSpec {
-    pub(super) fn secret_env_faults(&self, level: u32) -> Vec<Fault> {
+    pub(super) fn secret_env_faults(&self) -> Vec<Fault> {
         let misplaced = self.labels.keys().filter(|label| label.starts_with(SECRET_ENV_PREFIX));
         let advice = "is a container label: use --container-label, or `labels` outside `deploy`";
         let misplaced = misplaced.map(|label| Fault::invalid(label.as_str(), advice));
 
         let container = &self.task.container;
         let invalid = container.labels.iter().filter_map(|(label, secret)| {
-            match container.secret_for_variable(label.strip_prefix(SECRET_ENV_PREFIX)?, secret) {
-                Ok(_) => (!labels::is_supported(label, level)).then(|| needs_upgrade(label)),
-                Err(message) => Some(Fault::invalid(label.as_str(), message)),
-            }
+            let variable = label.strip_prefix(SECRET_ENV_PREFIX)?;
+            let message = container.secret_for_variable(variable, secret).err()?;
+            Some(Fault::invalid(label.as_str(), message))
         });
         misplaced.chain(invalid).collect()
     }

@@ -3,8 +3,9 @@
 use base::Millis;
 
 use super::*;
+use crate::replay::Gate;
 use crate::web::{HTTP, HTTP_PREVIEW};
-use crate::{Feature, Mount, MountKind, ServiceMode, ServiceSpec};
+use crate::{Mount, MountKind, ServiceMode, ServiceSpec};
 
 fn with(labels: &[(&str, &str)]) -> ServiceSpec {
     let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -24,8 +25,7 @@ fn valid_labels_are_read_and_need_the_format_level() {
         (SCALE, "2-10 requests=20"),
         (SLEEP_AFTER, "15m"),
     ]);
-    assert_eq!(spec.validate_delivery(Feature::Delivery.level(), None), Ok(()));
-    assert!(spec.validate_delivery(Feature::Delivery.level() - 1, None).is_err());
+    assert_eq!(spec.validate_delivery(None), Ok(()));
 
     assert_eq!(spec.pre_deploy().unwrap(), ["/bin/sh", "-c", "[ -f done ] || migrate"]);
     assert_eq!(parse_command(r#"[ "migrate", "up" ]"#).unwrap(), ["migrate", "up"]);
@@ -49,12 +49,9 @@ fn an_invalid_label_is_rejected_unless_it_was_already_stored() {
         ("shoal.secret-env.PASSWORD", "pw"),
     ] {
         let spec = with(&[(label, value)]);
-        assert_eq!(
-            spec.validate_delivery(Feature::Delivery.level(), None).unwrap_err().field,
-            label
-        );
-        assert_eq!(spec.validate_delivery(Feature::Delivery.level(), Some(&spec)), Ok(()));
-        assert_eq!(spec.validate(Feature::Delivery.level()), Ok(()));
+        assert_eq!(spec.validate_delivery(None).unwrap_err().field, label);
+        assert_eq!(spec.validate_delivery(Some(&spec)), Ok(()));
+        assert_eq!(spec.validate(Gate::Delivery.level()), Ok(()));
     }
 }
 
@@ -66,7 +63,7 @@ fn a_canary_needs_tasks_that_can_run_side_by_side() {
     fenced.task.container.labels.insert(crate::labels::ISOLATION_STOP.into(), "30s".into());
 
     for spec in [global, fenced, with(&[(CANARY, "1 manual"), (BLUE_GREEN, "keep 1m")])] {
-        assert!(spec.validate_delivery(Feature::Delivery.level(), Some(&plain)).is_err());
+        assert!(spec.validate_delivery(Some(&plain)).is_err());
         assert_eq!(spec.canary(), None);
     }
 }
@@ -83,13 +80,10 @@ fn a_local_volume_is_rejected_with_any_replica_count() {
                 target: "/data".into(),
                 ..Mount::default()
             });
-            assert_eq!(
-                spec.validate_delivery(Feature::Delivery.level(), None).unwrap_err().field,
-                label.0
-            );
+            assert_eq!(spec.validate_delivery(None).unwrap_err().field, label.0);
 
             spec.labels.insert("shoal.follow-volume".into(), "off".into());
-            assert_eq!(spec.validate_delivery(Feature::Delivery.level(), None), Ok(()));
+            assert_eq!(spec.validate_delivery(None), Ok(()));
         }
     }
 }

@@ -3,9 +3,8 @@
 //! Rules that involve an object's other settings are checked where the label is read.
 
 use super::definition::Strictness;
-use super::table::{TABLE, WORKER_IMAGES};
+use super::table::TABLE;
 use super::{Label, LabelObject};
-use crate::validate::needs_upgrade;
 use crate::{Fault, Labels};
 
 /// Every label, in the order of the reference.
@@ -25,12 +24,6 @@ pub fn find(key: &str) -> Option<&'static Label> {
     all().find(|label| key == label.name || label.is_prefix() && key.starts_with(label.name))
 }
 
-/// `true` unless the label needs a higher format level.
-#[must_use]
-pub fn is_supported(key: &str, level: u32) -> bool {
-    find(key).and_then(|label| label.feature).is_none_or(|feature| feature.is_in(level))
-}
-
 /// Rejects an invalid value, unless the object had it already.
 pub fn check_changed(object: LabelObject, labels: &Labels, stored: &Labels) -> Result<(), Fault> {
     check_where(object, labels, |label| {
@@ -43,17 +36,10 @@ pub(super) fn check_for_store(object: LabelObject, labels: &Labels) -> Result<()
     check_where(object, labels, |label| label.strictness == Strictness::RejectedByStore)
 }
 
-/// Rejects a cluster's setting that is invalid, or that needs a higher format level. The error
-/// names the option of `swarm update`.
-pub(crate) fn check_cluster(labels: &Labels, level: u32) -> Result<(), Fault> {
+/// Rejects a cluster's setting that is invalid. The error names the option of `swarm update`.
+pub(crate) fn check_cluster(labels: &Labels) -> Result<(), Fault> {
     for (label, value) in known(LabelObject::Cluster, labels) {
         label.check(value).map_err(|message| Fault::invalid(label.flag, message))?;
-
-        // Older managers always share the images of workers.
-        let is_as_before = label.name == WORKER_IMAGES && value == "on";
-        if !is_supported(label.name, level) && !is_as_before {
-            return Err(needs_upgrade(label.flag));
-        }
     }
     Ok(())
 }

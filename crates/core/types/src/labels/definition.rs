@@ -1,6 +1,6 @@
 //! The shape of a row in the table of labels.
 
-use crate::{Feature, parse_go_duration};
+use crate::parse_go_duration;
 
 /// Everything that Shoal knows about one label, apart from what it does.
 #[derive(Clone, Copy, Debug)]
@@ -8,8 +8,6 @@ pub struct Label {
     /// If it ends with a dot, it is a prefix that users follow with a name of their own.
     pub name: &'static str,
     pub objects: &'static [LabelObject],
-    /// Managers refuse the label until all of them have this feature.
-    pub feature: Option<Feature>,
     /// The option or command of `shoal` that sets the label, if any.
     pub flag: &'static str,
     pub needs: Option<LabelNeed>,
@@ -148,7 +146,6 @@ impl Label {
         Self {
             name: "",
             objects,
-            feature: None,
             flag: "",
             needs: None,
             value,
@@ -157,10 +154,6 @@ impl Label {
             link: "",
             help: "",
         }
-    }
-
-    pub(super) const fn since(self, feature: Feature) -> Self {
-        Self { feature: Some(feature), ..self }
     }
 
     pub(super) const fn flag(self, flag: &'static str) -> Self {

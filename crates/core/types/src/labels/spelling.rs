@@ -6,13 +6,13 @@
 //! managers apply stored entries as before. A value that an object already has is left alone: if an
 //! earlier release stored and ignored it, it doesn't start to take effect.
 
-use super::definition::{LabelValue, OffRule, Strictness};
+use super::definition::{LabelValue, OffRule};
 use super::table::{BACKUP, COPIES};
 use super::{Label, LabelObject, find};
 use crate::volume_policy::BACKUP_LABELS;
 use crate::{
-    Fault, Feature, Labels, Mount, OFF, ServiceSpec, format_go_duration, parse_duration,
-    parse_go_duration, parse_switch,
+    Labels, Mount, OFF, ServiceSpec, format_go_duration, parse_duration, parse_go_duration,
+    parse_switch,
 };
 
 impl Label {
@@ -43,34 +43,16 @@ impl Label {
 
 /// Rewrites an object's submitted labels to their stored spellings. `stored` are the labels that it
 /// has now.
-///
-/// # Errors
-/// Fails if a spelling needs a higher format level. Until all managers know it, the result of a
-/// request would depend on which of them is the leader.
-pub fn respell(
-    object: LabelObject,
-    labels: &mut Labels,
-    stored: Option<&Labels>,
-    level: u32,
-) -> Result<(), Fault> {
+pub fn respell(object: LabelObject, labels: &mut Labels, stored: Option<&Labels>) {
     let had_backup = labels.contains_key(BACKUP);
     for (key, text) in labels.clone() {
         let Some(label) = find(&key).filter(|it| it.objects.contains(&object)) else { continue };
         let spelling = label.stored_spelling(&text);
-        // A label that only warns has never been refused, so a lower level stores it as it is.
-        let is_left_alone = stored.is_some_and(|stored| stored.get(&key) == Some(&text))
-            || matches!(label.strictness, Strictness::Ignored)
-                && !Feature::LabelSpellings.is_in(level);
+        let is_left_alone = stored.is_some_and(|stored| stored.get(&key) == Some(&text));
         if is_left_alone || spelling.as_ref() == Some(&text) {
             continue;
         }
 
-        Feature::LabelSpellings.require(level, &format!("{key}={text:.64}")).map_err(|fault| {
-            fault.hint(match &spelling {
-                Some(value) => format!("until then, write {key}={value:.64}"),
-                None => "until then, remove the label".to_owned(),
-            })
-        })?;
         match spelling {
             Some(value) => labels.insert(key, value),
             None => labels.remove(&key),
@@ -82,27 +64,25 @@ pub fn respell(
         // A mount without any label would leave the volume's earlier backups running.
         labels.entry(COPIES.to_owned()).or_insert_with(|| "0".to_owned());
     }
-    Ok(())
 }
 
 impl ServiceSpec {
     /// Applies [`respell`] to the labels of the service, its containers and its volumes.
-    pub fn respell_labels(&mut self, stored: Option<&Self>, level: u32) -> Result<(), Fault> {
-        respell(LabelObject::Service, &mut self.labels, stored.map(|it| &it.labels), level)?;
+    pub fn respell_labels(&mut self, stored: Option<&Self>) {
+        respell(LabelObject::Service, &mut self.labels, stored.map(|it| &it.labels));
 
         let container = &mut self.task.container;
         let stored = stored.map(|it| &it.task.container);
         let stored_labels = stored.map(|it| &it.labels);
-        respell(LabelObject::TaskContainer, &mut container.labels, stored_labels, level)?;
+        respell(LabelObject::TaskContainer, &mut container.labels, stored_labels);
 
         for mount in &mut container.mounts {
             let same = stored.and_then(|it| it.mounts.iter().find(|it| it.source == mount.source));
             if let Some(options) = &mut mount.volume {
                 let stored_labels = same.map(Mount::volume_labels);
-                respell(LabelObject::Volume, &mut options.labels, stored_labels, level)?;
+                respell(LabelObject::Volume, &mut options.labels, stored_labels);
             }
         }
-        Ok(())
     }
 }
 

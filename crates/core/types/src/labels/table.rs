@@ -13,9 +13,6 @@ use super::definition::LabelValue::{
 };
 use super::definition::{Label, LabelObject};
 use super::parsers;
-use crate::Feature::{
-    self, Delivery, FloatingIps, ImageTrust, OneOff, Peers, Sandbox, ServiceLabels, Web, WebSafety,
-};
 use crate::delivery::{BlueGreen, Canary, ScalePolicy, parse_command, parse_period};
 use crate::sandbox::{USERNS_AUTO, USERNS_HOST};
 use crate::web::{access_labels, settings};
@@ -63,7 +60,7 @@ labels! {
         service(Switch("auto", "off")).checked_by_store().flag("--rebalance");
     /// How often to check whether the image's tag has moved; at least `5s`
     FOLLOW_TAG = "shoal.follow-tag",
-        service(Timed(|it| parsers::follow_tag(it).map(drop))).since(Web).off_removes()
+        service(Timed(|it| parsers::follow_tag(it).map(drop))).off_removes()
             .flag("--follow-tag").see("../how-to/deploy-from-ci.md#follow-an-image-tag");
     /// `false` to stop reporting failing requests
     REQUEST_ALERTS = "shoal.request-alerts",
@@ -83,7 +80,7 @@ labels! {
     /// The time zone of a job's or a backup's schedule, such as `Europe/Berlin`; default UTC
     TIME_ZONE = "shoal.timezone",
         Label::on(&[Service, Volume], Parsed(|it| Schedule::parse("@daily", it).map(drop)))
-            .since(ServiceLabels).checked_by_store().needs(LabelNeed::Label(SCHEDULE))
+            .checked_by_store().needs(LabelNeed::Label(SCHEDULE))
             .flag("--timezone");
     /// How many finished tasks of a job to keep; default 100
     KEEP_FINISHED = "shoal.keep-finished",
@@ -104,72 +101,72 @@ labels! {
             .see("../how-to/place-tasks.md#never-run-a-task-twice");
     /// `auto` for its own user namespace, or `host`; the node decides by default
     USERNS = "shoal.userns",
-        Label::on(CONTAINERS, Switch(USERNS_AUTO, USERNS_HOST)).since(Sandbox)
+        Label::on(CONTAINERS, Switch(USERNS_AUTO, USERNS_HOST))
             .see("../how-to/user-namespaces.md");
     /// The name of an OCI runtime; the node decides by default
     RUNTIME = "shoal.runtime",
-        Label::on(CONTAINERS, Text).since(Sandbox)
+        Label::on(CONTAINERS, Text)
             .see("../how-to/user-namespaces.md#use-another-oci-runtime");
     /// The name or target of the secret for the variable `NAME`
     SECRET_ENV_PREFIX = "shoal.secret-env.",
-        Label::on(&[TaskContainer], Text).since(Delivery).flag("--secret env=")
+        Label::on(&[TaskContainer], Text).flag("--secret env=")
             .see("../how-to/secrets-and-configs.md#put-a-secret-in-an-environment-variable");
 
     /// Host names as `HOST[/PATH][:CONTAINER_PORT],...`, or `:PORT` for a login service
     /// without a name
     HTTP = "shoal.http",
-        service(Text).since(Web).off_removes().flag("--http");
+        service(Text).off_removes().flag("--http");
     /// Other names, which redirect to the first one
-    HTTP_REDIRECT = "shoal.http-redirect", http(Text, Web).off_removes();
+    HTTP_REDIRECT = "shoal.http-redirect", http(Text).off_removes();
     /// A host name that reaches only the new tasks of a canary or blue-green update
     HTTP_PREVIEW = "shoal.http-preview", delivery(Text).flag("--http-preview");
     /// A secret with `user:hash` lines, as `htpasswd -nB` prints them; the bcrypt cost can be at
     /// most 12
-    HTTP_AUTH = "shoal.http-auth", http(Text, Web);
+    HTTP_AUTH = "shoal.http-auth", http(Text);
     /// The addresses and subnets that may send requests, separated by commas
     HTTP_ALLOW = "shoal.http-allow",
-        http(Parsed(|it| access_labels::allow_list(it).map(drop)), WebSafety).off_removes()
+        http(Parsed(|it| access_labels::allow_list(it).map(drop))).off_removes()
             .see("../how-to/restrict-access.md");
     /// A login service that checks each request, as `http://SERVICE:PORT/PATH`
     HTTP_FORWARD_AUTH = "shoal.http-forward-auth",
-        http(Parsed(|it| access_labels::parse_login_address(it.trim()).map(drop)), WebSafety)
+        http(Parsed(|it| access_labels::parse_login_address(it.trim()).map(drop)))
             .off_removes();
     /// Further headers to copy from the login service's response to the request
     HTTP_FORWARD_AUTH_HEADERS = "shoal.http-forward-auth-headers",
-        http(Text, WebSafety).off_removes();
+        http(Text).off_removes();
     /// Requests for each client and node, such as `100/s`, `5/10m` or `600/m burst 50`
     HTTP_RATE_LIMIT = "shoal.http-rate-limit",
-        http(Timed(|it| access_labels::rate_limit(it.trim()).map(drop)), WebSafety).off_removes();
+        http(Timed(|it| access_labels::rate_limit(it.trim()).map(drop))).off_removes();
     /// `true`, or up to 16 KiB of HTML, to respond with status 503 and a maintenance page
     HTTP_MAINTENANCE = "shoal.http-maintenance",
-        http(SwitchOr(|it| access_labels::maintenance_page(it).map(drop)), WebSafety);
+        http(SwitchOr(|it| access_labels::maintenance_page(it).map(drop)));
     /// `true` to compress text, JSON, JavaScript, XML, SVG and WebAssembly from 1 KiB
-    HTTP_COMPRESS = "shoal.http-compress", http(TRUE_FALSE, WebSafety);
+    HTTP_COMPRESS = "shoal.http-compress", http(TRUE_FALSE);
     /// A number, 0 by default; of several services with the same name, the highest gets it
-    HTTP_PRIORITY = "shoal.http-priority", http(Text, WebSafety);
+    HTTP_PRIORITY = "shoal.http-priority", http(Text);
     /// A secret with CA certificates; clients need a certificate from one of them
-    HTTP_CLIENTS = "shoal.http-clients", http(Text, Web);
+    HTTP_CLIENTS = "shoal.http-clients", http(Text);
     /// Response headers as `Name: value`, one on each line; an empty value removes the header
-    HTTP_HEADERS = "shoal.http-headers", http(Text, Web).off_removes();
+    HTTP_HEADERS = "shoal.http-headers", http(Text).off_removes();
     /// `true` to remove the route's path from requests
-    HTTP_STRIP = "shoal.http-strip", http(TRUE_FALSE, Web);
+    HTTP_STRIP = "shoal.http-strip", http(TRUE_FALSE);
     /// `true` to keep a browser on one task, with a cookie
-    HTTP_STICKY = "shoal.http-sticky", http(TRUE_FALSE, Web);
+    HTTP_STICKY = "shoal.http-sticky", http(TRUE_FALSE);
     /// `http` (the default), or `h2c` for gRPC
-    HTTP_PROTOCOL = "shoal.http-protocol", http(Text, Web);
+    HTTP_PROTOCOL = "shoal.http-protocol", http(Text);
     /// `acme`, `cluster`, `none` for plain HTTP, or a secret with a certificate chain and its key
-    HTTP_CERT = "shoal.http-cert", http(Text, Web);
+    HTTP_CERT = "shoal.http-cert", http(Text);
 
     /// `off` to place tasks regardless of where the volume is; default `on`
     FOLLOW_VOLUME = "shoal.follow-volume", Label::on(&[Volume, Service], ON_OFF);
     /// The number of standby copies: `0` (the default) or `1`
     COPIES = "shoal.copies",
-        volume(Switch("1", "0")).since(Peers).see("../how-to/replicate-a-volume.md");
+        volume(Switch("1", "0")).see("../how-to/replicate-a-volume.md");
     /// The most that an automatic failover may lose; at least `3s`, and `30s` by default
     MAX_LOSS = "shoal.max-loss", volume(Duration);
     /// The backup target: `/DIRECTORY` or `s3://BUCKET/PREFIX`; no backups by default
     BACKUP = "shoal.backup",
-        volume(Text).since(Peers).off_removes().see("../how-to/back-up-a-volume.md");
+        volume(Text).off_removes().see("../how-to/back-up-a-volume.md");
     /// The name of the secret with the S3 credentials
     BACKUP_SECRET = "shoal.backup-secret", volume(Text);
     /// A cron schedule, in the time zone that `shoal.timezone` sets; default `@daily`
@@ -213,44 +210,44 @@ labels! {
         cluster("--cluster-name", Text).see("../how-to/set-up-alerts.md#add-an-alert");
     /// The host name under which the managers serve the API to callers with a token
     API_NAME = "shoal.api-name",
-        cluster("--api-name", Parsed(settings::check_api_name)).since(Web).off_removes()
+        cluster("--api-name", Parsed(settings::check_api_name)).off_removes()
             .see("tokens.md#the-apis-host-name");
     /// `on` to serve the dashboard under the API's host name
     DASHBOARD = "shoal.dashboard",
-        cluster("--dashboard", ON_OFF).since(WebSafety)
+        cluster("--dashboard", ON_OFF)
             .see("../how-to/use-the-dashboard.md#share-the-dashboard");
     /// `on` to read the Traefik labels of services
     TRAEFIK_LABELS = "shoal.traefik-labels",
-        cluster("--traefik-labels", ON_OFF).since(Web).see("../how-to/move-from-traefik.md");
+        cluster("--traefik-labels", ON_OFF).see("../how-to/move-from-traefik.md");
     /// The `LABEL=VALUE` pairs that mark the public Traefik's services, separated by commas
     TRAEFIK_CONSTRAINT = "shoal.traefik-constraint",
-        cluster("--traefik-constraint", Parsed(settings::check_constraints)).since(Web)
+        cluster("--traefik-constraint", Parsed(settings::check_constraints))
             .off_removes().see("traefik-labels.md#several-traefik-instances");
     /// The config with Traefik's dynamic configuration, to which `@file` refers
     TRAEFIK_FILE = "shoal.traefik-file",
-        cluster("--traefik-file", Text).since(WebSafety).see("traefik-labels.md#the-file-provider");
+        cluster("--traefik-file", Text).see("traefik-labels.md#the-file-provider");
     /// The middlewares that come first on every Traefik router
     TRAEFIK_MIDDLEWARES = "shoal.traefik-middlewares",
-        cluster("--traefik-middlewares", Text).since(WebSafety);
+        cluster("--traefik-middlewares", Text);
     /// The ACME directories to order certificates from, separated by commas
     ACME_URL = "shoal.acme-url",
-        cluster("--acme-url", Parsed(settings::check_acme_urls)).since(Web).see(OTHER_CAS);
+        cluster("--acme-url", Parsed(settings::check_acme_urls)).see(OTHER_CAS);
     /// The contact address of the ACME account
     ACME_EMAIL = "shoal.acme-email",
-        cluster("--acme-email", Parsed(settings::check_email)).since(Web).off_removes()
+        cluster("--acme-email", Parsed(settings::check_email)).off_removes()
             .see(OTHER_CAS);
     /// For each CA, the name of the secret for external account binding
-    ACME_EAB = "shoal.acme-eab", cluster("--acme-eab", Text).since(WebSafety).see(OTHER_CAS);
+    ACME_EAB = "shoal.acme-eab", cluster("--acme-eab", Text).see(OTHER_CAS);
     /// For each CA, the certificate profile to ask for
     ACME_PROFILE = "shoal.acme-profile",
-        cluster("--acme-profile", Text).since(WebSafety).off_removes().see(OTHER_CAS);
+        cluster("--acme-profile", Text).off_removes().see(OTHER_CAS);
     /// The floating IPs, separated by commas
     FLOATING_IPS = "shoal.floating-ips",
         cluster(floating_ip::FLAG, Parsed(|it| floating_ip::parse_list(it).map(drop)))
-            .since(FloatingIps).off_removes().see("../how-to/floating-ip.md");
+            .off_removes().see("../how-to/floating-ip.md");
     /// `off` to keep images that are built or loaded on a worker from other nodes; default `on`
     WORKER_IMAGES = "shoal.worker-images",
-        cluster("--worker-images", ON_OFF).since(ImageTrust).see("images.md#images-from-workers");
+        cluster("--worker-images", ON_OFF).see("images.md#images-from-workers");
     /// How long a worker may be down before it's removed; at least `10s`, and `off` by default
     REMOVE_DOWN_NODES = "shoal.remove-down-nodes",
         cluster("--remove-down-nodes", Timed(|it| parsers::down_time(it).map(drop))).off_removes()
@@ -275,7 +272,7 @@ labels! {
     /// The service that a one-off command was copied from; Shoal removes a job with this label
     /// after 30 seconds without a client
     ONE_OFF = "shoal.one-off",
-        Label::on(&[Service, TaskContainer], Reserved).since(OneOff)
+        Label::on(&[Service, TaskContainer], Reserved)
             .see("../how-to/run-jobs.md#run-a-one-off-command");
     /// Marks the task that runs a pre-deploy command
     PRE_DEPLOY_TASK = "shoal.pre-deploy-task", Label::on(&[TaskContainer], Reserved);
@@ -291,15 +288,15 @@ const CONTAINERS: &[LabelObject] = &[TaskContainer, StandaloneContainer];
 const OTHER_CAS: &str = "certificates.md#use-another-ca";
 
 const fn service(value: LabelValue) -> Label {
-    Label::on(&[Service], value).since(ServiceLabels)
+    Label::on(&[Service], value)
 }
 
 const fn delivery(value: LabelValue) -> Label {
-    service(value).since(Delivery).off_removes()
+    service(value).off_removes()
 }
 
-const fn http(value: LabelValue, feature: Feature) -> Label {
-    service(value).since(feature).needs(LabelNeed::Label(HTTP))
+const fn http(value: LabelValue) -> Label {
+    service(value).needs(LabelNeed::Label(HTTP))
 }
 
 const fn volume(value: LabelValue) -> Label {

@@ -1,12 +1,10 @@
-//! Tests the table of labels: its spellings, its checks and its format levels.
+//! Tests the table of labels: its spellings and its checks.
 
-use super::LabelObject::{Cluster, Node, Service, TaskContainer, Volume};
+use super::LabelObject::{Node, Service, TaskContainer};
 use super::definition::LabelValue;
 use super::*;
 use crate::limits::FORMAT_LEVEL;
-use crate::{
-    ClusterSpec, Mount, MountKind, ServiceMode, VolumeOptions, VolumePolicy, validate_cluster_spec,
-};
+use crate::{Mount, MountKind, ServiceMode, VolumeOptions, VolumePolicy};
 
 fn pairs(labels: &[(&str, &str)]) -> Labels {
     labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -29,10 +27,10 @@ fn mount(labels: Labels) -> Mount {
     }
 }
 
-fn respelled(key: &str, value: &str, level: u32) -> Result<Option<String>, Fault> {
+fn respelled(key: &str, value: &str) -> Option<String> {
     let mut labels = pairs(&[(key, value)]);
-    respell(find(key).unwrap().objects[0], &mut labels, None, level)?;
-    Ok(labels.remove(key))
+    respell(find(key).unwrap().objects[0], &mut labels, None);
+    labels.remove(key)
 }
 
 #[test]
@@ -136,7 +134,7 @@ fn every_switch_takes_both_pairs_of_words() {
             _ => continue,
         };
         for (word, stored) in [("true", on), ("on", on), ("false", off), ("off", off)] {
-            assert_eq!(respelled(label.name, word, FORMAT_LEVEL), Ok(Some(stored.to_owned())));
+            assert_eq!(respelled(label.name, word), Some(stored.to_owned()));
             assert_eq!(label.check(stored), Ok(()));
         }
         assert!(label.check("yes").is_err(), "{}", label.name);
@@ -144,7 +142,7 @@ fn every_switch_takes_both_pairs_of_words() {
 }
 
 #[test]
-fn new_spellings_are_stored_in_the_released_ones_from_level_6_on() {
+fn new_spellings_are_stored_in_the_released_ones() {
     for (key, value, stored) in [
         (REBALANCE, "on", Some("auto")),
         (USERNS, "off", Some("host")),
@@ -161,11 +159,8 @@ fn new_spellings_are_stored_in_the_released_ones_from_level_6_on() {
         (SCHEDULE, "off", None),
         (HTTP, "off", None),
     ] {
-        assert_eq!(respelled(key, value, 6), Ok(stored.map(str::to_owned)), "{key}");
+        assert_eq!(respelled(key, value), stored.map(str::to_owned), "{key}");
         assert_eq!(stored.map_or(Ok(()), |it| find(key).unwrap().check(it)), Ok(()));
-
-        let fault = respelled(key, value, 5).unwrap_err();
-        assert!(fault.message.contains("upgrade all managers") && !fault.hint.is_empty());
     }
 }
 
@@ -181,24 +176,21 @@ fn names_counts_and_released_spellings_stay_as_they_are() {
         (SHARED, "on"),
     ];
     for (key, value) in names.map(|key| (key, "off")).into_iter().chain(others) {
-        for level in [5, FORMAT_LEVEL] {
-            assert_eq!(respelled(key, value, level), Ok(Some(value.to_owned())), "{key}");
-        }
+        assert_eq!(respelled(key, value), Some(value.to_owned()), "{key}");
     }
-    assert_eq!(respelled(REQUEST_ALERTS, "off", 5), Ok(Some("off".to_owned())));
 }
 
 #[test]
 fn a_stored_value_that_was_ignored_never_starts_to_take_effect() {
     let stored = pairs(&[(RELAY, "on")]);
     let mut labels = stored.clone();
-    respell(Node, &mut labels, Some(&stored), FORMAT_LEVEL).unwrap();
+    respell(Node, &mut labels, Some(&stored));
     assert_eq!(labels, stored);
 
     let labels = [(HTTP, "a.test"), (SLEEP_AFTER, "1d"), (SHARED, "on"), (REQUEST_ALERTS, "off")];
     let stored = with(&labels, ServiceMode::Replicated(1));
     let mut spec = stored.clone();
-    spec.respell_labels(Some(&stored), FORMAT_LEVEL).unwrap();
+    spec.respell_labels(Some(&stored));
     assert_eq!(spec, stored);
     assert!(spec.sleep_after().is_none() && !is_shared(&spec.labels));
 }
@@ -207,7 +199,7 @@ fn a_stored_value_that_was_ignored_never_starts_to_take_effect() {
 fn a_mount_turns_backups_off_with_one_word() {
     let mut spec = with(&[], ServiceMode::Replicated(1));
     spec.task.container.mounts.push(mount(pairs(&[(BACKUP, "off"), (BACKUP_KEEP, "7d")])));
-    spec.respell_labels(None, FORMAT_LEVEL).unwrap();
+    spec.respell_labels(None);
 
     let labels = spec.task.container.mounts[0].volume_labels();
     assert_eq!(*labels, pairs(&[(COPIES, "0")]));
@@ -236,52 +228,5 @@ fn generated_durations_keep_their_length_when_respelled() {
         let seconds = days * 86_400 + tenths * 8_640 + minutes * 60;
         assert_eq!(parse_go_duration(&stored), Ok(Millis::from_secs(seconds)), "{stored}");
         assert_eq!(label.stored_spelling(&stored), Some(stored));
-    }
-}
-
-/// A valid value that makes use of the label.
-fn example(label: &Label) -> &'static str {
-    let values = "off auto 1 true 1m @daily UTC swarm a=b 10.0.0.1 a@a.test https://a.test";
-    match label.name {
-        CANARY => "1 manual",
-        BLUE_GREEN => "keep 1m",
-        SCALE => "1-2 requests=5",
-        USERNS => "auto",
-        BACKUP => "/backups",
-        _ => values.split(' ').find(|value| label.check(value).is_ok()).unwrap(),
-    }
-}
-
-fn validate_example(label: &Label, level: u32) -> Result<(), Fault> {
-    let labels = pairs(&[(label.name, example(label))]);
-    let mut spec = with(&[], ServiceMode::Replicated(1));
-    match label.objects[0] {
-        Cluster => {
-            return validate_cluster_spec(&ClusterSpec { labels, ..ClusterSpec::default() }, level);
-        }
-        Volume => spec.task.container.mounts.push(mount(labels)),
-        TaskContainer => spec.task.container.labels = labels,
-        _ => spec.labels = labels,
-    }
-
-    if [SCHEDULE, TIME_ZONE].contains(&label.name) {
-        spec.mode = ServiceMode::GlobalJob;
-    }
-    if [SCALE, SLEEP_AFTER].contains(&label.name) {
-        spec.labels.insert(HTTP.into(), "a.test".into());
-    }
-    spec.validate(level)?;
-    spec.validate_volumes(level)?;
-    spec.validate_delivery(level, None)
-}
-
-#[test]
-fn labels_are_refused_below_the_level_of_their_feature() {
-    // The checks of routes and followed tags need a cluster, and the `web` crate tests the former.
-    let needs_cluster = |label: &Label| label.name.starts_with(HTTP) || label.name == FOLLOW_TAG;
-    for label in all().filter(|it| !(needs_cluster(it) || it.is_reserved() || it.is_prefix())) {
-        let Some(feature) = label.feature else { continue };
-        assert_eq!(validate_example(label, feature.level()), Ok(()), "{}", label.name);
-        assert!(validate_example(label, feature.level() - 1).is_err(), "{}", label.name);
     }
 }

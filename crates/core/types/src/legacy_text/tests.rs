@@ -59,7 +59,7 @@ fn released_update_texts_count_only_without_a_stated_cause() {
         let imitation = UpdateStatus::new(state, Timestamp(1), UpdateCause::Other, text);
         assert!(!imitation.is_automatic_rollback() && !imitation.detail().waits_for_disk);
 
-        let released = imitation.at_level(4);
+        let released = UpdateStatus { stated_detail: None, ..imitation };
         assert_eq!(released.is_automatic_rollback(), summary == failure);
         assert_eq!(released.detail().summary, summary);
         assert_eq!(released.detail().waits_for_disk, suffix == note);
@@ -67,41 +67,9 @@ fn released_update_texts_count_only_without_a_stated_cause() {
 }
 
 #[test]
-fn released_fault_texts_count_only_without_a_stated_cause() {
-    use ErrorCode::{
-        FailedPrecondition, Internal, Invalid, NotFound, PermissionDenied, Unavailable,
-    };
-
-    for (code, field, message, cause) in [
-        (Unavailable, "leader", "this manager is not the leader", "not-leader"),
-        (PermissionDenied, "", "Permission denied: node x was removed from swarm", "node-removed"),
-        (Internal, "", "transport error", "connection-lost"),
-        (NotFound, "", "No such image: web:1", "image-missing"),
-        (NotFound, "", "image with reference web:1 was found but does not", "image-missing"),
-        (NotFound, "--network", "network images not found", "service-network-missing"),
-        (Invalid, "", "could not choose an IP address to advertise", "ambiguous-address"),
-        (FailedPrecondition, "", "b cannot be a manager: it cannot reach", "manager-unreachable"),
-        (Invalid, "", "OCI runtime create failed: executable file not found", "command-not-found"),
-        (Invalid, "", "OCI runtime create failed: is a directory", "command-not-executable"),
-        (Internal, "", "stat /dev/x: no such file or directory", "file-not-found"),
-        (Internal, "", "mount /x: permission denied", "file-not-accessible"),
-        (NotFound, "", "service web not found", "other"),
-    ] {
-        let fault = Fault { code, ..Fault::invalid(field, message) };
-        let released = complete_fault(fault.clone(), None);
-        assert_eq!(released.cause.name(), cause);
-        assert_eq!(&*released.subject, if field == "--network" { "images" } else { "" });
-        assert_eq!(complete_fault(fault.clone(), Some(FaultCause::Other)), fault);
-    }
-}
-
-#[test]
-fn released_volume_and_path_texts_are_recognized() {
+fn released_volume_texts_are_recognized() {
     let reason =
         "was the copy before the primary's data was replaced or rolled back, and is damaged";
     assert_eq!(retain_cause(reason), RetainCause::RolledBack);
     assert_eq!(retain_cause("was replaced by its backup"), RetainCause::Other);
-
-    assert!(is_peer_down("node c is down"));
-    assert!(!is_peer_down("the device is down"));
 }

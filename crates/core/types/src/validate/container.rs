@@ -11,9 +11,10 @@ use super::{
     needs_upgrade, network, validate_duration, validate_labels, validate_list, validate_text,
 };
 use crate::limits::{LIST_ENTRIES_MAX, MEMORY_BYTES_MIN};
+use crate::replay::Gate;
 use crate::{
-    BindOptions, Capability, ContainerSpec, DeviceRequest, Fault, Feature, FileReference,
-    Healthcheck, HostOptions, ImageName, Mount, MountKind, Privileges, TaskResources, Ulimit,
+    BindOptions, Capability, ContainerSpec, DeviceRequest, Fault, FileReference, Healthcheck,
+    HostOptions, ImageName, Mount, MountKind, Privileges, TaskResources, Ulimit,
 };
 
 impl ContainerSpec {
@@ -52,10 +53,10 @@ impl ContainerSpec {
         self.dns.as_ref().map_or(Ok(()), network::validate_dns)?;
         self.validate_format_level(level)?;
         validate_mounts(&self.mounts)?;
-        if !Feature::Csi.is_in(level) && self.has_csi_mounts() {
+        if !Gate::Csi.is_in(level) && self.has_csi_mounts() {
             return Err(needs_upgrade("--mount"));
         }
-        if !Feature::Plugins.is_in(level) && self.mounts.iter().any(|it| it.plugin().is_some()) {
+        if !Gate::Plugins.is_in(level) && self.mounts.iter().any(|it| it.plugin().is_some()) {
             return Err(needs_upgrade("--mount"));
         }
         self.healthcheck.as_ref().map_or(Ok(()), |check| validate_healthcheck(check, level))?;
@@ -105,7 +106,7 @@ impl ContainerSpec {
             (is_template(&self.hostname), "--hostname"),
             (self.env.iter().any(is_template), "--env"),
         ];
-        match newer.iter().find(|(present, _)| *present && !Feature::FullSpecs.is_in(level)) {
+        match newer.iter().find(|(present, _)| *present && !Gate::FullSpecs.is_in(level)) {
             Some((_, field)) => Err(needs_upgrade(field)),
             None => Ok(()),
         }
@@ -274,7 +275,7 @@ fn validate_healthcheck(check: &Healthcheck, level: u32) -> Result<(), Fault> {
     ];
     for (field, length) in times {
         validate_duration(field, length.as_millis())?;
-        if !Feature::ExactSpecs.is_in(level) && length.split().1 > 0 {
+        if !Gate::ExactSpecs.is_in(level) && length.split().1 > 0 {
             return Err(needs_upgrade(field));
         }
     }
@@ -311,7 +312,7 @@ fn validate_files(kind: &str, files: &[FileReference], level: u32) -> Result<(),
             return Err(Fault::invalid(field, message));
         }
         // It stays in the container, whose root has nothing above it.
-        if !Feature::ExactSpecs.is_in(level) && target.split('/').any(|part| part == "..") {
+        if !Gate::ExactSpecs.is_in(level) && target.split('/').any(|part| part == "..") {
             return Err(needs_upgrade(&field));
         }
         for (what, number) in [("uid", &file.uid), ("gid", &file.gid)] {
@@ -440,8 +441,7 @@ fn is_device_rule(rule: &str) -> bool {
 pub(super) fn validate_swap(resources: &TaskResources, level: u32) -> Result<(), Fault> {
     let limit = resources.limits.memory_bytes;
     let swap = resources.swap_bytes;
-    if !Feature::FullSpecs.is_in(level) && (swap.is_some() || resources.memory_swappiness.is_some())
-    {
+    if !Gate::FullSpecs.is_in(level) && (swap.is_some() || resources.memory_swappiness.is_some()) {
         return Err(needs_upgrade("--memory-swap"));
     }
     if swap.is_some_and(|swap| swap < -1) {

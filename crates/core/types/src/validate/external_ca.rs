@@ -1,17 +1,14 @@
 //! Validates the form of the cluster's external CAs. The manager checks their certificates.
 
-use super::{needs_upgrade, validate_labels};
+use super::validate_labels;
 use crate::limits::EXTERNAL_CAS_MAX;
-use crate::{ExternalCa, Fault, Feature};
+use crate::{ExternalCa, Fault};
 
 const FIELD: &str = "--external-ca";
 const URL_BYTES_MAX: usize = 2_048;
 const CERTIFICATE_BYTES_MAX: usize = 32 * 1024;
 
-pub(super) fn validate(all: &[ExternalCa], level: u32) -> Result<(), Fault> {
-    if !all.is_empty() && !Feature::CustomCa.is_in(level) {
-        return Err(needs_upgrade(FIELD));
-    }
+pub(super) fn validate(all: &[ExternalCa]) -> Result<(), Fault> {
     if all.len() > EXTERNAL_CAS_MAX {
         return Err(Fault::invalid(FIELD, format!("use at most {EXTERNAL_CAS_MAX} external CAs")));
     }
@@ -54,12 +51,11 @@ mod tests {
             ..ExternalCa::default()
         };
         let good = ca("https://[::1]:8888/sign?a=b@c");
-        let is_valid = |all: &[ExternalCa]| validate(all, Feature::CustomCa.level()).is_ok();
+        let is_valid = |all: &[ExternalCa]| validate(all).is_ok();
 
         assert!(is_valid(&vec![good.clone(); EXTERNAL_CAS_MAX]));
         assert!(!is_valid(&vec![good.clone(); EXTERNAL_CAS_MAX + 1]));
         assert!(!is_valid(&[ExternalCa { protocol: "acme".into(), ..good.clone() }]));
-        assert!(validate(&[good], Feature::CustomCa.level() - 1).is_err());
         for url in ["", "http://ca", "https://", "https:///a", "https://a:b@ca", "https://ca/\n"] {
             assert!(!is_valid(&[ca(url)]), "{url}");
         }

@@ -4,13 +4,11 @@
 //! effect here. Options that older managers reject stay rejected until all managers are upgraded.
 
 use super::{needs_upgrade, unsupported};
-use crate::{Fault, Feature, LogDriver, parse_size};
+use crate::replay::Gate;
+use crate::{Fault, LogDriver, parse_size};
 
-pub(super) fn validate_default(driver: Option<&LogDriver>, level: u32) -> Result<(), Fault> {
+pub(super) fn validate_default(driver: Option<&LogDriver>) -> Result<(), Fault> {
     let Some(driver) = driver else { return Ok(()) };
-    if !Feature::TaskDefaults.is_in(level) {
-        return Err(needs_upgrade("--log-driver"));
-    }
 
     for (key, value) in &driver.options {
         let example = match key.as_str() {
@@ -21,16 +19,16 @@ pub(super) fn validate_default(driver: Option<&LogDriver>, level: u32) -> Result
         let message = format!("{key} `{value}`: use a value such as {example}");
         return Err(Fault::invalid("--log-opt", message));
     }
-    validate_log_driver(driver, level)
+    validate_log_driver(driver, crate::limits::OLDEST_PEER_LEVEL)
 }
 
 pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), Fault> {
-    if !Feature::FullSpecs.is_in(level) {
+    if !Gate::FullSpecs.is_in(level) {
         return Err(needs_upgrade("--log-driver"));
     }
     if let Some(name) = driver.plugin() {
         crate::validate_plugin_name("--log-driver", name)?;
-        if !Feature::Plugins.is_in(level) {
+        if !Gate::Plugins.is_in(level) {
             return Err(needs_upgrade("--log-driver"));
         }
         // Only the plugin knows which other options it takes.
@@ -46,7 +44,7 @@ pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), 
         if known.contains(&key) || driver.name != "none" && COMMON_OPTIONS.contains(&key) {
             continue;
         }
-        if Feature::LogCache.is_in(level) && CACHE_OPTIONS.contains(&key) {
+        if Gate::LogCache.is_in(level) && CACHE_OPTIONS.contains(&key) {
             continue;
         }
         let is_newer = newer.contains(&key) || COMMON_OPTIONS_LEVEL_3.contains(&key);
@@ -54,11 +52,11 @@ pub(super) fn validate_log_driver(driver: &LogDriver, level: u32) -> Result<(), 
             let message = format!("unknown log opt '{key}' for {} log driver", driver.name);
             return Err(Fault::invalid("--log-opt", message));
         }
-        if !Feature::LogOptions.is_in(level) {
+        if !Gate::LogOptions.is_in(level) {
             return Err(needs_upgrade("--log-opt"));
         }
     }
-    if Feature::LogOptions.is_in(level) {
+    if Gate::LogOptions.is_in(level) {
         validate_buffer_options(driver)?;
     } else if driver.options.values().any(|value| value.starts_with("tcp+tls:")) {
         return Err(needs_upgrade("--log-opt"));

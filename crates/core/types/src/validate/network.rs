@@ -12,8 +12,9 @@ use crate::limits::{
     ADDRESS_POOLS_MAX, ENCRYPTED_OVERHEAD, FIXED_ADDRESSES_MAX, MTU_MAX, MTU_MIN, MTU_V6_MIN,
     NETWORKS_PER_SERVICE_MAX, PORTS_PER_SERVICE_MAX, SUBNETS_PER_NETWORK_MAX, VNI_MAX,
 };
+use crate::replay::Gate;
 use crate::{
-    DnsConfig, EndpointMode, ErrorCode, Fault, Feature, IpFamily, IpamPool, NetworkAttachment,
+    DnsConfig, EndpointMode, ErrorCode, Fault, IpFamily, IpamPool, NetworkAttachment,
     NetworkDriver, NetworkId, NetworkSpec, PortSpec, PublishMode, ServiceMode, ServiceSpec, Subnet,
     nets_overlap,
 };
@@ -354,7 +355,7 @@ pub(super) fn validate_service_networking(spec: &ServiceSpec, level: u32) -> Res
         // On the host's network, such a port is already where the user wants it.
         let is_in_place = |port: &PortSpec| {
             own == NetworkId::HOST
-                && Feature::HostNetworkPorts.is_in(level)
+                && Gate::HostNetworkPorts.is_in(level)
                 && port.mode == PublishMode::Host
                 && port.published == port.target
                 && port.host.is_empty()
@@ -383,13 +384,13 @@ fn validate_attachment(
         return bad("specify a network: --network NAME or --network name=NAME,alias=OTHER".into());
     }
     let is_any_name = |alias: &String| crate::is_valid_endpoint_name(alias);
-    match Feature::FreeNames.is_in(level) && network.aliases.iter().all(is_any_name) {
+    match Gate::FreeNames.is_in(level) && network.aliases.iter().all(is_any_name) {
         true => validate_list("--network", &network.aliases)?,
         false => validate_aliases("--network", &network.aliases)?,
     }
     // Later managers keep them, as Docker does, and no driver reads them.
     if let Some(key) =
-        network.driver_options.keys().next().filter(|_| !Feature::FullSpecs.is_in(level))
+        network.driver_options.keys().next().filter(|_| !Gate::FullSpecs.is_in(level))
     {
         return bad(format!(
             "unknown driver option {key}: overlay networks have no per-service options"
@@ -540,7 +541,7 @@ pub(super) fn validate_extra_hosts(hosts: &[String], level: u32) -> Result<(), F
                 address.strip_prefix('[').map_or(address, |rest| rest.trim_end_matches(']'));
             // Docker writes any name into the file. Spaces give one address several names.
             let is_name = is_domain(name)
-                || Feature::FreeNames.is_in(level)
+                || Gate::FreeNames.is_in(level)
                     && name.split(' ').all(crate::is_valid_endpoint_name)
                     && !name.contains('#');
             is_name && (address == "host-gateway" || address.parse::<IpAddr>().is_ok())

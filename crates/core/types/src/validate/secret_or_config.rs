@@ -2,7 +2,8 @@
 //! the content.
 
 use super::{needs_upgrade, validate_labels};
-use crate::{Fault, Feature, SecretDriver, SecretOrConfigKind, SecretOrConfigSpec};
+use crate::replay::Gate;
+use crate::{Fault, SecretDriver, SecretOrConfigKind, SecretOrConfigSpec};
 
 /// Rejects an invalid secret or config.
 pub fn validate_secret_or_config(
@@ -10,7 +11,7 @@ pub fn validate_secret_or_config(
     spec: &SecretOrConfigSpec,
     level: u32,
 ) -> Result<(), Fault> {
-    if !Feature::SecretsAndConfigs.is_in(level) {
+    if !Gate::SecretsAndConfigs.is_in(level) {
         return Err(needs_upgrade(kind.name()));
     }
     let name = spec.name.as_bytes();
@@ -50,7 +51,7 @@ fn validate_driver(
         return Err(Fault::invalid("--driver", "only secrets can have a driver")
             .hint("create a secret instead, or give the config's content in a file"));
     }
-    if !Feature::SecretDrivers.is_in(level) {
+    if !Gate::SecretDrivers.is_in(level) {
         return Err(needs_upgrade("--driver"));
     }
     crate::validate_plugin_name("--driver", &driver.name)?;

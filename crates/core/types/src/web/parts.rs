@@ -133,24 +133,6 @@ impl ProxyRoute {
         })
     }
 
-    /// Returns `false` if release 0.2.0 can't enforce the route, and must reject its requests.
-    #[must_use]
-    pub fn suits_older_nodes(&self) -> bool {
-        let is_suitable = |middleware: &Middleware| match middleware {
-            Middleware::BasicAuth(auth) => auth.user_header.is_none(),
-            Middleware::RedirectScheme { scheme, port: None | Some(443), .. } => scheme == "https",
-            Middleware::Headers { .. }
-            | Middleware::StripPrefix(_)
-            | Middleware::RedirectRegex(_)
-            | Middleware::Compress(_)
-            | Middleware::Cors(_) => true,
-            _ => false,
-        };
-        self.rule.is_none()
-            && !self.options.requires_tls13
-            && self.middlewares.iter().all(is_suitable)
-    }
-
     #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()

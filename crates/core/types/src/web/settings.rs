@@ -5,7 +5,8 @@ use crate::labels::{
     ACME_EAB, ACME_EMAIL, ACME_PROFILE, ACME_URL, API_NAME, DASHBOARD, TRAEFIK_CONSTRAINT,
     TRAEFIK_FILE, TRAEFIK_LABELS, TRAEFIK_MIDDLEWARES,
 };
-use crate::{ClusterSpec, Fault, Feature};
+use crate::replay::Gate;
+use crate::{ClusterSpec, Fault};
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -76,7 +77,7 @@ impl ClusterSpec {
     #[must_use]
     pub fn label_dialect(&self, level: u32) -> LabelDialect {
         match self.labels.get(TRAEFIK_LABELS) {
-            _ if !Feature::Web.is_in(level) => LabelDialect::None,
+            _ if !Gate::Web.is_in(level) => LabelDialect::None,
             Some(value) if value == "on" => LabelDialect::ShoalAndTraefik,
             _ => LabelDialect::Shoal,
         }
@@ -146,10 +147,9 @@ mod tests {
         let mut spec = ClusterSpec::default();
         assert!(!spec.web_settings().has_dashboard);
         spec.labels.insert(DASHBOARD.into(), "on".into());
-        assert!(validate_cluster_spec(&spec, 5).is_err());
+        assert!(validate_cluster_spec(&spec).is_err());
 
         spec.labels.insert(API_NAME.into(), "api.example.com".into());
-        assert!(validate_cluster_spec(&spec, 4).is_err());
-        assert!(validate_cluster_spec(&spec, 5).is_ok() && spec.web_settings().has_dashboard);
+        assert!(validate_cluster_spec(&spec).is_ok() && spec.web_settings().has_dashboard);
     }
 }

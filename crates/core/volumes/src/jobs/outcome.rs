@@ -5,7 +5,6 @@ use types::{
     VolumeAction, VolumeJob, VolumePhase,
 };
 
-use super::can_store_backup_state;
 use crate::VolumeInput;
 
 pub(super) fn fail(input: VolumeInput<'_>, volume: &mut Volume, reason: &str) {
@@ -25,12 +24,7 @@ pub(super) fn end(input: VolumeInput<'_>, volume: &mut Volume, reported: &JobOut
         volume.backup_tried = input.now;
         volume.backup_done = result.is_ok().then_some(input.now).or(volume.backup_done);
     }
-    if can_store_backup_state(input) {
-        update_state(input, volume, &job, result.as_ref().err(), &reported.findings);
-    } else if job.action.replaces_data() && result.is_ok() {
-        // Ends the pause after an empty start: see `schedule::paused_since`.
-        volume.backup_tried = input.now;
-    }
+    update_state(input, volume, &job, result.as_ref().err(), &reported.findings);
     volume.phase = match volume.phase {
         VolumePhase::Replacing if job.is_rescue && result.is_err() => VolumePhase::Missing,
         VolumePhase::Stopping | VolumePhase::Replacing => VolumePhase::Open,

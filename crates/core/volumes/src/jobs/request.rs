@@ -64,7 +64,7 @@ pub fn request_job(
         job.accepts_repository = request.accepts_repository;
     } else if *action == VolumeAction::Verify || failover::is_stranded(input, volume) {
         let name = input.view.node_name(node);
-        return Err(JobRefusal::Impossible(format!("upgrade {name} and all managers first")));
+        return Err(JobRefusal::Impossible(format!("{name} has not reported its volumes")));
     }
     // A job that is stuck on a lost node must not keep a restore from taking over.
     let gives_way =

@@ -7,7 +7,7 @@ use types::{
     VolumeJob, VolumePhase,
 };
 
-use super::{can_keep_backups_apart, can_store_backup_state, runs_group_jobs};
+use super::runs_group_jobs;
 use crate::VolumeInput;
 use crate::group::VolumeGroup;
 
@@ -27,9 +27,6 @@ pub(super) fn update_state(input: VolumeInput<'_>, volume: &mut Volume) {
             *time = input.now;
         }
     }
-    if !can_store_backup_state(input) {
-        return;
-    }
     if state.repository.is_none() && volume.backup_done.is_some() {
         state.repository = Some(RepositoryId::new(&policy.target, ""));
     }
@@ -43,17 +40,9 @@ pub(super) fn update_state(input: VolumeInput<'_>, volume: &mut Volume) {
 }
 
 /// The time of the empty start after which no backups are scheduled.
-pub(super) fn paused_since(input: VolumeInput<'_>, volume: &Volume) -> Option<Timestamp> {
+pub(super) fn paused_since(volume: &Volume) -> Option<Timestamp> {
     volume.policy().backup?;
-    if can_store_backup_state(input) {
-        return volume
-            .backups
-            .empty_start
-            .filter(|start| start.resumed.is_none())
-            .map(|item| item.at);
-    }
-    let arrival = volume.handover.filter(|arrival| arrival.kind == HandoverKind::Empty)?;
-    (volume.backup_tried <= arrival.at).then_some(arrival.at)
+    volume.backups.empty_start.filter(|start| start.resumed.is_none()).map(|start| start.at)
 }
 
 pub(super) fn next_backup(volume: &Volume) -> Option<Timestamp> {
@@ -103,11 +92,9 @@ pub(super) fn begin(input: VolumeInput<'_>, group: &mut VolumeGroup) {
         let takes_part = |volume: &Volume| {
             volume.policy().backup.is_some()
                 && is_idle(input, volume)
-                // A failure would be a new problem, which holds up the upgrade of that very node.
-                && volume.primary.is_some_and(|it| can_keep_backups_apart(input.view, volume, it))
                 && match action {
                     VolumeAction::Backup => {
-                        paused_since(input, volume).is_none()
+                        paused_since(volume).is_none()
                             && input.local(&volume.name, volume.primary).is_some()
                     }
                     _ => {
@@ -137,7 +124,7 @@ pub(super) fn begin(input: VolumeInput<'_>, group: &mut VolumeGroup) {
             job.group = vec![first];
             job.group.extend(group.volumes.iter().filter(joins).map(|other| other.id));
         }
-        job.is_scheduled = can_store_backup_state(input);
+        job.is_scheduled = true;
         let is_member = |volume: &&mut Volume| volume.id == first || job.group.contains(&volume.id);
         return group
             .volumes

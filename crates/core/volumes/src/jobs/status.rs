@@ -17,7 +17,7 @@ pub(crate) fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     }
     let name = input.view.volume_argument(volume);
     let state = &volume.backups;
-    lines.extend(schedule::paused_since(input, volume).map(|at| {
+    lines.extend(schedule::paused_since(volume).map(|at| {
         format!(
             "backups are paused because it lost its data at {at}: run `shoal volume restore \
              {name}`, or `shoal volume backup {name}` to continue with the new data"

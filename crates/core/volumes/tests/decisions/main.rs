@@ -346,7 +346,7 @@ fn labels_without_an_effect_are_refused() {
         ("replicas=1", "", "backup=/mnt", "a named volume"),
         ("replicas=1 update.order=start-first", "data", "copies=1", "stop-first"),
         ("global", "data", "copies=1", "replicated service"),
-        ("job=1/1", "data", "copies=1", "upgraded first"),
+        ("job=1/1", "data", "copies=1", "is taken"),
         ("replicas=1", "data", "copies=2", "0 or 1"),
         ("replicas=1", "data", "max-loss=9s", "needs shoal.copies"),
         ("replicas=1", "data", "backup=/mnt,backup-keep=7é", "7d 4w 12m"),
@@ -354,7 +354,7 @@ fn labels_without_an_effect_are_refused() {
     ] {
         let view = fixture(&format!("service db {service}")).view;
         let checked =
-            mounting(&view.services().next().unwrap().spec, source, labels).validate_volumes(3);
+            mounting(&view.services().next().unwrap().spec, source, labels).validate_volumes();
         let output = checked.map_or_else(|fault| fault.message, |()| "is taken".into());
         assert!(output.contains(words), "{labels}: {output}");
     }

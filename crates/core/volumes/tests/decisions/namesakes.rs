@@ -162,28 +162,6 @@ fn an_upgrade_gives_the_second_service_a_record_and_leaves_the_backups_with_the_
 }
 
 #[test]
-fn the_first_backup_after_an_upgrade_begins_as_soon_as_its_node_is_upgraded_too() {
-    for (level, has_job) in [(5, false), (6, true)] {
-        let mut scene = Scene::from_earlier_release();
-        let mut description = Box::new(scene.view.node(node_id("b")).unwrap().description.clone());
-        description.format_level = level;
-        let change = Change::DescribeNode { id: node_id("b"), description };
-        apply(&mut scene.view, ChangeAuthor::Dispatch, change);
-
-        scene.settle_all();
-        let volume = scene.volume_of("y");
-        assert_eq!((volume.job.is_some(), volume.backups.backup.error), (has_job, None));
-    }
-}
-
-#[test]
-fn a_second_record_waits_until_every_manager_can_store_it() {
-    let scene = Scene::with_namesakes("level 5", "");
-    let [only] = &scene.view.volumes().collect::<Vec<_>>()[..] else { panic!("one record") };
-    assert_eq!((only.services.len(), only.unrelated_services.len(), only.owners.len()), (1, 1, 0));
-}
-
-#[test]
 fn a_volume_neither_moves_nor_is_copied_to_the_node_of_a_namesake() {
     let mut scene = Scene::with_namesakes("", "copies=1");
     for service in ["x", "y"] {

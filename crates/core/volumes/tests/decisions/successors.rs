@@ -5,15 +5,6 @@ use types::{NodeDescription, NodeId};
 use super::*;
 
 impl Scene {
-    fn with_old_primary() -> Self {
-        let mut scene = Self::ready();
-        let node = scene.view.node(node_id("a")).unwrap().clone();
-        let description = Box::new(NodeDescription { format_level: 6, ..node.description.clone() });
-        let change = Change::DescribeNode { id: node.id, description };
-        apply(&mut scene.view, ChangeAuthor::Dispatch, change);
-        scene
-    }
-
     /// The standby and its successor.
     fn roles(&mut self) -> [Option<NodeId>; 2] {
         let volume = self.settle();
@@ -57,15 +48,11 @@ fn a_move_to_a_third_node_begins_once_that_has_a_copy() {
 }
 
 #[test]
-fn nothing_waits_for_a_standby_that_has_failed_or_for_a_primary_of_an_earlier_release() {
+fn nothing_waits_for_a_standby_that_has_failed() {
     let mut scene = Scene::ready();
     scene.drain("c");
     scene.settle();
     scene.has_fresh_copy("c").problem = Some("its disk hangs".into());
-    assert_eq!(scene.roles(), [node("b"), None]);
-
-    let mut scene = Scene::with_old_primary();
-    scene.drain("c");
     assert_eq!(scene.roles(), [node("b"), None]);
 }
 

@@ -1,7 +1,7 @@
 //! Tests how stacks share middlewares and rules without breaking each other.
 
 use types::git_follow::GitFollow;
-use types::{ErrorCode, Feature, UpdateState, UpdateStatus};
+use types::{ErrorCode, UpdateState, UpdateStatus};
 
 use super::*;
 
@@ -100,22 +100,6 @@ fn a_restriction_without_room_blocks_the_copies_below_it() {
     )]));
     assert!((2..20).contains(&all.len()), "{}", all.len());
     assert!(all.iter().all(|it| it.target == RouteTarget::Blocked));
-}
-
-#[test]
-fn a_node_that_cannot_enforce_a_route_is_named() {
-    let fixture = testkit::fixture("node old ready").view;
-    let mut node = (**fixture.nodes().next().unwrap()).clone();
-    node.description.format_level = Feature::Web.level();
-    let mut builder = SnapshotBuilder::new(1, Timestamp(1));
-    builder.cluster((**fixture.cluster().unwrap()).clone());
-    builder.node(node);
-
-    let view = builder.finish().unwrap();
-    for (extra, expected) in [("", false), ("shoal.http-allow=10.0.0.0/8", true)] {
-        let web = check_new(&view, &spec(&format!("web shoal.http=a.test {extra}")));
-        assert_eq!(web.unwrap().warnings.iter().any(|it| it.contains("on node old")), expected);
-    }
 }
 
 fn may_create(existing: &str, new: &str) -> bool {

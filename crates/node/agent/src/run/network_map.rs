@@ -1,7 +1,6 @@
 //! Applies the managers' network map updates, one at a time and in order.
 //!
-//! A failed update is retried until it succeeds or a full update replaces it. The leader normally
-//! waits until an update has been applied. Older leaders don't, so queued updates are merged.
+//! A failed update is retried until it succeeds or a full update replaces it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,8 +24,6 @@ use crate::task::{TaskContext, TaskUpdate};
 
 /// Queue capacity. On overflow the session restarts and gets one full update.
 const QUEUE_MAX: usize = 256;
-/// Larger updates are not merged with others.
-const JOINED_PARTS_MAX: usize = 1_000;
 /// Initial and maximum delay before retrying a failed update.
 const RETRY: Backoff = Backoff::from_millis(Millis(100), Millis::from_secs(5));
 
@@ -36,13 +33,6 @@ struct Item {
     number: u64,
     epoch: u64,
     update: NetworkMapUpdate,
-}
-
-impl Item {
-    fn may_take(&self, next: &Self) -> bool {
-        let parts = self.update.len() + next.update.len();
-        !self.update.full && self.epoch == next.epoch && parts <= JOINED_PARTS_MAX
-    }
 }
 
 /// Updates that wait to be applied to the node's network.
@@ -60,11 +50,6 @@ impl Queue {
         let mut items = self.items.lock();
         if item.update.full {
             items.clear();
-        }
-        if let Some(last) = items.back_mut().filter(|last| last.may_take(&item)) {
-            last.number = item.number;
-            last.update.append(item.update);
-            return true;
         }
         if items.len() >= QUEUE_MAX {
             return false;
@@ -169,31 +154,6 @@ where
         }
     }
 
-    /// Collects the messages of an older leader's update, then queues it as a whole.
-    pub(super) fn receive_network_map(&mut self, message: v1::NetworkMap) {
-        // The slices no longer describe what the data path has.
-        self.slices.clear();
-
-        let Connection::Up(session) = &mut self.connection else { return };
-        let epoch = message.epoch;
-        let more = message.more;
-        let part: NetworkMapUpdate = match message.try_into() {
-            Ok(part) => part,
-            Err(fault) => return self.reject_network_map(&fault),
-        };
-        let gathered = match session.network_map.take() {
-            None => part,
-            Some(mut gathered) => {
-                join(&mut gathered, part);
-                gathered
-            }
-        };
-        match more {
-            true => session.network_map = Some(gathered),
-            false => self.queue_network_map(epoch, gathered),
-        }
-    }
-
     fn queue_network_map(&mut self, epoch: u64, update: NetworkMapUpdate) {
         self.network_maps += 1;
         if !self.map_queue.push(Item { number: self.network_maps, epoch, update }) {
@@ -213,33 +173,12 @@ where
     }
 }
 
-/// Appends the next part of an update. Unlike with [`NetworkMapUpdate::append`], removals from any
-/// part are applied before everything else.
-fn join(whole: &mut NetworkMapUpdate, part: NetworkMapUpdate) {
-    whole.full |= part.full;
-    whole.index = part.index;
-    whole.own = part.own.or(whole.own.take());
-    whole.networks.extend(part.networks);
-    whole.removed_networks.extend(part.removed_networks);
-    whole.peers.extend(part.peers);
-    whole.removed_peers.extend(part.removed_peers);
-    whole.services.extend(part.services);
-    whole.removed_services.extend(part.removed_services);
-    whole.endpoints.extend(part.endpoints);
-    whole.removed_endpoints.extend(part.removed_endpoints);
-    whole.closed_endpoints.extend(part.closed_endpoints);
-    whole.web.extend(part.web);
-}
-
 #[cfg(test)]
 mod tests {
-    use types::NetworkId;
-
     use super::*;
 
-    fn item(number: u64, full: bool, parts: usize) -> Item {
-        let removed_networks = vec![NetworkId::MAX; parts];
-        let update = NetworkMapUpdate { full, removed_networks, ..NetworkMapUpdate::default() };
+    fn item(number: u64, full: bool) -> Item {
+        let update = NetworkMapUpdate { full, ..NetworkMapUpdate::default() };
         Item { number, epoch: 0, update }
     }
 
@@ -247,24 +186,11 @@ mod tests {
     async fn a_full_update_replaces_earlier_ones() {
         let queue = Queue::default();
         for number in 0..QUEUE_MAX as u64 {
-            assert!(queue.push(item(number, false, JOINED_PARTS_MAX)));
+            assert!(queue.push(item(number, false)));
         }
-        assert!(!queue.push(item(999, false, 1)), "the queue is bounded");
-        assert!(queue.push(item(1_000, true, 0)) && queue.has_full());
-        assert!(queue.push(item(1_001, false, 1)));
+        assert!(!queue.push(item(999, false)), "the queue is bounded");
+        assert!(queue.push(item(1_000, true)) && queue.has_full());
+        assert!(queue.push(item(1_001, false)));
         assert_eq!((queue.pop().await.number, queue.pop().await.number), (1_000, 1_001));
-    }
-
-    #[tokio::test]
-    async fn queued_updates_are_merged() {
-        let queue = Queue::default();
-        for number in 1..=3 {
-            assert!(queue.push(item(number, false, 2)));
-        }
-        let joined = queue.pop().await;
-        assert_eq!((joined.number, joined.update.len()), (3, 6));
-        assert!(queue.push(item(4, false, 1)));
-        assert!(queue.push(Item { epoch: 1, ..item(5, false, 1) }), "another leader's");
-        assert_eq!((queue.pop().await.number, queue.pop().await.number), (4, 5));
     }
 }

@@ -18,7 +18,7 @@ use runtime::ImageOffer;
 use state::Snapshot;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
-use types::{Fault, Feature, SharedImage};
+use types::{Fault, SharedImage};
 
 use super::catalog::{CATALOG, Catalog, part_name};
 use super::image_directory::ImageDirectory;
@@ -70,16 +70,11 @@ impl Membership {
         let mut images = GatheredImages::default();
         let mut warning = None;
         if contents == BackupContents::WithImages && view.images().next().is_some() {
-            // During an upgrade, the previous release must be able to restore the file.
-            if !view.supports(Feature::Recovery) {
-                warning = Some("the backup lacks images until all managers are upgraded".into());
-            } else {
-                let deadline = Instant::now() + FETCH_LIMIT;
-                for (record, id) in distinct_images(&view) {
-                    self.gather_image(record, id, deadline, &mut images).await;
-                }
-                warning = images.missing.describe("the backup lacks");
+            let deadline = Instant::now() + FETCH_LIMIT;
+            for (record, id) in distinct_images(&view) {
+                self.gather_image(record, id, deadline, &mut images).await;
             }
+            warning = images.missing.describe("the backup lacks");
         }
         if images.offers.is_empty() {
             return Ok(BackupStream {

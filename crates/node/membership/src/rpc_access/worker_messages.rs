@@ -150,7 +150,7 @@ async fn programmed(scene: &mut Scene) {
 }
 
 async fn checked(scene: &mut Scene) {
-    let results = scene.turn().check_networks(vec!["net".into()], false).await.unwrap();
+    let results = scene.turn().api.check_networks(&["net".into()], false).unwrap();
     let question = scene.victim.receive(|message| match message {
         FromManager::Check(question) => Some(question),
         _ => None,

@@ -1,6 +1,5 @@
 //! Scrubbing, proofs, reuse of old data, groups, and peers from the earlier release.
 
-use std::io::{Read, Write};
 use std::thread::JoinHandle;
 
 use super::*;
@@ -356,46 +355,6 @@ fn a_group_has_one_moment_after_a_crash_at_any_point_of_the_commit() {
         if committed > 0 {
             pairs.iter().for_each(|pair| assert_eq!(pair.opened(), described(&pair.primary)));
         }
-    }
-}
-
-/// Plays back prepared responses, and records the requests.
-struct Script(io::Cursor<Vec<u8>>, Vec<u8>);
-
-impl Read for Script {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer)
-    }
-}
-
-impl Write for Script {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.1.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-#[test]
-fn a_standby_from_the_earlier_release_is_sent_only_frames_that_it_knows() {
-    let mut responses = Vec::new();
-    Frame::Welcome(false).write(&mut responses).unwrap();
-    (0..5).for_each(|_| Frame::Done(()).write(&mut responses).unwrap());
-    let mut link = Script(io::Cursor::new(responses), Vec::new());
-    let mut pair = Pair::filled();
-    pair.sender.greet(&mut link, SyncHeader::default()).unwrap();
-    pair.sender.set_proving(true);
-    for _ in 0..2 {
-        pair.sender.sync(&mut link, &mut pair.writers).unwrap();
-        assert_eq!(pair.sender.verify(&mut link, 1).unwrap(), VerifyOutcome::Unsupported);
-    }
-    assert!(!pair.sender.is_proven());
-    let mut sent = &link.1[..];
-    while let Ok(frame) = Frame::read(&mut sent) {
-        use Frame::{Commit, Data, End, Rounds, Seed};
-        assert!(matches!(frame, Rounds(_) | Seed(_) | Data(_) | End(_) | Commit(_)));
     }
 }
 

@@ -24,7 +24,7 @@ use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
-use super::slice_store::{MapPiece, SharedSlices, SliceStore, Undecoded};
+use super::slice_store::{SharedSlices, SliceStore, Undecoded};
 
 /// What all agents have seen, together.
 #[derive(Debug, Default)]
@@ -89,7 +89,7 @@ struct Session {
     schedule: HeartbeatSchedule,
     has_assignments: bool,
     /// The messages so far of an update that was split.
-    pieces: Vec<MapPiece>,
+    pieces: Vec<v1::SliceUpdate>,
     /// A real agent decodes in its main loop, so this one also reads no message meanwhile.
     decoding: Option<JoinHandle<v1::Programmed>>,
     next_step: Instant,
@@ -132,7 +132,6 @@ impl SimulatedAgent {
             protocol: wire::PROTOCOL_VERSION,
             description: Some((&self.description).into()),
             format_level: FORMAT_LEVEL,
-            reads_shared_parts: true,
             slices: Some(self.slices.inventory()),
             ..v1::Hello::default()
         }))?;
@@ -200,8 +199,7 @@ impl SimulatedAgent {
                 self.managers.learn(directive.managers);
             }
             In::Assignments(assignments) => self.assign(session, assignments)?,
-            In::NetworkMap(map) => self.gather(session, MapPiece::Parts(Box::new(map))),
-            In::Slices(slices) => self.gather(session, MapPiece::Slices(Box::new(slices))),
+            In::Slices(slices) => self.gather(session, slices),
             In::Heartbeat(ack) => session.schedule.follow(Millis(ack.next_ms)),
             In::HeartbeatRequest(_) => session.send_heartbeat(&self.used_services)?,
             In::Probe(probe) => session.send(Out::Probe(probe))?,
@@ -211,8 +209,9 @@ impl SimulatedAgent {
     }
 
     /// Starts to decode an update once its last message has arrived.
-    fn gather(&mut self, session: &mut Session, piece: MapPiece) {
-        let done = piece.confirmation();
+    fn gather(&mut self, session: &mut Session, piece: v1::SliceUpdate) {
+        let done =
+            (!piece.more).then_some(v1::Programmed { epoch: piece.epoch, index: piece.index });
         session.pieces.push(piece);
         let Some(done) = done else { return };
 

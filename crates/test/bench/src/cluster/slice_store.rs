@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use slices::{Slice, SliceContent, SliceSet, SliceUpdate};
-use types::{Fault, NetworkMapUpdate};
+use types::Fault;
 use wire::v1;
 
 /// The slices that any agent has, by hash.
@@ -17,32 +17,10 @@ pub(super) struct SharedSlices(Mutex<HashMap<u64, Weak<Slice>>>);
 #[derive(Debug, Default)]
 pub(super) struct SliceStore(SliceSet);
 
-/// One message of an update.
-pub(super) enum MapPiece {
-    Slices(Box<v1::SliceUpdate>),
-    /// From a leader that is too old for slices.
-    Parts(Box<v1::NetworkMap>),
-}
-
 /// The work that an update still needs.
 #[derive(Default)]
 pub(super) struct Undecoded {
     slices: Vec<Arc<Slice>>,
-    maps: Vec<v1::NetworkMap>,
-}
-
-impl MapPiece {
-    /// Returns the reply to the update, if this is its last message.
-    pub(super) fn confirmation(&self) -> Option<v1::Programmed> {
-        match self {
-            Self::Slices(it) => {
-                (!it.more).then_some(v1::Programmed { epoch: it.epoch, index: it.index })
-            }
-            Self::Parts(it) => {
-                (!it.more).then_some(v1::Programmed { epoch: it.epoch, index: it.index })
-            }
-        }
-    }
 }
 
 impl SharedSlices {
@@ -67,20 +45,13 @@ impl SliceStore {
     /// they still wait for their turn to be decoded.
     pub(super) fn receive(
         &mut self,
-        pieces: Vec<MapPiece>,
+        pieces: Vec<v1::SliceUpdate>,
         shared: &SharedSlices,
     ) -> Result<Undecoded, Fault> {
         let mut undecoded = Undecoded::default();
         let mut gathered: Option<SliceUpdate> = None;
         for piece in pieces {
-            let mut piece = match piece {
-                MapPiece::Slices(slices) => SliceUpdate::try_from(*slices)?,
-                MapPiece::Parts(map) => {
-                    undecoded.maps.push(*map);
-                    continue;
-                }
-            };
-
+            let mut piece = SliceUpdate::try_from(piece)?;
             shared.deduplicate(&mut piece.slices);
             match &mut gathered {
                 Some(gathered) => gathered.join(piece),
@@ -98,10 +69,6 @@ impl SliceStore {
 
 impl Undecoded {
     pub(super) fn decode(self) -> Result<(), Fault> {
-        for map in self.maps {
-            std::hint::black_box(NetworkMapUpdate::try_from(map)?);
-        }
-
         let mut content = SliceContent::default();
         self.slices.iter().try_for_each(|slice| slice.read_into(&mut content))?;
         std::hint::black_box(content);

@@ -401,8 +401,7 @@ impl Scene {
         let web = self.web();
         let mut spec = ServiceSpec::clone(&web.spec);
         change(&mut spec);
-        spec.validate_delivery(self.board.view.format_level(), None)
-            .map_err(|it| it.to_string())?;
+        spec.validate_delivery(None).map_err(|it| it.to_string())?;
 
         let expect = web.meta.spec_version;
         let change = Change::UpdateService { id: web.id, expect, spec: spec.into() };

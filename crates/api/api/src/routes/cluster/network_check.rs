@@ -10,9 +10,9 @@ use manager::api::{self, CheckItem};
 
 /// `network` may be given several times. Without it, all networks are checked.
 pub(crate) async fn paths(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let names = request.query.all("network").map(str::to_owned).collect();
+    let names: Vec<String> = request.query.all("network").map(str::to_owned).collect();
     let only_bad = request.query.strict_flag("onlyBad")?;
-    let items = cluster.check_networks(names, only_bad).await?;
+    let items = cluster.api.check_networks(&names, only_bad)?;
     Ok(docker_api::json_lines(items.map(|item| match item {
         CheckItem::Progress { asked: requested, answered: responded } => {
             let progress = Some(CheckProgress { asked: requested, answered: responded });
@@ -33,7 +33,7 @@ fn to_api(path: api::CheckedPath) -> CheckedPath {
         mtu: path.mtu,
         mtu_wanted: path.mtu_wanted,
         problem: path.problem,
-        peer_down: Some(path.is_peer_down),
+        peer_down: path.is_peer_down,
         tunnel: path.tunnel.map(TunnelStatus::from),
     }
 }

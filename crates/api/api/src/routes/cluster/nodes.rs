@@ -59,8 +59,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         role: wanted.role.ok_or_else(|| missing("Role"))?,
         availability: wanted.availability.ok_or_else(|| missing("Availability"))?,
     };
-    let level = cluster.view.format_level();
-    respell(LabelObject::Node, &mut spec.labels, Some(&node.spec.labels), level)?;
+    respell(LabelObject::Node, &mut spec.labels, Some(&node.spec.labels));
     let ignored = docker_api::label_warning(LabelObject::Node, &spec.labels);
 
     // A node that is down becomes a manager when it returns, so it is neither checked nor awaited.

@@ -8,7 +8,7 @@ use docker_api::object::plugin::{
 use docker_api::{ApiRequest, ApiResult};
 use futures::StreamExt;
 use manager::ClusterRequest;
-use types::{ClusterPlugin, Feature, Node, NodeId, NodeState, RedactedString, limits};
+use types::{ClusterPlugin, Node, NodeId, NodeState, RedactedString, limits};
 
 use crate::routes::node_queries::ask_nodes;
 use crate::server::set_object_name;
@@ -30,8 +30,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
             .map(|it| status_on(node, it, report.as_mut()))
             .collect();
         // A node that doesn't respond may still have a plugin that the cluster has removed.
-        let may_have_plugins = node.supports(Feature::Plugins);
-        if !removed.is_empty() && report.is_none() && may_have_plugins {
+        if !removed.is_empty() && report.is_none() {
             let plugin = ClusterPlugin { name: removed.into(), ..ClusterPlugin::default() };
             own.push(status_on(node, &plugin, None));
         }
@@ -116,9 +115,6 @@ fn status_on(
 ) -> ClusterPluginStatus {
     let Some(report) = report else {
         return match node.status.state {
-            NodeState::Ready if !node.supports(Feature::Plugins) => {
-                row(plugin, State::Failed, "the node runs an older release: upgrade it")
-            }
             NodeState::Ready => row(plugin, State::Pending, "the node did not respond"),
             _ => row(plugin, State::Unknown, "the node is down"),
         };

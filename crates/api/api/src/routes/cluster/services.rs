@@ -10,8 +10,8 @@ use manager::ClusterRequest;
 use manager::api::{completed, find, task_counts};
 use serde_json::{Value, json};
 use types::{
-    ErrorCode, Fault, Feature, ImageName, NodeRole, RedactedString, Service, ServiceSpec,
-    SharedImage, random_name,
+    ErrorCode, Fault, ImageName, NodeRole, RedactedString, Service, ServiceSpec, SharedImage,
+    random_name,
 };
 
 use super::update_settings::{OrderSource, monitor_warning};
@@ -90,17 +90,16 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     set_object_name(&request, &spec.name);
     imports::check_create(&cluster.view, &spec)?;
-    spec.respell_labels(None, cluster.view.format_level())?;
+    spec.respell_labels(None);
     let adapted = spec.adapt_swarm_settings();
-    let kept = store_credentials(&cluster, &mut spec, request.headers());
+    store_credentials(&mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut writers = manager::api::writer_warnings(&cluster.view, &spec);
     writers.extend(cluster.data_warnings(&spec).await);
-    let secrets = secret_env_warning(&cluster.view, &spec);
 
     let (id, routes) = cluster.create_service_with_warnings(spec.clone()).await?;
-    let notes = adapted.into_iter().chain(source).chain(routes).chain(writers).chain(secrets);
-    let warnings = warnings(&spec, kept, notes.chain(monitor_warning(&spec, None)).collect());
+    let notes = adapted.into_iter().chain(source).chain(routes).chain(writers);
+    let warnings = warnings(&spec, notes.chain(monitor_warning(&spec, None)).collect());
     Ok(docker_api::created(&Created { id: id.to_string(), warnings }))
 }
 
@@ -109,27 +108,11 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     // Docker's command names a service by its ID.
     set_object_name(&request, &service.spec.name);
     let spec_version = request.query.version("service")?;
-    let mut spec = match wants_previous(request.query.get("rollback"))? {
-        false => read_spec(&mut request, Some(&service.spec)).await?,
-        true => {
-            let previous = service.previous.as_deref().cloned().ok_or_else(|| {
-                let name = &service.spec.name;
-                let message = format!("service {name} does not have a previous spec");
-                let fault = Fault::new(ErrorCode::FailedPrecondition, message);
-                match cluster.view.history(&service).versions.len() {
-                    0 | 1 => fault,
-                    _ => fault.hint(format!("see `shoal service history {name}`, and use --to")),
-                }
-            })?;
-            imports::check_rollback(&cluster.view, &service.spec)?;
-            imports::check_previous(&service.spec, &previous)?;
-            if cluster.view.supports(Feature::Rollbacks) {
-                return roll_back(&cluster, &service, spec_version).await;
-            }
-            previous
-        }
-    };
-    spec.respell_labels(Some(&service.spec), cluster.view.format_level())?;
+    if wants_previous(request.query.get("rollback"))? {
+        return roll_back(&cluster, &service, spec_version).await;
+    }
+    let mut spec = read_spec(&mut request, Some(&service.spec)).await?;
+    spec.respell_labels(Some(&service.spec));
     let phase = imports::phase_of(&cluster.view, &service.spec);
     // Unlike `docker service update`, `docker service scale` says nothing about credentials.
     if request.query.get("registryAuthFrom").is_empty()
@@ -139,7 +122,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     swarm_import::keep_import_settings(&service.spec, &mut spec, phase)?;
 
-    let kept = store_credentials(&cluster, &mut spec, request.headers());
+    store_credentials(&mut spec, request.headers());
     let login = &mut spec.task.container.registry_auth;
     match request.query.get("registryAuthFrom") {
         "" | "spec" => {}
@@ -161,11 +144,10 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     notes.extend(route_warnings(&cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
     notes.extend(cluster.data_warnings(&spec).await);
-    notes.extend(secret_env_warning(&cluster.view, &spec));
     notes.extend(monitor_warning(&spec, Some(&service.spec)));
     notes.extend(delivery::scale_warning(&service, &spec));
     notes.extend(rollout::superseding_warning(&service, &spec, cluster.api.now()));
-    let mut warnings = warnings(&spec, kept, notes);
+    let mut warnings = warnings(&spec, notes);
     if spec.is_scheduled() && spec.task.force_update != service.spec.task.force_update {
         let name = &spec.name;
         let warning = format!("{name} runs on a schedule: to run it now, use `shoal service run`");
@@ -176,12 +158,21 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
 }
 
 async fn roll_back(cluster: &ClusterRequest, service: &Service, version: u64) -> ApiResult {
+    let previous = service.previous.as_deref().ok_or_else(|| {
+        let name = &service.spec.name;
+        let message = format!("service {name} does not have a previous spec");
+        let fault = Fault::new(ErrorCode::FailedPrecondition, message);
+        match cluster.view.history(service).versions.len() {
+            0 | 1 => fault,
+            _ => fault.hint(format!("see `shoal service history {name}`, and use --to")),
+        }
+    })?;
+    imports::check_rollback(&cluster.view, &service.spec)?;
+    imports::check_previous(&service.spec, previous)?;
+
     let mut warnings = Vec::from_iter(cluster.preview_rollback(service).and_then(|it| it.warning));
     warnings.extend(cluster.rollback_warnings(service, state::RollbackTarget::Previous));
-    if let Some(previous) = &service.previous {
-        warnings.extend(cluster.data_warnings(previous).await);
-    }
-
+    warnings.extend(cluster.data_warnings(previous).await);
     cluster.roll_back_service(service.id, version).await?;
     Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
 }
@@ -264,20 +255,12 @@ fn move_networks(spec: &mut Value) {
     }
 }
 
-/// Puts the caller's registry credentials into the spec. Returns `false` if some manager is too old
-/// for that.
-fn store_credentials(
-    cluster: &ClusterRequest,
-    spec: &mut ServiceSpec,
-    headers: &HeaderMap,
-) -> bool {
+/// Puts the caller's registry credentials into the spec.
+fn store_credentials(spec: &mut ServiceSpec, headers: &HeaderMap) {
     let login = headers.get("x-registry-auth").and_then(|value| value.to_str().ok());
-    let Some(login) = login.filter(|login| !NO_AUTH.contains(login)) else { return true };
-    let can_be_kept = cluster.view.supports(Feature::RegistryCredentials);
-    if can_be_kept {
+    if let Some(login) = login.filter(|login| !NO_AUTH.contains(login)) {
         spec.task.container.registry_auth = RedactedString(login.to_owned());
     }
-    can_be_kept
 }
 
 /// Names the worker that the service's image comes from, if one does.
@@ -296,13 +279,6 @@ fn worker_image_warning(view: &state::Snapshot, image: &str) -> Option<String> {
     }
 }
 
-/// Names a node that would start the service's tasks without their secret variables.
-fn secret_env_warning(view: &state::Snapshot, spec: &ServiceSpec) -> Option<String> {
-    let (variable, _) = spec.task.container.secret_env().next()?;
-    let node = view.nodes().find(|node| !node.supports(Feature::Delivery))?;
-    Some(format!("tasks on node {} will not get {variable}: upgrade that node", node.hostname()))
-}
-
 /// An error is reported when the spec is stored.
 fn route_warnings(
     cluster: &ClusterRequest,
@@ -313,17 +289,8 @@ fn route_warnings(
 }
 
 /// Adds the warnings about settings that have no effect yet.
-fn warnings(
-    spec: &ServiceSpec,
-    login_is_kept: bool,
-    mut warnings: Vec<String>,
-) -> Option<Vec<String>> {
+fn warnings(spec: &ServiceSpec, mut warnings: Vec<String>) -> Option<Vec<String>> {
     warnings.extend(docker_api::service_label_warnings(spec));
-    if !login_is_kept {
-        warnings.push(
-            "the registry credentials were not stored, so nodes will pull without them".to_owned(),
-        );
-    }
     for network in &spec.task.networks {
         let problems = types::InterfaceOptions::parse(&network.driver_options).problems;
         warnings.extend(problems.iter().map(|it| format!("--network: ignoring an option: {it}")));

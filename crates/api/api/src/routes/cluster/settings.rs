@@ -70,8 +70,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         key: spec.ca_config.signing_ca_key.clone(),
     };
     let mut spec = spec.to_spec(&known.spec);
-    let level = cluster.view.format_level();
-    respell(LabelObject::Cluster, &mut spec.labels, Some(&known.spec.labels), level)?;
+    respell(LabelObject::Cluster, &mut spec.labels, Some(&known.spec.labels));
     let ignored = docker_api::label_warning(LabelObject::Cluster, &spec.labels);
     let warning = cluster.update_cluster(spec_version, spec, add_address_pools, &ca).await?;
     for (wanted, role) in [(rotate_worker, NodeRole::Worker), (rotate_manager, NodeRole::Manager)] {

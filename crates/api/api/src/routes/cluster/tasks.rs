@@ -53,7 +53,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     };
 
     // A command that waits has to tell a finished task from one that has been replaced.
-    let shows_stored = request.query.flag("storedState") || request.is_from_older_cli();
+    let shows_stored = request.query.flag("storedState");
     Ok(docker_api::list(tasks.into_iter().map(move |task| {
         let mut shown = for_caller(&view, &caller, &task);
         if shows_stored && shown.job_iteration.is_none() {

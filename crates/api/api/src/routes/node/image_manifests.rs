@@ -20,8 +20,7 @@ pub(super) fn add_fields(node: &Node, request: &ApiRequest, reference: &str, sho
         shown["Descriptor"] =
             registry_descriptor(node, image).unwrap_or_else(|| config_descriptor(image));
     }
-    // An older CLI would take the digest for a registry's, and pin the registry's image.
-    if variants[0].digests.is_empty() && !request.is_from_older_cli() {
+    if variants[0].digests.is_empty() {
         shown["RepoDigests"] = json!(pinned_by_id(&shown["RepoTags"], &variants[0].id));
     }
     if request.query.flag("manifests") {

@@ -12,7 +12,6 @@ use docker_api::{ApiRequest, ApiResult, Body};
 use http::Response;
 use manager::api::cluster_record;
 use types::labels::{LabelObject, respell};
-use types::limits::FORMAT_LEVEL;
 use types::{Availability, Caller, ClusterSpec, ErrorCode, Fault, NodeId, NodeSpec};
 
 use membership::{InitOptions, JoinOptions};
@@ -42,7 +41,7 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> ApiResult 
     wanted.encryption_config.auto_lock_managers |= init.auto_lock_managers;
     let fresh = init.force_new_cluster;
     let mut spec = wanted.clone().to_spec(&ClusterSpec::default());
-    respell(LabelObject::Cluster, &mut spec.labels, None, FORMAT_LEVEL)?;
+    respell(LabelObject::Cluster, &mut spec.labels, None);
     let caller = caller_of(request.extensions());
     let options = InitOptions {
         listen_addr: init.listen_addr,
@@ -121,7 +120,7 @@ async fn change_once(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<(), 
     let known = cluster_record(&cluster_request.view)?;
     let mut spec = wanted.merge_into(&known.spec);
     // This follows the merge, because a value such as `off` is stored by removing its label.
-    respell(LabelObject::Cluster, &mut spec.labels, Some(&known.spec.labels), FORMAT_LEVEL)?;
+    respell(LabelObject::Cluster, &mut spec.labels, Some(&known.spec.labels));
     if spec == known.spec {
         return Ok(());
     }

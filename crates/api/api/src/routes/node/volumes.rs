@@ -137,7 +137,7 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
         types::validate_plugin_name("--driver", plugin)?;
     }
     // Only this node reads the request, so the cluster's format level doesn't matter.
-    respell(LabelObject::Volume, &mut wanted.labels, None, types::limits::FORMAT_LEVEL)?;
+    respell(LabelObject::Volume, &mut wanted.labels, None);
     check_policy(&node, &wanted)?;
     let warning = docker_api::label_warning(LabelObject::Volume, &wanted.labels);
 

@@ -152,14 +152,8 @@ impl<'a> Session<'a> {
     }
 
     async fn send<T: DeserializeOwned>(&mut self, request: &RunRequest) -> Result<T, CliError> {
-        match self.daemon.post::<Json>("/shoal/maintenance", request).await {
-            Ok(json) => serde_json::from_value(json).map_err(|it| CliError::invalid_response(&it)),
-            Err(error) if error.is_not_found() => {
-                let message = "this manager or the leader runs an older release".to_owned();
-                Err(CliError { message, ..error }.hint("upgrade the managers by hand once more"))
-            }
-            Err(error) => Err(error),
-        }
+        let json: Json = self.daemon.post("/shoal/maintenance", request).await?;
+        serde_json::from_value(json).map_err(|it| CliError::invalid_response(&it))
     }
 
     /// Returns how long it is worth repeating a request that fails with this error.

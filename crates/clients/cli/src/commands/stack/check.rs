@@ -3,7 +3,7 @@
 use compose::Project;
 use docker_api::object::{DeploySteps, StackCheck};
 use types::web::LabelDialect;
-use types::{Fault, ServiceSpec, limits};
+use types::{Fault, ServiceSpec};
 
 use super::record;
 use crate::client::Daemon;
@@ -15,8 +15,6 @@ const PLAN_BYTES_MAX: usize = 7 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Skipped {
-    #[error("the managers run an older release")]
-    OlderRelease,
     #[error("you may not deploy this stack")]
     Permission,
     #[error("the changes are larger than 7 MiB")]
@@ -42,7 +40,6 @@ pub(super) async fn on_managers(
             check.warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
             Ok(check.skipped.then_some(Skipped::Permission))
         }
-        Err(error) if error.is_unknown_route() => Ok(Some(Skipped::OlderRelease)),
         Err(error) => Err(error.locate(project)),
     }
 }
@@ -57,8 +54,8 @@ pub(super) fn warn_of_skipped(reason: &dyn std::fmt::Display) {
 /// The checks of labels that need no cluster. A deploy leaves them to the managers, which accept a
 /// fault that the running service already has.
 pub(super) fn labels(spec: &ServiceSpec) -> Result<(), Fault> {
-    spec.validate_delivery(limits::FORMAT_LEVEL, None)?;
-    spec.validate_volumes(limits::FORMAT_LEVEL)?;
+    spec.validate_delivery(None)?;
+    spec.validate_volumes()?;
     spec.follow_tag_period()?;
     // Whether Traefik's labels count is a setting of the cluster.
     spec.web(LabelDialect::Shoal).map(drop)

@@ -251,18 +251,15 @@ pub(super) async fn deploy(
         bind_sources.warn_of_missing(&board);
     }
 
-    let unchecked = match &git {
+    match &git {
         // The leader has checked the commit.
-        Some(git) => {
-            daemon.continue_deploy(&git.id);
-            None
-        }
+        Some(git) => daemon.continue_deploy(&git.id),
         None => {
             daemon.begin_deploy();
-            check_plan(daemon, &project, plan.steps(&args.plan)).await?
+            check_plan(daemon, &project, &plan.steps(&args.plan)).await?;
         }
-    };
-    let is_recorded = record::begin(daemon, &board, &project, unchecked, &args.record).await?;
+    }
+    record::begin(daemon, &board, &project, &args.record).await?;
 
     let mut orphans = pruned(&plan, &args.plan);
     let deferred = match git {
@@ -294,26 +291,22 @@ pub(super) async fn deploy(
     }
 
     prune::remove_deferred(daemon, &board, &project.name, &deferred).await?;
-    if is_recorded {
-        record::finish(daemon, &board, &project.name, &args.record).await?;
-    }
-    Ok(())
+    record::finish(daemon, &board, &project.name, &args.record).await
 }
 
-/// Returns the steps if the managers are too old to check them.
 async fn check_plan(
     daemon: &mut Daemon,
     project: &Project,
-    steps: DeploySteps,
-) -> Result<Option<DeploySteps>, CliError> {
-    let skipped = check::on_managers(daemon, project, &steps).await.map_err(|mut error| {
+    steps: &DeploySteps,
+) -> Result<(), CliError> {
+    let skipped = check::on_managers(daemon, project, steps).await.map_err(|mut error| {
         error.message += "; nothing was changed";
         error
     })?;
     if skipped == Some(Skipped::TooLarge) {
         check::warn_of_skipped(&Skipped::TooLarge);
     }
-    Ok((skipped == Some(Skipped::OlderRelease)).then_some(steps))
+    Ok(())
 }
 
 /// A CI system cancels a job with SIGTERM.

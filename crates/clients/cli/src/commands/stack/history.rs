@@ -38,16 +38,12 @@ const ENTRIES: ListLayout = ListLayout {
     id: "Number",
 };
 
-const USAGE: &str = "`stack history`";
 /// The changes of further services are only counted.
 const SERVICES_SHOWN_MAX: usize = 3;
 
 pub(super) async fn run(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
     let stack = &args.stack;
-    let entries: Vec<StackHistoryEntry> = match daemon.get(&record::path(stack, "/history")).await {
-        Ok(entries) => entries,
-        Err(error) => return Err(record::explain_absence(daemon, stack, USAGE, error).await),
-    };
+    let entries: Vec<StackHistoryEntry> = daemon.get(&record::path(stack, "/history")).await?;
     if entries.is_empty() {
         eprintln!("WARNING: only `shoal stack deploy` adds to a stack's history");
     }

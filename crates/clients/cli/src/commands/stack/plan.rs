@@ -89,7 +89,7 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
         let order = &project.root["services"][name]["deploy"]["update_config"]["order"];
         spec.set_order_given(Some(!order.text().is_empty()));
         // Otherwise the spec would never equal the stored one.
-        spec.respell_labels(None, types::limits::FORMAT_LEVEL).map_err(wrong)?;
+        spec.respell_labels(None);
         spec.validate(types::limits::FORMAT_LEVEL).map(|()| spec).map_err(wrong)
     };
     let mut specs = Vec::new();

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use compose::{PROFILES_VARIABLE, Project, ReusableInputs};
-use docker_api::object::{DeploySteps, Stack, StackDeployRequest, StackFiles};
+use docker_api::object::{Stack, StackDeployRequest, StackFiles};
 use docker_api::percent_encode;
 use http::Method;
+use types::RedactedString;
 use types::stack::{SOURCE_BYTES_MAX, SourceFile, StackInputs, StackSource};
-use types::{ErrorCode, RedactedString};
 
 use crate::client::Daemon;
 use crate::commands::print;
@@ -41,36 +41,20 @@ pub(super) fn path(stack: &str, rest: &str) -> String {
     format!("/shoal/stacks/{}{rest}", percent_encode(stack))
 }
 
-/// If the stack exists, "not found" means that the daemon or the leader is too old for `usage`.
-pub(super) async fn explain_absence(
-    daemon: &mut Daemon,
-    stack: &str,
-    usage: &str,
-    error: CliError,
-) -> CliError {
-    if error.is_unknown_route() && super::services(daemon, stack).await.is_ok() {
-        return CliError::failed(format!("upgrade all managers before you use {usage}"));
-    }
-    error
-}
-
-/// Returns `None` if the record doesn't exist, or the cluster can't store one.
+/// Returns `None` if the record doesn't exist.
 fn optional<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
-    let absent = [ErrorCode::NotFound, ErrorCode::Unimplemented, ErrorCode::FailedPrecondition];
     match result {
-        Err(error) if error.code.is_some_and(|code| absent.contains(&code)) => Ok(None),
+        Err(error) if error.is_not_found() => Ok(None),
         other => other.map(Some),
     }
 }
 
-/// Returns `false` if the cluster has stored nothing, and the deploy doesn't depend on that.
 pub(super) async fn begin(
     daemon: &mut Daemon,
     board: &ProgressBoard,
     project: &Project,
-    unchecked: Option<DeploySteps>,
     options: &RecordOptions,
-) -> Result<bool, CliError> {
+) -> Result<(), CliError> {
     let mut source = source_of(project);
     let inputs =
         Some(inputs_of(project)).filter(|it| source.size() + it.size() <= SOURCE_BYTES_MAX);
@@ -78,27 +62,15 @@ pub(super) async fn begin(
         source = StackSource::default();
     }
 
-    // Older managers check the caller's quota here.
-    let mut steps = unchecked.unwrap_or_default();
-    steps.services.retain(|(_, is_changed)| *is_changed);
     let request = StackDeployRequest {
         source,
         inputs,
         if_version: options.if_version,
         lifetime_ms: options.expires,
         removes_volumes: options.expire_volumes,
-        plan: (!steps.services.is_empty()).then(|| serde_json::json!(steps)),
+        plan: None,
     };
-
-    let is_required = options.expires.is_some() || options.if_version.is_some();
-    let stored = match daemon.post::<Stack>(&path(&project.name, "/begin"), &request).await {
-        Err(error) if is_required && error.is_not_found() => {
-            return Err(error.hint("upgrade all managers to use --expires or --if-version"));
-        }
-        Err(error) if is_required => return Err(error),
-        result => optional(result)?,
-    };
-    let Some(stack) = stored else { return Ok(false) };
+    let stack: Stack = daemon.post(&path(&project.name, "/begin"), &request).await?;
 
     let sync_state = stack.git.as_ref().map(|git| &git.state);
     if sync_state.is_some_and(|state| *state != docker_api::object::SyncState::Syncing) {
@@ -112,7 +84,7 @@ pub(super) async fn begin(
     } else {
         show_expiry(board, &stack);
     }
-    Ok(true)
+    Ok(())
 }
 
 fn show_expiry(board: &ProgressBoard, stack: &Stack) {
@@ -167,7 +139,7 @@ pub(super) async fn remove(daemon: &mut Daemon, stack: &str) -> Result<bool, Cli
 }
 
 pub(super) async fn list(daemon: &mut Daemon) -> Result<Vec<Stack>, CliError> {
-    Ok(optional(daemon.get::<Vec<Stack>>("/shoal/stacks").await)?.unwrap_or_default())
+    daemon.get("/shoal/stacks").await
 }
 
 pub(super) async fn files(

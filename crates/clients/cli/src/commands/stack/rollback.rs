@@ -33,8 +33,6 @@ pub(crate) struct Rollback {
     stack: String,
 }
 
-const USAGE: &str = "--to, --dry-run or --if-version";
-
 impl Rollback {
     fn query(&self) -> String {
         let to = self.to.map(|number| format!("to={number}"));
@@ -55,10 +53,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
     let stack = &args.stack;
     let steps: Vec<StackRollback> = match args.query().as_str() {
         "" => daemon.post(&record::path(stack, "/rollback"), &()).await?,
-        query => match daemon.post(&record::path(stack, &format!("/restore?{query}")), &()).await {
-            Ok(steps) => steps,
-            Err(error) => return Err(record::explain_absence(daemon, stack, USAGE, error).await),
-        },
+        query => daemon.post(&record::path(stack, &format!("/restore?{query}")), &()).await?,
     };
 
     let mut results = Vec::new();
@@ -100,10 +95,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
 async fn preview(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliError> {
     let stack = &args.stack;
     let path = record::path(stack, &format!("/rollback?{}", args.query()));
-    let preview = match daemon.get(&path).await {
-        Ok(preview) => preview,
-        Err(error) => return Err(record::explain_absence(daemon, stack, USAGE, error).await),
-    };
+    let preview = daemon.get(&path).await?;
     let StackRollbackPreview { version, to, has_failed, services, warnings } = preview;
 
     warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));

@@ -80,8 +80,8 @@ async fn observe(daemon: &mut Daemon, stack: &str) -> Result<StackStatus, CliErr
     for service in &all {
         let path = format!("/shoal/services/{}/progress?logs=1", service.id);
         let progress: object::ServiceProgress = match daemon.get(&path).await {
-            // It has just been removed, or the leader is too old to give a verdict.
-            Err(error) if error.is_unknown_route() => continue,
+            // It has just been removed.
+            Err(error) if error.is_not_found() => continue,
             progress => progress?,
         };
         let is_done = progress.state == ProgressState::Done;

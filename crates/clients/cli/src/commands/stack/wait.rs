@@ -90,7 +90,7 @@ pub(super) async fn wait(
                     if board.is_live() {
                         board.failed(&line, "Failed");
                     }
-                    return Err(service_progress::failed(daemon, &progress, waiting).await);
+                    return Err(service_progress::failed(&progress));
                 }
                 (_, Some(limit)) => {
                     return Err(service_progress::timed_out(&progress, limit));

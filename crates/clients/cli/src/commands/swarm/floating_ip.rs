@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use docker_api::object::{FloatingIpInfo, FloatingIpState, Swarm};
 use tokio::time::{Instant, sleep};
+use types::ClusterSpec;
 use types::floating_ip::{FLAG, parse_address};
-use types::{ClusterSpec, Feature};
 
 use crate::client::Daemon;
 use crate::commands::print_line;
@@ -41,12 +41,7 @@ impl FloatingIpFlags {
             return Err(CliError::usage(FLAG, format!("cannot both add and remove {both}")));
         }
 
-        // An older leader would store the label, and ignore it.
         let swarm: Swarm = daemon.get("/swarm").await?;
-        if !Feature::FloatingIps.is_in(swarm.format_level) {
-            return Err(CliError::failed("upgrade all managers before you use floating IPs"));
-        }
-
         for address in &self.floating_ip_rm {
             let Some(FloatingIpInfo { node, state, .. }) = find(&swarm, *address) else {
                 let message = format!("{address} is not a floating IP of this swarm");

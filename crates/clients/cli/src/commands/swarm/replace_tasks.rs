@@ -1,5 +1,8 @@
 //! `shoal swarm replace-tasks`: ends the leader's wait for silent nodes.
 
+use docker_api::object::Swarm;
+use types::limits::OLDEST_PEER_LEVEL;
+
 use crate::client::Daemon;
 use crate::commands::print_line;
 use crate::error::CliError;
@@ -9,5 +12,10 @@ pub(super) async fn run(daemon: &mut Daemon) -> Result<(), CliError> {
     if hosts.is_empty() {
         return print_line("No node's tasks are waiting to be replaced.");
     }
-    print_line(format!("Replacing the tasks of {}.", hosts.join(", ")))
+    let hosts = hosts.join(", ");
+    let swarm: Swarm = daemon.get("/swarm").await?;
+    print_line(match swarm.format_level < OLDEST_PEER_LEVEL {
+        true => format!("No longer waiting for the upgrade of {hosts}."),
+        false => format!("Replacing the tasks of {hosts}."),
+    })
 }

@@ -246,18 +246,6 @@ async fn a_nodes_first_tasks_follow_its_first_map() {
     assert!(matches!(sent[..], [Out::Slices(_), .., Out::Assignments(_)]), "{sent:?}");
 }
 
-#[tokio::test]
-async fn an_older_node_is_sent_the_map_that_it_can_read() {
-    let mut scene = Scene::failing_once("no step");
-    scene.session().network_map = MapSender::new(None, false);
-    scene.dispatcher.flush();
-
-    let mut sent = scene.take_sent();
-    sent.retain(|it| !matches!(it, Out::Directive(_) | Out::Images(_)));
-    let Out::NetworkMap(map) = &sent[0] else { panic!("the map comes before the tasks") };
-    assert!(map.full && map.own.is_some());
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_node_that_stops_reading_keeps_its_session_and_catches_up() {
     let mut scene = Scene::failing_once("no step");

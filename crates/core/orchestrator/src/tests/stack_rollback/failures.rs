@@ -224,17 +224,6 @@ fn a_hint_names_the_good_version_once_the_previous_one_has_failed() {
 }
 
 #[test]
-fn before_format_level_7_an_open_update_still_returns_to_its_baseline() {
-    let mut stack = Stack::with("level 6\nservice web image=v1\ntask web.1 @a running");
-    stack.deploy("web", "v2", BAD);
-    stack.deploy("web", "v3", BAD);
-    assert_eq!((stack.roll_back(), stack.image("web")), (Ok(()), "v1"));
-
-    let delivery = &stack.service("web").delivery;
-    assert!(delivery.failed_versions.is_empty() && delivery.unproven_versions.is_empty());
-}
-
-#[test]
 fn the_last_deploy_of_an_older_release_can_be_restored_while_its_versions_are_kept() {
     let mut stack = Stack::new();
     stack.deploy("web", "v2", GOOD);

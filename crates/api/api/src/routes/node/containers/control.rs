@@ -57,7 +57,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     }
     let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
     let object = LabelObject::StandaloneContainer;
-    respell(object, &mut wanted.config.labels, None, types::limits::FORMAT_LEVEL)?;
+    respell(object, &mut wanted.config.labels, None);
     let ignored_labels = docker_api::label_warnings(object, &wanted.config.labels);
     let (id, mut warnings) =
         run_to_completion(async move { node.containers.create_from(&name, wanted, variant).await })

@@ -47,7 +47,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         until: moment("until")?,
     };
     let timestamps = query.flag("timestamps");
-    let tty = facts.tty && request.accepts_raw_tty();
+    let tty = facts.tty;
     let details = match query.flag("details") {
         true => details(&node, &facts, settings.as_deref()).await,
         false => String::new(),

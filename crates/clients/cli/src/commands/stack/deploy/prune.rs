@@ -39,7 +39,7 @@ pub(super) async fn remove_deferred(
     Ok(())
 }
 
-/// Nothing else checks this for a deploy from Git, or with older managers.
+/// Nothing else checks this for a deploy from Git.
 pub(super) async fn check(daemon: &mut Daemon, names: &[String]) -> Result<(), CliError> {
     for name in names {
         let shown: Service = daemon.get(&format!("/services/{name}")).await?;

@@ -54,7 +54,7 @@ pub(super) async fn check(clusters: &Clusters, plan: &mut GroupPlan) -> Result<(
     Ok(())
 }
 
-/// Returns `None` if the managers reject the request or don't know it, and says so in the plan.
+/// Returns `None` if the managers reject the request, and says so in the plan.
 async fn ask<T: DeserializeOwned + Default>(
     clusters: &Clusters,
     plan: &mut GroupPlan,
@@ -66,10 +66,7 @@ async fn ask<T: DeserializeOwned + Default>(
         Err(error) => error,
     };
 
-    if error.is_unknown_route() {
-        let note = "Shoal's leader is too old to check that it can run these services: upgrade it";
-        plan.notes.insert(note.to_owned());
-    } else if matches!(error.code, None | Some(ErrorCode::Unavailable | ErrorCode::TimedOut)) {
+    if matches!(error.code, None | Some(ErrorCode::Unavailable | ErrorCode::TimedOut)) {
         return Err(error);
     } else if error.hint.is_empty() {
         plan.blockers.insert(error.message);

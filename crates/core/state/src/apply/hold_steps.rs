@@ -1,16 +1,40 @@
-//! Creates the extra revisions of a hold: one for the pre-deploy command, and one for stable tasks
-//! that need old secrets. A revision's number is a Raft index, so each needs an entry of its own.
+//! Applies the steps within a phase of a hold. They create its extra revisions: one for the
+//! pre-deploy command, and one for stable tasks that need old secrets. A revision's number is a
+//! Raft index, so each needs an entry of its own.
 
-use types::delivery::{HoldPhase, PRE_DEPLOY_TASK};
+use types::delivery::{HoldPhase, HoldStep, PRE_DEPLOY_TASK};
+use types::replay::Gate;
 use types::{
-    Feature, Healthcheck, RestartCondition, Service, ServiceSpec, Slot, TaskId, TaskState,
+    Healthcheck, RestartCondition, Service, ServiceId, ServiceSpec, Slot, TaskId, TaskState,
 };
 
-use super::{EntryStamp, TaskBatch, out_of_date};
+use super::{EntryStamp, TaskBatch, missing, out_of_date};
 use crate::{ApplyError, Snapshot, StateEvent};
 
 impl Snapshot {
-    pub(super) fn pin_stable(
+    pub(crate) fn step_hold(
+        &mut self,
+        stamp: EntryStamp,
+        (id, expect): (ServiceId, u64),
+        step: &HoldStep,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let service = self.service(id).ok_or_else(|| missing("service", &id))?.clone();
+        let hold = service.hold().filter(|hold| hold.index == expect);
+        let phase = hold.ok_or_else(|| out_of_date(&service))?.phase;
+
+        match step {
+            HoldStep::Check => Ok(()),
+            HoldStep::PinStable => self.pin_stable(stamp, &service, events),
+            HoldStep::RunCommand(task) => self.run_command(stamp, &service, *task, events),
+            // The leader turns these into transitions.
+            HoldStep::Advance | HoldStep::Promote(_) | HoldStep::Fail(_) | HoldStep::Pause(_) => {
+                self.replay_phase_change(stamp, (&service, phase), step, events)
+            }
+        }
+    }
+
+    fn pin_stable(
         &mut self,
         stamp: EntryStamp,
         service: &Service,
@@ -31,7 +55,7 @@ impl Snapshot {
     }
 
     /// The hold records the task in the entry that creates it, so no leader can start another.
-    pub(super) fn run_command(
+    fn run_command(
         &mut self,
         stamp: EntryStamp,
         service: &Service,
@@ -47,7 +71,7 @@ impl Snapshot {
         self.add_revision(id, stamp.index, &spec.ok_or_else(|| out_of_date(service))?);
 
         // Replicas that have to make way for the command keep running until it is prepared.
-        let is_prepared_first = self.supports(Feature::PreparedUpdates);
+        let is_prepared_first = self.follows(Gate::PreparedUpdates);
         let desired = if is_prepared_first { TaskState::Ready } else { TaskState::Running };
         let batch = TaskBatch { service: id, revision: stamp.index, desired };
         // The first slot gives the command the first replica's volumes.

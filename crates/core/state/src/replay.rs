@@ -1,9 +1,9 @@
-//! The rollout rules of format level 5, which `apply` itself follows. **They must never change,**
-//! since managers of different releases have to apply an entry identically.
+//! The code that only replays the log entries of released formats. **It must never change,** since
+//! every release has to apply an entry identically.
 //!
-//! They serve the entries that have no [`crate::Transition`] for their service: those of older
-//! leaders, and those of a cluster that is still at level 5. The `rollout` crate has the current
-//! rules. `wire`'s tests replay logs that a release of level 5 has recorded.
+//! Most of it is the rollout rules of format level 5, which `apply` itself followed. They serve the
+//! entries below level 8 that have no [`crate::Transition`] for their service. The `rollout` crate
+//! has the current rules. `wire`'s tests replay logs that older releases have recorded.
 
 mod spec_changes;
 
@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::delivery::{HoldCause, HoldDecision, HoldPhase, HoldStep, Verdict};
+use types::replay::Gate;
 use types::{
     ErrorCode, Fault, Service, ServiceId, Slot, Task, TaskId, TaskState, UpdateCause, UpdateState,
     UpdateStatus, limits,
@@ -20,13 +21,13 @@ use crate::apply::{ChangeOrigin, EntryStamp, missing, out_of_date};
 use crate::{ApplyError, RollbackTarget, Snapshot, StateEvent};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum TaskSet {
+enum TaskSet {
     Stable,
     New,
 }
 
 /// A working copy of a service whose hold is being changed. `view` still has the earlier hold.
-pub(super) struct HoldEdit<'a> {
+struct HoldEdit<'a> {
     pub view: &'a Snapshot,
     pub stamp: EntryStamp,
     pub service: Service,
@@ -34,27 +35,28 @@ pub(super) struct HoldEdit<'a> {
 }
 
 impl Snapshot {
-    pub(super) fn step_hold(
+    /// `true` if the entry that is being applied follows this rule.
+    pub(crate) fn follows(&self, gate: Gate) -> bool {
+        gate.is_in(self.format_level())
+    }
+
+    pub(crate) fn replay_phase_change(
         &mut self,
         stamp: EntryStamp,
-        (id, expect): (ServiceId, u64),
+        (service, phase): (&Service, HoldPhase),
         step: &HoldStep,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        let service = Arc::clone(self.service(id).ok_or_else(|| missing("service", &id))?);
-        let hold = service.hold().filter(|hold| hold.index == expect);
-        let phase = hold.ok_or_else(|| out_of_date(&service))?.phase;
-
+        let id = service.id;
         match step {
-            HoldStep::Check => Ok(()),
-            HoldStep::PinStable => self.pin_stable(stamp, &service, events),
-            HoldStep::RunCommand(task) => self.run_command(stamp, &service, *task, events),
+            _ if self.follows(Gate::DecidedRollouts) => Err(out_of_date(service)),
+            HoldStep::Check | HoldStep::PinStable | HoldStep::RunCommand(_) => Ok(()),
             HoldStep::Advance => self.edit_hold(stamp, id, events, |edit| edit.advance(phase)),
             HoldStep::Promote(verdict) => {
                 self.edit_hold(stamp, id, events, |edit| edit.promote(phase, verdict))
             }
-            HoldStep::Fail(verdict) if self.can_return_to_stable(&service) => {
-                self.fail_hold(stamp, &service, verdict, events)
+            HoldStep::Fail(verdict) if self.can_return_to_stable(service) => {
+                self.fail_hold(stamp, service, verdict, events)
             }
             HoldStep::Fail(verdict) | HoldStep::Pause(verdict) => {
                 self.edit_hold(stamp, id, events, |edit| {
@@ -67,7 +69,7 @@ impl Snapshot {
 
     /// Fails the updates that wait for a service which is about to be interrupted by `action`.
     /// Afterwards, nothing would show that its migration was cut short.
-    pub(super) fn fail_dependants(
+    pub(crate) fn fail_dependants(
         &mut self,
         stamp: EntryStamp,
         id: ServiceId,
@@ -78,7 +80,7 @@ impl Snapshot {
         let Some(service) = self.service(id) else { return Ok(()) };
         let is_unfinished = service.run.as_ref().is_some_and(|run| !run.has_ended())
             || service.hold().is_some_and(|hold| !hold.is_prepared);
-        if !is_unfinished {
+        if !is_unfinished || self.follows(Gate::DecidedRollouts) {
             return Ok(());
         }
 
@@ -133,7 +135,7 @@ impl Snapshot {
     }
 
     /// Stores the result of `change`, unless it has changed nothing.
-    pub(super) fn edit_hold(
+    fn edit_hold(
         &mut self,
         stamp: EntryStamp,
         id: ServiceId,
@@ -204,11 +206,11 @@ impl Snapshot {
 
 impl HoldEdit<'_> {
     /// The number of the service's current version.
-    pub(super) fn version(&self) -> u64 {
+    fn version(&self) -> u64 {
         self.view.history(&self.service).current().map_or(0, |version| version.number)
     }
 
-    pub(super) fn enter(&mut self, phase: HoldPhase) {
+    fn enter(&mut self, phase: HoldPhase) {
         let Some(hold) = &mut self.service.delivery.hold else { return };
         hold.phase = phase;
         hold.since = self.stamp.time;
@@ -223,7 +225,7 @@ impl HoldEdit<'_> {
         ));
     }
 
-    pub(super) fn record(&mut self, version: u64, verdict: Verdict) {
+    fn record(&mut self, version: u64, verdict: Verdict) {
         let Some(phase) = self.service.hold().map(|hold| hold.phase) else { return };
         let decisions = &mut self.service.delivery.decisions;
         decisions.retain(|decision| decision.version != version);
@@ -233,7 +235,7 @@ impl HoldEdit<'_> {
         decisions.drain(..surplus);
     }
 
-    pub(super) fn stop(&mut self, set: TaskSet) {
+    fn stop(&mut self, set: TaskSet) {
         self.stop_if(set, |_| true);
     }
 
@@ -317,7 +319,7 @@ impl HoldEdit<'_> {
     }
 
     /// Ends the hold, and leaves the rest to an ordinary rolling update.
-    pub(super) fn release(&mut self, verdict: &Verdict) {
+    fn release(&mut self, verdict: &Verdict) {
         self.record(self.version(), verdict.clone());
 
         // A rollback must not start an earlier attempt whose command never succeeded.

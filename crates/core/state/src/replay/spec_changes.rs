@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use types::delivery::{Hold, HoldCause, HoldPhase, StableVersion, Verdict};
+use types::replay::Gate;
 use types::{
-    Feature, Service, ServiceHistory, ServiceId, ServiceMode, ServiceSpec, ServiceVersion,
-    TaskSpec, TaskState, UpdateState, VersionCause,
+    Service, ServiceHistory, ServiceId, ServiceMode, ServiceSpec, ServiceVersion, TaskSpec,
+    TaskState, UpdateState, VersionCause,
 };
 
 use super::{HoldEdit, TaskSet};
@@ -55,13 +56,17 @@ impl SpecChange<'_> {
 }
 
 impl Snapshot {
-    pub(in crate::apply) fn deliver_first_version(
+    fn decides_rollouts(&self) -> bool {
+        self.follows(Gate::Delivery) && !self.follows(Gate::DecidedRollouts)
+    }
+
+    pub(crate) fn deliver_first_version(
         &mut self,
         stamp: EntryStamp,
         id: ServiceId,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
-        if !self.supports(Feature::Delivery) {
+        if !self.decides_rollouts() {
             return Ok(());
         }
 
@@ -75,7 +80,7 @@ impl Snapshot {
     }
 
     /// Call this before the service gets its new spec.
-    pub(in crate::apply) fn fail_interrupted_dependants(
+    pub(crate) fn fail_interrupted_dependants(
         &mut self,
         stamp: EntryStamp,
         old: &Service,
@@ -87,7 +92,7 @@ impl Snapshot {
     }
 
     /// `old` and `history` are from before the change.
-    pub(in crate::apply) fn deliver_change(
+    pub(crate) fn deliver_change(
         &mut self,
         stamp: EntryStamp,
         (old, history): (&Service, &ServiceHistory),
@@ -95,7 +100,7 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let Some(before) = history.current() else { return Ok(()) };
-        if !self.supports(Feature::Delivery) || new.spec.mode.is_job() {
+        if !self.decides_rollouts() || new.spec.mode.is_job() {
             return Ok(());
         }
 
