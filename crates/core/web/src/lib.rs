@@ -23,6 +23,7 @@ mod problems;
 mod refresh;
 mod routing;
 mod shared_rules;
+mod toml_depth;
 mod traefik_file;
 mod wildcards;
 mod withdrawal;

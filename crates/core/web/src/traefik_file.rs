@@ -8,6 +8,10 @@ use types::{Labels, SecretOrConfigKind};
 use crate::WebProblem;
 
 /// Each value's key repeats those of its parents, so a small file could otherwise become huge.
+use crate::toml_depth::toml_depth;
+
+/// The YAML parser has the same limit.
+const TOML_DEPTH_MAX: usize = 64;
 const KEY_BYTES_MAX: usize = 512;
 const VALUES_MAX: usize = 10_000;
 
@@ -36,6 +40,9 @@ pub fn parse_traefik_file(bytes: &[u8]) -> Result<TraefikFile, String> {
 
     let first_key = lines.next().and_then(|line| line.split(':').next()).unwrap_or_default();
     let parsed: Result<Value, String> = match first_key.contains(['[', '=']) {
+        true if toml_depth(&text) > TOML_DEPTH_MAX => {
+            Err(format!("its values are nested more than {TOML_DEPTH_MAX} deep"))
+        }
         true => toml::from_str(&text).map_err(|error| error.to_string()),
         false => serde_saphyr::from_str(&text).map_err(|error| error.to_string()),
     };
