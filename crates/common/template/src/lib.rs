@@ -3,11 +3,15 @@
 //! The available names are Docker's. An unknown name is an error, never an empty string. Text
 //! without `{{` is returned unchanged.
 
+mod nesting;
+
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use gtmpl_ng::{Context, Func, FuncError, Template, Value};
 use types::{ContainerSpec, Fault, Labels};
+
+pub use crate::nesting::{NestingError, check_nesting};
 
 /// The values that a template can refer to.
 #[derive(Clone, Debug, Default)]
@@ -96,60 +100,94 @@ impl TemplateContext {
     /// # Errors
     /// What is wrong with a template.
     pub fn expand(&self, text: &str) -> Result<String, String> {
-        self.render(text, &[("join", join as Func)])
+        self.render(text, &[("join", join as Func)], TemplateSources::default())
     }
 
     /// Expands the content of a secret or config. Fails if it includes something that the task
     /// doesn't have.
     pub fn expand_content(&self, text: &str, quotes: TemplateSources) -> Result<String, String> {
-        SOURCES.with_borrow_mut(|known| *known = quotes);
         let functions: [(&str, Func); 4] =
             [("join", join), ("secret", secret), ("config", config), ("env", env)];
-        let filled = self.render(text, &functions);
-        SOURCES.with_borrow_mut(|known| *known = TemplateSources::default());
-        filled
+        self.render(text, &functions, quotes)
     }
 
-    fn render(&self, text: &str, functions: &[(&str, Func)]) -> Result<String, String> {
+    fn render(
+        &self,
+        text: &str,
+        functions: &[(&str, Func)],
+        sources: TemplateSources,
+    ) -> Result<String, String> {
         if !text.contains("{{") {
             return Ok(text.to_owned());
         }
-        let mut template = Template::default();
-        template.add_func("index", index);
-        for (name, function) in functions {
-            template.add_func(name, *function);
-        }
-        template.parse(text).map_err(|error| error.to_string())?;
-        template.render(&Context::from(self.value())).map_err(|error| error.to_string())
+        check_nesting(text).map_err(|error| error.to_string())?;
+        let render = move || {
+            SOURCES.set(sources);
+            let mut template = Template::default();
+            template.add_func("index", index);
+            template.add_funcs(functions);
+            template.parse(text).map_err(|error| error.to_string())?;
+            template.render(&Context::from(self.value())).map_err(|error| error.to_string())
+        };
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+            let thread = thread.spawn_scoped(scope, render).map_err(|error| error.to_string())?;
+            thread.join().unwrap_or_else(|_| Err("the template engine failed".to_owned()))
+        })
     }
 
     /// Expands environment values, the host name and mounts. The error names the field.
     pub fn expand_spec(&self, spec: &mut ContainerSpec) -> Result<(), Fault> {
-        let wrong = |field: &'static str, what: &'static str| {
-            move |error: String| Fault::invalid(field, format!("expanding {what} failed: {error}"))
-        };
-        for entry in &mut spec.env {
-            let filled = match entry.split_once('=') {
-                Some((name, value)) => self.expand(value).map(|value| format!("{name}={value}")),
-                None => continue,
-            };
-            *entry = filled.map_err(wrong("--env", "env"))?;
-        }
-        spec.hostname = self.expand(&spec.hostname).map_err(wrong("--hostname", "hostname"))?;
-        for mount in &mut spec.mounts {
-            let volume = mount.volume.iter_mut();
-            let options = volume.flat_map(|volume| {
-                let driver =
-                    volume.driver.iter_mut().flat_map(|driver| driver.options.values_mut());
-                volume.labels.values_mut().chain(driver)
-            });
-            for text in options.chain([&mut mount.source, &mut mount.target]) {
-                *text = self.expand(text).map_err(wrong("--mount", "mounts"))?;
-            }
-        }
-        Ok(())
+        replace_templates(spec, |text| self.expand(text))
     }
 }
+
+/// Rejects a spec whose templates would fail on every node. Those that the `stored` spec has too
+/// are skipped, so that they never block another change.
+pub fn check_spec(spec: &ContainerSpec, stored: Option<&ContainerSpec>) -> Result<(), Fault> {
+    let mut known = BTreeSet::new();
+    replace_templates(&mut stored.cloned().unwrap_or_default(), |text| {
+        known.insert(text.to_owned());
+        Ok(String::new())
+    })?;
+    let sample = TemplateContext::sample();
+    replace_templates(&mut spec.clone(), |text| match known.contains(text) {
+        true => Ok(String::new()),
+        false => sample.expand(text),
+    })
+}
+
+/// Replaces each field that may hold a template with the result of `expand`.
+fn replace_templates(
+    spec: &mut ContainerSpec,
+    mut expand: impl FnMut(&str) -> Result<String, String>,
+) -> Result<(), Fault> {
+    let wrong = |field: &'static str, what: &'static str| {
+        move |error: String| Fault::invalid(field, format!("expanding {what} failed: {error}"))
+    };
+    for entry in &mut spec.env {
+        let filled = match entry.split_once('=') {
+            Some((name, value)) => expand(value).map(|value| format!("{name}={value}")),
+            None => continue,
+        };
+        *entry = filled.map_err(wrong("--env", "env"))?;
+    }
+    spec.hostname = expand(&spec.hostname).map_err(wrong("--hostname", "hostname"))?;
+    for mount in &mut spec.mounts {
+        let volume = mount.volume.iter_mut();
+        let options = volume.flat_map(|volume| {
+            let driver = volume.driver.iter_mut().flat_map(|driver| driver.options.values_mut());
+            volume.labels.values_mut().chain(driver)
+        });
+        for text in options.chain([&mut mount.source, &mut mount.target]) {
+            *text = expand(text).map_err(wrong("--mount", "mounts"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Even within the limits on nesting, the library may need more stack than its caller has left.
+const STACK_BYTES: usize = 16 << 20;
 
 thread_local! {
     /// Template functions receive nothing but their arguments, so they read their data from here.
@@ -266,5 +304,16 @@ mod tests {
         assert_eq!(scope().expand_content(text, quotes()).as_deref(), Ok("s3 b 3"));
         let error = scope().expand_content("{{secret \"other\"}}", quotes()).unwrap_err();
         assert!(error.contains("not available"), "{error}");
+    }
+
+    #[test]
+    fn a_stored_template_that_is_too_deep_fails_its_task_but_blocks_no_update() {
+        let deep = |depth| format!("A={{{{{}1{}}}}}", "(".repeat(depth), ")".repeat(depth));
+        let spec = |env: Vec<String>| ContainerSpec { env, ..ContainerSpec::default() };
+        let mut stored = spec(vec![deep(200)]);
+        assert_eq!(check_spec(&stored, None).unwrap_err().field, "--env");
+        assert_eq!(check_spec(&spec(vec!["B=1".into(), deep(200)]), Some(&stored)), Ok(()));
+        assert!(check_spec(&spec(vec![deep(201)]), Some(&stored)).is_err());
+        assert!(scope().expand_spec(&mut stored).is_err());
     }
 }

@@ -108,7 +108,7 @@ fn order_by_crowding<'a>(
     interleave(&mut slots, |slot| slot.current().and_then(|task| task.node));
 
     // The first preference matters most, so it is applied last.
-    let preferences = &decision.revision.spec.placement.spread;
+    let preferences = scheduler::spread_preferences(&decision.revision.spec.placement);
     for depth in (1..=preferences.len()).rev() {
         interleave(&mut slots, |slot| {
             let node = decision.view.node(slot.current()?.node?)?;

@@ -33,7 +33,7 @@ pub use fit::{FailedFilter, check_fit, why_no_node_fits};
 use generic_resources::GenericResourceUsage;
 use nodes::NodeTable;
 pub use place::crowding::crowded_task;
-pub use place::spread_path;
+pub use place::{PREFERENCES_MAX, spread_path, spread_preferences};
 use ports::HostPorts;
 use prefetch::Prefetcher;
 pub use succession::{Succession, deadlocked_tasks, places_after_exit};

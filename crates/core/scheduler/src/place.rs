@@ -177,7 +177,7 @@ fn build_tree(
     replacements: &Replacements,
     planned: &[(TaskId, NodeId)],
 ) -> SpreadTree {
-    let descriptors = &group.revision.spec.placement.spread;
+    let descriptors = spread_preferences(&group.revision.spec.placement);
     let mut placed = view.placed(group.service.id).peekable();
     let has_failed = failed_nodes(view, group);
     let just_placed = count_by_node(planned.iter().map(|(_, node)| *node));
@@ -289,6 +289,15 @@ fn failed_nodes(view: &Snapshot, group: &TaskGroup<'_>) -> BTreeSet<NodeId> {
         .filter(|task| !task.was_interrupted())
         .filter_map(|task| task.node)
         .collect()
+}
+
+/// The searches recurse once for each placement preference, so their number is limited.
+pub const PREFERENCES_MAX: usize = 64;
+
+/// The preferences that count. A stored spec may have more.
+#[must_use]
+pub fn spread_preferences(placement: &types::Placement) -> &[String] {
+    &placement.spread[..placement.spread.len().min(PREFERENCES_MAX)]
 }
 
 /// The values of the labels that are spread over, in order.

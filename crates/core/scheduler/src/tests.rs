@@ -120,6 +120,14 @@ fn preferences_even_out_the_branches() {
 }
 
 #[test]
+fn thousands_of_preferences_fit_on_a_small_stack() {
+    let preferences = "spread=node.labels.zone ".repeat(types::limits::LIST_ENTRIES_MAX);
+    let cluster = format!("node a ready\nservice web replicas=1 {preferences}\ntask web.1 pending");
+    let thread = std::thread::Builder::new().stack_size(256 << 10);
+    thread.spawn(move || check(&cluster, "assign web.1@a")).unwrap().join().unwrap();
+}
+
+#[test]
 fn a_preference_that_names_no_label_changes_nothing() {
     check(
         "node a ready label.zone=x

@@ -7,6 +7,10 @@ fn errors_name_the_invalid_field() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);
     let worker = lab.host(2);
+    let deep = format!("A={{{{{}1{}}}}}", "(".repeat(30_000), ")".repeat(30_000));
+    let file = manager.folder().join("template");
+    std::fs::write(&file, &deep).unwrap();
+    let file = file.to_str().unwrap();
     for (args, names) in [
         (&["service", "create", "--constraint", "node.rol==x", IMAGE][..], "--constraint"),
         (&["service", "create", "--limit-memory", "5x", IMAGE], "--limit-memory"),
@@ -33,6 +37,9 @@ fn errors_name_the_invalid_field() {
         (&["service", "scale", "nosuch=1"], "nosuch"),
         (&["service", "ls", "--filter", "colour=red"], "colour"),
         (&["service", "ls", "--format", "{{.Nope"], "--format"),
+        (&["service", "ls", "--format", &deep], "--format"),
+        (&["service", "create", "--env", &deep, IMAGE], "--env"),
+        (&["config", "create", "--template-driver=golang", "a", file], "--template-driver"),
         (&["node", "update", "--availability", "maybe", "h1"], "--availability"),
         (&["node", "inspect", "nosuch"], "nosuch"),
         (&["swarm", "init"], "already part of a swarm"),

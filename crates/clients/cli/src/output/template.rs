@@ -17,6 +17,8 @@ pub(crate) struct Template {
 impl Template {
     pub(crate) fn parse(text: &str) -> Result<Self, CliError> {
         let text = unescape(text);
+        template::check_nesting(&text)
+            .map_err(|error| CliError::usage("--format", error.to_string()))?;
         let mut template = gtmpl_ng::Template::default();
         template.add_funcs(FUNCTIONS);
         template.parse(text.as_str()).map_err(|error| template_error(&text, &error.to_string()))?;

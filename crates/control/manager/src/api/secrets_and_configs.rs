@@ -15,6 +15,7 @@ impl ClusterRequest {
         spec: SecretOrConfigSpec,
     ) -> Result<SecretOrConfigId, Fault> {
         types::validate_secret_or_config(kind, &spec, self.view.format_level())?;
+        check_template(&spec)?;
         let id = self.api.new_id();
         let spec = Arc::new(spec);
         let change = Change::CreateSecretOrConfig {
@@ -60,6 +61,9 @@ impl ClusterRequest {
         if let Some(old) = self.view.data(id) {
             old.spec.check_same_driver(&spec)?;
             types::validate_secret_or_config(old.kind, &spec, self.view.format_level())?;
+            if (&old.spec.content, &old.spec.template) != (&spec.content, &spec.template) {
+                check_template(&spec)?;
+            }
         }
         self.check_route_secret(id, Some(&spec.content.0))?;
         self.check_routes_of_traefik_file(id, &change)?;
@@ -73,4 +77,13 @@ impl ClusterRequest {
         self.check_unused_by_follows(id)?;
         self.write(changes).await.map(drop)
     }
+}
+
+/// Checks only the depth, because anything else may depend on the task.
+fn check_template(spec: &SecretOrConfigSpec) -> Result<(), Fault> {
+    if spec.template.is_empty() {
+        return Ok(());
+    }
+    template::check_nesting(&String::from_utf8_lossy(&spec.content.0))
+        .map_err(|error| Fault::invalid("--template-driver", format!("invalid template: {error}")))
 }

@@ -24,7 +24,7 @@ impl ClusterRequest {
         &self,
         spec: ServiceSpec,
     ) -> Result<(ServiceId, Vec<String>), Fault> {
-        let spec = Arc::new(validated(&self.view, spec)?);
+        let spec = Arc::new(validated(&self.view, spec, None)?);
         spec.validate_delivery(self.view.format_level(), None)?;
         let id = self.api.new_id();
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
@@ -41,9 +41,9 @@ impl ClusterRequest {
         expect: u64,
         spec: ServiceSpec,
     ) -> Result<(), Fault> {
-        let mut spec = validated(&self.view, spec)?;
-
         let known = self.view.service(id);
+        let mut spec = validated(&self.view, spec, known.map(|known| &*known.spec))?;
+
         spec.validate_delivery(self.view.format_level(), known.map(|known| &*known.spec))?;
         known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;
         if let Some(known) = known.filter(|_| spec.task.container.registry_auth.0.is_empty()) {
@@ -113,7 +113,11 @@ impl ClusterRequest {
     }
 }
 
-fn validated(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
+fn validated(
+    view: &Snapshot,
+    spec: ServiceSpec,
+    stored: Option<&ServiceSpec>,
+) -> Result<ServiceSpec, Fault> {
     let bytes = wire::service_spec_bytes(&spec);
     if bytes > limits::SPEC_BYTES_MAX {
         let max = limits::SPEC_BYTES_MAX;
@@ -126,11 +130,20 @@ fn validated(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
     let mut spec = spec.downgraded_to(level);
     spec.validate(level)?;
     spec.validate_volumes(level)?;
-    // A template that cannot be filled in would fail on every node.
-    template::TemplateContext::sample().expand_spec(&mut spec.task.container.clone())?;
+    template::check_spec(&spec.task.container, stored.map(|stored| &stored.task.container))?;
+    check_preferences(&spec, stored)?;
     resolve_networks(view, &mut spec)?;
     check_own_ports(view, &spec)?;
     Ok(spec)
+}
+
+fn check_preferences(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Fault> {
+    let max = scheduler::PREFERENCES_MAX;
+    let stored = stored.map_or(0, |stored| stored.task.placement.spread.len());
+    if spec.task.placement.spread.len() > max.max(stored) {
+        return Err(Fault::invalid("--placement-pref", format!("at most {max} are allowed")));
+    }
+    Ok(())
 }
 
 /// Sending the same spec again after an upgrade must not create a version.
