@@ -3,6 +3,9 @@
 //!
 //! Every request goes through `server`, whichever listener it arrived on.
 
+// These macros panic if the write fails. Use `process_setup::log_line!`.
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
 mod attach;
 mod caller;
 mod confined;

@@ -12,6 +12,7 @@ use membership::SwarmDir;
 use node::Node;
 use node_network::NodeNetwork;
 use plugin_client::PluginRegistry;
+use process_setup::{ProcessKind, set_signal_actions};
 use runtime::ContainerRuntime;
 use supervision::{LogTarget, TaskGroup};
 use tokio::signal::unix::{SignalKind, signal};
@@ -44,6 +45,7 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
         log_filter(&config)?;
         return Ok(writeln!(std::io::stdout(), "configuration OK")?);
     }
+    set_signal_actions(ProcessKind::Daemon);
     log_to_stderr(&config)?;
     // Containers must be able to enter the volumes and mount points that we and our shims create.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
@@ -225,11 +227,14 @@ fn create_run_dir(config: &DaemonConfig) -> Result<()> {
 async fn report_ready_and_wait_for_stop() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT")?;
+    // Its default action would write keys and secrets to a core dump.
+    let mut quit = signal(SignalKind::quit()).context("SIGQUIT")?;
     api::report_ready_to_systemd();
     tokio::select! {
         biased;
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        _ = quit.recv() => {}
     }
     Ok(())
 }
@@ -242,6 +247,8 @@ pub(crate) fn log_filter(config: &DaemonConfig) -> Result<EnvFilter> {
 fn log_to_stderr(config: &DaemonConfig) -> Result<()> {
     let filter = log_filter(config)?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // The subscriber would report a failed write with `eprintln!`, which then panics.
+    let log = log.log_internal_errors(false);
     match config.log_format {
         LogFormat::Text => log.with_ansi(false).init(),
         LogFormat::Json => log.json().init(),

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use cli::{DaemonArgs, DoctorArgs, DoctorFormat, ExitKind};
 use datapath::UnrelatedTraffic;
 use doctor::{Check, DoctorOptions, Finding, Severity};
+use process_setup::log_line;
 use serde_json::{Value, json};
 
 use self::local_daemon::LocalDaemon;
@@ -19,7 +20,7 @@ use crate::config::DaemonConfig;
 
 pub(crate) fn main(args: &DoctorArgs) -> ExitCode {
     run(args).unwrap_or_else(|error| {
-        eprintln!("shoal doctor: {error:#}");
+        log_line!("shoal doctor: {error:#}");
         // Exit code 1 is reserved for a host on which Shoal can't work.
         ExitKind::Usage.code()
     })
@@ -60,7 +61,7 @@ fn run(args: &DoctorArgs) -> Result<ExitCode> {
         }
         doctor::write_report(&path, &findings, &info, extras)
             .with_context(|| format!("--report: cannot create {}", path.display()))?;
-        eprintln!("Wrote the report to {}", path.display());
+        log_line!("Wrote the report to {}", path.display());
     }
 
     let has_error = findings.iter().any(|finding| finding.severity == Severity::Error);

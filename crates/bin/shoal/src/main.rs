@@ -3,6 +3,9 @@
 //! The last three must branch off before any thread exists. Without the `daemon` feature, only the
 //! CLI is built.
 
+// These macros panic if the write fails. Use `process_setup::log_line!`.
+#![cfg_attr(feature = "daemon", deny(clippy::print_stderr, clippy::print_stdout))]
+
 #[cfg(feature = "daemon")]
 mod config;
 #[cfg(feature = "daemon")]
@@ -70,7 +73,7 @@ fn run_daemon(args: &DaemonArgs) -> ExitCode {
     match daemon::main(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("shoal daemon: {error:#}");
+            process_setup::log_line!("shoal daemon: {error:#}");
             ExitCode::FAILURE
         }
     }

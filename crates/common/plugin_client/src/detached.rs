@@ -84,6 +84,7 @@ pub fn read_outcome<T: DeserializeOwned + Default>(file: &Path) -> io::Result<De
 /// Makes the call and exits if this process is such a child. `main` must call it first.
 pub fn run_if_child() {
     if std::env::args_os().nth(1).is_some_and(|argument| argument == SUBCOMMAND) {
+        process_setup::set_signal_actions(process_setup::ProcessKind::Helper);
         std::process::exit(i32::from(run_child().is_err()));
     }
 }

@@ -15,6 +15,8 @@
 //!
 //! A restarted daemon reconnects through the shim's socket, or reads its exit record if it is gone.
 
+// These macros panic if the write fails. Use `process_setup::log_line!`.
+#![deny(clippy::print_stderr, clippy::print_stdout)]
 #![allow(unsafe_code)]
 
 pub mod cgroup;
@@ -49,6 +51,8 @@ use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
+use process_setup::{ProcessKind, log_line, set_signal_actions};
+
 /// Holds the time until which the container may run unless the daemon extends its lease, in
 /// milliseconds of `CLOCK_BOOTTIME`.
 pub const LEASE_VARIABLE: &str = "SHOAL_LEASE";
@@ -81,18 +85,19 @@ pub fn run_if_shim() {
 
 /// Runs the shim for the directory in `args[0]`, and exits the process.
 pub fn main(args: Vec<OsString>) -> ! {
+    set_signal_actions(ProcessKind::Shim);
     let [dir] = args.as_slice() else {
-        eprintln!("shoal shim: expected exactly one argument, the container's directory");
+        log_line!("shoal shim: expected exactly one argument, the container's directory");
         std::process::exit(EXIT_USAGE);
     };
     if let Err(error) = sys::check_single_threaded() {
-        eprintln!("shoal shim: {error}");
+        log_line!("shoal shim: {error}");
         std::process::exit(EXIT_USAGE);
     }
     let code = match InheritedFiles::take() {
         Ok(inherited) => supervise::run(PathBuf::from(dir), inherited),
         Err(error) => {
-            eprintln!("shoal shim: inherited descriptors: {error}");
+            log_line!("shoal shim: inherited descriptors: {error}");
             EXIT_USAGE
         }
     };

@@ -8,6 +8,9 @@
 //! The daemon starts it as `shoal netd DIRECTORY BUILD`. It listens on `netd.sock` in that
 //! directory, and saves its state in `netd.state` so that a successor can take over.
 
+// These macros panic if the write fails. Use `process_setup::log_line!`.
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod proto;
@@ -44,6 +47,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use process_setup::{ProcessKind, log_line, set_signal_actions};
 use types::NetworkId;
 
 pub use client::{NetdClient, NetdError, NetdOptions, NetdStatus, ResolverPorts};
@@ -125,14 +129,15 @@ pub fn run_if_netd() {
 
 /// Runs netd for the directory and build in `args`, and exits the process.
 pub fn main(args: &[OsString]) -> ! {
+    set_signal_actions(ProcessKind::Helper);
     let [dir, build] = args else {
-        eprintln!("shoal netd: expected exactly two arguments, a directory and a build ID");
+        log_line!("shoal netd: expected exactly two arguments, a directory and a build ID");
         std::process::exit(EXIT_USAGE);
     };
     let code = match server::run(PathBuf::from(dir), build.to_string_lossy().into_owned()) {
         Ok(()) => 0,
         Err(error) => {
-            eprintln!("shoal netd: {}", base::chain(&error));
+            log_line!("shoal netd: {}", base::chain(&error));
             EXIT_FAILED
         }
     };

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 use nix::sched::{CloneFlags, setns};
+use process_setup::log_line;
 use tokio::sync::oneshot;
 
 /// A handle to the helper thread.
@@ -88,7 +89,7 @@ struct NamespaceGuard<'a>(&'a File);
 impl Drop for NamespaceGuard<'_> {
     fn drop(&mut self) {
         if let Err(error) = setns(self.0, CloneFlags::CLONE_NEWNET) {
-            eprintln!("shoal netd: cannot leave a container's network namespace: {error}");
+            log_line!("shoal netd: cannot leave a container's network namespace: {error}");
             std::process::exit(1);
         }
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
+use process_setup::log_line;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Mutex, Notify};
@@ -506,7 +507,7 @@ impl State {
             tunnels.chain(self.floating.saved()).chain(network_maps).chain(served).chain(ports);
         let requests = requests.map(|request| request.encode(0));
         if let Err(error) = self.journal.rewrite(requests) {
-            eprintln!("shoal netd: cannot save the state: {error}");
+            log_line!("shoal netd: cannot save the state: {error}");
         }
     }
 }

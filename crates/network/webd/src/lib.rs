@@ -5,6 +5,9 @@
 //! It runs without privileges, keeps its keys only in memory, and serves whatever the daemon last
 //! told it. [`WebSupervisor`] is the daemon's side.
 
+// These macros panic if the write fails. Use `process_setup::log_line!`.
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
 mod backend;
 mod body;
 mod client_address;

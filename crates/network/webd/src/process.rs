@@ -14,6 +14,7 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setsid, setuid};
+use process_setup::{ProcessKind, log_line, set_signal_actions};
 use supervision::{LogTarget, TaskGroup};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::task::JoinSet;
@@ -46,12 +47,13 @@ pub fn run_if_webd() {
     if args.next().is_none_or(|first| first != SUBCOMMAND) {
         return;
     }
+    set_signal_actions(ProcessKind::Helper);
     let result = match &args.collect::<Vec<OsString>>()[..] {
         [dir, namespace] => run(Path::new(dir), Path::new(namespace)),
         _ => Err(io::Error::other("only the daemon starts this command")),
     };
     if let Err(error) = &result {
-        eprintln!("shoal webd: {}", base::chain(error));
+        log_line!("shoal webd: {}", base::chain(error));
     }
     std::process::exit(i32::from(result.is_err()));
 }
@@ -66,7 +68,7 @@ fn run(dir: &Path, namespace: &Path) -> io::Result<()> {
     setns(File::open(namespace)?, CloneFlags::CLONE_NEWNET)?;
     for (setting, value) in TCP_SETTINGS {
         if let Err(error) = std::fs::write(setting, value) {
-            eprintln!("shoal webd: cannot set {setting}: {error}");
+            log_line!("shoal webd: cannot set {setting}: {error}");
         }
     }
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);

@@ -235,6 +235,7 @@ const TEST_LINES_MAX: usize = 140;
 const UNSAFE_ALLOWED: &[&str] = &[
     "crates/bin/shoal/src/watchdog.rs",
     "crates/common/nss",
+    "crates/common/process_setup/src/signals.rs",
     "crates/containers/logs/src/driver",
     "crates/containers/runtime",
     "crates/containers/shim",

@@ -91,6 +91,7 @@ mod sandboxes;
 mod scale;
 mod service;
 mod shared_images;
+mod signals;
 mod sites;
 mod slow_links;
 mod slow_manager;

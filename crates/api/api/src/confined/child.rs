@@ -11,6 +11,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
+use process_setup::log_line;
 
 /// The program name that makes the binary confine itself to its working directory.
 pub(super) const NAME: &str = "shoal-confined";
@@ -24,7 +25,7 @@ pub fn confine_if_child() {
     if std::env::args_os().next().is_some_and(|name| name == NAME)
         && let Err(error) = confine()
     {
-        eprintln!("shoal: cannot confine the command: {error}");
+        log_line!("shoal: cannot confine the command: {error}");
         std::process::exit(1);
     }
 }

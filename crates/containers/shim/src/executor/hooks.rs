@@ -110,6 +110,8 @@ fn run_one(hook: &Hook, state: &[u8]) -> Result<(), SpawnError> {
     }
     command.env_clear().envs(hook.env.iter().filter_map(|entry| entry.split_once('=')));
     command.stdin(input).stdout(Stdio::null()).stderr(errors.try_clone().map_err(words)?);
+    // SAFETY: the function only makes system calls.
+    unsafe { command.pre_exec(super::reset_inherited_state) };
     let mut child = command.spawn().map_err(words)?;
     match wait(&mut child, timeout(hook)).map_err(words)? {
         None => Err(failed(&format!("timed out after {} s", timeout(hook).as_secs()))),

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getsid};
+use process_setup::log_line;
 use safefs::Root;
 use types::sandbox::OciRuntime;
 
@@ -218,7 +219,7 @@ impl ExternalRuntime {
             return false;
         }
         if let Err(error) = self.command("kill").args([&self.id, &number.to_string()]).spawn() {
-            eprintln!("shoal shim: cannot send signal {number}: {error}");
+            log_line!("shoal shim: cannot send signal {number}: {error}");
         }
         true
     }
@@ -228,7 +229,7 @@ impl ExternalRuntime {
         let mut delete = self.command("delete");
         delete.args(["--force", &self.id]);
         if let Err(failure) = self.run_to_end(&mut delete, Instant::now() + DELETE_TIMEOUT) {
-            eprintln!("shoal shim: {}", failure.message);
+            log_line!("shoal shim: {}", failure.message);
         }
     }
 

@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use nix::errno::Errno;
-use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, send};
 use nix::unistd::{ForkResult, fork, setsid};
+use process_setup::{ProcessKind, log_line, set_signal_actions};
 
 use super::{ShimArguments, ShimFiles};
 use crate::sys;
@@ -26,7 +26,7 @@ struct Request {
 /// Runs the launcher, and exits the process.
 pub(crate) fn main() -> ! {
     if let Err(error) = serve() {
-        eprintln!("shoal shim-launcher: {error}");
+        log_line!("shoal shim-launcher: {error}");
         std::process::exit(1);
     }
     std::process::exit(0);
@@ -40,8 +40,7 @@ fn serve() -> io::Result<()> {
     // A signal from the daemon's terminal must not reach a shim that has just been forked.
     let _ = setsid();
     let _ = sys::set_name(c"shoal-launcher");
-    // The kernel then reaps the shims. Their exit status adds nothing to their records.
-    set_child_signal(SigHandler::SigIgn)?;
+    set_signal_actions(ProcessKind::Launcher);
     let command_line = command_line_addresses()?;
 
     let mut buffer = vec![0; REQUEST_BYTES_MAX];
@@ -92,10 +91,9 @@ fn become_shim(request: Request, command_line: Range<usize>) -> ! {
     let Request { arguments, files } = request;
     let prepared = sys::duplicate_onto(&files.log, 2)
         .and_then(|()| sys::duplicate_onto(&files.lock, 1))
-        .and_then(|()| sys::duplicate_onto(&files.control, SOCKET))
-        .and_then(|()| set_child_signal(SigHandler::SigDfl));
+        .and_then(|()| sys::duplicate_onto(&files.control, SOCKET));
     if let Err(error) = prepared {
-        eprintln!("shoal shim: {error}");
+        log_line!("shoal shim: {error}");
         std::process::exit(1);
     }
     drop(files);
@@ -106,12 +104,6 @@ fn become_shim(request: Request, command_line: Range<usize>) -> ! {
     }
     show_command_line(command_line, &arguments.dir);
     crate::main(vec![arguments.dir.into()])
-}
-
-fn set_child_signal(handler: SigHandler) -> io::Result<()> {
-    // SAFETY: the callers' actions run none of our code.
-    unsafe { signal(Signal::SIGCHLD, handler) }?;
-    Ok(())
 }
 
 /// Returns where the kernel reads `/proc/self/cmdline` from: fields 48 and 49 of `stat`.

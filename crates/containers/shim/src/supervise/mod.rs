@@ -27,6 +27,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::setsid;
+use process_setup::log_line;
 
 use self::clients::Client;
 use self::health::HealthChecker;
@@ -54,7 +55,7 @@ pub(crate) fn run(dir: PathBuf, inherited: InheritedFiles) -> i32 {
     let shim = match Shim::prepare(dir, inherited) {
         Ok(shim) => shim,
         Err(error) => {
-            eprintln!("shoal shim: {error}");
+            log_line!("shoal shim: {error}");
             return 1;
         }
     };
@@ -118,7 +119,6 @@ impl Shim {
         let _ = crate::sys::set_name(c"shoal-shim");
         prctl(libc::PR_SET_CHILD_SUBREAPER, 1)?;
         let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
-        ignore_stop_requests();
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
         mask.thread_block()?;
@@ -308,7 +308,7 @@ impl Shim {
         }
         let code = self.shut_down();
         if !joins && let Err(failure) = executor::run_hooks(HookStage::PostStop, &config, 0) {
-            eprintln!("shoal shim: {}", failure.message);
+            log_line!("shoal shim: {}", failure.message);
         }
         code
     }
@@ -326,7 +326,7 @@ impl Shim {
         if let Some(group) = self.launch.shims_group()
             && let Err(error) = self.cgroups.join_unified(&group)
         {
-            eprintln!("shoal shim: cannot leave the daemon's cgroup: {error}");
+            log_line!("shoal shim: cannot leave the daemon's cgroup: {error}");
         }
     }
 
@@ -336,7 +336,7 @@ impl Shim {
             && let Err(error) =
                 safefs::write_volatile_record(&self.dir.join(files::STARTED), &record)
         {
-            eprintln!("shoal shim: start record: {error}");
+            log_line!("shoal shim: start record: {error}");
         }
         let shim = ProcessIdentity::observe(std::process::id());
         let written = started.identity.clone().map_err(io::Error::other).and_then(|container| {
@@ -350,7 +350,7 @@ impl Shim {
         });
         if let Err(error) = written {
             // A process that exited immediately can't be observed. Its exit record has the details.
-            eprintln!("shoal shim: state record: {error}");
+            log_line!("shoal shim: state record: {error}");
         }
     }
 
@@ -362,10 +362,10 @@ impl Shim {
             safefs::write_record
         };
         if let Err(error) = write(&self.dir.join(files::EXIT), record) {
-            eprintln!("shoal shim: exit record: {error}");
+            log_line!("shoal shim: exit record: {error}");
             let fallback = self.launch.run_dir.join(files::EXIT);
             if let Err(error) = safefs::write_record(&fallback, record) {
-                eprintln!("shoal shim: exit record: {error}");
+                log_line!("shoal shim: exit record: {error}");
             }
         }
     }
@@ -407,7 +407,7 @@ impl Shim {
         });
         match poll(&mut fds, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
-            Err(error) => eprintln!("shoal shim: poll: {error}"),
+            Err(error) => log_line!("shoal shim: poll: {error}"),
         }
         drop(fds);
         while let Ok(Some(_)) = self.signals.read_signal() {}
@@ -529,7 +529,7 @@ impl Shim {
             return 0;
         }
         if let Err(error) = cleanup::remove_cgroups(&self.cgroups, &self.launch.cgroup) {
-            eprintln!("shoal shim: cannot remove the container's cgroups: {error}");
+            log_line!("shoal shim: cannot remove the container's cgroups: {error}");
         }
         0
     }
@@ -544,14 +544,6 @@ fn listen(run_dir: &Path) -> io::Result<UnixListener> {
     let listener = UnixListener::bind(&path)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
-}
-
-/// A shim exits with its container. Stopping the daemon's service must not stop it.
-fn ignore_stop_requests() {
-    for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM, libc::SIGPIPE] {
-        // SAFETY: the action runs none of our code.
-        unsafe { libc::signal(signal, libc::SIG_IGN) };
-    }
 }
 
 fn now_ns() -> u64 {

@@ -4,6 +4,7 @@
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use process_setup::log_line;
 
 use super::Shim;
 use super::clients::Client;
@@ -34,7 +35,7 @@ impl Shim {
             (ShimRequest::Resize { rows, columns }, Some(streams)) => streams.resize(rows, columns),
             (ShimRequest::File(piece), _) => {
                 if let Some(Err(error)) = self.secrets.as_mut().map(|given| given.receive(piece)) {
-                    eprintln!("shoal shim: a secret or config: {error}");
+                    log_line!("shoal shim: a secret or config: {error}");
                 }
             }
             (ShimRequest::Signal(number), _) => self.signal(number),
@@ -98,7 +99,7 @@ impl Shim {
     pub(super) fn arm_watchdog(&mut self, pid: i32) {
         let deadline = self.lease.iter().map(Lease::kill_at).chain(self.kill_at).min();
         if let Err(error) = self.watchdog.set(deadline, pid, &self.launch, &self.cgroups) {
-            eprintln!("shoal shim: cannot set the watchdog for the container's lease: {error}");
+            log_line!("shoal shim: cannot set the watchdog for the container's lease: {error}");
         }
     }
 
@@ -107,7 +108,7 @@ impl Shim {
             .iter_mut()
             .for_each(|client| drop(client.freeze.take_if(|hold| hold.has_expired())));
         if self.kill_at.take_if(|at| *at <= now()).is_some() {
-            eprintln!(
+            log_line!(
                 "shoal shim: killed the container: no contact with a manager or with its volume's \
                  standby"
             );
@@ -115,7 +116,7 @@ impl Shim {
         } else if self.stop.take_due_kill() {
             self.kill_all();
         } else if let Some(signal) = self.lease.as_mut().and_then(Lease::due_signal) {
-            eprintln!(
+            log_line!(
                 "shoal shim: no contact with a manager for too long: sending signal {signal}"
             );
             self.signal_stop(signal);

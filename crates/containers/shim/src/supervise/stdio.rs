@@ -8,6 +8,8 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+use process_setup::log_line;
+
 use super::now_ns;
 use crate::executor::resize;
 use crate::logfile::{LogWriter, OutputStream};
@@ -159,7 +161,7 @@ impl Stdio {
         let Some(log) = &mut self.log else { return };
         log.finish(now_ns());
         if log.dropped() > 0 {
-            eprintln!("shoal shim: {} lines could not be written", log.dropped());
+            log_line!("shoal shim: {} lines could not be written", log.dropped());
         }
     }
 }

@@ -5,6 +5,8 @@
 
 use std::time::Instant;
 
+use process_setup::log_line;
+
 use super::Shim;
 use super::lease::{instant_of, now};
 use crate::proto::ShimReport;
@@ -53,7 +55,7 @@ impl Shim {
         let mut holds: Vec<_> = self.clients.iter_mut().filter_map(|c| c.freeze.as_mut()).collect();
         if is_due {
             if !limit.is_reached {
-                eprintln!(
+                log_line!(
                     "shoal shim: paused the container because its volume was not synced in time"
                 );
                 // A container that is frozen without a sync holding it was paused by the user.
@@ -63,7 +65,7 @@ impl Shim {
             // The end of a sync must not thaw a container that is over its limit.
             holds.iter_mut().for_each(|hold| hold.was_paused = true);
             if let Err(error) = self.cgroups.begin_freeze(group) {
-                eprintln!("shoal shim: cannot pause the container: {error}");
+                log_line!("shoal shim: cannot pause the container: {error}");
             }
         } else if limit.is_reached && !limit.was_paused {
             // A sync that is reading the volume thaws the container when it is done.

@@ -27,6 +27,8 @@ const TESTS: &[Test] = &[
     ("processes_get_the_original_open_file_limit", open_files),
     ("a_config_can_be_executed", configs_run),
     ("a_client_disconnect_sends_a_hangup", hang_up),
+    ("the_exit_is_reported_although_the_shim_cannot_log", full_log),
+    ("the_shim_ignores_stray_signals_but_its_programs_do_not", stray_signals),
 ];
 
 fn main() -> ExitCode {
@@ -57,6 +59,37 @@ fn the_host_cannot_be_seen() {
         ["cgroup", "lock", ".log", "memfd", "/dev/null"].iter().any(|word| line.contains(word))
     };
     assert_eq!(open.lines().filter(is_hosts).collect::<Vec<_>>(), [""; 0]);
+}
+
+fn full_log() {
+    let mut given = ShimInput::new("sleep 0.3; exit 7");
+    given.shim_log = Some("/dev/full".into());
+    let container = Container::start(given);
+    // The exit record can't replace a directory.
+    std::fs::create_dir_all(container.dir().join(shim::files::EXIT)).unwrap();
+    assert_eq!(container.wait().0, 7);
+}
+
+fn stray_signals() {
+    let look = "grep -E 'SigIgn|SigBlk' /proc/self/status";
+    let seen = support::top().join("hook-signals");
+    let mut given = ShimInput::new(&format!("sleep 0.3; {look}"));
+    given.config.hooks.create_runtime = vec![Hook {
+        path: "/bin/sh".into(),
+        args: ["sh".into(), "-c".into(), format!("exec {look} > {}", seen.display())].to_vec(),
+        env: vec!["PATH=/usr/bin:/bin".into()],
+        timeout: None,
+    }];
+    let container = Container::start(given);
+    for signal in [libc::SIGTERM, libc::SIGUSR1, libc::SIGALRM, libc::SIGXFSZ, libc::SIGRTMAX()] {
+        container.signal_shim(signal);
+    }
+    let (_, inside) = container.wait();
+    let masks = inside + &std::fs::read_to_string(seen).unwrap();
+    let masks = masks.lines().map(|line| u64::from_str_radix(&line[8..], 16).unwrap());
+    // BusyBox's shell ignores SIGQUIT itself.
+    let masks: Vec<u64> = masks.map(|mask| mask & !(1 << (libc::SIGQUIT - 1))).collect();
+    assert_eq!(masks, [0; 4]);
 }
 
 fn syncs_last() {

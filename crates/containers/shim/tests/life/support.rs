@@ -56,6 +56,7 @@ pub(crate) fn script(text: &str) -> Vec<String> {
 /// Configuration, variables and files that a shim is started with.
 #[derive(Clone)]
 pub(crate) struct ShimInput {
+    pub(crate) shim_log: Option<PathBuf>,
     pub(crate) config: OciConfig,
     pub(crate) launch: LaunchRecord,
     pub(crate) variables: Vec<(&'static str, String)>,
@@ -106,7 +107,7 @@ impl ShimInput {
         };
         let launch =
             LaunchRecord { format: files::FORMAT, log_files: 1, ..LaunchRecord::default() };
-        Self { config, launch, variables: Vec::new(), files: Vec::new() }
+        Self { shim_log: None, config, launch, variables: Vec::new(), files: Vec::new() }
     }
 }
 
@@ -158,7 +159,7 @@ impl Container {
             .envs(given.variables)
             .stdin(OwnedFd::from(theirs))
             .stdout(File::create(run_dir.join(files::LOCK)).unwrap())
-            .stderr(File::create(dir.join(files::SHIM_LOG)).unwrap())
+            .stderr(File::create(given.shim_log.unwrap_or(dir.join(files::SHIM_LOG))).unwrap())
             .spawn()
             .unwrap();
         ours.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -182,6 +183,15 @@ impl Container {
             container.send(&ShimRequest::Attach(all));
         }
         container
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    pub(crate) fn signal_shim(&self, signal: i32) {
+        // SAFETY: the call touches no memory.
+        assert_eq!(unsafe { libc::kill(self.shim.id() as i32, signal) }, 0);
     }
 
     pub(crate) fn send(&mut self, request: &ShimRequest) {

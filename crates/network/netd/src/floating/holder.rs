@@ -12,6 +12,7 @@ use std::time::Duration;
 use linux_net::floating::{LIFETIME, LOOPBACK_LINK};
 use linux_net::neighbor_frames::{self, FRAME_BYTES_MAX, NeighborFrame, NeighborFrameKind};
 use linux_net::route::RouteSocket;
+use process_setup::log_line;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout_at};
 use types::floating_ip::{FloatingOrder, FloatingReport, FloatingState};
@@ -87,7 +88,7 @@ pub(super) async fn run(order: FloatingOrder, report: Rc<RefCell<FloatingReport>
 /// If this fails, the address expires.
 pub(super) fn release(address: IpAddr) {
     if let Err(error) = RouteSocket::open().and_then(|mut route| route.remove_floating(address)) {
-        eprintln!("shoal netd: cannot remove the floating IP {address}: {error}");
+        log_line!("shoal netd: cannot remove the floating IP {address}: {error}");
     }
 }
 

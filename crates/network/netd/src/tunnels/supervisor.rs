@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use process_setup::log_line;
 use supervision::{Backoff, Restarts};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
@@ -229,7 +230,7 @@ impl TunnelSupervisor {
     fn record_failure(&self, failure: String) {
         let mut seen = self.observation.borrow_mut();
         if seen.failure.as_ref() != Some(&failure) {
-            eprintln!("shoal netd: {failure}");
+            log_line!("shoal netd: {failure}");
         }
         seen.failure = Some(failure);
     }
