@@ -5,7 +5,8 @@ use std::io;
 
 use crate::crypto::{ContentId, random};
 use crate::index::{Index, pack_path};
-use crate::{CancelCheck, Repository, is_outage, parallel};
+use crate::target::unless_missing;
+use crate::{CancelCheck, Repository, parallel};
 
 /// A sample is a twentieth of the packs, but small backups are read in full.
 const SAMPLE_DIVISOR: u64 = 20;
@@ -30,7 +31,7 @@ pub(crate) fn sample(
     Ok(shuffled.into_iter().take_while(fits).collect())
 }
 
-/// Returns the packs that are missing, unreadable or changed.
+/// Returns the packs that are missing or changed.
 pub(crate) fn find_damaged(
     repository: &Repository,
     packs: &BTreeSet<ContentId>,
@@ -39,11 +40,8 @@ pub(crate) fn find_damaged(
     let packs: Vec<ContentId> = packs.iter().copied().collect();
     let damaged = parallel::map(&packs, |pack| {
         proceed()?;
-        match repository.target.get_uncached(&pack_path(*pack)) {
-            Err(error) if is_outage(&error) => Err(error),
-            Ok(bytes) if ContentId::of(&bytes) == *pack => Ok(None),
-            _ => Ok(Some(*pack)),
-        }
+        let bytes = unless_missing(repository.target.get_uncached(&pack_path(*pack)))?;
+        Ok(bytes.is_none_or(|bytes| ContentId::of(&bytes) != *pack).then_some(*pack))
     })?;
     Ok(damaged.into_iter().flatten().collect())
 }

@@ -69,7 +69,10 @@ fn outage(fix: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::is_outage;
+
+    fn is_outage(error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::HostUnreachable
+    }
 
     #[test]
     fn a_hung_call_is_an_outage_of_its_own_share_until_it_returns() {

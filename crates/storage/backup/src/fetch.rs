@@ -8,12 +8,12 @@ use parking_lot::Mutex;
 use crate::crypto::ContentId;
 use crate::index::{Blob, BlobKey, BlobKind, Index, pack_path};
 use crate::tree_node::{TreeNode, parse_directory};
-use crate::{Repository, invalid_data, is_outage, parallel};
+use crate::{Repository, invalid_data, parallel};
 
 /// Takes the contents of a blob. It is called from several threads.
 pub(crate) type BlobHandler<'a> = &'a (dyn Fn(BlobKey, Vec<u8>) -> io::Result<()> + Sync);
 
-/// Blobs that could not be read from any pack, each with the reason.
+/// Blobs that are missing or damaged in every pack, each with the reason.
 pub(crate) type UnreadableBlobs = BTreeMap<BlobKey, String>;
 
 /// Unwanted bytes up to this length are cheaper to download than another request.
@@ -91,7 +91,7 @@ fn plan_requests(by_pack: BTreeMap<ContentId, Vec<Blob>>) -> Vec<(ContentId, Vec
     requests
 }
 
-/// Returns the blobs that could not be read. `blobs` is sorted by offset, and not empty.
+/// Returns the blobs that are missing or damaged. `blobs` is sorted by offset, and not empty.
 fn read_blobs(
     repository: &Repository,
     pack: ContentId,
@@ -101,12 +101,9 @@ fn read_blobs(
     let path = pack_path(pack);
     let start = blobs[0].range().start;
     let end = blobs.iter().map(|blob| blob.range().end).max().unwrap_or(start);
-    let bytes = match repository.target.get(&path, Some(start..end)) {
-        Ok(bytes) => bytes,
-        Err(error) if is_outage(&error) => return Err(error),
-        Err(error) => {
-            return Ok(blobs.iter().map(|blob| (blob.key(), error.to_string())).collect());
-        }
+    let Some(bytes) = repository.target.find(&path, Some(start..end))? else {
+        let reason = format!("{}/{path} is missing", repository.target.name());
+        return Ok(blobs.iter().map(|blob| (blob.key(), reason.clone())).collect());
     };
     let mut failed = Vec::new();
     for blob in blobs {

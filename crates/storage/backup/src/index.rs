@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::crypto::{ContentId, MasterKey};
 use crate::repository::list_files;
 use crate::target::FILE_BYTES_MAX;
-use crate::{Repository, invalid_data, is_outage, parallel};
+use crate::{Repository, invalid_data, parallel};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -146,11 +146,7 @@ impl Index {
     pub(crate) fn recover(&mut self, repository: &Repository) -> io::Result<()> {
         let unindexed = self.sizes.iter().filter(|(id, _)| !self.packs.contains_key(id));
         let unindexed: Vec<(ContentId, u64)> = unindexed.map(|(id, size)| (*id, *size)).collect();
-        let headers =
-            parallel::map(&unindexed, |(id, size)| match read_header(repository, *id, *size) {
-                Err(error) if is_outage(&error) => Err(error),
-                header => Ok(header.ok()),
-            })?;
+        let headers = parallel::map(&unindexed, |(id, size)| read_header(repository, *id, *size))?;
         for ((id, size), blobs) in unindexed.into_iter().zip(headers) {
             blobs.into_iter().for_each(|blobs| self.add(Pack { id, blobs }, size));
         }
@@ -170,15 +166,16 @@ impl Index {
     }
 }
 
-fn read_header(repository: &Repository, id: ContentId, size: u64) -> io::Result<Vec<Blob>> {
-    let damaged = || invalid_data("the pack's header is damaged");
+/// Returns `None` if the pack is missing, or its header is damaged.
+fn read_header(repository: &Repository, id: ContentId, size: u64) -> io::Result<Option<Vec<Blob>>> {
     let path = pack_path(id);
-    let end = size.checked_sub(TRAILER_BYTES).ok_or_else(damaged)?;
-    let trailer = repository.target.get(&path, Some(end..size))?;
-    let length = u32::from_le_bytes(trailer.try_into().map_err(|_| damaged())?);
-    let start = end.checked_sub(length.into()).filter(|start| *start < end).ok_or_else(damaged)?;
-    let header = repository.key.open(&repository.target.get(&path, Some(start..end))?)?;
-    parse_header(&header).ok_or_else(damaged)
+    let Some(end) = size.checked_sub(TRAILER_BYTES) else { return Ok(None) };
+    let trailer = repository.target.find(&path, Some(end..size))?;
+    let length = trailer.and_then(|trailer| trailer.try_into().ok()).map(u32::from_le_bytes);
+    let start = length.and_then(|length| end.checked_sub(length.into()));
+    let Some(start) = start.filter(|start| *start < end) else { return Ok(None) };
+    let sealed = repository.target.find(&path, Some(start..end))?;
+    Ok(sealed.and_then(|sealed| parse_header(&repository.key.open(&sealed).ok()?)))
 }
 
 fn parse_header(mut header: &[u8]) -> Option<Vec<Blob>> {

@@ -52,11 +52,6 @@ fn invalid_data(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.into())
 }
 
-/// `true` if the server did not respond properly, which says nothing about the file in question.
-fn is_outage(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::HostUnreachable
-}
-
 /// Joins the first few names, for a message.
 #[must_use]
 pub fn summarize_names(names: &[String]) -> String {

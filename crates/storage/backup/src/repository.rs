@@ -14,7 +14,7 @@ use crate::BackupOwner;
 use crate::crypto::{ContentId, MasterKey, random};
 use crate::lineage::Lineage;
 use crate::target::{FILE_BYTES_MAX, ListedFile};
-use crate::{BackupTarget, invalid_data, is_outage, parallel};
+use crate::{BackupTarget, invalid_data, parallel};
 
 #[derive(Clone)]
 pub struct Repository {
@@ -63,17 +63,11 @@ impl Repository {
     pub fn open_or_create(target: BackupTarget, password: &str) -> io::Result<Self> {
         // Listed first, because another node may be creating the repository just now.
         let has_data = !target.list("data")?.is_empty();
-        let config = match target.get(CONFIG, None) {
-            Ok(config) => Some(config),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Err(_) if has_data => {
-                return target.with_path(
-                    "data",
-                    Err(invalid_data("the target has data files but no repository config")),
-                );
-            }
-            Err(_) => None,
-        };
+        let config = target.find(CONFIG, None)?;
+        if config.is_none() && has_data {
+            let problem = invalid_data("the target has data files but no repository config");
+            return target.with_path("data", Err(problem));
+        }
         let mut repository = match config {
             Some(_) => Self::open(target, password)?,
             None => Self::create_key(target, password)?,
@@ -146,10 +140,8 @@ impl Repository {
 
     /// The ID as it is now; `None` if the configuration is missing or damaged.
     pub fn read_id(&self) -> io::Result<Option<String>> {
-        match self.target.get(CONFIG, None) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            config => read_id(&self.target, &self.key, &config?),
-        }
+        let config = self.target.find(CONFIG, None)?;
+        config.map_or(Ok(None), |config| read_id(&self.target, &self.key, &config))
     }
 
     pub(crate) fn put_document(
@@ -165,33 +157,35 @@ impl Repository {
 
     pub(crate) fn document<T: DeserializeOwned>(&self, dir: &str, id: ContentId) -> io::Result<T> {
         let path = format!("{dir}/{id}");
-        let sealed = self.target.get(&path, None)?;
-        let document = self.key.open(&sealed).and_then(|plain| match &plain[..] {
+        self.target.with_path(&path, self.decode(&self.target.get(&path, None)?))
+    }
+
+    fn decode<T: DeserializeOwned>(&self, sealed: &[u8]) -> io::Result<T> {
+        match &self.key.open(sealed)?[..] {
             [COMPRESSED, packed @ ..] => {
                 let text = zstd::Decoder::new(packed)?.take(FILE_BYTES_MAX);
                 Ok(serde_json::from_reader(io::BufReader::new(text))?)
             }
             text => Ok(serde_json::from_slice(text)?),
-        });
-        self.target.with_path(&path, document)
+        }
     }
 
-    /// Reads what can be read. Fails only if the target as a whole does.
+    /// Sets damaged files aside. Fails if the target doesn't deliver a file that it has.
     pub(crate) fn documents<T: DeserializeOwned + Send>(
         &self,
         dir: &str,
     ) -> io::Result<Documents<T>> {
         let files = list_files(&self.target, dir)?;
-        let results = parallel::map(&files, |(id, _)| match self.document::<T>(dir, *id) {
-            Err(error) if is_outage(&error) => Err(error),
-            result => Ok(result),
+        let results = parallel::map(&files, |(id, _)| {
+            let sealed = self.target.find(&format!("{dir}/{id}"), None)?;
+            Ok(sealed.map(|sealed| self.decode::<T>(&sealed)))
         })?;
         let mut all = Documents { read: Vec::new(), unreadable: Vec::new(), has_changed: false };
         for ((id, file), result) in files.into_iter().zip(results) {
             match result {
-                Ok(document) => all.read.push((id, file, document)),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => all.has_changed = true,
-                Err(_) => all.unreadable.push((id, file)),
+                Some(Ok(document)) => all.read.push((id, file, document)),
+                Some(Err(_)) => all.unreadable.push((id, file)),
+                None => all.has_changed = true,
             }
         }
         Ok(all)
@@ -225,11 +219,9 @@ fn key_files(target: &BackupTarget) -> io::Result<Vec<ContentId>> {
 
 fn find_key(target: &BackupTarget, password: &str) -> io::Result<Option<MasterKey>> {
     for id in key_files(target)? {
-        let file = target.get(&format!("{KEYS}/{id}"), None);
-        match file.and_then(|file| MasterKey::from_key_file(&file, password)) {
-            Ok(key) => return Ok(Some(key)),
-            Err(error) if is_outage(&error) => return Err(error),
-            Err(_) => {}
+        let file = target.find(&format!("{KEYS}/{id}"), None)?;
+        if let Some(key) = file.and_then(|file| MasterKey::from_key_file(&file, password).ok()) {
+            return Ok(Some(key));
         }
     }
     Ok(None)

@@ -194,12 +194,10 @@ impl S3Bucket {
             // Run it as a task, so that shutting down the runtime cancels it.
             let error = match self.runtime.block_on(self.runtime.spawn(sent))? {
                 Ok((200..300, body)) => return Ok(body),
-                Ok((status @ (408 | 429 | 500..), body)) => {
+                // The object is shorter than expected, so it has no bytes in the range.
+                Ok((416, _)) => return Ok(Vec::new()),
+                Ok((status, body)) if is_transient(status, &body) => {
                     response_error(status, &body).to_string()
-                }
-                // The upload was damaged on its way.
-                Ok((400, body)) if error_code(&body) == "BadDigest" => {
-                    response_error(400, &body).to_string()
                 }
                 Ok((status, body)) => return Err(response_error(status, &body)),
                 Err(error) => error.to_string(),
@@ -235,6 +233,10 @@ async fn send(request: RequestBuilder, progress: Progress) -> io::Result<(u16, V
     Ok((response.status().as_u16(), body))
 }
 
+fn is_transient(status: u16, body: &[u8]) -> bool {
+    matches!(status, 408 | 429 | 500..) || TRANSIENT_CODES.contains(&error_code(body).as_str())
+}
+
 fn error_code(body: &[u8]) -> String {
     let body = String::from_utf8_lossy(body);
     let code = body.split_once("<Code>").unwrap_or_default().1.chars();
@@ -249,6 +251,23 @@ fn response_error(status: u16, body: &[u8]) -> io::Error {
 }
 
 const CHECKSUM: &str = "content-md5";
+
+/// Errors that another attempt can fix, although their status may blame the request.
+const TRANSIENT_CODES: [&str; 10] = [
+    // The upload paused, or was damaged on its way.
+    "BadDigest",
+    "IncompleteBody",
+    "RequestTimeout",
+    // Another request for the object is in progress.
+    "OperationAborted",
+    "PriorRequestNotComplete",
+    // The server limits the rate of requests.
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "SlowDown",
+    "Throttling",
+    "ThrottlingException",
+];
 
 const VARIABLE_NAMES: [&str; 6] = [
     "AWS_ACCESS_KEY_ID",

@@ -57,6 +57,15 @@ impl BackupTarget {
         )
     }
 
+    /// Like [`Self::get`], but returns `None` if the file is missing.
+    ///
+    /// # Errors
+    /// If the target is down or refuses the read. That says nothing about the file, so the caller
+    /// must stop, and not treat the file as damaged.
+    pub fn find(&self, path: &str, part: Option<Range<u64>>) -> io::Result<Option<Vec<u8>>> {
+        unless_missing(self.get(path, part))
+    }
+
     /// Reads a whole file from the disk or the server, even if it was only just written.
     pub fn get_uncached(&self, path: &str) -> io::Result<Vec<u8>> {
         if let Self::Directory(root) = self {
@@ -120,6 +129,13 @@ impl BackupTarget {
         result.map_err(|error| {
             io::Error::new(error.kind(), format!("{}/{path}: {error}", self.name()))
         })
+    }
+}
+
+pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
 }
 
@@ -203,20 +219,22 @@ fn read_directory(dir: &Path) -> io::Result<(Vec<ListedFile>, Vec<OsString>)> {
         if entry.file_type()?.is_dir() {
             subdirectories.push(entry.file_name());
         } else {
-            files.extend(describe(&entry));
+            files.extend(describe(&entry)?);
         }
     }
     Ok((files, subdirectories))
 }
 
-/// A file that cannot be examined is listed as empty, so that it counts as damaged, not as absent.
-fn describe(entry: &fs::DirEntry) -> Option<ListedFile> {
-    let metadata = fs::metadata(entry.path()).ok();
-    Some(ListedFile {
-        name: entry.file_name().into_string().ok()?,
+/// A dangling symlink is listed as empty, so that it counts as damaged, not as absent.
+fn describe(entry: &fs::DirEntry) -> io::Result<Option<ListedFile>> {
+    let Ok(name) = entry.file_name().into_string() else { return Ok(None) };
+    let metadata = unless_missing(fs::metadata(entry.path()))
+        .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
+    Ok(Some(ListedFile {
+        name,
         size: metadata.as_ref().map_or(0, fs::Metadata::len),
         modified: metadata.and_then(|metadata| metadata.modified().ok()?.try_into().ok()),
-    })
+    }))
 }
 
 /// Enough to transfer a pack at 1 Mbit/s.

@@ -3,11 +3,12 @@
 #![allow(clippy::unwrap_used)] // A test: see the lints of the workspace.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
 use std::sync::Arc;
 
-use backup::{BackupSource, BackupTarget, Repository, S3Bucket, S3Credentials};
+use backup::{BackupSource, BackupTarget, Repository, S3Bucket, S3Credentials, SavedBackup};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
@@ -19,6 +20,9 @@ struct Server {
     objects: BTreeMap<String, Vec<u8>>,
     pack_reads: usize,
     has_damaged_an_upload: bool,
+    /// Reads of paths that begin like this get status 403.
+    refused: Option<&'static str>,
+    times_out_once: bool,
 }
 
 impl Server {
@@ -27,6 +31,12 @@ impl Server {
         let words: Vec<&str> = head[0].split(' ').collect();
         let (path, query) = words[1].trim_start_matches("/vault/").split_once('?').unwrap();
         match words[0] {
+            "GET" if self.refused.is_some_and(|refused| path.starts_with(refused)) => {
+                (403, b"<Code>AccessDenied</Code>".to_vec())
+            }
+            "PUT" if std::mem::take(&mut self.times_out_once) => {
+                (400, b"<Code>RequestTimeout</Code>".to_vec())
+            }
             "PUT" => {
                 if path.starts_with("data/")
                     && !std::mem::replace(&mut self.has_damaged_an_upload, true)
@@ -51,7 +61,10 @@ impl Server {
                 match (self.objects.get(path), range) {
                     (None, _) => (404, b"<Code>NoSuchKey</Code>".to_vec()),
                     (Some(object), None) => (200, object.clone()),
-                    (Some(object), Some(range)) => (206, object[range].to_vec()),
+                    (Some(object), Some(range)) => match object.get(range) {
+                        Some(part) => (206, part.to_vec()),
+                        None => (416, b"<Code>InvalidRange</Code>".to_vec()),
+                    },
                 }
             }
         }
@@ -108,6 +121,20 @@ fn start(runtime: &Runtime) -> (Arc<Mutex<Server>>, BackupTarget) {
     (server, BackupTarget::S3(Box::new(bucket)))
 }
 
+/// Backs up the subdirectory `data`.
+fn save(repository: &Repository, dir: &Path) -> io::Result<SavedBackup> {
+    let source = BackupSource {
+        repository,
+        volume: "data",
+        directory: dir.join("data"),
+        group: Vec::new(),
+        created_ms: 1,
+        is_after_empty_start: false,
+        reads_all: true,
+    };
+    backup::save(&[source], dir, &mut replication::NoWriters, &|| Ok(()))?.remove(0)
+}
+
 #[test]
 fn a_listing_has_every_page_and_a_missing_object_can_be_removed() {
     let runtime = Runtime::new().unwrap();
@@ -136,17 +163,7 @@ fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
         std::fs::create_dir_all(file("data", number).parent().unwrap()).unwrap();
         std::fs::write(file("data", number), number.to_string()).unwrap();
     }
-    let source = BackupSource {
-        repository: &repository,
-        volume: "data",
-        directory: dir.path().join("data"),
-        group: Vec::new(),
-        created_ms: 1,
-        is_after_empty_start: false,
-        reads_all: true,
-    };
-    let saved = backup::save(&[source], dir.path(), &mut replication::NoWriters, &|| Ok(()));
-    let saved = saved.unwrap().remove(0).unwrap();
+    let saved = save(&repository, dir.path()).unwrap();
     assert!(server.lock().has_damaged_an_upload && saved.damaged.is_empty());
 
     server.lock().pack_reads = 0;
@@ -156,4 +173,51 @@ fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
     for number in 0..200 {
         assert_eq!(std::fs::read_to_string(file("restored", number)).unwrap(), number.to_string());
     }
+}
+
+#[test]
+fn a_refused_read_is_shown_and_only_missing_bytes_are_damage() {
+    let runtime = Runtime::new().unwrap();
+    let (server, target) = start(&runtime);
+    server.lock().times_out_once = true;
+    let repository = Repository::open_or_create(target, "word").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("data")).unwrap();
+    std::fs::write(dir.path().join("data/file"), "rows").unwrap();
+    let snapshot = save(&repository, dir.path()).unwrap().snapshot;
+    let restore = |name: &str| repository.restore(&snapshot, &dir.path().join(name), &|| Ok(()));
+
+    let is_shown = |error: Option<io::Error>| {
+        error.is_some_and(|error| error.to_string().ends_with("403 AccessDenied"))
+    };
+    let stored = server.lock().objects.len();
+    for refused in ["data/", "index/"] {
+        server.lock().refused = Some(refused);
+        assert!(is_shown(save(&repository, dir.path()).err()), "{refused}");
+        assert!(is_shown(restore(&format!("without-{refused}")).err()), "{refused}");
+        assert_eq!(server.lock().objects.len(), stored, "{refused}");
+    }
+    server.lock().refused = Some("snapshots/");
+    assert!(is_shown(repository.snapshots("data").err()));
+
+    server.lock().refused = None;
+    for (_, pack) in server.lock().objects.iter_mut().filter(|it| it.0.starts_with("data/")) {
+        pack.clear();
+    }
+    assert_eq!(restore("truncated").unwrap_err().kind(), io::ErrorKind::InvalidData);
+    save(&repository, dir.path()).unwrap();
+    restore("repaired").unwrap();
+}
+
+#[test]
+fn a_file_that_a_share_cannot_read_is_no_damage_either() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = BackupTarget::Directory(dir.path().join("repository"));
+    let repository = Repository::open_or_create(target, "word").unwrap();
+    let snapshots = dir.path().join("repository/snapshots");
+    std::fs::create_dir(&snapshots).unwrap();
+    // Even root can't read a symlink loop.
+    let name = "0".repeat(64);
+    std::os::unix::fs::symlink(&name, snapshots.join(&name)).unwrap();
+    assert!(repository.snapshots("data").is_err());
 }

@@ -218,10 +218,8 @@ fn newest_sound(
     let is_future = |time: Timestamp| time > limit;
     files.sort_by_key(|(time, _)| (is_future(*time), std::cmp::Reverse(*time)));
     for (time, name) in files.iter().take(TRIES_MAX) {
-        let file = match target.get(name, None) {
-            Err(error) if error.kind() == io::ErrorKind::HostUnreachable => return Err(error),
-            file => file.ok().filter(|file| store::export::import(file.clone(), key).is_ok()),
-        };
+        let file = target.find(name, None)?;
+        let file = file.filter(|file| store::export::import(file.clone(), key).is_ok());
         let Some(file) = file else { continue };
         let newer = files.iter().filter(|(other, _)| other > time);
         let newer: Vec<String> = newer.map(|(_, name)| name.clone()).collect();

@@ -26,10 +26,8 @@ impl Files {
         let markers = self.markers()?;
         let mut placed = Vec::new();
         for (_, name) in list(&self.target)?.remove(&self.stem).unwrap_or_default() {
-            let place = match self.target.get(&name, Some(0..BackupPlace::HEAD_BYTES)) {
-                Err(error) if error.kind() == io::ErrorKind::HostUnreachable => return Err(error),
-                head => head.ok().and_then(|head| BackupPlace::read(&head)),
-            };
+            let head = self.target.find(&name, Some(0..BackupPlace::HEAD_BYTES))?;
+            let place = head.and_then(|head| BackupPlace::read(&head));
 
             let is_marked = markers.contains(&marker_of(&name));
             placed.extend(place.map(|place| PlacedFile { name, place, is_marked }));
