@@ -28,9 +28,11 @@ use crate::waking::{HOLD_TIME_MAX, WakeQueue};
 
 /// Long enough for a lost SYN to be repeated once.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Common servers close an idle connection after five seconds, and a request that is sent at that
-/// moment can't always be repeated.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(4);
+/// A request fails if the task closes the connection at that moment, and servers do so after as
+/// little as a second. A busy service reuses its connections much sooner, and for a quiet one the
+/// cost of connecting doesn't matter.
+const UNREPEATABLE_IDLE_TIME_MAX: Duration = Duration::from_millis(100);
 const IDLE_CONNECTIONS_MAX: usize = 512;
 /// How long a task that can't be reached is only used if there is no other.
 const AVOID_TIME: Duration = Duration::from_secs(2);
@@ -150,6 +152,18 @@ struct IdleConnection {
     port: u16,
     sender: Sender,
     since: Instant,
+    /// When the last response began. The task's idle timer can't have started earlier, but it may
+    /// have run for long before a slow client has read that response.
+    responded: Option<Instant>,
+}
+
+/// Which kept connections a request may use.
+#[derive(Clone, Copy)]
+pub(crate) enum Reuse {
+    /// For a request that is repeated if its connection turns out to be closed.
+    Any,
+    Recent,
+    Never,
 }
 
 pub(crate) enum Sender {
@@ -240,6 +254,7 @@ pub(crate) struct Lease {
     port: u16,
     pub sender: Option<Sender>,
     pub is_reused: bool,
+    pub responded: Option<Instant>,
     /// Whether an h2c call has left its connection fit for the next one.
     pub is_reusable: bool,
     /// Keeps the request in progress until its response or its WebSocket has ended.
@@ -271,7 +286,9 @@ impl Drop for Lease {
         };
         let mut pool = self.backend.pool.lock();
         if is_reusable && !pool.is_retired && pool.idle.len() < IDLE_CONNECTIONS_MAX {
-            pool.idle.push(IdleConnection { port: self.port, sender, since: Instant::now() });
+            let since = Instant::now();
+            let responded = self.responded;
+            pool.idle.push(IdleConnection { port: self.port, sender, since, responded });
         }
     }
 }
@@ -304,10 +321,10 @@ impl Backend {
         self.pool.lock().avoided_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Takes a kept connection if `may_reuse` allows it, or opens a new one.
-    pub(crate) async fn lease(self: &Arc<Self>, dial: Dial, may_reuse: bool) -> io::Result<Lease> {
+    /// Takes a kept connection if `reuse` allows it, or opens a new one.
+    pub(crate) async fn lease(self: &Arc<Self>, dial: Dial, reuse: Reuse) -> io::Result<Lease> {
         self.active.fetch_add(1, Ordering::Relaxed);
-        let sender = if may_reuse { self.take_kept(dial) } else { None };
+        let sender = self.take_kept(dial, reuse);
         let is_reused = sender.is_some();
         let backend = Arc::clone(self);
         let mut lease = Lease {
@@ -315,6 +332,7 @@ impl Backend {
             port: dial.port,
             sender,
             is_reused,
+            responded: None,
             is_reusable: false,
             metered: None,
             in_flight: Vec::new(),
@@ -330,12 +348,18 @@ impl Backend {
         Ok(lease)
     }
 
-    fn take_kept(&self, dial: Dial) -> Option<Sender> {
+    fn take_kept(&self, dial: Dial, reuse: Reuse) -> Option<Sender> {
         let mut pool = self.pool.lock();
         let fits = |it: &IdleConnection| it.port == dial.port && it.sender.is_ready_for(dial);
         let at = pool.idle.iter().rposition(fits)?;
+        // An unfit connection is closed, because a server with one thread would keep waiting on it.
         let idle = pool.idle.remove(at);
-        (idle.since.elapsed() < IDLE_TIME_MAX).then_some(idle.sender)
+        let is_fit = match reuse {
+            Reuse::Any => idle.since.elapsed() < IDLE_TIME_MAX,
+            Reuse::Recent => idle.responded?.elapsed() < UNREPEATABLE_IDLE_TIME_MAX,
+            Reuse::Never => false,
+        };
+        is_fit.then_some(idle.sender)
     }
 
     async fn connect(&self, dial: Dial) -> io::Result<Sender> {

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use types::request_log::Severity;
 
 use crate::Proxy;
-use crate::backend::{Backend, Dial, Lease, SendError, Service, TaskBody};
+use crate::backend::{Backend, Dial, Lease, Reuse, SendError, Service, TaskBody};
 use crate::body::{RequestBody, ResponseBody, StartedResponse};
 use crate::h2c::RequestFacts;
 use crate::log_record::LogRecord;
@@ -160,11 +160,11 @@ impl<'a> Forwarding<'a> {
     async fn connect(
         &self,
         backend: &Arc<Backend>,
-        may_reuse: bool,
+        reuse: Reuse,
         record: &mut LogRecord,
     ) -> Option<Lease> {
         record.start_attempt(&backend.task);
-        let leased = backend.lease(self.dial, may_reuse).await;
+        let leased = backend.lease(self.dial, reuse).await;
         if let Err(error) = &leased {
             let reason = format!("cannot connect to the task on port {}: {error}", self.dial.port);
             record.fail(Severity::ServerError, reason);
@@ -184,6 +184,7 @@ impl<'a> Forwarding<'a> {
         let sender = lease.sender.as_mut().ok_or(BAD_GATEWAY)?;
         let awaited = self.metered.as_ref().map(|it| it.await_response(&backend.task));
         let sent = sender.send(request).await;
+        lease.responded = Some(std::time::Instant::now());
         if let Some(awaited) = awaited {
             awaited.end();
         }
@@ -221,7 +222,7 @@ impl<'a> Forwarding<'a> {
         let copy = (only_reads && body.is_end_stream()).then(|| head.clone());
         let mut request = Request::from_parts(head, body);
         let mut failed: Vec<Arc<Backend>> = Vec::new();
-        let mut may_reuse = true;
+        let mut reuse = if copy.is_some() { Reuse::Any } else { Reuse::Recent };
         let mut held: Option<HeldRequest<'_>> = None;
         let mut is_unreachable = false;
 
@@ -242,7 +243,7 @@ impl<'a> Forwarding<'a> {
                 continue;
             };
 
-            let leased = self.connect(&backend, may_reuse, record).await;
+            let leased = self.connect(&backend, reuse, record).await;
             is_unreachable = leased.is_none();
             let Some(mut lease) = leased else {
                 if held.is_none() {
@@ -268,7 +269,7 @@ impl<'a> Forwarding<'a> {
             };
             // A kept connection may have been closed just now, which says nothing about the task.
             failed.extend((!lease.is_reused).then_some(backend));
-            may_reuse = false;
+            reuse = Reuse::Never;
         }
         Err(if failed.is_empty() { NO_TASK } else { BAD_GATEWAY })
     }

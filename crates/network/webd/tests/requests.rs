@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
 use types::request_log::{RequestEntry, RequestQuery};
@@ -168,6 +168,33 @@ fn a_request_avoids_a_dead_task_and_cannot_forge_its_origin() {
     send(port, &request).read_to_string(&mut response).unwrap();
     assert!(response.contains("set-cookie: task=live;"), "{response}");
     assert!(response.contains("x-forwarded-for: 127.0.0.1\n") && !response.contains("192.0.2.1"));
+}
+
+#[test]
+fn a_post_is_not_sent_on_a_connection_that_the_task_may_be_closing() {
+    let (listener, task) = listen();
+    // This task always loses the race: it closes an idle connection just as a request arrives.
+    let serve = |mut stream: TcpStream| {
+        let mut reader = BufReader::new(stream.try_clone().unwrap());
+        let mut responded: Option<Instant> = None;
+        while !read_head(&mut reader).is_empty()
+            && responded.is_none_or(|at| at.elapsed() < Duration::from_millis(400))
+        {
+            stream.write_all(b"HTTP/1.1 204 OK\r\n\r\n").unwrap();
+            responded = Some(Instant::now());
+        }
+    };
+    std::thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            std::thread::spawn(move || serve(stream));
+        }
+    });
+
+    let (_runtime, port) = start_proxy(task);
+    let post = || status(port, "POST / HTTP/1.1|Host: a.test||");
+    assert_eq!(post(), 204);
+    std::thread::sleep(Duration::from_millis(450));
+    assert_eq!(post(), 204);
 }
 
 #[test]
