@@ -7,6 +7,7 @@
 //! - [`Root`] looks up paths without leaving a directory.
 //! - [`find`] and the `create_*` functions return a descriptor of one entry, and the `set_*`
 //!   functions change the inode behind it.
+//! - [`replace()`] keeps an entry until its successor is complete.
 //! - [`Walk`] visits a tree of any depth. [`remove`] and [`size`] are built on it.
 //!
 //! The crate also has the file helpers that the daemon and the shim share: [`write_atomic`] and
@@ -25,6 +26,7 @@ pub mod mount;
 pub mod passwd;
 mod platform;
 mod remove;
+mod replace;
 mod root;
 mod walk;
 
@@ -47,6 +49,7 @@ pub use crate::host::{has_selinux, is_in_user_namespace};
 pub use crate::in_root::resolve;
 pub use crate::platform::{fd_path, join_device, read_link, split_device};
 pub use crate::remove::{remove, remove_at};
+pub use crate::replace::{replace, replace_file};
 pub use crate::root::Root;
 pub use crate::walk::{Cursor, Mounts, Step, Walk, size, size_without_holes};
 

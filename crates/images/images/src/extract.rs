@@ -72,7 +72,8 @@ pub fn is_archive(path: &Path) -> bool {
     )
 }
 
-/// `clear` removes whatever is in an entry's way, or rejects the entry.
+/// `clear` may remove what is in an entry's way, or reject the entry. A file that it leaves is
+/// replaced once the entry is complete.
 fn extract_with(
     archive: impl Read + 'static,
     (root, base): (&Root, &Path),
@@ -99,21 +100,26 @@ fn extract_with(
         let links_to_skipped = entry.kind == EntryKind::HardLink
             && matches!(entry_path(base, &entry.target), Ok(Some(to)) if skipped.contains(&to));
         if is_skipped_device(&entry) || links_to_skipped {
+            remove(&into.parent, &into.name)?;
             skipped.insert(path);
             continue;
         }
         skipped.remove(&path);
 
         let attributes = metadata_of(&entry)?;
-        if entry.kind == EntryKind::HardLink {
-            attributes.write_to_linked(&create_hard_link(root, base, &into, &entry)?)?;
-            continue;
-        }
-
-        // The container may replace the name at any time, so the metadata goes to this descriptor.
-        attributes.write(&create(&entry, &into.parent, &into.name, &mut reader)?)?;
+        // The container may replace the name at any time, so the metadata goes to the descriptor.
+        let mut write = |name: &OsStr| match entry.kind {
+            EntryKind::HardLink => {
+                let linked = create_hard_link(root, base, &into.parent, name, &entry)?;
+                attributes.write_to_linked(&linked)
+            }
+            _ => attributes.write(&create(&entry, &into.parent, name, &mut reader)?),
+        };
         if entry.kind == EntryKind::Directory {
+            write(&into.name)?;
             times.insert(path, modified(&entry));
+        } else {
+            safefs::replace(&into.parent, &into.name, write)?;
         }
     }
     for (path, time) in times {
@@ -161,8 +167,7 @@ impl FileLocation {
             (false, true) => Err(invalid_data(format!(
                 "cannot overwrite non-directory \"{path}\" with directory"
             ))),
-            (true, true) => Ok(()),
-            (false, false) => remove(&self.parent, &self.name),
+            (true, true) | (false, false) => Ok(()),
         }
     }
 }
@@ -171,7 +176,8 @@ impl FileLocation {
 fn create_hard_link(
     root: &Root,
     base: &Path,
-    into: &FileLocation,
+    parent: &OwnedFd,
+    name: &OsStr,
     entry: &TarEntry,
 ) -> io::Result<OwnedFd> {
     let target = entry_path(base, &entry.target)?
@@ -181,6 +187,6 @@ fn create_hard_link(
 
     // Linking the descriptor ensures that the entry's metadata goes to the file that was linked.
     let flags = AtFlags::AT_SYMLINK_FOLLOW;
-    linkat(AT_FDCWD, &safefs::fd_path(&file), &into.parent, into.name.as_os_str(), flags)?;
+    linkat(AT_FDCWD, &safefs::fd_path(&file), parent, name, flags)?;
     Ok(file)
 }

@@ -313,6 +313,28 @@ fn unpack_both_ways(archive: Archive) -> [tempfile::TempDir; 2] {
 }
 
 #[test]
+fn an_interrupted_copy_leaves_the_old_file_and_nothing_else() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = Root::open(dir.path()).unwrap();
+    let copy = |name: &str, length: usize| {
+        let archive = Archive::new().entry(EntryType::Regular, name, 0o640, b"new").bytes();
+        let sent = io::Cursor::new(archive[..length].to_vec());
+        crate::extract::extract(sent, &root, Path::new(""), None, <_>::default())
+    };
+    let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
+    std::fs::write(dir.path().join("old"), "old").unwrap();
+    std::fs::hard_link(dir.path().join("old"), dir.path().join("link")).unwrap();
+    for name in ["old", "other"] {
+        copy(name, 513).unwrap_err();
+    }
+    assert_eq!(read("old"), "old");
+
+    copy("old", 2048).unwrap();
+    assert_eq!([read("old"), read("link")], ["new", "old"]);
+    assert_eq!(dir.path().read_dir().unwrap().count(), 2);
+}
+
+#[test]
 fn dots_in_names_and_links_are_resolved_as_text() {
     let archive = Archive::new().entry(EntryType::Regular, "usr/../x", 0o644, b"x").link(
         EntryType::Link,

@@ -7,7 +7,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -15,7 +15,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{SFlag, fstat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
+use nix::unistd::linkat;
 use safefs::{Mounts, Root, Walk};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
@@ -92,8 +92,8 @@ pub(super) fn unpack(archive: impl Read, dir: &Path, top: &Path) -> io::Result<(
             let target = rebase_name(top, &target, is_inside)?;
             let (from, first) = open_parent(&root, &target)?;
             let (into, last) = open_parent(&root, &path)?;
-            remove_file(&into, last)?;
-            linkat(from, first, into, last, AtFlags::empty())?;
+            let link = |to: &OsStr| Ok(linkat(from, first, &into, to, AtFlags::empty())?);
+            safefs::replace(&into, last, link)?;
         } else if kind != EntryType::XGlobalHeader {
             let (parent, last) = open_parent(&root, &path)?;
             create(&mut entry, &parent, last).map_err(|error| {
@@ -127,35 +127,31 @@ fn open_parent<'a>(root: &Root, path: &'a Path) -> io::Result<(OwnedFd, &'a OsSt
     })
 }
 
-/// Devices and FIFOs become empty files.
+/// Devices and FIFOs become empty files. A file never replaces a directory.
 fn create(entry: &mut Entry<'_, impl Read>, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     let kind = entry.header().entry_type();
     let mode = entry.header().mode()?;
     if kind.is_dir() {
         return safefs::set_mode(safefs::create_dir(parent, name)?, mode);
     }
-    remove_file(parent, name)?;
-    let created = if kind.is_symlink() {
-        safefs::create_symlink(parent, name, entry.link_name()?.unwrap_or_default().as_os_str())?
-    } else {
-        let mut file = safefs::create_file(parent, name)?;
-        if io::copy(entry, &mut file)? != entry.size() {
+    let modified = TimeSpec::new(entry.header().mtime()?.try_into().unwrap_or(i64::MAX), 0);
+    let set_metadata = |created: BorrowedFd<'_>| {
+        // The file belongs to whoever copies it, often root, and not to its owner in the container.
+        safefs::set_mode(created, mode & !0o6000)?;
+        safefs::set_times(created, modified, modified)
+    };
+    if kind.is_symlink() {
+        let target = entry.link_name()?.unwrap_or_default();
+        return safefs::replace(parent, name, |staged| {
+            set_metadata(safefs::create_symlink(parent, staged, target.as_os_str())?.as_fd())
+        });
+    }
+    safefs::replace_file(parent, name, |file| {
+        if io::copy(entry, file)? != entry.size() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        file.into()
-    };
-    // The file belongs to whoever copies it, often root, and not to its owner in the container.
-    safefs::set_mode(&created, mode & !0o6000)?;
-    let modified = TimeSpec::new(entry.header().mtime()?.try_into().unwrap_or(i64::MAX), 0);
-    safefs::set_times(&created, modified, modified)
-}
-
-/// Fails for a directory: a copy never replaces one with a file.
-fn remove_file(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
-        Ok(()) | Err(Errno::ENOENT) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+        set_metadata(file.as_fd())
+    })
 }
 
 fn escape_error(name: &Path) -> io::Error {
@@ -255,5 +251,23 @@ mod tests {
             assert_eq!(copy.join("sub/file").metadata().unwrap().mode() & 0o7777, 0o751);
             assert_eq!(copy.join("up").read_link().unwrap(), Path::new(".."));
         }
+    }
+
+    #[test]
+    fn an_interrupted_copy_leaves_the_old_file_and_nothing_else() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
+        fs::write(dir.path().join("old"), "old").unwrap();
+        fs::hard_link(dir.path().join("old"), dir.path().join("link")).unwrap();
+        let whole = archive(&[("a", "new")]);
+        for top in ["old", "other"] {
+            unpack(&whole[..513], dir.path(), top.as_ref()).unwrap_err();
+        }
+        assert_eq!(read("old"), "old");
+
+        unpack(&whole[..], dir.path(), "old".as_ref()).unwrap();
+        assert_eq!([read("old"), read("link")], ["new", "old"]);
+        assert_eq!(fs::metadata(dir.path().join("old")).unwrap().mode() & 0o777, 0o644);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 }
