@@ -185,6 +185,39 @@ fn each_tcp_state_has_its_timeout_on_the_way_to_a_published_port() {
 }
 
 #[test]
+fn an_open_connection_keeps_its_timeouts_when_the_rules_are_replaced() {
+    in_lab(1, async |lab| {
+        lab.add_network(INGRESS);
+        let web = lab.add_service(INGRESS, 2, &[(86, 86)]);
+        lab.add_task(INGRESS, 0, 20, Some(web));
+        lab.update_all().await;
+        let server = namespace_of(&lab.attach(0, &wanted("server", &[INGRESS], 20)).await.netns);
+        let host = &lab.hosts[0];
+        let listener = enter(&server, || TcpListener::bind(("0.0.0.0", 86))).unwrap();
+        let mut client = enter(&lab.client, || TcpStream::connect((host.address, 86))).unwrap();
+        let (mut accepted, _) = listener.accept().unwrap();
+
+        // The second repair starts from a table that has been refilled already.
+        for _ in 0..2 {
+            let tables = run_in(&host.namespace, "nft list tables");
+            for table in tables.lines() {
+                run_in(&host.namespace, &format!("nft flush {table}"));
+            }
+            assert!(host.path.repair().await.unwrap() > 0);
+            assert_eq!(host.path.repair().await.unwrap(), 0);
+        }
+
+        half_close(&mut client, &mut accepted);
+        let mesh = host.path.inner.node().links.mesh_v4().into();
+        eventually("the half-closed connection has an hour left", || {
+            let all = tracked(&host.namespace, mesh);
+            all.iter().any(|it| it.state == Some(5) && (3_500..=3_600).contains(&it.seconds))
+        })
+        .await;
+    });
+}
+
+#[test]
 fn each_tcp_state_has_its_timeout_on_the_way_out() {
     in_lab(1, async |lab| {
         lab.add_network(1);

@@ -4,6 +4,7 @@
 //! packet sees all or none of each transaction on its elements.
 
 mod encode;
+mod refill;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -155,17 +156,14 @@ impl NftSocket {
     /// Creates or replaces the table in one transaction, and returns the fingerprint of its rules.
     pub fn install(&mut self, table: &Table, elements: &[ElementEdit]) -> io::Result<u64> {
         if self.exists(table)? {
-            // One transaction, so that a packet sees either the old table or the new one.
-            let mut messages = vec![table.table(DELETE_TABLE, 0)];
-            messages.extend(table.creation());
-            let whole = messages.iter().cloned().chain(table.edits(elements)).collect();
-            match self.commit(whole) {
-                // A user namespace can't enlarge the send buffer, so the elements have to follow.
-                Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
-                    self.commit(messages)?;
-                    self.edit(table, elements, UNKNOWN)?;
-                }
-                result => result?,
+            // Foreign additions, such as a flowtable or the dormant flag, can defeat a refill.
+            let is_refilled = !table.timeouts.is_empty()
+                && self.refill(table).and_then(|all| self.replace(table, all, elements)).is_ok()
+                && matches!(self.find(table)?, TableState::Matching(_));
+            if !is_refilled {
+                let mut messages = vec![table.table(DELETE_TABLE, 0)];
+                messages.extend(table.creation());
+                self.replace(table, messages, elements)?;
             }
         } else {
             // Avoid a deletion, because closing the socket would wait for it to finish.
@@ -177,6 +175,23 @@ impl NftSocket {
             TableState::Missing | TableState::Different => {
                 Err(io::Error::other(format!("the table {} disappeared", table.name)))
             }
+        }
+    }
+
+    /// Uses one transaction, so that a packet sees either the old table or the new one.
+    fn replace(
+        &mut self,
+        table: &Table,
+        messages: Vec<Message>,
+        elements: &[ElementEdit],
+    ) -> io::Result<()> {
+        match self.commit(messages.iter().cloned().chain(table.edits(elements)).collect()) {
+            // A user namespace can't enlarge the send buffer, so the elements have to follow.
+            Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
+                self.commit(messages)?;
+                self.edit(table, elements, UNKNOWN).map(drop)
+            }
+            result => result,
         }
     }
 
@@ -264,19 +279,21 @@ impl NftSocket {
         let output = response.get(4..).and_then(|rest| attribute(rest, TABLE_USER_DATA));
         let flags = response.get(4..).and_then(|rest| attribute(rest, TABLE_FLAGS)?.first_chunk());
         let is_dormant = flags.is_some_and(|flags| u32::from_be_bytes(*flags) & TABLE_DORMANT != 0);
-        if is_dormant || output != Some(&table.user_data()) {
+        let chains = self.chains(table)?;
+        // A table's comment can't be changed, so a refill stores the identity with a chain.
+        let identity = chains.first().and_then(|chain| chain.user_data.as_deref()).or(output);
+        if is_dormant || identity != Some(&table.user_data()) {
             return Ok(TableState::Different);
         }
         let sets = self.sets(table)?;
-        let chains = self.chains(table)?;
         let rules = self.rules(table)?;
         let wanted: BTreeSet<&str> = table.sets.iter().map(|set| set.name).collect();
         let named: BTreeSet<&str> = table.chains.iter().map(|chain| chain.name.as_str()).collect();
         let rules_wanted: usize = table.chains.iter().map(|chain| chain.rules.len()).sum();
         let hooked = table.chains.iter().filter(|chain| chain.hook.is_some()).count();
         let whole = wanted.iter().all(|name| sets.contains(*name))
-            && named.iter().all(|name| chains.iter().any(|(chain, ..)| chain == name))
-            && chains.iter().filter(|(.., hook)| *hook).count() == hooked
+            && named.iter().all(|name| chains.iter().any(|chain| chain.name == *name))
+            && chains.iter().filter(|chain| chain.has_hook).count() == hooked
             && rules.len() == rules_wanted;
         if !whole {
             return Ok(TableState::Different);
@@ -291,14 +308,16 @@ impl NftSocket {
         Ok(answers.iter().filter_map(|response| text(response.get(4..)?, 2)).collect())
     }
 
-    /// Returns each chain's name, and whether it has a hook.
-    fn chains(&mut self, table: &Table) -> io::Result<Vec<(String, bool)>> {
+    fn chains(&mut self, table: &Table) -> io::Result<Vec<InstalledChain>> {
         let answers = self.0.dump(table.message(GET_CHAIN, 0))?;
         let ours = answers.iter().filter_map(|response| {
             let rest = response.get(4..)?;
-            (text(rest, 1)? == table.name)
-                .then_some(())
-                .and_then(|()| Some((text(rest, 3)?, attribute(rest, 4).is_some())))
+            text(rest, 1).filter(|name| *name == table.name)?;
+            Some(InstalledChain {
+                name: text(rest, 3)?,
+                has_hook: attribute(rest, 4).is_some(),
+                user_data: attribute(rest, CHAIN_USER_DATA).map(<[u8]>::to_vec),
+            })
         });
         Ok(ours.collect())
     }
@@ -373,6 +392,12 @@ impl BaseChain {
     pub fn chain_name(&self) -> ChainName {
         ChainName { family: self.family, table: self.table.clone(), name: self.name.clone() }
     }
+}
+
+struct InstalledChain {
+    name: String,
+    has_hook: bool,
+    user_data: Option<Vec<u8>>,
 }
 
 fn parse_base_chain(response: &[u8]) -> Option<BaseChain> {
@@ -470,20 +495,25 @@ const GET_TABLE: u16 = 1;
 const DELETE_TABLE: u16 = 2;
 const NEW_CHAIN: u16 = 3;
 const GET_CHAIN: u16 = 4;
+const DELETE_CHAIN: u16 = 5;
 const NEW_RULE: u16 = 6;
 const GET_RULE: u16 = 7;
+const DELETE_RULE: u16 = 8;
 const NEW_SET: u16 = 9;
 const GET_SET: u16 = 10;
+const DELETE_SET: u16 = 11;
 const NEW_ELEMENT: u16 = 12;
 const GET_ELEMENT: u16 = 13;
 const DELETE_ELEMENT: u16 = 14;
 const GET_GENERATION: u16 = 16;
 const NEW_OBJECT: u16 = 18;
 const GET_OBJECT: u16 = 19;
+const DELETE_OBJECT: u16 = 20;
 
 const TABLE_FLAGS: u16 = 2;
 const TABLE_DORMANT: u32 = 1;
 const TABLE_USER_DATA: u16 = 6;
+const CHAIN_USER_DATA: u16 = 12;
 const RULE_USER_DATA: u16 = 7;
 const SET_IS_MAP: u32 = 8;
 const SET_HAS_TIMEOUT: u32 = 0x10;

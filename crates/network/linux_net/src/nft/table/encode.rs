@@ -3,9 +3,10 @@
 use netplan::{ElementEdit, ElementValue};
 
 use super::{
-    Chain, DELETE_ELEMENT, ELEMENT_BYTES, ELEMENTS_PER_MESSAGE, NEW_CHAIN, NEW_ELEMENT, NEW_OBJECT,
-    NEW_RULE, NEW_SET, NEW_TABLE, RULE_USER_DATA, SET_HAS_TIMEOUT, SET_IS_DYNAMIC, SET_IS_MAP, Set,
-    SetKind, TABLE_USER_DATA, Table, VERDICT_TYPE, class_chain, message, set_of, slot_chain,
+    CHAIN_USER_DATA, Chain, DELETE_ELEMENT, ELEMENT_BYTES, ELEMENTS_PER_MESSAGE, NEW_CHAIN,
+    NEW_ELEMENT, NEW_OBJECT, NEW_RULE, NEW_SET, NEW_TABLE, RULE_USER_DATA, SET_HAS_TIMEOUT,
+    SET_IS_DYNAMIC, SET_IS_MAP, Set, SetKind, TABLE_USER_DATA, Table, VERDICT_TYPE, class_chain,
+    message, set_of, slot_chain,
 };
 use crate::connection_limits::{ProtocolTimeouts, SET_COLLECTION_PERIOD};
 use crate::netlink::{APPEND, CREATE, EXCLUSIVE, Message};
@@ -36,12 +37,26 @@ impl Table {
     /// Returns the messages that create the table.
     pub(super) fn creation(&self) -> Vec<Message> {
         let mut all = vec![self.table(NEW_TABLE, CREATE | EXCLUSIVE)];
+        all.extend(self.contents(&self.timeouts, None));
+        all
+    }
+
+    /// Returns the messages that fill the empty table. The first chain gets `user_data`.
+    pub(super) fn contents(
+        &self,
+        timeouts: &[ProtocolTimeouts],
+        mut user_data: Option<&[u8]>,
+    ) -> Vec<Message> {
+        let mut all = Vec::new();
         for (number, set) in (1..).zip(&self.sets) {
             all.push(self.set_message(number, set));
         }
-        all.extend(self.timeouts.iter().map(|object| self.timeouts_message(object)));
+        all.extend(timeouts.iter().map(|object| self.timeouts_message(object)));
         all.extend(self.counters.iter().map(|name| self.counter_message(name)));
-        all.extend(self.chains.iter().map(|chain| self.chain_message(chain)));
+        all.extend(self.chains.iter().map(|chain| match user_data.take() {
+            Some(data) => self.chain_message(chain).bytes(CHAIN_USER_DATA, data),
+            None => self.chain_message(chain),
+        }));
         for chain in &self.chains {
             all.extend(chain.rules.iter().map(|rule| {
                 let message = self
