@@ -1,6 +1,8 @@
 //! Opens and configures the TCP connections between nodes.
 
 use std::io;
+#[cfg(target_os = "linux")]
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -35,11 +37,23 @@ pub fn configure(tcp: &TcpStream) -> io::Result<()> {
     {
         SockRef::from(tcp).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
         // CUBIC sends until a router's queue overflows, which delays the heartbeats and leases on
-        // all other connections by the length of that queue. A kernel may lack BBR.
-        let _ = SockRef::from(tcp).set_tcp_congestion(b"bbr");
+        // all other connections by the length of that queue.
+        static IS_BBR_MISSING: AtomicBool = AtomicBool::new(false);
+        unless_missing(&IS_BBR_MISSING, || SockRef::from(tcp).set_tcp_congestion(b"bbr"));
     }
     tcp.set_nodelay(true)?;
     keep_alive(tcp)
+}
+
+/// Each request for an algorithm that the kernel lacks runs `modprobe` and blocks the thread, so
+/// this only tries once.
+#[cfg(target_os = "linux")]
+fn unless_missing(is_missing: &AtomicBool, select: impl FnOnce() -> io::Result<()>) {
+    if !is_missing.load(Ordering::Relaxed)
+        && select().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    {
+        is_missing.store(true, Ordering::Relaxed);
+    }
 }
 
 /// Gives up soon on a path that has stopped working, instead of retransmitting at growing
@@ -65,5 +79,26 @@ pub(crate) async fn connect_repeatedly(address: &str, period: Duration) -> io::R
             Some(result) = attempts.next() => return result,
             () = sleep(period) => {}
         }
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_congestion_algorithm_is_requested_once() {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
+        let socket = socket.unwrap();
+        let is_missing = AtomicBool::new(false);
+        let mut requests = 0;
+        for name in ["reno", "reno", "absent", "absent"] {
+            unless_missing(&is_missing, || {
+                requests += 1;
+                socket.set_tcp_congestion(name.as_bytes())
+            });
+        }
+        assert_eq!(requests, 3);
     }
 }
