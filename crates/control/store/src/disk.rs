@@ -60,12 +60,24 @@ impl RealDisk {
         let disk = Self::at(dir);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
         created.and_then(|()| disk.sync_parent()).map_err(|it| OpenError::dir(&disk, it))?;
+        disk.disable_copy_on_write();
         Ok(disk)
     }
 
     /// Like [`Self::open`], but it creates nothing.
     pub(crate) fn at(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
+    }
+
+    /// Btrfs needs free space even to overwrite a preallocated segment, unless the file has
+    /// inherited this flag. Other file systems reject the flag.
+    fn disable_copy_on_write(&self) {
+        use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+        if let Ok(dir) = File::open(&self.dir)
+            && let Ok(flags) = ioctl_getflags(&dir)
+        {
+            let _ = ioctl_setflags(&dir, flags | IFlags::NOCOW);
+        }
     }
 
     fn sync_parent(&self) -> io::Result<()> {
@@ -78,7 +90,10 @@ impl Disk for RealDisk {
     fn create_dir(&self) -> io::Result<()> {
         match DirBuilder::new().mode(0o700).create(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            created => created.and_then(|()| self.sync_parent()),
+            created => {
+                self.disable_copy_on_write();
+                created.and_then(|()| self.sync_parent())
+            }
         }
     }
 

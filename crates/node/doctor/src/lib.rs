@@ -38,13 +38,14 @@ type Probe = fn(&DoctorOptions) -> Vec<Finding>;
 /// Runs every check. One that hangs or panics doesn't stop the others.
 #[must_use]
 pub fn examine(options: &DoctorOptions) -> Vec<Finding> {
-    let probes: [(Check, Probe); 12] = [
+    let probes: [(Check, Probe); 13] = [
         (Check::KernelVersion, |_| vec![kernel::version()]),
         (Check::KernelFeatures, |_| vec![kernel::features(), kernel::encryption(), kernel::ipv6()]),
         (Check::Cgroups, |_| kernel::cgroups()),
         (Check::Storage, |options| vec![storage::data_dir(&options.data_dir)]),
         (Check::DiskSpace, |options| vec![storage::space(options)]),
         (Check::RaftStore, |options| Vec::from_iter(storage::raft_store(&options.data_dir))),
+        (Check::RaftStore, |options| Vec::from_iter(storage::raft_overwrites(&options.data_dir))),
         (Check::Firewall, firewall::rules),
         (Check::Forwarding, |options| Vec::from_iter(firewall::forwarding(options))),
         (Check::Forwarding, |_| firewall::second_uplinks()),

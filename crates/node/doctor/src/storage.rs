@@ -1,12 +1,15 @@
 //! Checks the data directory, which need not exist yet: its file system, and any Raft store.
 
+use std::fs::File;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use membership::{SwarmDir, Verification};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use runtime::host::{StorageMode, probe_storage, storage_mode};
 use runtime::{ContainerRuntime, DiskUsage};
+use rustix::fs::{IFlags, ioctl_getflags};
 
 use crate::{Check, DoctorOptions, Finding, is_root};
 
@@ -105,8 +108,47 @@ pub(crate) fn raft_store(data_dir: &Path) -> Option<Finding> {
     })
 }
 
+/// Warns if a full disk would fail the writes to the Raft log's preallocated segments.
+pub(crate) fn raft_overwrites(data_dir: &Path) -> Option<Finding> {
+    let dir = SwarmDir::new(data_dir).raft();
+    let file_system = statfs(&dir).ok()?.filesystem_type();
+    let files = std::fs::read_dir(&dir).ok()?.flatten().map(|entry| entry.path());
+    let mut segments = files.filter(|path| path.extension().is_some_and(|it| it == "wal"));
+    let lacks_flag = |path: PathBuf| {
+        let flags = File::open(path).ok().and_then(|file| ioctl_getflags(file).ok());
+        flags.is_some_and(|flags| !flags.contains(IFlags::NOCOW))
+    };
+    decide_overwrites(file_system, segments.any(lacks_flag))
+}
+
+fn decide_overwrites(file_system: FsType, lacks_flag: bool) -> Option<Finding> {
+    let fix = match file_system {
+        BTRFS_SUPER_MAGIC if lacks_flag => {
+            "keep disk space free, or demote and promote this manager to create the log again"
+        }
+        ZFS_SUPER_MAGIC => "reserve space for the data directory, or move it to ext4 or XFS",
+        _ => return None,
+    };
+    let message = "the Raft log is stored copy-on-write, so a full disk can stop this manager";
+    Some(Check::RaftStore.warning(message, fix))
+}
+
 fn nearest_existing(dir: &Path) -> &Path {
     dir.ancestors().find(|it| it.exists()).unwrap_or(dir)
 }
 
+const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
 const RELOCATE: &str = "set `data_dir` to a writable directory on ext4, XFS or btrfs";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_raft_log_that_is_not_overwritten_in_place_gets_a_warning() {
+        assert!(decide_overwrites(ZFS_SUPER_MAGIC, false).is_some());
+        assert!(decide_overwrites(BTRFS_SUPER_MAGIC, true).is_some());
+        assert_eq!(decide_overwrites(BTRFS_SUPER_MAGIC, false), None);
+        assert_eq!(decide_overwrites(nix::sys::statfs::EXT4_SUPER_MAGIC, true), None);
+    }
+}

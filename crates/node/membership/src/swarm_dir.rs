@@ -144,7 +144,8 @@ impl SwarmDir {
         IdentityFiles::new(self.certificates()).locked_by(self.lock.clone())
     }
 
-    pub(crate) fn raft(&self) -> PathBuf {
+    #[must_use]
+    pub fn raft(&self) -> PathBuf {
         self.path.join("raft")
     }
 

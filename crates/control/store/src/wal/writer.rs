@@ -3,7 +3,8 @@
 //! An operation is acknowledged only after its bytes are synced. After a failed write or sync the
 //! log stops, because the disk's contents are unknown and a retry would hide that.
 //!
-//! A full disk causes no write errors, since segments are preallocated.
+//! A full disk causes no write errors, since segments are preallocated. That only holds if the file
+//! system overwrites in place, so `shoal doctor` warns about one that doesn't.
 
 use std::collections::VecDeque;
 use std::io;
