@@ -10,8 +10,8 @@ use crate::WebProblem;
 /// Each value's key repeats those of its parents, so a small file could otherwise become huge.
 use crate::toml_depth::toml_depth;
 
-/// The YAML parser has the same limit.
-const TOML_DEPTH_MAX: usize = 64;
+/// The parsers recurse. Traefik's own settings are less than ten levels deep.
+const DEPTH_MAX: usize = 32;
 const KEY_BYTES_MAX: usize = 512;
 const VALUES_MAX: usize = 10_000;
 
@@ -40,11 +40,15 @@ pub fn parse_traefik_file(bytes: &[u8]) -> Result<TraefikFile, String> {
 
     let first_key = lines.next().and_then(|line| line.split(':').next()).unwrap_or_default();
     let parsed: Result<Value, String> = match first_key.contains(['[', '=']) {
-        true if toml_depth(&text) > TOML_DEPTH_MAX => {
-            Err(format!("its values are nested more than {TOML_DEPTH_MAX} deep"))
+        true if toml_depth(&text) > DEPTH_MAX => {
+            Err(format!("its values are nested more than {DEPTH_MAX} deep"))
         }
         true => toml::from_str(&text).map_err(|error| error.to_string()),
-        false => serde_saphyr::from_str(&text).map_err(|error| error.to_string()),
+        false => {
+            let budget = serde_saphyr::budget! { max_depth: DEPTH_MAX };
+            serde_saphyr::from_str_with_options(&text, serde_saphyr::options! { budget: budget })
+                .map_err(|error| error.to_string())
+        }
     };
     // Further lines quote the file, which may contain passwords.
     let root = parsed.map_err(|error| error.lines().next().unwrap_or_default().to_owned())?;

@@ -76,7 +76,10 @@ pub(crate) struct CdiHook {
 
 /// Parses YAML or JSON, which is a subset of YAML.
 pub(crate) fn parse(text: &str) -> Result<CdiFile, String> {
-    let file: CdiFile = serde_saphyr::from_str(text).map_err(|error| first_line(&error))?;
+    // The parser recurses, and its own limit needs most of a thread's stack.
+    let options = serde_saphyr::options! { budget: serde_saphyr::budget! { max_depth: 32 } };
+    let file: CdiFile =
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| first_line(&error))?;
     let major = file.cdi_version.split('.').next().and_then(|major| major.parse::<u32>().ok());
     if major.is_none_or(|major| major > 1) {
         return Err(format!("cdiVersion {:?}: only 0.3 to 1.1 are supported", file.cdi_version));
