@@ -23,8 +23,5 @@ fn write_record(file: &Path, lines: impl Iterator<Item = String>) -> io::Result<
     if text.is_empty() {
         return if file.exists() { fs::remove_file(file) } else { Ok(()) };
     }
-
-    let staging = file.with_extension("new");
-    fs::write(&staging, text)?;
-    fs::rename(staging, file)
+    safefs::write_volatile(file, text.as_bytes())
 }

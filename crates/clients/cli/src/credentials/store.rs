@@ -3,7 +3,6 @@
 //! `config.json` is replaced atomically, and its other settings are preserved.
 
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -105,21 +104,14 @@ fn change(
 fn write(path: &Path, config: &Json) -> std::io::Result<()> {
     // Behind a link the file itself is changed.
     let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    if let Some(dir) = path.parent() {
-        std::fs::create_dir_all(dir)?;
-    }
-    let new = path.with_extension(format!("json.{}", std::process::id()));
-    let mut options = std::fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    let written = file
-        .write_all(format!("{config:#}\n").as_bytes())
-        .and_then(|()| file.sync_all())
-        .and_then(|()| std::fs::rename(&new, &path));
-    if written.is_err() {
-        // Remove the partial file.
-        let _ = std::fs::remove_file(&new);
-    }
-    written
+    let dir = path.parent().unwrap_or(&path);
+    std::fs::create_dir_all(dir)?;
+    // Only its owner can read a temporary file.
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    file.write_all(format!("{config:#}\n").as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(&path)?;
+    Ok(())
 }
 
 #[cfg(test)]

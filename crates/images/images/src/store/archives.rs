@@ -98,10 +98,7 @@ impl DiskStore {
         let mut notes = self.notes(layer);
         change(&mut notes);
         let path = self.layer_dir(layer).join(NOTES_FILE);
-        let next = path.with_extension("next");
-        let bytes = serde_json::to_vec(&notes).map_err(io::Error::other);
-        let written = bytes.and_then(|bytes| fs::write(&next, bytes));
-        if let Err(error) = written.and_then(|()| fs::rename(&next, &path)) {
+        if let Err(error) = safefs::write_volatile_record(&path, &notes) {
             tracing::debug!(layer, %error, "cannot save a layer's metadata");
         }
     }

@@ -48,10 +48,7 @@ impl AttachmentRecords {
 
     pub(crate) fn write(&mut self, id: &str, container: &LocalContainer) -> io::Result<()> {
         self.changed.push(id.to_owned());
-        // No container's name has a dot.
-        let staging = self.dir.join(format!("{id}.new"));
-        fs::write(&staging, encode(container))?;
-        fs::rename(staging, self.dir.join(id))
+        safefs::write_volatile(&self.dir.join(id), encode(container).as_bytes())
     }
 
     pub(crate) fn remove(&mut self, id: &str) -> io::Result<()> {

@@ -1,8 +1,9 @@
 //! `shoal image save`. An existing file is only replaced by a complete archive.
 
-use std::fs::{self, File};
+use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use docker_api::Body;
 use http::Method;
@@ -40,17 +41,12 @@ pub(crate) async fn download(
             File::options().write(true).open(file).map_err(|error| write_error(file, &error))?;
         return copy(&mut body, &mut out, file).await;
     }
-    let part = temp_path(file);
-    let saved = match File::create(&part) {
-        Ok(mut out) => copy(&mut body, &mut out, file).await,
-        Err(error) => Err(write_error(file, &error)),
-    };
-    let saved =
-        saved.and_then(|()| fs::rename(&part, file).map_err(|error| write_error(file, &error)));
-    if saved.is_err() {
-        let _ = fs::remove_file(&part);
-    }
-    saved
+    let failed = |error: io::Error| write_error(file, &error);
+    let dir = file.parent().unwrap_or(file);
+    let part = tempfile::Builder::new().permissions(Permissions::from_mode(0o666)).tempfile_in(dir);
+    let mut part = part.map_err(failed)?;
+    copy(&mut body, &mut part, file).await?;
+    part.persist(file).map(drop).map_err(|error| failed(error.into()))
 }
 
 async fn copy(body: &mut Body, out: &mut dyn Write, name: &Path) -> Result<(), CliError> {
@@ -58,12 +54,6 @@ async fn copy(body: &mut Body, out: &mut dyn Write, name: &Path) -> Result<(), C
         out.write_all(&piece).map_err(|error| write_error(name, &error))?;
     }
     out.flush().map_err(|error| write_error(name, &error))
-}
-
-fn temp_path(file: &Path) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(format!(".{}.part", std::process::id()));
-    name.into()
 }
 
 fn write_error(file: &Path, error: &io::Error) -> CliError {
