@@ -151,12 +151,15 @@ const FLAGS: &[(&str, bool, MsFlags)] = &[
 /// A row of this process's mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountEntry {
+    pub id: u64,
     /// The kernel has resolved every symlink in it.
     pub point: PathBuf,
     /// The mounted directory, as [`origin_of`] names it.
     pub origin: PathBuf,
     /// The type of the file system, such as `ext4` or `fuse.rclone`.
     pub kind: String,
+    /// Whether mounts below it propagate to its peers.
+    pub is_shared: bool,
 }
 
 impl MountEntry {
@@ -199,10 +202,13 @@ pub fn origin_of(table: &[MountEntry], path: &Path) -> PathBuf {
 
 fn parse_mount_entry(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|byte| *byte == b' ');
-    let origin = unescape(&[fields.nth(2)?, b"/", fields.next()?].concat());
+    let id = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+    let origin = unescape(&[fields.nth(1)?, b"/", fields.next()?].concat());
     let point = unescape(fields.next()?);
-    let kind = fields.skip_while(|field| *field != b"-").nth(1)?;
-    Some(MountEntry { point, origin, kind: String::from_utf8_lossy(kind).into_owned() })
+    let mut optional = fields.clone().take_while(|field| *field != b"-");
+    let is_shared = optional.any(|field| field.starts_with(b"shared:"));
+    let kind = String::from_utf8_lossy(fields.skip_while(|field| *field != b"-").nth(1)?);
+    Some(MountEntry { id, point, origin, kind: kind.into_owned(), is_shared })
 }
 
 fn unescape(mut escaped: &[u8]) -> PathBuf {
@@ -227,9 +233,10 @@ mod tests {
         let table = [
             "30 1 8:1 /my\\040data/sub /srv/www rw - ext4 /dev/sda1 rw",
             "1 0 8:1 / / rw - ext4 /dev/sda1 rw",
-            "31 1 8:2 / /mnt rw - ext4 /dev/sda2 rw",
+            "31 1 8:2 / /mnt rw shared:4 - ext4 /dev/sda2 rw",
         ];
         let table = table.map(|line| parse_mount_entry(line.as_bytes()).unwrap());
+        assert_eq!(table.each_ref().map(|it| (it.id, it.is_shared))[1..], [(1, false), (31, true)]);
         let origin = |path: &str| origin_of(&table, Path::new(path));
 
         assert_eq!(origin("/srv/www/a"), origin("/my data/sub/a"));

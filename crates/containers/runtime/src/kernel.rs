@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
+use safefs::mount::{MountEntry, mount_table};
 
 /// Returns the kernel's major and minor version, such as 6 and 1.
 pub(crate) fn release() -> (u32, u32) {
@@ -31,23 +32,11 @@ pub(crate) fn supports_recursive_readonly() -> bool {
     })
 }
 
-/// One of the host's mounts.
-pub(crate) struct HostMount {
-    /// As the kernel prints it, with spaces escaped.
-    pub(crate) point: String,
-    pub(crate) is_shared: bool,
-}
-
 /// Returns the mount that `path` is on.
-pub(crate) fn mount_of(path: &Path) -> io::Result<HostMount> {
+pub(crate) fn mount_of(path: &Path) -> io::Result<MountEntry> {
     let file = open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
     let details = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
-    let id = details.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
-    let table = fs::read("/proc/self/mountinfo")?;
-    let table = String::from_utf8_lossy(&table);
-    let line = table.lines().find(|line| line.split(' ').next() == id);
-    let mut fields = line.ok_or(io::ErrorKind::NotFound)?.split(' ');
-    let point = fields.nth(4).unwrap_or_default().to_owned();
-    let mut optional = fields.take_while(|field| *field != "-");
-    Ok(HostMount { point, is_shared: optional.any(|field| field.starts_with("shared:")) })
+    let id = details.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    let found = mount_table()?.into_iter().find(|mount| Some(mount.id) == id);
+    Ok(found.ok_or(io::ErrorKind::NotFound)?)
 }

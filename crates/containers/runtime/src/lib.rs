@@ -96,7 +96,7 @@ use crate::shim_binary::ShimBinary;
 pub use crate::spec::{MASKED_PATHS, READONLY_PATHS, ResourceLimits, is_cleared_entrypoint};
 pub use crate::standalone::StandaloneConfig;
 use crate::storage_mode::StorageMode;
-pub use crate::usage::{BlockIoUsage, ContainerUsage, InterfaceUsage};
+pub use crate::usage::{BlockIoUsage, ContainerUsage, InterfaceUsage, node_memory};
 pub use crate::volume::{VolumeWriters, requested_volume};
 
 /// The socket of the node's API, in the run directory.

@@ -226,7 +226,9 @@ fn node_time(text: &str) -> u64 {
     ticks * TICK_NS
 }
 
-pub(crate) fn node_memory() -> u64 {
+/// The node's memory in bytes.
+#[must_use]
+pub fn node_memory() -> u64 {
     let text = read(Path::new("/proc/meminfo"));
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kilobytes = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());

@@ -25,7 +25,7 @@ impl HostInfo {
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
             cpus: cpus as u64,
-            memory_bytes: memory_bytes(),
+            memory_bytes: runtime::node_memory(),
             kernel: release.unwrap_or_default(),
             os: pretty_name(),
             architecture: machine.unwrap_or_default(),
@@ -71,13 +71,6 @@ impl HostInfo {
             format_level: types::limits::FORMAT_LEVEL,
         }
     }
-}
-
-fn memory_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    kib.unwrap_or(0) * 1_024
 }
 
 fn pretty_name() -> String {

@@ -220,7 +220,7 @@ fn check_shared(source: &Path) -> Result<(), RuntimeError> {
         return Ok(());
     }
     let source = source.display();
-    let point = mount.point;
+    let point = mount.point.display();
     let problem = format!(
         "path {source} is mounted on {point} but it is not a shared mount: run `mount \
          --make-shared {point}`"

@@ -4,7 +4,6 @@
 //! cgroups can raise its own limits.
 
 use std::io;
-use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, openat};
 use nix::mount::{MsFlags, mount};
@@ -32,7 +31,7 @@ pub(super) fn mount_all(
         mount(Some("cgroup"), path_of(&target).as_str(), Some("cgroup2"), options.flags, NONE)?;
         return Ok(());
     }
-    let table = std::fs::read_to_string("/proc/self/mountinfo")?;
+    let table = safefs::mount::mount_table()?;
     let own = std::fs::read_to_string("/proc/self/cgroup")?;
     let flags = MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), path_of(&target).as_str(), Some("tmpfs"), flags, Some("mode=755"))?;
@@ -41,7 +40,7 @@ pub(super) fn mount_all(
     let top = root.open_at(at, OFlag::O_PATH)?;
     let open = |name: &str| openat(&top, name, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty());
     let read_only = options.flags & MsFlags::MS_RDONLY;
-    for hierarchy in hierarchies(&table) {
+    for hierarchy in table.into_iter().filter(|it| it.kind == "cgroup").map(|it| it.point) {
         let Some(name) = hierarchy.file_name().and_then(|name| name.to_str()) else { continue };
         match mkdirat(&top, name, Mode::from_bits_truncate(0o755)) {
             Ok(()) | Err(nix::Error::EEXIST) => {}
@@ -82,17 +81,6 @@ pub(super) fn mount_all(
     Ok(())
 }
 
-/// Returns the mount points of the v1 hierarchies.
-fn hierarchies(table: &str) -> Vec<PathBuf> {
-    let hierarchy = |line: &str| {
-        let (mount, filesystem) = line.split_once(" - ")?;
-        let target = mount.split(' ').nth(4)?;
-        let kind = filesystem.split(' ').next()?;
-        (kind == "cgroup").then(|| Path::new(target).to_owned())
-    };
-    table.lines().filter_map(hierarchy).collect()
-}
-
 /// Finds this process's cgroup for a hierarchy in the contents of `/proc/self/cgroup`.
 fn own_cgroup<'a>(table: &'a str, hierarchy: &str) -> &'a str {
     let fits = |names: &str| names.strip_prefix("name=").unwrap_or(names) == hierarchy;
@@ -105,13 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hierarchies_of_v1_are_found() {
-        let table = "\
-31 30 0:26 / /sys ro,nosuid - sysfs sysfs ro\n\
-32 31 0:27 / /sys/fs/cgroup rw,nosuid - tmpfs tmpfs rw,mode=755\n\
-33 32 0:28 / /sys/fs/cgroup/cpu,cpuacct rw master:3 - cgroup cgroup rw,cpu\n\
-34 32 0:29 / /sys/fs/cgroup/unified rw - cgroup2 cgroup rw\nnonsense\n";
-        assert_eq!(hierarchies(table), [Path::new("/sys/fs/cgroup/cpu,cpuacct")]);
+    fn the_own_cgroup_of_each_v1_hierarchy_is_found() {
         let own = "5:cpu,cpuacct:/a/b\n1:name=systemd:/c\n0::/d\n";
         assert_eq!(own_cgroup(own, "cpu,cpuacct"), "/a/b");
         assert_eq!(own_cgroup(own, "systemd"), "/c");
