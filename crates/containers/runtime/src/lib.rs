@@ -295,6 +295,7 @@ impl Inner {
         let registry = RegistryClient {
             insecure: options.insecure_registries.clone(),
             mirrors: options.registry_mirrors.clone(),
+            ..RegistryClient::default()
         };
         let containers = Arc::new(ContainerTable::default());
         let images =

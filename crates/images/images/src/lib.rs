@@ -54,7 +54,7 @@ use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use registry::RegistryClient;
+use registry::{DocumentCache, RegistryClient};
 
 pub use crate::commit::{ImageDraft, NewImage};
 pub use crate::disk_usage::DiskUsage;
@@ -114,10 +114,12 @@ impl ImageStore {
         users: Arc<dyn ImageUsers>,
         recover_layers: &dyn Fn() -> Vec<String>,
     ) -> Result<Self, ImageError> {
+        let disk = Arc::new(DiskStore::open_with_recovery(data_dir, recover_layers)?);
+        let documents = DocumentCache::backed_by(disk.clone());
         let inner = Inner {
             data_dir: data_dir.to_owned(),
-            disk: Arc::new(DiskStore::open_with_recovery(data_dir, recover_layers)?),
-            registry,
+            disk,
+            registry: RegistryClient { documents, ..registry },
             users,
             gc: gc::GcScheduler::default(),
             pins: Pins::default(),

@@ -198,11 +198,9 @@ async fn pull_from(
     let store = Arc::clone(store);
     blocking("cannot record the image", move || {
         let named = store.add_pulled_variant(image.clone())?;
-        if named.id != image.id {
-            return Ok(image);
-        }
-        store.save_manifests(&chain);
-        Ok(named)
+        let has_names = named.id == image.id;
+        store.save_variant_manifests(chain, has_names);
+        Ok(if has_names { named } else { image })
     })
     .await
 }

@@ -4,6 +4,7 @@
 //! downloads. Logins and retries are bounded, so every request eventually succeeds or fails.
 
 mod auth;
+mod manifests;
 #[cfg(test)]
 mod tests;
 pub(crate) mod upload;
@@ -18,7 +19,7 @@ use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use interfaces::runtime::RegistryAuth;
-use reqwest::header::{ACCEPT, RANGE};
+use reqwest::header::RANGE;
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use streams::Watched;
 use tokio::sync::mpsc;
@@ -26,13 +27,10 @@ use types::ImageName;
 
 use self::auth::{ActiveLogin, RedirectToken, RequestPurpose};
 use crate::auth::LoginError;
+use crate::cache::DocumentCache;
 use crate::digest::digest_of;
 use crate::error::{RegistryError, invalid, refused};
-use crate::manifest::{
-    Descriptor, Manifest, ManifestIndex, Platform, architecture, check_unambiguous, choose_for,
-    is_index,
-};
-use crate::proof::ManifestChain;
+use crate::manifest::{Descriptor, Platform};
 use crate::retry::{RequestError, retry_delay};
 use crate::transport::{Route, STALL_TIMEOUT, Transport, read_body, route_to};
 use crate::{DOCUMENT_BYTES_MAX, is_digest};
@@ -53,6 +51,7 @@ pub struct RegistrySession {
     platform: Option<Platform>,
     credentials: Option<RegistryAuth>,
     policy: TransportPolicy,
+    documents: DocumentCache,
     pub(crate) retries: u32,
     /// The image's name as the user wrote it, for error messages.
     pub(crate) display_name: String,
@@ -98,6 +97,7 @@ impl RegistrySession {
             platform: None,
             credentials,
             policy: TransportPolicy::Named(insecure.to_vec()),
+            documents: DocumentCache::default(),
             retries: RETRIES_MAX,
             display_name: text.to_owned(),
             pass: tokio::sync::Mutex::default(),
@@ -122,6 +122,10 @@ impl RegistrySession {
         };
         let host = host.trim_end_matches('/').to_owned();
         Self { host, policy, retries: 0, ..Self::new(name, text, None, &[]) }
+    }
+
+    pub(crate) fn with_cache(self, documents: &DocumentCache) -> Self {
+        Self { documents: documents.clone(), ..self }
     }
 
     /// Returns the reference if it is a digest.
@@ -175,24 +179,6 @@ impl RegistrySession {
         .await
     }
 
-    /// Returns the digest that the registry reports for the session's tag, if it reports one.
-    pub(crate) async fn head_digest(&self) -> Result<Option<String>, RegistryError> {
-        let ask = async {
-            let url = self.url(&format!("manifests/{}", self.reference)).await?;
-            self.send(&url, RequestPurpose::Other, |connection, url| {
-                connection.client.head(url).header(ACCEPT, MANIFEST_TYPES)
-            })
-            .await
-        };
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, ask).await;
-        let response =
-            response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-        let response = response.map_err(|error| self.to_registry_error(error))?;
-        let digest =
-            response.headers().get("docker-content-digest").and_then(|it| it.to_str().ok());
-        Ok(digest.filter(|digest| crate::is_digest(digest)).map(str::to_owned))
-    }
-
     /// The URL of a path below the repository. Its scheme is known only after the first contact.
     async fn url(&self, path: &str) -> Result<Url, RequestError> {
         let pass = self.current_login().await.map_err(RequestError::Login)?;
@@ -235,88 +221,6 @@ impl RegistrySession {
         Err(refused(self.step(), format!("{} has more than {TAGS_MAX} tags", self.display_name)))
     }
 
-    /// Returns the manifest for the session's platform, the digest of the requested document, and
-    /// the documents that lead from that digest to the manifest.
-    pub fn manifest(
-        &self,
-    ) -> BoxFuture<'_, Result<(Manifest, String, ManifestChain), RegistryError>> {
-        Box::pin(async move {
-            let (mut bytes, digest) = self.manifest_bytes(&self.reference).await?;
-            if let Some(wanted) = self.digest()
-                && wanted != digest
-            {
-                return Err(refused(
-                    "cannot pull the image",
-                    format!("digest mismatch: expected {wanted}, got {digest}"),
-                ));
-            }
-            let mut chain = ManifestChain::default();
-            for _ in 0..=NESTING_MAX {
-                chain.0.push(String::from_utf8_lossy(&bytes).into_owned());
-                if !is_index(&bytes) {
-                    return Ok((self.parse(&bytes)?, digest, chain));
-                }
-                let index: ManifestIndex = self.parse(&bytes)?;
-                let platform = self.platform.as_ref();
-                let chosen = choose_for(&index.manifests, platform).ok_or_else(|| {
-                    let wanted = platform.map_or(architecture(), |wanted| &wanted.architecture);
-                    RegistryError::ImageMissing {
-                        reference: self.display_name.clone(),
-                        detail: format!(
-                            ": it has no variant for linux/{wanted} (no matching manifest for \
-                             linux/{wanted} in the manifest list entries: no match for platform \
-                             in manifest: not found)"
-                        ),
-                    }
-                })?;
-                check_descriptor(chosen)?;
-                let (next, actual) = self.manifest_bytes(&chosen.digest).await?;
-                if actual != chosen.digest {
-                    let problem =
-                        format!("digest mismatch: expected {}, got {actual}", chosen.digest);
-                    return Err(refused("cannot pull the image", problem));
-                }
-                bytes = next;
-            }
-            Err(refused("cannot pull the image", "its indexes are nested too deeply"))
-        })
-    }
-
-    /// Fetches the manifest with this tag or digest, and returns it with its digest.
-    pub(crate) async fn manifest_bytes(
-        &self,
-        reference: &str,
-    ) -> Result<(Bytes, String), RegistryError> {
-        let path = format!("manifests/{reference}");
-        let mut failures = 0;
-        let bytes = loop {
-            let ask = async {
-                let response = self.get(&path, RequestPurpose::Other, |request| {
-                    request.header(ACCEPT, MANIFEST_TYPES)
-                });
-                let bytes = read_body(response.await?, DOCUMENT_BYTES_MAX as usize).await;
-                bytes.map_err(RequestError::transport)
-            };
-            let result = tokio::time::timeout(REQUEST_TIMEOUT, ask).await;
-            match result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into())) {
-                Ok(bytes) => break bytes,
-                Err(error) => {
-                    failures += 1;
-                    if failures > self.retries || error.is_final() {
-                        return Err(self.to_registry_error(error));
-                    }
-                    tokio::time::sleep(error.retry_delay(failures)).await;
-                }
-            }
-        };
-        if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-            return Err(refused("cannot pull the image", "its manifest is too large"));
-        }
-        check_unambiguous(&bytes)?;
-        let digest = digest_of(&bytes);
-        Ok((bytes.into(), digest))
-    }
-
     pub(crate) fn parse<T: serde::de::DeserializeOwned>(
         &self,
         bytes: &[u8],
@@ -325,13 +229,16 @@ impl RegistrySession {
             .map_err(|error| refused("cannot pull the image", format!("invalid manifest: {error}")))
     }
 
-    /// Downloads a small blob into memory and verifies its digest.
+    /// Returns a small blob from the cache, or downloads it and verifies its digest.
     pub fn fetch_document<'a>(
         &'a self,
         descriptor: &'a Descriptor,
     ) -> BoxFuture<'a, Result<Vec<u8>, RegistryError>> {
         Box::pin(async move {
             check_descriptor(descriptor)?;
+            if let Some(known) = self.documents.get(&descriptor.digest).await {
+                return Ok(known.to_vec());
+            }
             let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_MAX);
             // Owns the receiver, so that the download stops when the blob is too large.
             let collect = async move {
@@ -353,6 +260,7 @@ impl RegistrySession {
                     format!("digest mismatch: expected {}, got {actual}", descriptor.digest);
                 return Err(refused("cannot pull the image", problem));
             }
+            self.documents.insert(Bytes::copy_from_slice(&bytes));
             Ok(bytes)
         })
     }
@@ -517,16 +425,8 @@ pub fn check_descriptor(descriptor: &Descriptor) -> Result<(), RegistryError> {
     Err(invalid("image manifest", format!("{:?} is not a sha256 digest", descriptor.digest)))
 }
 
-const MANIFEST_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, \
-    application/vnd.oci.image.index.v1+json, \
-    application/vnd.docker.distribution.manifest.v2+json, \
-    application/vnd.docker.distribution.manifest.list.v2+json";
-
 /// How many chunks, of up to a few hundred kilobytes each, may wait to be unpacked.
 pub const CHUNKS_MAX: usize = 4;
-
-/// How deeply indexes may be nested.
-const NESTING_MAX: u32 = 3;
 
 /// How many attempts in a row may fail without making progress.
 const RETRIES_MAX: u32 = 5;

@@ -2,10 +2,11 @@
 //!
 //! [`RegistryClient`] holds a node's registry settings and answers queries that need no local
 //! images. A [`RegistrySession`] talks to one repository: it logs in, retries, and transfers
-//! manifests and blobs. The crate also defines the documents that registries serve. It stores
-//! nothing; pulling and pushing whole images is the job of the `images` crate.
+//! manifests and blobs. The crate also defines the documents that registries serve. It writes
+//! nothing to disk; pulling and pushing whole images is the job of the `images` crate.
 
 mod auth;
+mod cache;
 mod client;
 mod config;
 mod digest;
@@ -24,6 +25,7 @@ use types::ImageName;
 
 use crate::error::invalid;
 
+pub use crate::cache::{DocumentCache, StoredDocuments};
 pub use crate::client::upload::{BlobContent, PUSH_STEP};
 pub use crate::client::{CHUNKS_MAX, DownloadError, RegistrySession, check_descriptor};
 pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs, too_many_layers};
@@ -40,6 +42,7 @@ pub struct RegistryClient {
     pub insecure: Vec<String>,
     /// Mirrors of docker.io, as `https://host[:port]`. They are tried before docker.io.
     pub mirrors: Vec<String>,
+    pub documents: DocumentCache,
 }
 
 impl RegistryClient {
@@ -51,7 +54,7 @@ impl RegistryClient {
         text: &str,
         auth: Option<RegistryAuth>,
     ) -> RegistrySession {
-        RegistrySession::new(name, text, auth, &self.insecure)
+        RegistrySession::new(name, text, auth, &self.insecure).with_cache(&self.documents)
     }
 
     /// Opens a session with each mirror that may have the image, in the order to try them.
@@ -60,6 +63,7 @@ impl RegistryClient {
         let mirrors = self.mirrors.iter().filter(|_| name.registry == "docker.io");
         mirrors
             .map(|mirror| RegistrySession::mirrored(name, text, mirror, &self.insecure))
+            .map(|session| session.with_cache(&self.documents))
             .collect()
     }
 }

@@ -121,7 +121,7 @@ impl RegistryClient {
 }
 
 async fn describe(session: &RegistrySession) -> Result<RemoteImage, RegistryError> {
-    let (bytes, digest) = session.manifest_bytes(&session.reference).await?;
+    let (bytes, digest) = session.resolve().await?;
     let size = bytes.len() as u64;
     let media_type = |value: serde_json::Value| {
         value.get("mediaType").and_then(|kind| kind.as_str()).unwrap_or_default().to_owned()

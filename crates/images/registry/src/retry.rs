@@ -104,7 +104,7 @@ impl RequestError {
             || self.has_code(&["UNAUTHORIZED", "DENIED"])
     }
 
-    fn is_rate_limited(&self) -> bool {
+    pub(crate) fn is_rate_limited(&self) -> bool {
         self.status() == Some(StatusCode::TOO_MANY_REQUESTS) || self.has_code(&["TOOMANYREQUESTS"])
     }
 
@@ -126,8 +126,13 @@ impl RequestError {
 
     /// Returns the delay before the next attempt. It is longer after a rate limit.
     pub(crate) fn retry_delay(&self, failures: u32) -> Duration {
-        let after = if let Self::Refused { after, .. } = self { *after } else { None };
-        retry_delay(if self.is_rate_limited() { failures + 4 } else { failures }, after)
+        let failures = if self.is_rate_limited() { failures + 4 } else { failures };
+        retry_delay(failures, self.retry_after())
+    }
+
+    /// Returns the delay that the registry has asked for.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        if let Self::Refused { after, .. } = self { *after } else { None }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests pulls and pushes against mocks that behave like real registries.
 
+mod manifests;
 mod mock;
 
 use futures::future::try_join_all;
@@ -147,8 +148,8 @@ async fn docker_hub_sends_both_token_fields_and_limits_the_rate() {
         true => refusal("429 Too Many Requests", "TOOMANYREQUESTS", "pull rate limit"),
         false => registry.respond(request),
     });
-    let session = RegistrySession { retries: 0, ..session(&server, None) };
-    let error = session.manifest_bytes("1").await.unwrap_err().to_string();
+    let error = session(&server, None).manifest().await.unwrap_err().to_string();
+    assert_eq!(server.count("/v2/team"), 2, "one HEAD and one GET, without retries");
     assert!(error.contains("pull rate limit") && !error.contains("log in first"), "{error}");
 }
 
@@ -369,7 +370,7 @@ async fn a_malformed_digest_is_never_requested() {
 
         let blob = Descriptor { digest: digest.into(), ..Descriptor::default() };
         session(&server, None).fetch_document(&blob).await.unwrap_err();
-        assert_eq!(server.count("/v2/team"), 1);
+        assert_eq!(server.count("/v2/team"), 2);
     }
 }
 
@@ -383,7 +384,7 @@ async fn wide_and_deep_indexes_cost_only_a_few_requests() {
 
     let (error, server) = manifest_error(&documents).await;
     assert!(error.contains("nested too deeply"), "{error}");
-    assert_eq!(server.count("/v2/team"), 5);
+    assert_eq!(server.count("/v2/team"), 6);
 }
 
 #[tokio::test]
