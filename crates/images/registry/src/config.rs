@@ -6,20 +6,21 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use crate::error::{RegistryError, invalid};
+use crate::go_json;
 use crate::is_digest;
 
 /// The fields of an image's configuration that Shoal uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct ImageConfig {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub architecture: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub os: String,
     #[serde(default)]
     pub created: Option<String>,
     #[serde(default)]
     pub config: Option<ExecutionConfig>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub rootfs: RootFs,
 }
 
@@ -33,6 +34,7 @@ pub struct ExecutionConfig {
     pub cmd: Option<Vec<String>>,
     pub working_dir: Option<String>,
     pub stop_signal: Option<String>,
+    #[serde(deserialize_with = "go_json::without_nulls")]
     pub healthcheck: Option<types::Healthcheck>,
     /// The shell and its arguments for commands in shell form, such as `/bin/bash -c`.
     pub shell: Option<Vec<String>>,
@@ -42,13 +44,8 @@ pub struct ExecutionConfig {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct RootFs {
-    #[serde(default, deserialize_with = "null_as_empty")]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub diff_ids: Vec<String>,
-}
-
-/// Go writes `null` for an image without layers.
-fn null_as_empty<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
-    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 impl ImageConfig {
@@ -129,6 +126,13 @@ mod tests {
     fn an_image_without_layers_may_list_them_as_null() {
         let config = ImageConfig::parse_new(br#"{"rootfs":{"diff_ids":null}}"#).unwrap();
         assert!(config.rootfs.diff_ids.is_empty());
+    }
+
+    #[test]
+    fn null_is_read_as_an_empty_value() {
+        let json = br#"{"os":null,"rootfs":null,"config":{"Healthcheck":{"Test":null}}}"#;
+        let config = ImageConfig::parse_new(json).unwrap().config.unwrap();
+        assert_eq!(config.healthcheck, Some(types::Healthcheck::default()));
     }
 
     #[test]

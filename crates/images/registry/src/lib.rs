@@ -12,6 +12,7 @@ mod config;
 mod digest;
 mod download;
 mod error;
+mod go_json;
 mod lookup;
 pub mod manifest;
 mod proof;

@@ -8,27 +8,28 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::error::{RegistryError, invalid};
+use crate::go_json;
 
 /// Points at a blob or another manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub media_type: String,
     pub digest: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub size: u64,
     #[serde(default)]
     pub platform: Option<Platform>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::string_map")]
     pub annotations: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Platform {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub architecture: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub os: String,
     #[serde(default)]
     pub variant: Option<String>,
@@ -38,14 +39,14 @@ pub struct Platform {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Manifest {
     pub config: Descriptor,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub layers: Vec<Descriptor>,
 }
 
 /// The variants of an image for several platforms.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ManifestIndex {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "go_json::or_default")]
     pub manifests: Vec<Descriptor>,
 }
 
@@ -57,7 +58,7 @@ impl Descriptor {
 
 /// Returns `true` if a document is an index rather than a single manifest.
 pub fn is_index(bytes: &[u8]) -> bool {
-    serde_json::from_slice::<Value>(bytes).is_ok_and(|value| value.get("manifests").is_some())
+    serde_json::from_slice::<Value>(bytes).is_ok_and(|value| !value["manifests"].is_null())
 }
 
 /// Rejects a manifest or index that another program could read as a different image.
@@ -69,14 +70,17 @@ pub fn check_unambiguous(bytes: &[u8]) -> Result<(), RegistryError> {
         waiting.extend(value.as_array().into_iter().flatten());
 
         let mut names = BTreeSet::new();
+        let mut used = BTreeSet::new();
         for (name, value) in value.as_object().into_iter().flatten() {
             // Go matches field names without regard to case, even for letters such as the long s.
-            if !names.insert(name.to_uppercase().to_lowercase()) {
+            let folded = name.to_uppercase().to_lowercase();
+            used.extend((!value.is_null()).then(|| folded.clone()));
+            if !names.insert(folded) {
                 return Err(invalid("image manifest", format!("the field {name:?} is repeated")));
             }
             waiting.extend((name != "annotations").then_some(value));
         }
-        if names.contains("manifests") && (names.contains("layers") || names.contains("config")) {
+        if used.contains("manifests") && (used.contains("layers") || used.contains("config")) {
             return Err(invalid("image manifest", "it is both an index and a single manifest"));
         }
     }
@@ -181,5 +185,19 @@ mod tests {
             let found = choose(&entries, architecture, variant).map(|d| d.digest.as_str());
             assert_eq!(found, chosen, "{entries:?}");
         }
+    }
+
+    #[test]
+    fn null_is_read_as_an_empty_value() {
+        let descriptor = r#"{"digest": "a", "mediaType": null, "size": null, "annotations": null}"#;
+        let text = format!(r#"{{"config": {descriptor}, "layers": null, "manifests": null}}"#);
+        check_unambiguous(text.as_bytes()).unwrap();
+        assert!(!is_index(text.as_bytes()));
+        assert_eq!(serde_json::from_str::<Manifest>(&text).unwrap().layers, []);
+
+        let entry = r#"{"digest": "a", "platform": {"os": null}, "annotations": {"a": null}}"#;
+        let text = format!(r#"{{"manifests": [{entry}], "layers": null}}"#);
+        check_unambiguous(text.as_bytes()).unwrap();
+        serde_json::from_str::<ManifestIndex>(&text).unwrap();
     }
 }

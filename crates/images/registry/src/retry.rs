@@ -10,6 +10,7 @@ use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 
 use crate::error::RegistryError;
+use crate::go_json;
 use crate::redirect::SendError;
 use crate::transport::read_body;
 
@@ -38,6 +39,7 @@ pub enum RequestError {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ErrorResponse {
+    #[serde(deserialize_with = "go_json::or_default")]
     errors: Vec<ErrorEntry>,
     /// Token servers give their reason in one of [`REASON_FIELDS`] instead.
     #[serde(flatten)]
@@ -47,7 +49,9 @@ struct ErrorResponse {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ErrorEntry {
+    #[serde(deserialize_with = "go_json::or_default")]
     code: String,
+    #[serde(deserialize_with = "go_json::or_default")]
     message: String,
 }
 

@@ -10,6 +10,7 @@ use crate::DOCUMENT_BYTES_MAX;
 use crate::RegistryClient;
 use crate::auth::{ClientAuth, LoginTarget, connect, log_in};
 use crate::error::{RegistryError, failed, invalid, refused};
+use crate::go_json;
 use crate::lookup::{api_host, login_failed};
 use crate::redirect;
 use crate::transport::{read_body, route_to};
@@ -26,6 +27,7 @@ pub struct SearchResult {
 
 #[derive(Deserialize)]
 struct Page {
+    #[serde(deserialize_with = "go_json::or_default")]
     results: Vec<SearchResult>,
 }
 
