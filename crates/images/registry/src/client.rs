@@ -30,6 +30,7 @@ use crate::auth::LoginError;
 use crate::cache::DocumentCache;
 use crate::digest::digest_of;
 use crate::error::{RegistryError, invalid, refused};
+use crate::lookup::api_host;
 use crate::manifest::{Descriptor, Platform};
 use crate::retry::{RequestError, retry_delay};
 use crate::transport::{Route, STALL_TIMEOUT, Transport, read_body, route_to};
@@ -37,7 +38,7 @@ use crate::{DOCUMENT_BYTES_MAX, is_digest};
 
 /// A client for one repository.
 pub struct RegistrySession {
-    /// For example `index.docker.io` or `host:port`.
+    /// For example `registry-1.docker.io` or `host:port`.
     host: String,
     repository: String,
     /// The scopes to request with a token, separated by spaces.
@@ -82,13 +83,9 @@ impl RegistrySession {
         credentials: Option<RegistryAuth>,
         insecure: &[String],
     ) -> Self {
-        let host = match name.registry.as_str() {
-            "docker.io" => "index.docker.io",
-            other => other,
-        };
         let reference = name.digest.clone().or_else(|| name.tag.clone()).unwrap_or_default();
         Self {
-            host: host.to_owned(),
+            host: api_host(&name.registry).to_owned(),
             repository: name.path.clone(),
             scopes: format!("repository:{}:pull", name.path),
             source_scopes: String::new(),

@@ -144,7 +144,8 @@ async fn describe(session: &RegistrySession) -> Result<RemoteImage, RegistryErro
 pub(crate) fn api_host(registry: &str) -> &str {
     let host = registry.trim_start_matches("https://").trim_start_matches("http://");
     match host.split('/').next().unwrap_or_default() {
-        "" | "docker.io" => "index.docker.io",
+        // Firewalls that follow Docker's allow list let only this host through.
+        "" | "docker.io" | "index.docker.io" => "registry-1.docker.io",
         host => host,
     }
 }

@@ -49,7 +49,9 @@ fn split_term(term: &str) -> (&str, &str) {
     let (host, query) =
         term.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or(("", term));
     match api_host(host) {
-        hub if hub == api_host("") => (hub, query.strip_prefix("library/").unwrap_or(query)),
+        hub if hub == api_host("") => {
+            (HUB_SEARCH_HOST, query.strip_prefix("library/").unwrap_or(query))
+        }
         host => (host, query),
     }
 }
@@ -104,6 +106,9 @@ async fn search(
     };
     Err(refused(STEP, problem))
 }
+
+/// Docker Hub serves searches on another host than images.
+const HUB_SEARCH_HOST: &str = "index.docker.io";
 
 const STEP: &str = "cannot search the registry";
 

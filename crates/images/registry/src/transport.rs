@@ -69,7 +69,7 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 /// The HTTP clients for one registry and one transport.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// For example `index.docker.io` or `host:port`.
+    /// For example `registry-1.docker.io` or `host:port`.
     pub(crate) host: String,
     pub(crate) transport: Transport,
     root: Url,

@@ -394,3 +394,12 @@ async fn a_blob_is_read_only_up_to_its_size() {
     let error = session(&server, None).fetch_document(&blob).await.unwrap_err().to_string();
     assert!(error.contains("longer than its 2 bytes"), "{error}");
 }
+
+#[test]
+fn docker_hub_is_reached_at_the_host_that_docker_uses() {
+    for text in ["nginx", "index.docker.io/library/nginx"] {
+        let session = RegistrySession::new(&parse_image_name(text).unwrap(), text, None, &[]);
+        assert_eq!(session.host, "registry-1.docker.io");
+    }
+    assert_eq!(api_host("https://index.docker.io/v1/"), "registry-1.docker.io");
+}
