@@ -335,17 +335,9 @@ fn client_files(
     })
 }
 
-/// Like Docker's `registry-mirrors`, each entry is a registry URL without a path.
 fn parse_mirrors(written: Vec<String>) -> Result<Vec<String>> {
-    let is_root = |text: &str| {
-        let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
-        let host = rest.map(|rest| rest.strip_suffix('/').unwrap_or(rest));
-        host.is_some_and(|host| !host.is_empty() && !host.contains(['/', '@', '?', '#', ' ']))
-    };
-    match written.iter().find(|text| !is_root(text)) {
-        Some(wrong) => {
-            bail!("registry_mirrors: `{wrong}` is not a URL such as https://mirror.example.org")
-        }
+    match written.iter().find_map(|text| text.parse::<runtime::Mirror>().err()) {
+        Some(error) => bail!("registry_mirrors: {error}"),
         None => Ok(written),
     }
 }
@@ -406,11 +398,11 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_is_a_registry_url_without_a_path() {
+    fn a_mirror_is_a_url_without_a_login_or_a_query() {
         let check =
             |text: &str| parse_mirrors(vec![text.to_owned()]).map_err(|error| error.to_string());
-        assert!(check("https://a.b:5000/").is_ok() && check("http://127.0.0.1:5000").is_ok());
-        for wrong in ["a.b", "https://", "https://a/b", "ftp://a", "https://u@a"] {
+        assert!(check("https://a.b:5000/").is_ok() && check("http://127.0.0.1:5000/hub").is_ok());
+        for wrong in ["a.b", "https://", "https://a/b?c", "https://a#b", "ftp://a", "https://u@a"] {
             assert!(check(wrong).unwrap_err().starts_with("registry_mirrors: "), "{wrong}");
         }
     }

@@ -73,7 +73,7 @@ use local_volumes::{PluginVolumes, VolumeStore};
 pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
 use parking_lot::{Mutex, RwLock};
 use registry::RegistryClient;
-pub use registry::{LAYERS_MAX, RemoteImage, SearchResult, too_many_layers};
+pub use registry::{LAYERS_MAX, Mirror, RemoteImage, SearchResult, too_many_layers};
 use shim::cgroup::Cgroups;
 pub use shim::proto::{AttachOptions, HealthReport};
 use tokio::sync::OwnedMutexGuard;

@@ -119,10 +119,11 @@ pub(crate) async fn connect(
 }
 
 async fn try_transports(host: &str, route: &Route) -> Result<(Connection, AuthScheme), LoginError> {
-    let Route { transports, pinned } = route;
+    let transports = &route.transports;
     let mut first = None;
     for transport in transports {
-        let connection = Connection::pinned(host, *transport, pinned).map_err(LoginError::Final)?;
+        let connection =
+            Connection::on_route(host, *transport, route).map_err(LoginError::Final)?;
         let registry = LoginTarget { connection: &connection, scopes: "" };
         let error = match connection.get(connection.url("/v2/"), &ClientAuth::Anonymous).await {
             Ok(response) if transports.len() > 1 && is_wrong_transport(*transport, &response) => {

@@ -32,6 +32,7 @@ use crate::digest::digest_of;
 use crate::error::{RegistryError, invalid, refused};
 use crate::lookup::api_host;
 use crate::manifest::{Descriptor, Platform};
+use crate::mirror::Mirror;
 use crate::retry::{RequestError, retry_delay};
 use crate::transport::{Route, STALL_TIMEOUT, Transport, read_body, route_to};
 use crate::{DOCUMENT_BYTES_MAX, is_digest};
@@ -40,6 +41,8 @@ use crate::{DOCUMENT_BYTES_MAX, is_digest};
 pub struct RegistrySession {
     /// For example `registry-1.docker.io` or `host:port`.
     host: String,
+    /// The path in front of `/v2/`, which only a mirror can have.
+    base_path: String,
     repository: String,
     /// The scopes to request with a token, separated by spaces.
     scopes: String,
@@ -86,6 +89,7 @@ impl RegistrySession {
         let reference = name.digest.clone().or_else(|| name.tag.clone()).unwrap_or_default();
         Self {
             host: api_host(&name.registry).to_owned(),
+            base_path: String::new(),
             repository: name.path.clone(),
             scopes: format!("repository:{}:pull", name.path),
             source_scopes: String::new(),
@@ -103,22 +107,17 @@ impl RegistrySession {
         }
     }
 
-    /// Creates a session for the same repository on a mirror, `https://host[:port]`. A mirror gets
-    /// no credentials and no retries.
+    /// Creates a session for the same repository on a mirror. A mirror gets no credentials and no
+    /// retries.
     pub(crate) fn mirrored(
         name: &ImageName,
         text: &str,
-        mirror: &str,
+        Mirror { has_tls, host, base_path }: Mirror,
         insecure: &[String],
     ) -> Self {
-        let (host, policy) = match mirror.strip_prefix("http://") {
-            Some(host) => (host, TransportPolicy::Plain),
-            None => {
-                (mirror.trim_start_matches("https://"), TransportPolicy::Tls(insecure.to_vec()))
-            }
-        };
-        let host = host.trim_end_matches('/').to_owned();
-        Self { host, policy, retries: 0, ..Self::new(name, text, None, &[]) }
+        let policy =
+            if has_tls { TransportPolicy::Tls(insecure.to_vec()) } else { TransportPolicy::Plain };
+        Self { host, base_path, policy, retries: 0, ..Self::new(name, text, None, &[]) }
     }
 
     pub(crate) fn with_cache(self, documents: &DocumentCache) -> Self {
@@ -131,7 +130,7 @@ impl RegistrySession {
     }
 
     async fn route(&self) -> Route {
-        match &self.policy {
+        let route = match &self.policy {
             TransportPolicy::Named(insecure) => route_to(&self.host, insecure).await,
             TransportPolicy::Plain => Transport::Plain.into(),
             TransportPolicy::Tls(insecure) => {
@@ -139,7 +138,8 @@ impl RegistrySession {
                 route.transports.retain(|transport| *transport != Transport::Plain);
                 route
             }
-        }
+        };
+        Route { base_path: self.base_path.clone(), ..route }
     }
 
     async fn retry_login<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RegistryError>

@@ -15,6 +15,7 @@ mod error;
 mod go_json;
 mod lookup;
 pub mod manifest;
+mod mirror;
 mod proof;
 mod redirect;
 mod retry;
@@ -33,6 +34,7 @@ pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs, too_ma
 pub use crate::digest::{digest_of, format_digest, is_digest};
 pub use crate::error::RegistryError;
 pub use crate::lookup::RemoteImage;
+pub use crate::mirror::{Mirror, ParseMirrorError};
 pub use crate::proof::ManifestChain;
 pub use crate::search::SearchResult;
 
@@ -41,7 +43,7 @@ pub use crate::search::SearchResult;
 pub struct RegistryClient {
     /// Registries (`host` or `host:port`) that may use plain HTTP or an unverified certificate.
     pub insecure: Vec<String>,
-    /// Mirrors of docker.io, as `https://host[:port]`. They are tried before docker.io.
+    /// Mirrors of docker.io, as URLs that [`Mirror`] accepts. They are tried before docker.io.
     pub mirrors: Vec<String>,
     pub documents: DocumentCache,
 }
@@ -63,6 +65,7 @@ impl RegistryClient {
     pub fn mirror_sessions(&self, name: &ImageName, text: &str) -> Vec<RegistrySession> {
         let mirrors = self.mirrors.iter().filter(|_| name.registry == "docker.io");
         mirrors
+            .filter_map(|url| url.parse().ok())
             .map(|mirror| RegistrySession::mirrored(name, text, mirror, &self.insecure))
             .map(|session| session.with_cache(&self.documents))
             .collect()

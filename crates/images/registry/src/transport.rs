@@ -15,17 +15,19 @@ use crate::error::{RegistryError, refused};
 use crate::redirect::{self, RedirectPolicy, SendError};
 
 /// How to reach a registry.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) transports: Vec<Transport>,
     /// If the registry is insecure because of its addresses, only those may be used. Otherwise a
     /// DNS server could list one of them, and have the credentials sent to another.
     pub(crate) pinned: Vec<IpAddr>,
+    /// The path in front of `/v2/`, without a trailing slash.
+    pub(crate) base_path: String,
 }
 
 impl From<Transport> for Route {
     fn from(transport: Transport) -> Self {
-        Self { transports: vec![transport], pinned: Vec::new() }
+        Self { transports: vec![transport], ..Self::default() }
     }
 }
 
@@ -35,10 +37,11 @@ impl From<Transport> for Route {
 pub(crate) async fn route_to(host: &str, insecure: &[String]) -> Route {
     if is_loopback(host) {
         let pinned = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        return Route { transports: vec![Transport::Plain, Transport::UnverifiedTls], pinned };
+        let transports = vec![Transport::Plain, Transport::UnverifiedTls];
+        return Route { transports, pinned, ..Route::default() };
     }
     if insecure.iter().any(|known| known == host) {
-        return Route { transports: INSECURE_TRANSPORTS.into(), pinned: Vec::new() };
+        return Route { transports: INSECURE_TRANSPORTS.into(), ..Route::default() };
     }
 
     let networks: Vec<IpNet> = insecure.iter().filter_map(|text| text.parse().ok()).collect();
@@ -57,7 +60,7 @@ fn route_by_address(mut addresses: Vec<IpAddr>, insecure: &[IpNet]) -> Route {
     if addresses.is_empty() {
         return Transport::VerifiedTls.into();
     }
-    Route { transports: INSECURE_TRANSPORTS.into(), pinned: addresses }
+    Route { transports: INSECURE_TRANSPORTS.into(), pinned: addresses, ..Route::default() }
 }
 
 /// `localhost`, 127.0.0.0/8 and ::1, with or without a port.
@@ -81,22 +84,22 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn new(host: &str, transport: Transport) -> Result<Self, RegistryError> {
-        Self::pinned(host, transport, &[])
+        Self::on_route(host, transport, &Route::default())
     }
 
-    /// Uses `addresses` instead of resolving the host's name, unless there are none.
-    pub(crate) fn pinned(
+    /// Uses the route's base path, and its pinned addresses if it has any.
+    pub(crate) fn on_route(
         host: &str,
         transport: Transport,
-        addresses: &[IpAddr],
+        route: &Route,
     ) -> Result<Self, RegistryError> {
         let failed = |problem: String| refused("cannot reach the registry", problem);
-        let settings = ClientSettings::new(host, transport, addresses)
+        let settings = ClientSettings::new(host, transport, &route.pinned)
             .map_err(|error| failed(error.to_string()))?;
         let client = |limit| settings.build(limit).map_err(|error| failed(error.to_string()));
 
         let scheme = if transport == Transport::Plain { "http" } else { "https" };
-        let root = Url::parse(&format!("{scheme}://{host}/"));
+        let root = Url::parse(&format!("{scheme}://{host}{}/", route.base_path));
         Ok(Self {
             host: host.to_owned(),
             transport,
@@ -109,7 +112,7 @@ impl Connection {
     pub(crate) fn url(&self, path: &str) -> Url {
         let mut url = self.root.clone();
         let (path, query) = path.split_once('?').map_or((path, None), |it| (it.0, Some(it.1)));
-        url.set_path(path);
+        url.set_path(&format!("{}{path}", self.root.path().trim_end_matches('/')));
         url.set_query(query);
         url
     }

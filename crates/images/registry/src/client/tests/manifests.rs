@@ -120,3 +120,15 @@ async fn a_rate_limit_is_waited_for_only_if_it_is_about_to_end() {
         assert_eq!(fetched.is_ok(), is_waited_for, "{fetched:?}");
     }
 }
+
+#[tokio::test]
+async fn a_mirror_is_reached_below_its_path() {
+    let repository = Repository::default();
+    repository.publish("{}");
+    let server = repository.serve(|_| None);
+    let mirrors = vec![format!("http://{}/proxy/hub/", server.address)];
+    let client = RegistryClient { mirrors, ..RegistryClient::default() };
+    let sessions = client.mirror_sessions(&crate::parse_image_name("app:1").unwrap(), "app:1");
+    sessions[0].fetch_document(&sessions[0].manifest().await.unwrap().0.config).await.unwrap();
+    assert_eq!(server.count("/proxy/hub/v2/"), server.requests().len());
+}
