@@ -173,7 +173,7 @@ impl TlsDialer {
 
     async fn connect(&self, address: &str) -> io::Result<TcpStream> {
         let connecting = async {
-            let Some(period) = self.redial_period else { return TcpStream::connect(address).await };
+            let Some(period) = self.redial_period else { return streams::dial(address).await };
             let tcp = socket::connect_repeatedly(address, period).await?;
             socket::make_urgent(&tcp, period * 2).map(|()| tcp)
         };

@@ -10,7 +10,7 @@ use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 
 /// Where a plugin listens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,13 +95,13 @@ impl PluginAddress {
         match self {
             Self::Unix(path) => connect_unix(path, OFlag::empty()).await,
             Self::Managed(path) => connect_unix(path, OFlag::O_NOFOLLOW).await,
-            Self::Tcp(to, None) => HttpConnection::open(TcpStream::connect(to).await?).await,
+            Self::Tcp(to, None) => HttpConnection::open(streams::dial(to).await?).await,
             Self::Tcp(to, Some(tls)) => {
                 let connector = tokio_rustls::TlsConnector::from(Arc::new(tls.client_config()?));
                 let host = to.rsplit_once(':').map_or("", |(host, _)| host);
                 let host = host.trim_matches(['[', ']']).to_owned();
                 let name = ServerName::try_from(host).map_err(io::Error::other)?;
-                let stream = connector.connect(name, TcpStream::connect(to).await?).await?;
+                let stream = connector.connect(name, streams::dial(to).await?).await?;
                 HttpConnection::open(stream).await
             }
         }

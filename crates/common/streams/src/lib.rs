@@ -1,8 +1,11 @@
-//! Timeouts that measure a transfer's progress, and support for types that wrap an async stream.
+//! Connections by name, timeouts that measure a transfer's progress, and support for types that
+//! wrap an async stream.
 
+mod dial;
 mod progress;
 mod watched;
 
+pub use dial::dial;
 pub use progress::{Progress, Stalled};
 pub use watched::{NO_PING_TIMEOUT, Watched};
 

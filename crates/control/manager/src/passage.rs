@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pki::{NodeTls, PeerInfo, TlsConn, detour};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt};
@@ -115,7 +114,7 @@ pub async fn serve_detours(
                 return detour::refer_to_self(&mut connection).await;
             }
 
-            let mut manager = timeout(SETUP_TIMEOUT, TcpStream::connect(&target)).await??;
+            let mut manager = timeout(SETUP_TIMEOUT, streams::dial(&target)).await??;
             pki::socket::configure(&manager)?;
             detour::confirm(&mut connection).await?;
             let copied = crate::relay::relay(Box::new(connection), &mut manager);

@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use types::web::HTTP_PORT;
 
@@ -49,7 +48,7 @@ impl SelfCheck<'_> {
         let path = format!("/.well-known/acme-challenge/{}", self.token);
         let request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", self.name);
         let exchange = async {
-            let mut stream = TcpStream::connect((host, HTTP_PORT)).await.ok()?;
+            let mut stream = streams::dial((host, HTTP_PORT)).await.ok()?;
             stream.write_all(request.as_bytes()).await.ok()?;
             let mut bytes = Vec::new();
             stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes).await.ok()?;

@@ -12,7 +12,7 @@ use docker_api::{Body, HttpConnection};
 use http::Method;
 use pki::ClientTlsFiles;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
@@ -193,7 +193,7 @@ async fn connect_tcp(
         })
     })?;
     let opened = async {
-        let stream = TcpStream::connect((host, port)).await?;
+        let stream = streams::dial((host, port)).await?;
         pki::socket::keep_alive(&stream)?;
         connector.connect(host, stream).await
     };

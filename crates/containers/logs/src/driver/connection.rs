@@ -64,7 +64,7 @@ impl LogConnection {
         let opened = async {
             match address {
                 LogAddress::Tcp(to) => {
-                    let socket = Socket::Tcp(TcpStream::connect(to).await?);
+                    let socket = Socket::Tcp(streams::dial(to).await?);
                     let tls = tls.map(|config| start_tls(to, config)).transpose()?;
                     Stream::open(socket, tls, ack_source).await
                 }

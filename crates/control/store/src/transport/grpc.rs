@@ -14,7 +14,6 @@ use pki::{
     AllowedRoles, DivertedConnection, ExpectedPeer, NodeIdentity, NodeTls, ProtocolDivert,
     TlsDialer,
 };
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -71,7 +70,7 @@ impl Dialer for GrpcDialer {
     }
 
     async fn is_port_closed(&self, address: &str) -> bool {
-        TcpStream::connect(address).await.is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
+        streams::dial(address).await.is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
     }
 }
 

@@ -10,7 +10,6 @@ use maintenance::{HostRequest, Phase, Restart, Run};
 use membership::MembershipStatus;
 use node::Node;
 use serde_json::Value as Json;
-use tokio::net::TcpStream;
 use types::{ErrorCode, Fault};
 
 use super::run_to_completion;
@@ -99,7 +98,7 @@ async fn offer_key(view: &state::Snapshot, key: &pki::UnlockKey) -> Result<(), F
             && let Some(manager) = &node.manager
         {
             let sending = async {
-                let stream = TcpStream::connect(manager.address.as_str()).await?;
+                let stream = streams::dial(manager.address.as_str()).await?;
                 pki::send_unlock_key(stream, &certificate, key).await
             };
             // This fails until the manager has restarted, and again once it is unlocked.
