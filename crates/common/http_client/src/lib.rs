@@ -4,6 +4,8 @@
 //! They use the CA certificates and proxies that Docker would use on this host. Loopback addresses
 //! never go through a proxy, and no client follows redirects.
 
+mod no_proxy;
+mod proxy;
 mod tls;
 
 use std::net::{IpAddr, SocketAddr};
@@ -11,8 +13,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use reqwest::redirect::Policy;
-use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Url};
+use reqwest::{Client, ClientBuilder, Proxy, Url};
 
+use crate::proxy::Proxies;
+
+pub use crate::proxy::ViaProxy;
 pub use crate::tls::TlsSettings;
 
 /// How the connection to a server is protected.
@@ -100,9 +105,8 @@ impl ClientSettings {
         if !self.addresses.is_empty() {
             builder = builder.resolve_to_addrs(without_port(&self.host), &self.addresses);
         }
-        for proxy in proxies(|name| std::env::var(name).ok()).map_err(failed)? {
-            builder = builder.proxy(proxy);
-        }
+        let proxies = Proxies::from_env().map_err(|error| failed(error.to_string()))?;
+        builder = builder.proxy(Proxy::custom(move |url| proxies.for_url(url).cloned()));
         builder.build().map_err(|error| failed(base::chain(&error).to_string()))
     }
 }
@@ -139,35 +143,6 @@ pub fn without_port(host: &str) -> &str {
     }
 }
 
-/// Reads the proxy variables as Go, and therefore Docker, does (`golang.org/x/net/http/httpproxy`).
-/// Loopback is always reached directly, whatever `NO_PROXY` says.
-fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, String> {
-    let first = |name: &str| {
-        let found = variable(name).filter(|value| !value.is_empty());
-        let value = found.or_else(|| variable(&name.to_ascii_lowercase()))?;
-        (!value.is_empty()).then_some((name.to_owned(), value))
-    };
-    let except = first("NO_PROXY").map(|(_, hosts)| hosts).unwrap_or_default();
-    let except = NoProxy::from_string(&format!("{except},{LOOPBACK_HOSTS}"));
-    let mut found = Vec::new();
-    for (name, make) in [
-        ("HTTP_PROXY", Proxy::http as fn(String) -> reqwest::Result<Proxy>),
-        ("HTTPS_PROXY", Proxy::https),
-        ("ALL_PROXY", Proxy::all),
-    ] {
-        if let Some((name, address)) = first(name) {
-            // Leave out the address, as it may contain a password.
-            let proxy =
-                make(address).map_err(|_| format!("{name} is not a valid proxy address"))?;
-            found.push(proxy.no_proxy(except.clone()));
-        }
-    }
-    Ok(found)
-}
-
-/// The hosts that never use a proxy.
-const LOOPBACK_HOSTS: &str = "localhost,127.0.0.0/8,::1";
-
 /// Docker's certificate directory, with a subdirectory for each `HOST[:PORT]`.
 const CERTS_DIR: &str = "/etc/docker/certs.d";
 
@@ -175,36 +150,3 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Longer than any timeout that a caller sets on a request.
 const READ_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
-
-#[cfg(test)]
-mod tests {
-    use std::io::{BufRead, BufReader, Write};
-    use std::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn loopback_bypasses_the_proxy() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let server = std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
-            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
-        });
-
-        // Nothing listens on this port.
-        let set = |name: &str| (name == "HTTP_PROXY").then(|| "http://127.0.0.1:1".to_owned());
-        let tls = TlsSettings::default().insecure_config().unwrap();
-        let mut client = Client::builder().tls_backend_preconfigured(tls);
-        for proxy in proxies(set).unwrap() {
-            client = client.proxy(proxy);
-        }
-        let client = client.build().unwrap();
-        client.get(format!("http://{address}/v2/")).send().await.unwrap();
-        server.join().unwrap();
-
-        let wrong = |name: &str| (name == "https_proxy").then(|| "http://[".to_owned());
-        assert_eq!(proxies(wrong).unwrap_err(), "HTTPS_PROXY is not a valid proxy address");
-    }
-}

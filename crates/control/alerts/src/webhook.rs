@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use base::{Id, Timestamp};
+use http_client::ViaProxy;
 use reqwest::{StatusCode, Url, header};
 use types::{AlertMessage, AlertProblem, AlertTarget, Fault};
 
@@ -17,8 +18,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum DeliveryError {
     #[error("cannot reach {origin}: {reason}")]
     Unreachable { origin: String, reason: String },
-    #[error("{origin} responded with {status}")]
-    Rejected { origin: String, status: StatusCode, retry_after: Option<Duration> },
+    #[error("{origin} responded with {status}{via}")]
+    Rejected { origin: String, status: StatusCode, via: ViaProxy, retry_after: Option<Duration> },
 }
 
 /// Checks a webhook's URL. The error doesn't quote it.
@@ -90,15 +91,19 @@ pub(crate) async fn send(
         }
     };
     let response = request.timeout(REQUEST_TIMEOUT).send().await;
-    let response =
-        response.map_err(|error| unreachable(base::chain(&error.without_url()).to_string()))?;
+    let response = response.map_err(|error| {
+        let via = ViaProxy::of_error(&error);
+        unreachable(format!("{}{via}", base::chain(&error.without_url())))
+    })?;
     let status = response.status();
     if status.is_success() {
         return Ok(());
     }
     let seconds = response.headers().get(header::RETRY_AFTER);
     let seconds = seconds.and_then(|value| value.to_str().ok()?.parse().ok());
-    Err(DeliveryError::Rejected { origin, status, retry_after: seconds.map(Duration::from_secs) })
+    let via = ViaProxy::of_response(&response);
+    let retry_after = seconds.map(Duration::from_secs);
+    Err(DeliveryError::Rejected { origin, status, via, retry_after })
 }
 
 #[cfg(test)]

@@ -62,7 +62,10 @@ impl AcmeHttp {
         drop(clients);
         let request =
             client.request(head.method, url).headers(head.headers).timeout(REQUEST_TIMEOUT);
-        let response = request.body(body.collect().await?.to_bytes()).send().await?;
+        let response = request.body(body.collect().await?.to_bytes()).send().await;
+        let response = response.map_err(|error| {
+            format!("{}{}", base::chain(&error), http_client::ViaProxy::of_error(&error))
+        })?;
         let (parts, body) = http::Response::from(response).into_parts();
         let wait =
             retry_after(&parts.headers, SystemTime::now()).filter(|_| !parts.status.is_success());

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use http_client::TlsFailure;
+use http_client::{TlsFailure, ViaProxy};
 use interfaces::runtime::RegistryAuth;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
@@ -325,9 +325,16 @@ fn check_status(
     response: &Response,
     what: &str,
 ) -> Result<(), LoginError> {
+    let via = ViaProxy::of_response(response);
     match response.status() {
         status if status.is_success() => Ok(()),
-        status => Err(refusal(registry, what, status, "", retry_after(response))),
+        status @ (StatusCode::FORBIDDEN | StatusCode::PROXY_AUTHENTICATION_REQUIRED)
+            if via.is_used() =>
+        {
+            let hint = "if the proxy has refused the request, add the registry to NO_PROXY";
+            Err(LoginError::Final(failed(registry, &format!("returned {status}{via}; {hint}"))))
+        }
+        status => Err(refusal(registry, what, status, &via.to_string(), retry_after(response))),
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use http_client::ViaProxy;
 use interfaces::runtime::BoxStream;
 use reqwest::{Url, header};
 
@@ -69,7 +70,8 @@ impl RegistryClient {
             let response = redirect::send(url, follow, get).await;
             let response = response.map_err(|error| failed(step, &error))?;
             if !response.status().is_success() {
-                let problem = format!("the server returned {}", response.status());
+                let via = ViaProxy::of_response(&response);
+                let problem = format!("the server returned {}{via}", response.status());
                 return Err(match response.status() {
                     reqwest::StatusCode::NOT_FOUND => {
                         RegistryError::DownloadMissing { step, problem }

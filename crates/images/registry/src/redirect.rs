@@ -3,6 +3,7 @@
 //! The HTTP client follows none itself. The caller builds the request again for every hop, so it
 //! decides from the hop's URL which credentials to attach, and can send a streamed body again.
 
+use http_client::ViaProxy;
 use reqwest::header::LOCATION;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
@@ -22,6 +23,8 @@ pub(crate) enum RedirectPolicy {
 pub enum SendError {
     #[error(transparent)]
     Http(reqwest::Error),
+    #[error("no response{0}")]
+    Proxied(ViaProxy, #[source] reqwest::Error),
     #[error("it redirects more than {REDIRECTS_MAX} times")]
     TooManyRedirects,
     #[error("it redirects from HTTPS to {0}, which is not encrypted")]
@@ -33,14 +36,17 @@ pub enum SendError {
 impl From<reqwest::Error> for SendError {
     /// Drops the URL, which may carry a signature.
     fn from(error: reqwest::Error) -> Self {
-        Self::Http(error.without_url())
+        match ViaProxy::of_error(&error) {
+            via if via.is_used() => Self::Proxied(via, error.without_url()),
+            _ => Self::Http(error.without_url()),
+        }
     }
 }
 
 impl SendError {
     /// Returns `true` if a retry would fail in the same way.
     pub(crate) fn is_final(&self) -> bool {
-        !matches!(self, Self::Http(error) if !error.is_builder())
+        !matches!(self, Self::Http(error) | Self::Proxied(_, error) if !error.is_builder())
     }
 }
 

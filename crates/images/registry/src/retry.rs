@@ -5,6 +5,7 @@
 use std::io;
 use std::time::{Duration, SystemTime};
 
+use http_client::ViaProxy;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
@@ -66,12 +67,13 @@ impl RequestError {
             return Ok(response);
         }
         let after = retry_after(&response);
+        let via = ViaProxy::of_response(&response);
         let body = read_body(response, ERROR_BODY_BYTES_MAX).await.unwrap_or_default();
         let ErrorResponse { errors, other } = serde_json::from_slice(&body).unwrap_or_default();
         let others = REASON_FIELDS.iter().filter_map(|field| other.get(*field)?.as_str());
         let mut reasons = errors.iter().map(|entry| entry.message.as_str()).chain(others);
         let reason = reasons.find(|reason| !reason.is_empty());
-        let words = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        let words = reason.map_or_else(|| via.to_string(), |reason| format!("{via}: {reason}"));
         let codes = errors.into_iter().map(|entry| entry.code).collect();
         Err(Self::Refused { status, codes, words, after })
     }

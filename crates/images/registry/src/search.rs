@@ -3,6 +3,7 @@
 //! Credentials are sent only to the registry that the search term names.
 
 use futures::future::BoxFuture;
+use http_client::ViaProxy;
 use interfaces::runtime::RegistryAuth;
 use serde::{Deserialize, Serialize};
 
@@ -93,6 +94,7 @@ async fn search(
     let response = response.map_err(|error| failed(STEP, &error))?;
     let broken = |error: reqwest::Error| failed(STEP, &error.without_url());
     let status = response.status();
+    let via = ViaProxy::of_response(&response);
     let body = read_body(response, DOCUMENT_BYTES_MAX as usize).await.map_err(broken)?;
     let problem = match (status.as_u16(), serde_json::from_slice::<Page>(&body)) {
         (200, Ok(page)) => return Ok(page.results.into_iter().take(limit).collect()),
@@ -101,8 +103,8 @@ async fn search(
              lists their tags",
             connection.url("/v2/_catalog")
         ),
-        (401 | 403, _) => format!("{host} returned {status}; log in first"),
-        _ => format!("{host} returned {status}"),
+        (401 | 403, _) => format!("{host} returned {status}{via}; log in first"),
+        _ => format!("{host} returned {status}{via}"),
     };
     Err(refused(STEP, problem))
 }
