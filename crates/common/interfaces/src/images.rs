@@ -24,8 +24,8 @@ pub struct ImageLinks {
     /// `None` until a manager has sent it.
     pub table: watch::Sender<Option<SharedImages>>,
     pub provider: ImageProvider,
-    /// This node's CPU architecture, which selects among the variants of an image.
-    pub architecture: String,
+    /// This node's platform, which selects among the variants of an image.
+    pub platform: types::Platform,
 }
 
 /// This node's copy of the cluster's image records.

@@ -107,7 +107,7 @@ fn replica_rank(
 ) -> (bool, bool, usize) {
     let has_it = image.image_ids().any(|id| node.reports_image(id))
         || kept.is_some_and(|kept| kept.contains(&*image.id));
-    let may_run = node.is_schedulable() && image.runs_on(&node.description.platform.architecture);
+    let may_run = node.is_schedulable() && image.runs_on(&node.description.platform);
     (!has_it, !may_run, kept.map_or(0, BTreeSet::len))
 }
 

@@ -62,17 +62,11 @@ impl ImageIndex {
         &self.variants
     }
 
-    /// Returns the variant for a node with this architecture. Like the image store, it prefers the
-    /// baseline to a variant such as `amd64/v3`, which not every CPU can run.
+    /// Returns the best variant for a node with this platform.
     #[must_use]
-    pub fn variant_for(&self, architecture: &str) -> Option<&ImageVariant> {
-        let node = Platform {
-            architecture: architecture.to_owned(),
-            os: "linux".to_owned(),
-            variant: String::new(),
-        };
-        let runnable = self.variants.iter().filter(|variant| node.matches(&variant.platform));
-        runnable.min_by_key(|variant| !variant.platform.variant.is_empty())
+    pub fn variant_for(&self, node: &Platform) -> Option<&ImageVariant> {
+        let ranked = self.variants.iter().filter_map(|it| Some((node.rank(&it.platform)?, it)));
+        ranked.min_by_key(|(rank, _)| *rank).map(|(_, variant)| variant)
     }
 }
 
@@ -128,9 +122,16 @@ mod tests {
             variant("d", "arm", "v6"),
         ];
         let index = index(&variants.each_ref());
-        assert_eq!(index.variant_for("x86_64"), Some(&variants[1]));
-        assert_eq!(index.variant_for("armv7l"), Some(&variants[2]));
-        assert_eq!(index.variant_for("armv6l"), Some(&variants[3]));
-        assert_eq!(index.variant_for("aarch64"), None);
+        for (architecture, level, expected) in [
+            ("x86_64", "v4", Some(0)),
+            ("x86_64", "v2", Some(1)),
+            ("x86_64", "", Some(1)),
+            ("armv7l", "", Some(2)),
+            ("armv6l", "", Some(3)),
+            ("aarch64", "", None),
+        ] {
+            let node = variant("e", architecture, level).platform;
+            assert_eq!(index.variant_for(&node), expected.map(|at| &variants[at]), "{node:?}");
+        }
     }
 }

@@ -112,7 +112,7 @@ pub struct Platform {
     pub architecture: String,
     #[serde(rename = "OS")]
     pub os: String,
-    /// Such as `v7` for arm. A node also runs images for older variants.
+    /// Such as `v7` for arm or `v3` for amd64. A node also runs images for older variants.
     #[serde(skip_serializing_if = "is_default")]
     pub variant: String,
 }
@@ -148,6 +148,23 @@ impl Platform {
             _ => true,
         };
         same(&self.architecture, &wanted.architecture) && same(&self.os, &wanted.os) && variant
+    }
+
+    /// Ranks an image's platform for a machine with this one. Lower is better, and `None` means
+    /// that the image can't run. The newest variant is best, but a machine whose own variant is
+    /// unknown prefers the oldest, which is the most likely to run.
+    #[must_use]
+    pub fn rank(&self, image: &Self) -> Option<u32> {
+        let unmarked = match Self::normalize_architecture(&image.architecture) {
+            "arm64" => 8,
+            "arm" => 7,
+            _ => 1,
+        };
+        self.matches(image).then(|| match (self.variant_number(), image.variant_number()) {
+            (Some(own), Some(marked)) => 2 * (own - marked),
+            (Some(own), None) => 2 * own.saturating_sub(unmarked) + 1,
+            (None, marked) => marked.unwrap_or(0),
+        })
     }
 }
 

@@ -84,22 +84,22 @@ impl SharedImage {
     }
 
     #[must_use]
-    pub fn runs_on(&self, architecture: &str) -> bool {
+    pub fn runs_on(&self, node: &Platform) -> bool {
         match &self.index {
-            Some(index) => index.variant_for(architecture).is_some(),
+            Some(index) => index.variant_for(node).is_some(),
             None => {
-                Platform::normalize_architecture(architecture)
+                Platform::normalize_architecture(&node.architecture)
                     == Platform::normalize_architecture(&self.architecture)
             }
         }
     }
 
-    /// Returns the record with the ID of the variant that a node of this architecture uses. A node
+    /// Returns the record with the ID of the variant that a node with this platform uses. A node
     /// that can run none of them gets the first.
     #[must_use]
-    pub fn for_architecture(mut self, architecture: &str) -> Self {
+    pub fn for_platform(mut self, node: &Platform) -> Self {
         if let Some(index) = &self.index
-            && let Some(variant) = index.variant_for(architecture).or(index.variants().first())
+            && let Some(variant) = index.variant_for(node).or(index.variants().first())
         {
             self.id.clone_from(&variant.id);
             self.architecture.clone_from(&variant.platform.architecture);

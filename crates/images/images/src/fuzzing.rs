@@ -5,7 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use registry::ImageConfig;
-use registry::manifest::{Manifest, ManifestIndex, choose_platform};
+use registry::manifest::{Manifest, ManifestIndex};
+use registry::platform::choose_entry;
 
 use crate::apply::apply_layer;
 use crate::archive;
@@ -37,7 +38,7 @@ pub fn image_documents(bytes: &[u8]) {
     }
     drop(serde_json::from_slice::<Manifest>(bytes));
     if let Ok(index) = serde_json::from_slice::<ManifestIndex>(bytes) {
-        let _ = choose_platform(&index.manifests).is_some_and(|entry| entry.is_index());
+        let _ = choose_entry(&index.manifests, None).is_some_and(|entry| entry.is_index());
     }
 }
 

@@ -1,9 +1,11 @@
 //! Tells which platform an image is for, and picks among the variants of a multi-platform image.
 
 pub use dockerfile::ImagePlatform;
-use registry::manifest::{Platform, architecture};
+use registry::manifest::Platform;
+pub use registry::platform::host;
+use registry::platform::{architecture, rank_here};
 
-/// Returns this machine's platform.
+/// Returns the baseline of this machine's architecture, which builds target by default.
 #[must_use]
 pub fn native() -> ImagePlatform {
     ImagePlatform {
@@ -34,12 +36,30 @@ pub fn choose<'a, T>(
     ranked.min_by_key(|(differs, _)| *differs).map(|(_, item)| item)
 }
 
-/// Converts a platform for the registry client, which takes `None` for this machine's.
+/// Returns the item that runs best on this machine, or else one with its architecture.
+pub fn choose_for_host<T>(items: &[T], config_json: impl Fn(&T) -> &str) -> Option<&T> {
+    let ranked = items.iter().filter_map(|item| Some((rank(config_json(item))?, item)));
+    let best = ranked.min_by_key(|(rank, _)| *rank).map(|(_, item)| item);
+    best.or_else(|| choose(items, &native(), config_json))
+}
+
+/// Returns `true` if this machine can run an image without an emulator.
 #[must_use]
-pub fn for_registry(platform: &ImagePlatform) -> Option<Platform> {
-    (*platform != native()).then(|| Platform {
+pub fn runs_here(config_json: &str) -> bool {
+    rank(config_json).is_some()
+}
+
+/// Converts a platform for the registry client.
+#[must_use]
+pub fn for_registry(platform: &ImagePlatform) -> Platform {
+    Platform {
         os: platform.os.clone(),
         architecture: platform.architecture.clone(),
         variant: Some(platform.variant.clone()).filter(|variant| !variant.is_empty()),
-    })
+    }
+}
+
+fn rank(config_json: &str) -> Option<u32> {
+    // Hand-written configurations may leave out the operating system.
+    rank_here(&Platform { os: "linux".into(), ..for_registry(&of_config(config_json)) })
 }

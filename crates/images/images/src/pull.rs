@@ -134,7 +134,7 @@ async fn from_any_source<T, F: Future<Output = Result<T, ImageError>>>(
     attempt: impl Fn(Arc<RegistrySession>) -> F,
 ) -> Result<T, ImageError> {
     let name = parse_image_name(reference)?;
-    let platform = platform.and_then(platform::for_registry);
+    let platform = platform.map(platform::for_registry);
     for session in registry.mirror_sessions(&name, reference) {
         match attempt(Arc::new(session.for_platform(platform.clone()))).await {
             Ok(result) => return Ok(result),

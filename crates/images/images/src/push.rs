@@ -154,7 +154,7 @@ impl ImageStore {
         for ImageDocuments { manifest, .. } in described.iter().filter(|_| index.is_some()) {
             push.put(&manifest.digest, manifest).await?;
         }
-        let native = platform::choose(&described, &platform::native(), |own| &own.config.text);
+        let native = platform::choose_for_host(&described, |own| &own.config.text);
         let manifest = &native.unwrap_or(&described[0]).manifest;
         let top = index.as_ref().unwrap_or(manifest).clone();
         push.put(name.tag.as_ref().unwrap_or(&top.digest), &top).await?;

@@ -16,6 +16,7 @@ mod go_json;
 mod lookup;
 pub mod manifest;
 mod mirror;
+pub mod platform;
 mod proof;
 mod redirect;
 mod retry;

@@ -1,6 +1,4 @@
 //! Parses manifests and indexes in both the OCI and the Docker format.
-//!
-//! It also picks the entry of an index that can run on this machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,105 +85,9 @@ pub fn check_unambiguous(bytes: &[u8]) -> Result<(), RegistryError> {
     Ok(())
 }
 
-/// Returns the best entry for this machine, skipping attestations and other platforms.
-pub fn choose_platform(entries: &[Descriptor]) -> Option<&Descriptor> {
-    choose(entries, architecture(), variant())
-}
-
-/// Like [`choose_platform`], for the given platform if there is one.
-pub fn choose_for<'a>(
-    entries: &'a [Descriptor],
-    platform: Option<&Platform>,
-) -> Option<&'a Descriptor> {
-    let Some(platform) = platform else { return choose_platform(entries) };
-    let usual = (platform.architecture == "arm64").then_some("v8");
-    choose(entries, &platform.architecture, platform.variant.as_deref().or(usual))
-}
-
-fn choose<'a>(
-    entries: &'a [Descriptor],
-    architecture: &str,
-    variant: Option<&str>,
-) -> Option<&'a Descriptor> {
-    // Lower is better: the exact variant, then none, then older ones that this machine also runs.
-    let rank = |entry: &Descriptor| -> Option<u32> {
-        let Some(platform) = &entry.platform else { return Some(100) };
-        if platform.os != "linux" || platform.architecture != architecture {
-            return None;
-        }
-        match (platform.variant.as_deref(), variant) {
-            (None | Some(""), _) => Some(1),
-            (Some(theirs), Some(ours)) if theirs == ours => Some(0),
-            (Some(theirs), ours) => {
-                let theirs = variant_level(theirs)?;
-                let ours = variant_level(ours.unwrap_or("v1"))?;
-                (theirs <= ours).then(|| 2 + ours - theirs)
-            }
-        }
-    };
-    let ranked = entries.iter().filter_map(|entry| rank(entry).map(|rank| (rank, entry)));
-    ranked.min_by_key(|(rank, _)| *rank).map(|(_, entry)| entry)
-}
-
-/// Parses a variant such as `v7` into 7.
-fn variant_level(variant: &str) -> Option<u32> {
-    variant.strip_prefix('v')?.parse().ok()
-}
-
-/// Returns this machine's architecture as images name it, such as `amd64`.
-pub fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        other => other,
-    }
-}
-
-fn variant() -> Option<&'static str> {
-    match std::env::consts::ARCH {
-        "aarch64" => Some("v8"),
-        "arm" => Some("v7"),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn entry(name: &str) -> Descriptor {
-        let mut parts = name.split('/');
-        let mut next = || parts.next().unwrap_or_default().to_owned();
-        let platform = Platform {
-            os: next(),
-            architecture: next(),
-            variant: Some(next()).filter(|variant| !variant.is_empty()),
-        };
-        Descriptor { digest: name.into(), platform: Some(platform), ..Descriptor::default() }
-    }
-
-    #[test]
-    fn the_best_platform_is_chosen() {
-        for (entries, architecture, variant, chosen) in [
-            (vec!["linux/arm64/v8", "linux/amd64"], "amd64", None, Some("linux/amd64")),
-            (vec!["unknown/unknown", "linux/amd64"], "amd64", None, Some("linux/amd64")),
-            (vec!["windows/amd64"], "amd64", None, None),
-            (vec!["linux/amd64/v3", "linux/amd64"], "amd64", None, Some("linux/amd64")),
-            (vec!["linux/amd64/v3"], "amd64", None, None),
-            (vec!["linux/arm64", "linux/arm64/v8"], "arm64", Some("v8"), Some("linux/arm64/v8")),
-            (
-                vec!["linux/arm/v5", "linux/arm/v6", "linux/arm/v8"],
-                "arm",
-                Some("v7"),
-                Some("linux/arm/v6"),
-            ),
-        ] {
-            let entries: Vec<Descriptor> = entries.into_iter().map(entry).collect();
-            let found = choose(&entries, architecture, variant).map(|d| d.digest.as_str());
-            assert_eq!(found, chosen, "{entries:?}");
-        }
-    }
 
     #[test]
     fn null_is_read_as_an_empty_value() {

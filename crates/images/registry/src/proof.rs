@@ -7,9 +7,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::digest::digest_of;
-use crate::manifest::{Manifest, ManifestIndex, choose_platform};
+use crate::manifest::{Manifest, ManifestIndex};
+use crate::platform::runnable_entries;
 
 /// The documents from a digest down to one platform's manifest, exactly as the registry sent them.
+/// The manifests of other platforms may follow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestChain(pub Vec<String>);
 
@@ -27,12 +29,13 @@ impl ManifestChain {
         Some(platforms.filter(|platform| platform.os != "unknown").count())
     }
 
-    /// `true` if a pull of `digest` on this machine would give the image `id`.
+    /// `true` if a pull of `digest` on this machine would give the image `id`, or a newer variant
+    /// of it. A node with an older CPU is therefore a source too.
     pub fn proves(&self, digest: &str, id: &str) -> bool {
-        let mut expected = digest.to_owned();
+        let mut expected = vec![digest.to_owned()];
         for document in &self.0 {
             let bytes = document.as_bytes();
-            if digest_of(bytes) != expected {
+            if !expected.contains(&digest_of(bytes)) {
                 return false;
             }
             if !super::manifest::is_index(bytes) {
@@ -40,8 +43,8 @@ impl ManifestChain {
                 return manifest.is_ok_and(|manifest| manifest.config.digest == id);
             }
             let Ok(index) = serde_json::from_slice::<ManifestIndex>(bytes) else { return false };
-            let Some(chosen) = choose_platform(&index.manifests) else { return false };
-            expected.clone_from(&chosen.digest);
+            let runnable = runnable_entries(&index.manifests);
+            expected = runnable.into_iter().map(|entry| entry.digest.clone()).collect();
         }
         false
     }
@@ -52,7 +55,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::manifest::architecture;
+    use crate::platform::architecture;
 
     fn manifest(id: &str) -> String {
         json!({ "config": { "mediaType": "", "digest": id, "size": 1 }, "layers": [] }).to_string()

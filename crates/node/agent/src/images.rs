@@ -20,7 +20,7 @@ pub(crate) fn apply_update(links: Option<&ImageLinks>, message: v1::SharedImages
         }
         let changed = message.changed.into_iter().flat_map(SharedImage::try_from);
         for image in changed {
-            table.records.insert(image.key(), image.for_architecture(&links.architecture));
+            table.records.insert(image.key(), image.for_platform(&links.platform));
         }
     });
 }

@@ -7,7 +7,7 @@
 use buildkit::{BuildError, BuildInput, Vertex, digest};
 use dockerfile::{BaseImage, ImagePlatform, ImageRequest};
 use futures::TryStreamExt;
-use interfaces::runtime::{ContainerBackend, PullItem, RegistryAuth};
+use interfaces::runtime::{PullItem, RegistryAuth};
 use runtime::build::LayerStack;
 use runtime::platform;
 use serde_json::Value;
@@ -59,7 +59,7 @@ impl<'a> Build<'a> {
         let registry = self.runtime().images().registry();
         let login = self.login(reference).await?;
         let wanted = platform::for_registry(platform);
-        let config = registry.fetch_config(reference, wanted.as_ref(), login).await;
+        let config = registry.fetch_config(reference, Some(&wanted), login).await;
         let is_from_worker = self
             .image_sharing()
             .shared_image(reference)
@@ -111,7 +111,9 @@ impl<'a> Build<'a> {
                 self.runtime().images().pull_layers((reference, id), platform, &all, login);
             return pulled.await.map_err(BuildError::new);
         }
-        let mut items = self.runtime().pull_image(reference, self.login(reference).await?);
+        let login = self.login(reference).await?;
+        let mut items =
+            self.runtime().images().pull_variant(reference, Some(platform.clone()), login);
         while let Some(PullItem::Progress(step)) =
             items.try_next().await.map_err(BuildError::new)?
         {

@@ -69,7 +69,7 @@ impl Build<'_> {
                 None => variant.image.clone(),
             });
         }
-        let native = platform::choose(&variants, &platform::native(), |image| &image.config_json);
+        let native = platform::choose_for_host(&variants, |image| &image.config_json);
         let id = digest(native.unwrap_or(&variants[0]).config_json.as_bytes());
         let mut response = ExportResponse::from(ID_KEYS.map(|key| (key.to_owned(), id.clone())));
         let names = &options.names;

@@ -99,7 +99,7 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
     let peers = Arc::new(Peers::new(cluster.clone()));
     let architecture = std::env::consts::ARCH.to_owned();
     let sharing =
-        ImageSharing::open(data_dir, architecture.clone(), runtime.clone(), cluster, peers);
+        ImageSharing::open(data_dir, runtime::platform::host(), runtime.clone(), cluster, peers);
     BuildHost {
         runtime,
         networks: Arc::new(networks),

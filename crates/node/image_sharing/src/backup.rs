@@ -46,7 +46,7 @@ impl ImageSharing {
         // A worker's name is applied only on use, and this host may have a newer build.
         let takes_name = record.is_current
             && !record.is_from_worker()
-            && record.clone().for_architecture(&self.architecture).id == offer.id
+            && record.clone().for_platform(&self.platform).id == offer.id
             && self.runtime.find_image(&record.name).await?.is_none();
         offer.references = Vec::from_iter(takes_name.then(|| record.name.clone()));
 

@@ -28,7 +28,7 @@ use peers::Peers;
 use runtime::ContainerRuntime;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::timeout;
-use types::{ErrorCode, Fault, ImageName, ImageOrigin, SharedImage};
+use types::{ErrorCode, Fault, ImageName, ImageOrigin, Platform, SharedImage};
 use wire::v1::image_report::Report;
 
 use ledger::LedgerFile;
@@ -59,8 +59,8 @@ pub struct ImageSharing {
     runtime: ContainerRuntime,
     cluster: Arc<dyn ImageReporter>,
     peers: Arc<Peers>,
-    /// This host's CPU architecture, as `uname -m` prints it.
-    architecture: String,
+    /// This host's platform, as the node reports it to the managers.
+    platform: Platform,
     /// The cluster's image records; `None` until the managers have sent them.
     table: watch::Sender<Option<SharedImages>>,
     ledger: LedgerFile,
@@ -80,7 +80,7 @@ impl ImageSharing {
     #[must_use]
     pub fn open(
         data_dir: &Path,
-        architecture: String,
+        platform: Platform,
         runtime: ContainerRuntime,
         cluster: Arc<dyn ImageReporter>,
         peers: Arc<Peers>,
@@ -89,7 +89,7 @@ impl ImageSharing {
             runtime,
             cluster,
             peers,
-            architecture,
+            platform,
             table: watch::Sender::default(),
             ledger: LedgerFile::open(data_dir),
             announcing: Mutex::default(),
@@ -161,7 +161,7 @@ impl ImageSharing {
     }
 
     fn runnable_image(&self, reference: &str) -> Option<SharedImage> {
-        self.shared_image(reference).filter(|record| record.runs_on(&self.architecture))
+        self.shared_image(reference).filter(|record| record.runs_on(&self.platform))
     }
 
     /// Returns the reference under which this node stores an image. A digest that pins a shared
@@ -317,8 +317,8 @@ impl ImageSharing {
         let name = ImageName::parse(reference)
             .map_or_else(|_| reference.to_owned(), |name| name.to_string());
         if let Some(local) = self.runtime.find_image(reference).await? {
-            let is_foreign = is_from_registry(&local)
-                && local.architecture != runtime::platform::native().architecture;
+            let is_foreign =
+                is_from_registry(&local) && !runtime::platform::runs_here(&local.config_json);
             // After a name is withdrawn, its copy stays for as long as a container uses it.
             let is_stale = self.table.borrow().is_some()
                 && !is_from_registry(&local)
@@ -352,7 +352,7 @@ impl ImageSharing {
         let sharing = Arc::clone(self);
         ImageLinks {
             table: self.table.clone(),
-            architecture: self.architecture.clone(),
+            platform: self.platform.clone(),
             provider: Arc::new(move |reference, login| {
                 let sharing = Arc::clone(&sharing);
                 Box::pin(async move { sharing.provide_for_task(&reference, login).await })

@@ -122,7 +122,7 @@ impl Node {
         let csi = csi_volumes::open(&runtime);
         let image_sharing = Arc::new(ImageSharing::open(
             &options.data_dir,
-            machine.architecture.clone(),
+            machine.platform(),
             runtime.clone(),
             status.clone(),
             Arc::clone(&peers),

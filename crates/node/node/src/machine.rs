@@ -33,6 +33,10 @@ impl HostInfo {
         }
     }
 
+    pub(crate) fn platform(&self) -> Platform {
+        Platform { architecture: self.architecture.clone(), ..runtime::platform::host() }
+    }
+
     pub(crate) fn description(
         &self,
         options: &NodeOptions,
@@ -44,11 +48,7 @@ impl HostInfo {
         let sandbox = &runtime.options().defaults.sandbox;
         NodeDescription {
             hostname: options.hostname.clone(),
-            platform: Platform {
-                architecture: self.architecture.clone(),
-                os: "linux".into(),
-                ..Platform::default()
-            },
+            platform: self.platform(),
             resources: Resources {
                 cpu_nanos: self.cpus * 1_000_000_000,
                 memory_bytes: self.memory_bytes,

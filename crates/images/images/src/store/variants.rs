@@ -1,8 +1,8 @@
 //! Stores multi-platform images.
 //!
-//! Each variant is an image of its own. The names belong to one of them, this machine's if there is
-//! one, and that record lists the others for each name. Code that knows nothing about platforms
-//! therefore finds the image that runs here.
+//! Each variant is an image of its own. The names belong to one of them, the best for this machine
+//! if it can run any, and that record lists the others for each name. Code that knows nothing about
+//! platforms therefore finds the image that runs here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ impl DiskStore {
         references: Vec<String>,
         digests: Vec<String>,
     ) -> Result<StoredImage, ImageError> {
-        let native = platform::choose(&images, &platform::native(), |image| &image.config_json);
+        let native = platform::choose_for_host(&images, |image| &image.config_json);
         let Some(id) = native.or(images.first()).map(|image| image.id.clone()) else {
             return Err(refused("cannot record the image", "it has no variants"));
         };

@@ -15,9 +15,8 @@ use tokio::time::timeout;
 use super::auth::RequestPurpose;
 use super::{REQUEST_TIMEOUT, RegistrySession, check_descriptor};
 use crate::error::{RegistryError, refused};
-use crate::manifest::{
-    Manifest, ManifestIndex, architecture, check_unambiguous, choose_for, is_index,
-};
+use crate::manifest::{Manifest, ManifestIndex, check_unambiguous, is_index};
+use crate::platform::{architecture, choose_entry};
 use crate::proof::ManifestChain;
 use crate::retry::RequestError;
 use crate::transport::read_body;
@@ -39,7 +38,7 @@ impl RegistrySession {
                 }
                 let index: ManifestIndex = self.parse(&bytes)?;
                 let platform = self.platform.as_ref();
-                let chosen = choose_for(&index.manifests, platform).ok_or_else(|| {
+                let chosen = choose_entry(&index.manifests, platform).ok_or_else(|| {
                     let wanted = platform.map_or(architecture(), |wanted| &wanted.architecture);
                     RegistryError::ImageMissing {
                         reference: self.display_name.clone(),

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::mock::{Request, Server};
 use crate::auth::tests::http;
-use crate::manifest::architecture;
+use crate::platform::architecture;
 use crate::{RegistryClient, digest_of};
 
 /// A registry with the tag `1`, which points to an index with one image.

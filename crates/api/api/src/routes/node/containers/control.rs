@@ -80,7 +80,7 @@ async fn choose_variant(
     let own = platform::native();
     let found = node.runtime.images().find(image).ok().flatten();
     let foreign =
-        found.filter(|it| !it.architecture.is_empty() && it.architecture != own.architecture);
+        found.filter(|it| !it.architecture.is_empty() && !platform::runs_here(&it.config_json));
     let warning = foreign.map(|image| {
         format!(
             "The requested image's platform ({}) does not match the detected host platform ({own}) \
