@@ -32,6 +32,10 @@ pub(crate) fn runtime_config(
         ..host_spec(host)?
     };
     spec.set_sandbox(&host.userns_mode, &host.runtime);
+    if runtime::is_cleared_entrypoint(&spec.command) {
+        // The runtime reads this command as "no entrypoint", and then runs the arguments alone.
+        spec.args.clone_from(&spec.command);
+    }
 
     let driver = log_driver(host);
     let (log_file_bytes, log_files) = driver.rotation();

@@ -16,6 +16,16 @@ fn call(host: &Host, line: &str) -> (u16, String) {
     (head[9..12].parse().unwrap(), body)
 }
 
+fn post(host: &Host, path: &str, body: &Value) -> (u16, String) {
+    let body = body.to_string();
+    let head = format!("POST {path} HTTP/1.0\r\nContent-Type: application/json\r\n");
+    let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+    let (head, mut stream) = raw_request(host, request.as_bytes());
+    let mut body = String::new();
+    stream.read_to_string(&mut body).unwrap();
+    (head[9..12].parse().unwrap(), body)
+}
+
 fn get(host: &Host, path: &str) -> Value {
     let (status, body) = call(host, &format!("GET {path}"));
     assert_eq!(status, 200, "{path}: {body}");
@@ -221,4 +231,16 @@ fn a_containers_output_ends_only_once_it_has_left_its_networks() {
         });
         host.run("container rm job").unwrap();
     }
+}
+
+#[test]
+fn a_container_with_an_empty_command_is_created_but_does_not_start() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let config = json!({ "Image": IMAGE, "Entrypoint": [""], "Cmd": [""] });
+    let (status, body) = post(host, "/containers/create?name=empty", &config);
+    assert_eq!(status, 201, "{body}");
+    assert_eq!(get(host, "/containers/empty/json")["Config"]["Cmd"], json!([""]));
+    let (status, body) = call(host, "POST /containers/empty/start");
+    assert!(status == 400 && body.contains("not found"), "{status} {body}");
 }
