@@ -41,17 +41,13 @@ pub(crate) enum CacheSource<'a> {
     Client(String, Vec<String>),
 }
 
-/// Rejects caches that can't work, before the build starts.
+/// Rejects invalid options of a cache export, before the build starts.
 pub(crate) fn check(job: &BuildJob) -> Result<()> {
     for Exporter { kind, attrs } in &job.cache_exports {
         match kind.as_str() {
-            "inline" => continue,
             "registry" => drop(cache_name(attrs)?),
             "local" => {}
-            _ => {
-                let known = "use registry, local or inline";
-                return Err(format!("{OPTION} type={kind} is not supported: {known}").into());
-            }
+            _ => continue,
         }
         parse_encoding(OPTION, attrs)?;
         flag(OPTION, attrs, "ignore-error", false)?;
@@ -60,17 +56,16 @@ pub(crate) fn check(job: &BuildJob) -> Result<()> {
             return Err(format!("{OPTION} mode={mode}: use min or max").into());
         }
     }
-    let is_unknown = |cache: &&Exporter| !matches!(cache.kind.as_str(), "registry" | "local");
-    match job.cache_imports.iter().find(is_unknown) {
-        Some(Exporter { kind, .. }) => {
-            Err(format!("--cache-from type={kind} is not supported: use registry or local").into())
-        }
-        None => Ok(()),
-    }
+    Ok(())
+}
+
+/// Returns `true` for a cache that is stored apart from the image, in a way that Shoal supports.
+pub(crate) fn is_exchanged(cache: &Exporter) -> bool {
+    matches!(cache.kind.as_str(), "registry" | "local")
 }
 
 pub(crate) fn has_all_stages(cache: &Exporter) -> bool {
-    cache.attrs.get("mode").is_some_and(|mode| mode == "max")
+    is_exchanged(cache) && cache.attrs.get("mode").is_some_and(|mode| mode == "max")
 }
 
 fn cache_name(attrs: &BTreeMap<String, String>) -> Result<ImageName> {
@@ -84,9 +79,25 @@ fn client_store(attrs: &BTreeMap<String, String>, key: &str) -> String {
 }
 
 impl Build<'_> {
+    /// A cache only saves time, so a Compose file that is shared with CI must build without it.
+    pub(crate) async fn warn_of_unsupported_caches(self) -> Result<()> {
+        let imports = self.job.cache_imports.iter().map(|cache| ("--cache-from", cache));
+        let exports = self.job.cache_exports.iter().map(|cache| (OPTION, cache));
+        for (option, cache @ Exporter { kind, .. }) in imports.chain(exports) {
+            if !is_exchanged(cache) && kind != "inline" {
+                let warning = format!(
+                    "WARNING: ignoring {option} type={kind}: only registry, local and inline \
+                     caches are supported"
+                );
+                self.job.vertex(&warning).run(std::future::ready(Ok(()))).await?;
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) async fn export_caches(self, built: &[BuiltImage]) -> Result<ExportResponse> {
         let mut response = ExportResponse::new();
-        for cache in self.job.cache_exports.iter().filter(|cache| cache.kind != "inline") {
+        for cache in self.job.cache_exports.iter().filter(|cache| is_exchanged(cache)) {
             let place = if cache.kind == "local" { "client directory" } else { "registry" };
             let vertex = self.job.vertex(&format!("exporting cache to {place}"));
             match vertex.run(self.export_cache(cache, built)).await {

@@ -83,8 +83,8 @@ impl Build<'_> {
             && job.entitlements.is_empty()
             && job.attr("requestid").is_empty()
             && matches!(options.plan.network.as_str(), "" | "none")
-            && job.cache_exports.iter().all(|cache| cache.kind == "inline")
-            && job.cache_imports.iter().all(|cache| cache.kind == "registry")
+            && !job.cache_exports.iter().any(crate::cache_exchange::is_exchanged)
+            && job.cache_imports.iter().all(|cache| cache.kind != "local")
     }
 
     /// The name under which the image is fetched back, unless the build has to run on this node.

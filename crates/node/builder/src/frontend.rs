@@ -45,6 +45,7 @@ impl Build<'_> {
         pace: StepOrder,
     ) -> Result<BuildOutput> {
         let mut options = JobOptions::parse(self.job, &self.builder.platform, pace)?;
+        self.warn_of_unsupported_caches().await?;
         if upload.is_some() || pace == StepOrder::Sequential {
             return self.solve_here(options, upload, pace).await;
         }

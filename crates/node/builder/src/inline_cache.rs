@@ -44,9 +44,8 @@ impl Build<'_> {
     ) -> Imported {
         let mut imported = Imported::new();
         let mut named = BTreeSet::from_iter(list(self.job, "cache-from"));
-        named.extend(
-            self.job.cache_imports.iter().filter_map(|item| item.attrs.get("ref").cloned()),
-        );
+        let in_registries = self.job.cache_imports.iter().filter(|cache| cache.kind == "registry");
+        named.extend(in_registries.filter_map(|cache| cache.attrs.get("ref").cloned()));
         for cache in self.job.cache_imports.iter().filter(|cache| cache.kind == "local") {
             let source = cache.attrs.get("src").map_or("", String::as_str);
             let vertex = self.job.vertex(&format!("importing cache manifest from {source}"));

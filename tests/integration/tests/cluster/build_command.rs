@@ -77,6 +77,18 @@ fn options_of_a_build_reach_its_steps_and_its_results() {
 }
 
 #[test]
+fn a_cache_of_an_unsupported_type_only_causes_a_warning() {
+    let lab = booted(1).unwrap();
+    let site = Project::new(&lab);
+    site.write("Dockerfile", "FROM scratch\nCOPY Dockerfile /\n");
+    let answer = site.run(Tool::Shoal, "build --cache-from type=gha --cache-to type=s3,mode=max .");
+    assert_eq!(answer.code, 0, "{answer:?}");
+    for words in ["ignoring --cache-from type=gha", "ignoring --cache-to type=s3"] {
+        assert!(answer.err.contains(words), "{answer:?}");
+    }
+}
+
+#[test]
 fn a_build_that_fails_names_the_line_or_the_option() {
     let lab = booted(1).unwrap();
     let site = Project::new(&lab);
@@ -92,7 +104,7 @@ fn a_build_that_fails_names_the_line_or_the_option() {
         ("-t UPPER .", "--tag"),
         ("--secret id=a,src=absent .", "--secret"),
         ("--ssh default=.env .", "--ssh"),
-        ("--cache-to type=gha .", "--cache-to"),
+        ("--cache-to type=registry .", "--cache-to"),
         ("--sbom true .", "--sbom"),
         ("--push .", "--tag"),
     ] {
