@@ -89,6 +89,7 @@ fn node_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/images/{}/get", Here, Admin, node::image_transfer::save)
         .on(GET, "/images/{}/json", Here, View, images::get)
         .on(GET, "/images/{}/history", Here, View, images::history)
+        .on(GET, "/images/{}/attestations", Here, View, images::attestations)
         .on(GET, "/images/search", Here, View, node::registry::search)
         .on(POST, "/images/{}/push", Here, Admin, node::registry::push)
         .on(POST, "/images/{}/tag", Here, Admin, images::tag)

@@ -163,20 +163,25 @@ pub fn json_lines_as<T: Serialize + 'static>(
     kind: &'static str,
     items: impl Stream<Item = T> + Send + 'static,
 ) -> Response<Body> {
-    let line = |item: T| -> Result<Bytes, serde_json::Error> {
-        let mut line = serde_json::to_vec(&item)?;
+    let line = move |item: T| -> Result<Bytes, serde_json::Error> {
+        let mut line = Vec::from_iter((kind == JSON_SEQUENCE).then_some(RECORD_SEPARATOR));
+        serde_json::to_writer(&mut line, &item)?;
         line.push(b'\n');
         Ok(line.into())
     };
     stream(kind, items.map(line))
 }
 
-/// Picks the content type for JSON lines from the `Accept` header. The body is the same for all.
+/// In this format, each line starts with a record separator (RFC 7464).
+const JSON_SEQUENCE: &str = "application/json-seq";
+const RECORD_SEPARATOR: u8 = 0x1e;
+
+/// Picks the content type for JSON lines from the `Accept` header.
 #[must_use]
 pub fn json_lines_content_type(headers: &HeaderMap) -> &'static str {
     let wanted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let wanted = wanted.unwrap_or_default();
-    let kinds = ["application/jsonl", "application/x-ndjson"];
+    let kinds = ["application/jsonl", "application/x-ndjson", JSON_SEQUENCE];
     kinds.into_iter().find(|kind| wanted.contains(kind)).unwrap_or("application/json")
 }
 

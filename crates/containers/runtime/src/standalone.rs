@@ -44,6 +44,8 @@ pub struct StandaloneConfig {
     pub cgroup_parent: String,
     pub private_cgroup_namespace: bool,
     pub writable_cgroups: bool,
+    /// Applies to exec processes and health checks too. `None` selects the default.
+    pub umask: Option<u32>,
     /// `None` selects the defaults.
     pub masked_paths: Option<Vec<String>>,
     pub readonly_paths: Option<Vec<String>>,

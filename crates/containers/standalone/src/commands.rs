@@ -380,14 +380,17 @@ impl Supervisor {
         let updated = async {
             if is_live {
                 runtime
-                    .update_limits(&container.id, &after)
+                    .update_limits(&container.id, &after.replacing(&before))
                     .await
                     .or_fault(FaultStyle::Container)?;
             }
             self.store(container, settings).await
         };
         if let Err(fault) = updated.await {
-            if is_live && let Err(error) = runtime.update_limits(&container.id, &before).await {
+            if is_live
+                && let Err(error) =
+                    runtime.update_limits(&container.id, &before.replacing(&after)).await
+            {
                 tracing::warn!(
                     container.id = container.id,
                     %error,

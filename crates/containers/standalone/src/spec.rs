@@ -57,6 +57,7 @@ pub(crate) fn runtime_config(
         cgroup_parent: host.cgroup_parent.clone(),
         private_cgroup_namespace: host.cgroupns_mode == "private",
         writable_cgroups: host.security_opt.iter().any(|it| Privileges::is_writable_cgroups(it)),
+        umask: host.umask,
         masked_paths: host.masked_paths.given().cloned(),
         readonly_paths: host.readonly_paths.given().cloned(),
         console_size: (host.console_size != (0, 0)).then_some(host.console_size),

@@ -244,3 +244,27 @@ fn a_container_with_an_empty_command_is_created_but_does_not_start() {
     let (status, body) = call(host, "POST /containers/empty/start");
     assert!(status == 400 && body.contains("not found"), "{status} {body}");
 }
+
+#[test]
+fn the_additions_of_recent_api_versions_are_served() {
+    let lab = workstation();
+    let host = lab.host(1);
+    assert_eq!(get(host, &format!("/images/{IMAGE}/attestations")), json!([]));
+    assert_eq!(call(host, "GET /images/absent/attestations").0, 404);
+
+    idle(host, "--name model");
+    let model = get(host, "/containers/model/json");
+    let mut config = model["Config"].clone();
+    config["HostConfig"] = model["HostConfig"].clone();
+    config["HostConfig"]["Umask"] = json!(0o027);
+    assert_eq!(post(host, "/containers/create?name=masked", &config).0, 201);
+    host.run("start masked").unwrap();
+    let masks = script(host, "masked", "grep -h Umask /proc/1/status /proc/self/status").unwrap();
+    assert_eq!(masks.matches("0027").count(), 2, "{masks}");
+    assert_eq!(get(host, "/containers/masked/stats?stream=0&one-shot=1")["os_type"], "linux");
+
+    let request = "GET /events?since=1 HTTP/1.0\r\nAccept: application/json-seq\r\n\r\n";
+    let mut start = [0; 2];
+    raw_request(host, request.as_bytes()).1.read_exact(&mut start).unwrap();
+    assert_eq!(&start, b"\x1e{");
+}

@@ -265,6 +265,23 @@ pub struct HostConfig {
     pub readonly_paths: Words,
     #[serde(skip_serializing_if = "is_default")]
     pub init: Option<bool>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub umask: Option<u32>,
+}
+
+impl HostConfig {
+    /// Treats empty lists of block I/O limits as absent. In an update, they only remove limits
+    /// since API 1.55, and earlier clients send them by default.
+    pub fn forget_empty_device_limits(&mut self) {
+        fn forget<T>(list: &mut Nullable<Vec<T>>) {
+            list.is_given &= !list.value.is_empty();
+        }
+        forget(&mut self.blkio_weight_device);
+        forget(&mut self.blkio_device_read_bps);
+        forget(&mut self.blkio_device_write_bps);
+        forget(&mut self.blkio_device_read_iops);
+        forget(&mut self.blkio_device_write_iops);
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -38,6 +38,26 @@ pub struct ResourceLimits {
 }
 
 impl ResourceLimits {
+    /// Returns the limits to apply to a cgroup that has the `old` ones. The kernel keeps a device's
+    /// rate limit until it is overwritten, so a dropped one is set to zero, which lifts it.
+    #[must_use]
+    pub fn replacing(&self, old: &Self) -> Self {
+        let merge = |old: &[(String, u64)], new: &[(String, u64)]| {
+            let is_dropped = |path: &String| {
+                new.iter().all(|(kept, _)| kept != path) && std::fs::exists(path).unwrap_or(false)
+            };
+            let lifted = old.iter().filter(|it| is_dropped(&it.0)).map(|it| (it.0.clone(), 0));
+            lifted.chain(new.iter().cloned()).collect()
+        };
+        Self {
+            read_bps: merge(&old.read_bps, &self.read_bps),
+            write_bps: merge(&old.write_bps, &self.write_bps),
+            read_iops: merge(&old.read_iops, &self.read_iops),
+            write_iops: merge(&old.write_iops, &self.write_iops),
+            ..self.clone()
+        }
+    }
+
     /// Returns the OCI resources, without device rules and limits that the host lacks.
     pub(crate) fn resources(&self, host: &HostFeatures) -> Result<Resources, RuntimeError> {
         if self.cpu_shares == 1 {

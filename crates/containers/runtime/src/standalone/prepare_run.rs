@@ -165,6 +165,7 @@ fn add_standalone_settings(
         mount.options.retain(|option| option != "ro");
     }
     spec.annotations.clone_from(&config.annotations);
+    spec.process.user.umask = config.umask;
     let size = config.console_size.filter(|_| spec.process.terminal);
     spec.process.console_size = size.map(|(height, width)| ConsoleSize { height, width });
     Ok(())

@@ -229,7 +229,8 @@ fn clear<T: Default + PartialEq, const N: usize>(fields: [&mut T; N]) -> bool {
     fields.map(std::mem::take).iter().any(|value| *value != T::default())
 }
 
-/// Applies the fields that an update sets. Zero leaves a field unchanged.
+/// Applies the fields that an update sets. Zero and `null` leave a field unchanged, and an empty
+/// list of devices removes their limits.
 pub(crate) fn apply_update(host: &mut HostConfig, mut change: HostConfig) -> Result<(), Fault> {
     check_conflicts(host, &change).map_err(|fault| conflict(fault.message))?;
     take(&mut host.restart_policy, &mut change.restart_policy);
@@ -243,6 +244,11 @@ pub(crate) fn apply_update(host: &mut HostConfig, mut change: HostConfig) -> Res
     take(&mut host.cpuset_cpus, &mut change.cpuset_cpus);
     take(&mut host.cpuset_mems, &mut change.cpuset_mems);
     take(&mut host.blkio_weight, &mut change.blkio_weight);
+    take(&mut host.blkio_weight_device, &mut change.blkio_weight_device);
+    take(&mut host.blkio_device_read_bps, &mut change.blkio_device_read_bps);
+    take(&mut host.blkio_device_write_bps, &mut change.blkio_device_write_bps);
+    take(&mut host.blkio_device_read_iops, &mut change.blkio_device_read_iops);
+    take(&mut host.blkio_device_write_iops, &mut change.blkio_device_write_iops);
     take(&mut host.pids_limit, &mut change.pids_limit);
     host.pids_limit = host.pids_limit.map(|limit| limit.max(0));
     // Clients send back what `inspect` showed, so unchanged values are accepted.

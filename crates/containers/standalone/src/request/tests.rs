@@ -104,6 +104,22 @@ fn an_update_changes_limits_and_rejects_other_fields() {
 }
 
 #[test]
+fn an_update_replaces_or_removes_the_limits_of_devices() {
+    let rate = |rate: u64| json!([{ "Path": "/dev/null", "Rate": rate }]);
+    let config = |body: Value| docker_api::decode_value::<HostConfig>(body).unwrap();
+    let fields = ["BlkioDeviceReadBps", "BlkioDeviceWriteBps", "BlkioDeviceReadIOps"];
+    let mut host = config(fields.map(|field| (field, rate(1))).into_iter().collect());
+    let before = resources::limits(&host);
+    let change = fields.into_iter().zip([rate(2), json!([]), Value::Null]).collect();
+    resources::apply_update(&mut host, config(change)).unwrap();
+    assert!(host.blkio_device_write_bps.is_empty());
+
+    let live = resources::limits(&host).replacing(&before);
+    let expected = [2, 0, 1].map(|rate| vec![("/dev/null".to_owned(), rate)]);
+    assert_eq!([live.read_bps, live.write_bps, live.read_iops], expected);
+}
+
+#[test]
 fn random_binds_are_rejected_or_have_clean_targets() {
     let pieces = ["/", "/a", ":", ":/", "..", ".", "vol", ":ro", ",z", "é", ""];
     let mut random = base::IdGenerator::new(1);

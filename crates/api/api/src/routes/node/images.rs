@@ -269,6 +269,16 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     Ok(docker_api::json(&history))
 }
 
+/// Shoal doesn't store the attestations of an index, so every image has an empty list.
+pub(crate) async fn attestations(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    let platforms = platforms(&request)?;
+    if platforms.len() > 1 {
+        return Err(Fault::invalid("platform", "only one platform is supported"));
+    }
+    find_variant(&node, &request.parameter, platforms).await?;
+    Ok(docker_api::json(&Value::Array(Vec::new())))
+}
+
 /// Returns the platforms that a request names, as `linux/amd64`, as `amd64` or in JSON.
 pub(crate) fn platforms(request: &ApiRequest) -> Result<Vec<ImagePlatform>, Fault> {
     let texts = ["platform", "platforms"].into_iter().flat_map(|name| request.query.all(name));

@@ -28,6 +28,7 @@ pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let shown = move |(usage, before): &(Reading, Reading)| ContainerStats {
         name: name.clone(),
         id: id.clone(),
+        os_type: "linux".into(),
         ..stats_of(usage, before)
     };
     if at_once || first.usage.is_none() {

@@ -230,7 +230,10 @@ pub(crate) async fn rename(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn update(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
-    let change = request.json().await?;
+    let mut change: docker_api::object::create::HostConfig = request.json().await?;
+    if request.version() < (1, 55) {
+        change.forget_empty_device_limits();
+    }
     let container = standalone(&node, &request.parameter)?;
     let warnings =
         run_to_completion(async move { node.containers.update(&container, change).await }).await?;
