@@ -43,11 +43,13 @@ pub fn decode_value<T: DeserializeOwned + Default>(value: Value) -> Result<T, Js
 
 /// Parses a body. An empty one is `null`.
 pub(crate) fn parse_document(body: &[u8]) -> Result<Value, JsonError> {
-    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
-    if body.iter().all(u8::is_ascii_whitespace) {
+    let body = base::decode_verbatim(body);
+    let body =
+        body.map_err(|_| <JsonError as de::Error>::custom("invalid JSON: it is not UTF-8"))?;
+    if body.trim_ascii().is_empty() {
         return Ok(Value::Null);
     }
-    let mut parser = serde_json::Deserializer::from_slice(body);
+    let mut parser = serde_json::Deserializer::from_str(&body);
     let invalid = |error| <JsonError as de::Error>::custom(format!("invalid JSON: {error}"));
     let value = serde::Deserialize::deserialize(&mut parser).map_err(invalid)?;
     parser.end().map(|()| value).map_err(|_| de::Error::custom("unexpected content after JSON"))

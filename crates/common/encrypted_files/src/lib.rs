@@ -54,10 +54,5 @@ pub fn decrypt(keys: &AgeKeys, file: &[u8]) -> Result<Vec<u8>, DecryptError> {
 /// Both tools write UTF-8, but PowerShell's `>` and some editors save their output with a byte
 /// order mark. If such a file weren't recognized, its ciphertext would be deployed.
 fn as_written(file: &[u8]) -> Cow<'_, [u8]> {
-    match file {
-        [0xef | 0xfe | 0xff, ..] => {
-            base::decode_verbatim(file).map_or(file.into(), |text| text.into_bytes().into())
-        }
-        _ => file.into(),
-    }
+    base::decode_verbatim(file).map_or(file.into(), |text| text.into_bytes().into())
 }

@@ -1,6 +1,8 @@
 //! Decodes text files by their byte order mark and unifies their line ends, so that a file reads
 //! the same whichever editor saved it.
 
+use encoding_rs::UTF_8;
+
 /// The file is neither UTF-8 nor UTF-16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("is not text: save it as UTF-8")]
@@ -35,8 +37,8 @@ pub fn decode_document(bytes: &[u8]) -> Result<String, EncodingError> {
 /// comments in Latin-1. CRLF stays, because a heredoc copies its line ends into the image.
 #[must_use]
 pub fn decode_lossy(bytes: &[u8]) -> String {
-    let text = decode_verbatim(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into());
-    if has_lf_line_ends(&text) { text } else { unify_line_ends(&text) }
+    let text = UTF_8.decode(bytes).0;
+    if has_lf_line_ends(&text) { text.into_owned() } else { unify_line_ends(&text) }
 }
 
 /// Only decodes, for a value in which every character counts, such as a password.
@@ -44,18 +46,8 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
 /// # Errors
 /// The bytes aren't text.
 pub fn decode_verbatim(bytes: &[u8]) -> Result<String, EncodingError> {
-    let wide = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
-        let (units, rest) = bytes.as_chunks::<2>();
-        let text = String::from_utf16(&units.iter().map(|unit| read(*unit)).collect::<Vec<_>>());
-        text.ok().filter(|_| rest.is_empty()).ok_or(EncodingError)
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
-            std::str::from_utf8(rest).map(str::to_owned).map_err(|_| EncodingError)
-        }
-    }
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed { Err(EncodingError) } else { Ok(text.into_owned()) }
 }
 
 /// Converts CRLF and CR line ends to LF, for a format in which a CR has no other meaning.

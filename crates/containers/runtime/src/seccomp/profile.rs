@@ -92,8 +92,8 @@ impl CompileTarget {
 }
 
 fn parse(text: &[u8]) -> Result<Profile, String> {
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
-    serde_json::from_slice(text).map_err(|error| error.to_string())
+    let text = base::decode_verbatim(text).map_err(|error| format!("it {error}"))?;
+    serde_json::from_str(&text).map_err(|error| error.to_string())
 }
 
 /// Converts a profile to the format of the OCI specification, whose rules have no conditions.
