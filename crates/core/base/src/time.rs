@@ -98,32 +98,17 @@ impl Timestamp {
         Millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// Splits into (year, month, day, hour, minute, second, millisecond), UTC, proleptic Gregorian.
+    /// Returns the date and time in UTC. Times after the year 9999 are clamped to it.
     #[must_use]
-    pub fn civil(self) -> (u64, u64, u64, u64, u64, u64, u64) {
-        let millis = self.0 % 1_000;
-        let secs = self.0 / 1_000;
-        let days = secs / 86_400;
-        let rest = secs % 86_400;
-        // Days to date: H. Hinnant, "chrono-compatible low-level date algorithms", civil_from_days.
-        let z = days + 719_468;
-        let era = z / 146_097;
-        let doe = z % 146_097;
-        let yoe = (doe - doe / 1_460 + doe / 36_524 - doe / 146_096) / 365;
-        let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-        let mp = (5 * doy + 2) / 153;
-        let day = doy - (153 * mp + 2) / 5 + 1;
-        let month = if mp < 10 { mp + 3 } else { mp - 9 };
-        let year = yoe + era * 400 + u64::from(month <= 2);
-        (year, month, day, rest / 3_600, rest / 60 % 60, rest % 60, millis)
+    pub fn civil(self) -> jiff::civil::DateTime {
+        jiff::tz::Offset::UTC.to_datetime(clamped(i128::from(self.0) * 1_000_000))
     }
 }
 
 impl Display for Timestamp {
     /// RFC 3339 with milliseconds, in UTC.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (y, mo, d, h, mi, s, ms) = self.civil();
-        write!(f, "{y:04}-{mo:02}-{d:02}T{h:02}:{mi:02}:{s:02}.{ms:03}Z")
+        write!(f, "{:.3}Z", self.civil())
     }
 }
 
@@ -152,8 +137,12 @@ impl Sub<Millis> for Timestamp {
 /// Formats as RFC 3339 in UTC with all nine fractional digits, so that the strings sort by time.
 #[must_use]
 pub fn format_rfc3339_ns(ns: u64) -> String {
-    let (y, mo, d, h, mi, s, _) = Timestamp(ns / 1_000_000).civil();
-    format!("{y:04}-{mo:02}-{d:02}T{h:02}:{mi:02}:{s:02}.{:09}Z", ns % 1_000_000_000)
+    format!("{:.9}", clamped(ns.into()))
+}
+
+fn clamped(ns: i128) -> jiff::Timestamp {
+    let ns = ns.min(jiff::Timestamp::MAX.as_nanosecond());
+    jiff::Timestamp::from_nanosecond(ns).unwrap_or(jiff::Timestamp::MAX)
 }
 
 /// Parses an RFC 3339 time, such as `2026-11-22T18:59:59.123456789Z`, into nanoseconds since the
@@ -183,6 +172,7 @@ mod tests {
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400_123, "2000-02-29T00:00:00.123Z"),
             (1_795_373_999_999, "2026-11-22T18:59:59.999Z"),
+            (u64::MAX, "9999-12-30T22:00:00.999Z"),
         ] {
             assert_eq!(Timestamp(millis).to_string(), text);
         }

@@ -41,8 +41,7 @@ const STEM_BYTES_MAX: usize = 234;
 #[must_use]
 pub fn name(volume: &str, at: Timestamp) -> String {
     let stem = &volume[..volume.floor_char_boundary(STEM_BYTES_MAX)];
-    let (year, month, day, hour, minute, second, _) = at.civil();
-    format!("{stem}{SEPARATOR}{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}")
+    format!("{stem}{SEPARATOR}{}", at.civil().strftime("%Y%m%d-%H%M%S"))
 }
 
 /// The name of the volume that the retained data came from.

@@ -17,7 +17,9 @@ pub fn select_retained(times: &[u64], keep: BackupRetention) -> BTreeSet<usize> 
     let recent = times.last().map_or(0, |last| last.saturating_sub(DAY));
     let mut kept: BTreeSet<usize> = (0..times.len()).filter(|at| times[*at] >= recent).collect();
     let periods = |time: u64| {
-        let (year, month, ..) = Timestamp(time).civil();
+        let date = Timestamp(time).civil();
+        let [year, month] =
+            [date.year(), date.month().into()].map(|it| u64::from(it.unsigned_abs()));
         // Weeks begin on Monday; 1970 began on a Thursday.
         [time / HOUR, time / DAY, (time / DAY + 3) / 7, year * 12 + month, year]
     };

@@ -165,9 +165,6 @@ fn decode(number: u128) -> String {
 }
 
 fn clock(at: Timestamp) -> String {
-    let (_, _, _, h, m, s, ms) = at.civil();
-    match ms {
-        0 => format!("{h:02}:{m:02}:{s:02}"),
-        ms => format!("{h:02}:{m:02}:{s:02}.{ms:03}"),
-    }
+    let format = if at.0.is_multiple_of(1_000) { "%T" } else { "%T%.3f" };
+    at.civil().strftime(format).to_string()
 }

@@ -90,10 +90,7 @@ impl Files {
     ) -> io::Result<Written> {
         self.check_claimed()?;
         let place = self.target.name();
-        let (year, month, day, hour, minute, second, _) = now.civil();
-        let stem = &self.stem;
-        let name =
-            format!("{stem}-{year}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z{SUFFIX}");
+        let name = format!("{}-{}{SUFFIX}", self.stem, now.civil().strftime("%Y%m%dT%H%M%SZ"));
         self.target.put(&name, file)?;
         let read = store::export::import(self.target.get_uncached(&name)?, key);
         let is_read_back = read.is_ok();
