@@ -213,7 +213,7 @@ pub fn time_param(query: &Query, name: &str, now: Timestamp) -> Result<u64, Faul
         let message = format!("invalid value for {name}: \"{text}\" is not a valid time");
         Fault::new(ErrorCode::Invalid, message).hint("use a Unix timestamp or an RFC 3339 time")
     };
-    parse_time(text, now).ok_or_else(invalid)
+    types::parse_time(text, now).map(|at| at.0).ok_or_else(invalid)
 }
 
 /// Like [`time_param`], for the `until` filter, which may only be given once.
@@ -223,43 +223,12 @@ pub fn time_param(query: &Query, name: &str, now: Timestamp) -> Result<u64, Faul
 pub fn until_filter(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Fault> {
     match filters.values("until") {
         [] => Ok(None),
-        [text] => match parse_time(text, now) {
-            Some(at) => Ok(Some(Timestamp(at))),
+        [text] => match types::parse_time(text, now) {
+            Some(at) => Ok(Some(at)),
             None => Err(Fault::new(ErrorCode::Invalid, format!("invalid filter 'until={text}'"))),
         },
         _ => Err(Fault::new(ErrorCode::Invalid, "more than one until filter specified")),
     }
-}
-
-fn parse_time(text: &str, now: Timestamp) -> Option<u64> {
-    if text.is_empty() || text == "0" {
-        return Some(0);
-    }
-    if let Ok(seconds) = text.parse::<f64>() {
-        // Times before 1970 become zero.
-        return seconds.is_finite().then_some((seconds * 1_000.0) as u64);
-    }
-    if let Some(ns) = base::time::parse_rfc3339_ns(text) {
-        return Some(ns / 1_000_000);
-    }
-    let mut total = 0.0;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let unit_end = rest[digits..].find(|c: char| c.is_ascii_digit());
-        let end = unit_end.map_or(rest.len(), |at| digits + at);
-        let scale = match &rest[digits..end] {
-            "ms" => 1.0,
-            "s" => 1_000.0,
-            "m" => 60_000.0,
-            "h" => 3_600_000.0,
-            "d" => 86_400_000.0,
-            _ => return None,
-        };
-        total += rest[..digits].parse::<f64>().ok()? * scale;
-        rest = &rest[end..];
-    }
-    Some(now.0.saturating_sub(total as u64))
 }
 
 fn has_label(labels: &Labels, wanted: &str) -> bool {
@@ -309,12 +278,14 @@ mod tests {
             ("1h30m", Some(10_000_000 - 5_400_000)),
             ("1.5s", Some(10_000_000 - 1_500)),
             ("500h", Some(0)),
+            ("1970-01-02", Some(86_400_000)),
+            ("-62135596800.000000000", Some(0)),
             ("soon", None),
             ("5", Some(5_000)),
             ("5x", None),
             ("NaN", None),
         ] {
-            assert_eq!(parse_time(text, now), at, "{text}");
+            assert_eq!(types::parse_time(text, now), at.map(Timestamp), "{text}");
         }
     }
 

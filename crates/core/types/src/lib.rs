@@ -71,6 +71,7 @@ pub mod stack;
 mod switch;
 mod task;
 pub mod task_errors;
+mod time_text;
 mod validate;
 mod volume;
 mod volume_health;
@@ -158,6 +159,7 @@ pub use spec::{
 pub use spec_changes::{SpecWithFiles, describe_runtime_changes, describe_version_changes};
 pub use switch::{OFF, parse_switch};
 pub use task::{ResourceClaims, RestartHistory, Slot, SlotKey, Task, TaskState, TaskStatus};
+pub use time_text::parse_time;
 pub use validate::{
     POOL_DEFAULT, POOL_MASK, merge_config_network, network_name_taken, validate_address_pools,
     validate_aliases, validate_cluster_spec, validate_labels, validate_local_network_spec,

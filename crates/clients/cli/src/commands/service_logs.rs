@@ -8,13 +8,11 @@ use base::{Millis, Timestamp};
 use bytes::Bytes;
 use docker_api::{LogPosition, Query, StdStream, StreamDemuxer, percent_encode};
 use http::{Method, Response};
-use jiff::civil::DateTime;
 use types::{ErrorCode, TaskId};
 
 use super::now;
 use crate::client::{Daemon, next_chunk, request};
 use crate::error::CliError;
-use crate::flags::values::parse_duration;
 use crate::output::human;
 
 #[derive(clap::Args, Debug)]
@@ -310,48 +308,10 @@ pub(super) fn tail(text: &str) -> Result<Option<u64>, CliError> {
 
 /// Parses a duration before now, Unix seconds, or a date.
 pub(super) fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, CliError> {
-    if text.is_empty() {
-        return Ok(Timestamp::ZERO);
-    }
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
-    if let (Ok(seconds), Ok(_)) = (whole.parse::<u64>(), fraction.parse::<u64>()) {
-        let millis = format!("{fraction:0<3.3}").parse().unwrap_or(0);
-        return Ok(Timestamp(seconds.saturating_mul(1_000).saturating_add(millis)));
-    }
-    if let Ok(length) = parse_duration(text) {
-        return Ok(now - length);
-    }
-    parse_date(text).ok_or_else(|| {
+    types::parse_time(text, now).ok_or_else(|| {
         CliError::usage(&format!("--{name}"), format!("`{text}` is not a valid time"))
             .hint("use a value such as 10m, or 2026-01-31T12:00:00Z")
     })
-}
-
-/// Parses `2026-01-31`, optionally followed by `T12[:00[:00]]` and `Z` or an offset. The default
-/// zone is UTC. Unlike in RFC 3339, leading zeros are optional. Fractions of a second are ignored.
-fn parse_date(text: &str) -> Option<Timestamp> {
-    let only_date = (text.strip_suffix('Z').unwrap_or(text), "00:00");
-    let (date, time) = text.split_once('T').unwrap_or(only_date);
-    let (time, offset_minutes) = split_zone(time)?;
-    let time = time.split_once('.').map_or(time, |(whole, _)| whole);
-    let omitted = ":00".repeat(2_usize.saturating_sub(time.matches(':').count()));
-    let local = DateTime::strptime("%F %T", format!("{date} {time}{omitted}")).ok()?;
-    let seconds = local.duration_since(DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_secs();
-    let seconds = seconds.checked_sub(offset_minutes * 60)?;
-    Some(Timestamp(u64::try_from(seconds).ok()? * 1_000))
-}
-
-/// The time without its zone, and the zone's minutes ahead of UTC.
-fn split_zone(time: &str) -> Option<(&str, i64)> {
-    if let Some(time) = time.strip_suffix('Z') {
-        return Some((time, 0));
-    }
-    let Some(at) = time.rfind(['+', '-']) else { return Some((time, 0)) };
-    let (hours, minutes) = time[at + 1..].split_once(':')?;
-    let minutes =
-        i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?);
-    let ahead = if time[at..].starts_with('-') { -minutes } else { minutes };
-    Some((&time[..at], ahead))
 }
 
 #[cfg(test)]
@@ -425,7 +385,7 @@ mod tests {
             ("1970-01-01T10", 36_000_000),
             ("1970-01-02", 86_400_000),
             ("2026-11-22T18:59:59Z", 1_795_373_999_000),
-            ("2026-11-22T19:59:59.5+01:00", 1_795_373_999_000),
+            ("2026-11-22T19:59:59.5+01:00", 1_795_373_999_500),
             ("2000-02-29T00:00:00", 951_782_400_000),
             ("2026-11-22T17:59-01:00", 1_795_373_940_000),
             ("1970-1-2T0:0:1", 86_401_000),
