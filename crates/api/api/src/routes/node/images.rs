@@ -153,26 +153,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 /// matches anything but a slash.
 fn matches(pattern: &str, name: &str) -> bool {
     let repository = name.rsplit_once(['@', ':']).map_or(name, |(repository, _)| repository);
-    glob_match(pattern.as_bytes(), name.as_bytes())
-        || glob_match(pattern.as_bytes(), repository.as_bytes())
-}
-
-fn glob_match(pattern: &[u8], text: &[u8]) -> bool {
-    // `reached[n]` is true if the pattern so far matches the first `n` bytes.
-    let mut reached = vec![false; text.len() + 1];
-    reached[0] = true;
-    for &symbol in pattern {
-        let mut next = vec![false; text.len() + 1];
-        next[0] = reached[0] && symbol == b'*';
-        for (at, &byte) in text.iter().enumerate() {
-            next[at + 1] = match symbol {
-                b'*' => reached[at + 1] || next[at] && byte != b'/',
-                _ => reached[at] && (symbol == byte || symbol == b'?'),
-            };
-        }
-        reached = next;
-    }
-    reached[text.len()]
+    dockerfile::Glob::for_name(pattern).is_ok_and(|it| it.matches(name) || it.matches(repository))
 }
 
 /// The Docker CLI matches on this message, and then tries other kinds of objects.
@@ -570,6 +551,7 @@ mod tests {
             ("busy*:lat*", "busybox:latest", true),
             ("*", "a/b:1", false),
             ("*/*", "a/b:1", true),
+            ("[a-c]usybox", "busybox:latest", true),
             ("box", "busybox:latest", false),
         ] {
             assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
