@@ -29,7 +29,8 @@ pub(crate) fn policy(cluster: &ClusterApi) -> Option<HeaderValue> {
 
 /// `issuer` is that of an [`types::IssuedPair`].
 fn is_publicly_trusted(issuer: &str) -> bool {
-    let host = issuer.strip_prefix("https://").and_then(|rest| rest.split('/').next());
+    let url = issuer.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
+    let host = url.as_ref().and_then(http::Uri::authority).map(http::uri::Authority::as_str);
     host.is_some_and(|host| PUBLIC_ACME_HOSTS.iter().any(|it| it.eq_ignore_ascii_case(host)))
 }
 

@@ -85,8 +85,8 @@ impl PluginAddress {
                 return Err(SpecError::HalfIdentity);
             }
         }
-        let authority = rest.split('/').next().unwrap_or_default().parse::<http::uri::Authority>();
-        let authority = authority.map_err(|_| SpecError::Address)?;
+        let authority = url.parse::<http::Uri>().ok().and_then(|url| url.into_parts().authority);
+        let authority = authority.ok_or(SpecError::Address)?;
         let port = authority.port_u16().unwrap_or(default_port);
         Ok(Self::Tcp(format!("{}:{port}", authority.host()), tls))
     }

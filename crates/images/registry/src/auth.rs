@@ -427,21 +427,9 @@ impl BearerChallenge {
 }
 
 fn encode_form(fields: &[(&str, &str)]) -> String {
-    let pair = |(name, value): &(&str, &str)| format!("{name}={}", encode(value));
+    let pair =
+        |(name, value): &(&str, &str)| format!("{name}={}", base::percent::percent_encode(value));
     fields.iter().map(pair).collect::<Vec<_>>().join("&")
-}
-
-fn encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                encoded.push(char::from(byte));
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
 }
 
 /// Covers both requests of a login.
