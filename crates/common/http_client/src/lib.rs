@@ -4,15 +4,23 @@
 //! They use the CA certificates and proxies that Docker would use on this host. Loopback addresses
 //! never go through a proxy, and no client follows redirects.
 
+mod no_proxy;
+mod proxy;
+mod resolver;
 mod tls;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::redirect::Policy;
-use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Url};
+use reqwest::{Client, ClientBuilder, Proxy, Url};
 
+use crate::proxy::Proxies;
+use crate::resolver::RacingResolver;
+
+pub use crate::proxy::ViaProxy;
 pub use crate::tls::TlsSettings;
 
 /// How the connection to a server is protected.
@@ -57,7 +65,7 @@ impl TlsFailure {
 #[derive(Debug)]
 pub struct ClientSettings {
     host: String,
-    addresses: Vec<SocketAddr>,
+    addresses: Vec<IpAddr>,
     tls: rustls::ClientConfig,
 }
 
@@ -88,21 +96,15 @@ impl ClientSettings {
         let mut tls = tls.map_err(|error| failed(error.to_string()))?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
 
-        let addresses = addresses.iter().map(|ip| SocketAddr::new(*ip, 0)).collect();
-        Ok(Self { host: host.to_owned(), addresses, tls })
+        Ok(Self { host: host.to_owned(), addresses: addresses.to_vec(), tls })
     }
 
     /// Builds a client. Its `read_timeout` also runs while a request is being sent.
     pub fn build(&self, read_timeout: Duration) -> Result<Client, ClientSetupError> {
         let failed = |problem: String| ClientSetupError { host: self.host.clone(), problem };
-        let mut builder = builder(self.tls.clone()).read_timeout(read_timeout);
-
-        if !self.addresses.is_empty() {
-            builder = builder.resolve_to_addrs(without_port(&self.host), &self.addresses);
-        }
-        for proxy in proxies(|name| std::env::var(name).ok()).map_err(failed)? {
-            builder = builder.proxy(proxy);
-        }
+        let proxies = Proxies::from_env().map_err(|error| failed(error.to_string()))?;
+        let resolver = RacingResolver::pinned(without_port(&self.host), &self.addresses);
+        let builder = builder(self.tls.clone(), Some(proxies), resolver).read_timeout(read_timeout);
         builder.build().map_err(|error| failed(base::chain(&error).to_string()))
     }
 }
@@ -118,11 +120,23 @@ pub fn for_server(server: &Url) -> Result<Client, ClientSetupError> {
 /// Returns a client that only speaks HTTPS with these settings, and uses no proxy. The caller must
 /// limit the time of each request.
 pub fn direct(tls: rustls::ClientConfig) -> reqwest::Result<Client> {
-    builder(tls).https_only(true).no_proxy().build()
+    builder(tls, None, RacingResolver::default()).https_only(true).build()
 }
 
-fn builder(tls: rustls::ClientConfig) -> ClientBuilder {
+fn builder(
+    tls: rustls::ClientConfig,
+    proxies: Option<Proxies>,
+    resolver: RacingResolver,
+) -> ClientBuilder {
+    let resolver = Arc::new(resolver);
     Client::builder()
+        .dns_resolver(Arc::clone(&resolver))
+        // reqwest calls this before each connection. It replaces reqwest's own proxy rules.
+        .proxy(Proxy::custom(move |url| {
+            let proxy = proxies.as_ref().and_then(|proxies| proxies.for_url(url));
+            resolver.expect(proxy.unwrap_or(url));
+            proxy.cloned()
+        }))
         .tls_backend_preconfigured(tls)
         .http1_only()
         .redirect(Policy::none())
@@ -139,35 +153,6 @@ pub fn without_port(host: &str) -> &str {
     }
 }
 
-/// Reads the proxy variables as Go, and therefore Docker, does (`golang.org/x/net/http/httpproxy`).
-/// Loopback is always reached directly, whatever `NO_PROXY` says.
-fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, String> {
-    let first = |name: &str| {
-        let found = variable(name).filter(|value| !value.is_empty());
-        let value = found.or_else(|| variable(&name.to_ascii_lowercase()))?;
-        (!value.is_empty()).then_some((name.to_owned(), value))
-    };
-    let except = first("NO_PROXY").map(|(_, hosts)| hosts).unwrap_or_default();
-    let except = NoProxy::from_string(&format!("{except},{LOOPBACK_HOSTS}"));
-    let mut found = Vec::new();
-    for (name, make) in [
-        ("HTTP_PROXY", Proxy::http as fn(String) -> reqwest::Result<Proxy>),
-        ("HTTPS_PROXY", Proxy::https),
-        ("ALL_PROXY", Proxy::all),
-    ] {
-        if let Some((name, address)) = first(name) {
-            // Leave out the address, as it may contain a password.
-            let proxy =
-                make(address).map_err(|_| format!("{name} is not a valid proxy address"))?;
-            found.push(proxy.no_proxy(except.clone()));
-        }
-    }
-    Ok(found)
-}
-
-/// The hosts that never use a proxy.
-const LOOPBACK_HOSTS: &str = "localhost,127.0.0.0/8,::1";
-
 /// Docker's certificate directory, with a subdirectory for each `HOST[:PORT]`.
 const CERTS_DIR: &str = "/etc/docker/certs.d";
 
@@ -178,33 +163,61 @@ const READ_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead, BufReader, Write};
-    use std::net::TcpListener;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
     use super::*;
 
-    #[tokio::test]
-    async fn loopback_bypasses_the_proxy() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let server = std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
-            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+    /// Starts a server that responds with the request that it has received. Returns its port.
+    async fn serve() -> u16 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut response = b"HTTP/1.0 200 OK\r\n\r\n".to_vec();
+                response.reserve(1_024);
+                let _ = stream.read_buf(&mut response).await;
+                let _ = stream.write_all(&response).await;
+            }
         });
+        port
+    }
 
-        // Nothing listens on this port.
-        let set = |name: &str| (name == "HTTP_PROXY").then(|| "http://127.0.0.1:1".to_owned());
+    fn client(proxies: Option<Proxies>, addresses: &[IpAddr]) -> ClientBuilder {
         let tls = TlsSettings::default().insecure_config().unwrap();
-        let mut client = Client::builder().tls_backend_preconfigured(tls);
-        for proxy in proxies(set).unwrap() {
-            client = client.proxy(proxy);
-        }
-        let client = client.build().unwrap();
-        client.get(format!("http://{address}/v2/")).send().await.unwrap();
-        server.join().unwrap();
+        builder(tls, proxies, RacingResolver::pinned("a.corp.test", addresses))
+    }
 
-        let wrong = |name: &str| (name == "https_proxy").then(|| "http://[".to_owned());
-        assert_eq!(proxies(wrong).unwrap_err(), "HTTPS_PROXY is not a valid proxy address");
+    #[tokio::test]
+    async fn only_servers_that_are_not_exempt_are_reached_through_the_proxy() {
+        let port = serve().await;
+        let proxies = Proxies::parse(|name| match name {
+            "HTTP_PROXY" => Some(format!("http://me:hush@127.0.0.1:{port}")),
+            "NO_PROXY" => Some("*.corp.test".to_owned()),
+            _ => None,
+        });
+        let client = client(proxies.ok(), &[[127, 0, 0, 1].into()]).build().unwrap();
+        for (host, is_proxied) in [("a.corp.test", false), ("127.0.0.1", false), ("b.test", true)] {
+            let response = client.get(format!("http://{host}:{port}/")).send().await.unwrap();
+            let request = response.text().await.unwrap();
+            assert_eq!(request.starts_with("GET http://"), is_proxied, "{request}");
+            assert_eq!(request.contains("Basic bWU6aHVzaA=="), is_proxied, "{request}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hold_up_a_request() {
+        let port = serve().await;
+        // Linux drops the packets for a listener whose queue is full.
+        let [silent, live] = [2, 1].map(|last| IpAddr::from([127, 0, 0, last]));
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind((silent, port).into()).unwrap();
+        let _listener = socket.listen(0).unwrap();
+        let _queued = TcpStream::connect((silent, port)).await.unwrap();
+
+        // Trying the addresses in turn would spend half of the connect timeout on the first.
+        let client = client(None, &[silent, live]).connect_timeout(Duration::from_secs(600));
+        let request = client.build().unwrap().get(format!("http://a.corp.test:{port}/"));
+        request.timeout(Duration::from_secs(30)).send().await.unwrap();
     }
 }

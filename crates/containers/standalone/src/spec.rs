@@ -32,6 +32,10 @@ pub(crate) fn runtime_config(
         ..host_spec(host)?
     };
     spec.set_sandbox(&host.userns_mode, &host.runtime);
+    if runtime::is_cleared_entrypoint(&spec.command) {
+        // The runtime reads this command as "no entrypoint", and then runs the arguments alone.
+        spec.args.clone_from(&spec.command);
+    }
 
     let driver = log_driver(host);
     let (log_file_bytes, log_files) = driver.rotation();
@@ -53,6 +57,7 @@ pub(crate) fn runtime_config(
         cgroup_parent: host.cgroup_parent.clone(),
         private_cgroup_namespace: host.cgroupns_mode == "private",
         writable_cgroups: host.security_opt.iter().any(|it| Privileges::is_writable_cgroups(it)),
+        umask: host.umask,
         masked_paths: host.masked_paths.given().cloned(),
         readonly_paths: host.readonly_paths.given().cloned(),
         console_size: (host.console_size != (0, 0)).then_some(host.console_size),

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use http_client::TlsFailure;
+use http_client::{TlsFailure, ViaProxy};
 use interfaces::runtime::RegistryAuth;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
@@ -119,10 +119,11 @@ pub(crate) async fn connect(
 }
 
 async fn try_transports(host: &str, route: &Route) -> Result<(Connection, AuthScheme), LoginError> {
-    let Route { transports, pinned } = route;
+    let transports = &route.transports;
     let mut first = None;
     for transport in transports {
-        let connection = Connection::pinned(host, *transport, pinned).map_err(LoginError::Final)?;
+        let connection =
+            Connection::on_route(host, *transport, route).map_err(LoginError::Final)?;
         let registry = LoginTarget { connection: &connection, scopes: "" };
         let error = match connection.get(connection.url("/v2/"), &ClientAuth::Anonymous).await {
             Ok(response) if transports.len() > 1 && is_wrong_transport(*transport, &response) => {
@@ -324,9 +325,16 @@ fn check_status(
     response: &Response,
     what: &str,
 ) -> Result<(), LoginError> {
+    let via = ViaProxy::of_response(response);
     match response.status() {
         status if status.is_success() => Ok(()),
-        status => Err(refusal(registry, what, status, "", retry_after(response))),
+        status @ (StatusCode::FORBIDDEN | StatusCode::PROXY_AUTHENTICATION_REQUIRED)
+            if via.is_used() =>
+        {
+            let hint = "if the proxy has refused the request, add the registry to NO_PROXY";
+            Err(LoginError::Final(failed(registry, &format!("returned {status}{via}; {hint}"))))
+        }
+        status => Err(refusal(registry, what, status, &via.to_string(), retry_after(response))),
     }
 }
 
@@ -419,21 +427,9 @@ impl BearerChallenge {
 }
 
 fn encode_form(fields: &[(&str, &str)]) -> String {
-    let pair = |(name, value): &(&str, &str)| format!("{name}={}", encode(value));
+    let pair =
+        |(name, value): &(&str, &str)| format!("{name}={}", base::percent::percent_encode(value));
     fields.iter().map(pair).collect::<Vec<_>>().join("&")
-}
-
-fn encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                encoded.push(char::from(byte));
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
 }
 
 /// Covers both requests of a login.

@@ -2,17 +2,21 @@
 //!
 //! [`RegistryClient`] holds a node's registry settings and answers queries that need no local
 //! images. A [`RegistrySession`] talks to one repository: it logs in, retries, and transfers
-//! manifests and blobs. The crate also defines the documents that registries serve. It stores
-//! nothing; pulling and pushing whole images is the job of the `images` crate.
+//! manifests and blobs. The crate also defines the documents that registries serve. It writes
+//! nothing to disk; pulling and pushing whole images is the job of the `images` crate.
 
 mod auth;
+mod cache;
 mod client;
 mod config;
 mod digest;
 mod download;
 mod error;
+mod go_json;
 mod lookup;
 pub mod manifest;
+mod mirror;
+pub mod platform;
 mod proof;
 mod redirect;
 mod retry;
@@ -24,12 +28,14 @@ use types::ImageName;
 
 use crate::error::invalid;
 
+pub use crate::cache::{DocumentCache, StoredDocuments};
 pub use crate::client::upload::{BlobContent, PUSH_STEP};
 pub use crate::client::{CHUNKS_MAX, DownloadError, RegistrySession, check_descriptor};
 pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs, too_many_layers};
 pub use crate::digest::{digest_of, format_digest, is_digest};
 pub use crate::error::RegistryError;
 pub use crate::lookup::RemoteImage;
+pub use crate::mirror::{Mirror, ParseMirrorError};
 pub use crate::proof::ManifestChain;
 pub use crate::search::SearchResult;
 
@@ -38,8 +44,9 @@ pub use crate::search::SearchResult;
 pub struct RegistryClient {
     /// Registries (`host` or `host:port`) that may use plain HTTP or an unverified certificate.
     pub insecure: Vec<String>,
-    /// Mirrors of docker.io, as `https://host[:port]`. They are tried before docker.io.
+    /// Mirrors of docker.io, as URLs that [`Mirror`] accepts. They are tried before docker.io.
     pub mirrors: Vec<String>,
+    pub documents: DocumentCache,
 }
 
 impl RegistryClient {
@@ -51,7 +58,7 @@ impl RegistryClient {
         text: &str,
         auth: Option<RegistryAuth>,
     ) -> RegistrySession {
-        RegistrySession::new(name, text, auth, &self.insecure)
+        RegistrySession::new(name, text, auth, &self.insecure).with_cache(&self.documents)
     }
 
     /// Opens a session with each mirror that may have the image, in the order to try them.
@@ -59,7 +66,9 @@ impl RegistryClient {
     pub fn mirror_sessions(&self, name: &ImageName, text: &str) -> Vec<RegistrySession> {
         let mirrors = self.mirrors.iter().filter(|_| name.registry == "docker.io");
         mirrors
+            .filter_map(|url| url.parse().ok())
             .map(|mirror| RegistrySession::mirrored(name, text, mirror, &self.insecure))
+            .map(|session| session.with_cache(&self.documents))
             .collect()
     }
 }

@@ -5,11 +5,13 @@
 use std::io;
 use std::time::{Duration, SystemTime};
 
+use http_client::ViaProxy;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 
 use crate::error::RegistryError;
+use crate::go_json;
 use crate::redirect::SendError;
 use crate::transport::read_body;
 
@@ -38,6 +40,7 @@ pub enum RequestError {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ErrorResponse {
+    #[serde(deserialize_with = "go_json::or_default")]
     errors: Vec<ErrorEntry>,
     /// Token servers give their reason in one of [`REASON_FIELDS`] instead.
     #[serde(flatten)]
@@ -47,7 +50,9 @@ struct ErrorResponse {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ErrorEntry {
+    #[serde(deserialize_with = "go_json::or_default")]
     code: String,
+    #[serde(deserialize_with = "go_json::or_default")]
     message: String,
 }
 
@@ -62,12 +67,13 @@ impl RequestError {
             return Ok(response);
         }
         let after = retry_after(&response);
+        let via = ViaProxy::of_response(&response);
         let body = read_body(response, ERROR_BODY_BYTES_MAX).await.unwrap_or_default();
         let ErrorResponse { errors, other } = serde_json::from_slice(&body).unwrap_or_default();
         let others = REASON_FIELDS.iter().filter_map(|field| other.get(*field)?.as_str());
         let mut reasons = errors.iter().map(|entry| entry.message.as_str()).chain(others);
         let reason = reasons.find(|reason| !reason.is_empty());
-        let words = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        let words = reason.map_or_else(|| via.to_string(), |reason| format!("{via}: {reason}"));
         let codes = errors.into_iter().map(|entry| entry.code).collect();
         Err(Self::Refused { status, codes, words, after })
     }
@@ -104,7 +110,7 @@ impl RequestError {
             || self.has_code(&["UNAUTHORIZED", "DENIED"])
     }
 
-    fn is_rate_limited(&self) -> bool {
+    pub(crate) fn is_rate_limited(&self) -> bool {
         self.status() == Some(StatusCode::TOO_MANY_REQUESTS) || self.has_code(&["TOOMANYREQUESTS"])
     }
 
@@ -126,8 +132,13 @@ impl RequestError {
 
     /// Returns the delay before the next attempt. It is longer after a rate limit.
     pub(crate) fn retry_delay(&self, failures: u32) -> Duration {
-        let after = if let Self::Refused { after, .. } = self { *after } else { None };
-        retry_delay(if self.is_rate_limited() { failures + 4 } else { failures }, after)
+        let failures = if self.is_rate_limited() { failures + 4 } else { failures };
+        retry_delay(failures, self.retry_after())
+    }
+
+    /// Returns the delay that the registry has asked for.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        if let Self::Refused { after, .. } = self { *after } else { None }
     }
 }
 

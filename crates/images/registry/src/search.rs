@@ -3,6 +3,7 @@
 //! Credentials are sent only to the registry that the search term names.
 
 use futures::future::BoxFuture;
+use http_client::ViaProxy;
 use interfaces::runtime::RegistryAuth;
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,7 @@ use crate::DOCUMENT_BYTES_MAX;
 use crate::RegistryClient;
 use crate::auth::{ClientAuth, LoginTarget, connect, log_in};
 use crate::error::{RegistryError, failed, invalid, refused};
+use crate::go_json;
 use crate::lookup::{api_host, login_failed};
 use crate::redirect;
 use crate::transport::{read_body, route_to};
@@ -26,6 +28,7 @@ pub struct SearchResult {
 
 #[derive(Deserialize)]
 struct Page {
+    #[serde(deserialize_with = "go_json::or_default")]
     results: Vec<SearchResult>,
 }
 
@@ -47,7 +50,9 @@ fn split_term(term: &str) -> (&str, &str) {
     let (host, query) =
         term.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or(("", term));
     match api_host(host) {
-        hub if hub == api_host("") => (hub, query.strip_prefix("library/").unwrap_or(query)),
+        hub if hub == api_host("") => {
+            (HUB_SEARCH_HOST, query.strip_prefix("library/").unwrap_or(query))
+        }
         host => (host, query),
     }
 }
@@ -89,6 +94,7 @@ async fn search(
     let response = response.map_err(|error| failed(STEP, &error))?;
     let broken = |error: reqwest::Error| failed(STEP, &error.without_url());
     let status = response.status();
+    let via = ViaProxy::of_response(&response);
     let body = read_body(response, DOCUMENT_BYTES_MAX as usize).await.map_err(broken)?;
     let problem = match (status.as_u16(), serde_json::from_slice::<Page>(&body)) {
         (200, Ok(page)) => return Ok(page.results.into_iter().take(limit).collect()),
@@ -97,11 +103,14 @@ async fn search(
              lists their tags",
             connection.url("/v2/_catalog")
         ),
-        (401 | 403, _) => format!("{host} returned {status}; log in first"),
-        _ => format!("{host} returned {status}"),
+        (401 | 403, _) => format!("{host} returned {status}{via}; log in first"),
+        _ => format!("{host} returned {status}{via}"),
     };
     Err(refused(STEP, problem))
 }
+
+/// Docker Hub serves searches on another host than images.
+const HUB_SEARCH_HOST: &str = "index.docker.io";
 
 const STEP: &str = "cannot search the registry";
 

@@ -16,6 +16,16 @@ fn call(host: &Host, line: &str) -> (u16, String) {
     (head[9..12].parse().unwrap(), body)
 }
 
+fn post(host: &Host, path: &str, body: &Value) -> (u16, String) {
+    let body = body.to_string();
+    let head = format!("POST {path} HTTP/1.0\r\nContent-Type: application/json\r\n");
+    let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+    let (head, mut stream) = raw_request(host, request.as_bytes());
+    let mut body = String::new();
+    stream.read_to_string(&mut body).unwrap();
+    (head[9..12].parse().unwrap(), body)
+}
+
 fn get(host: &Host, path: &str) -> Value {
     let (status, body) = call(host, &format!("GET {path}"));
     assert_eq!(status, 200, "{path}: {body}");
@@ -221,4 +231,40 @@ fn a_containers_output_ends_only_once_it_has_left_its_networks() {
         });
         host.run("container rm job").unwrap();
     }
+}
+
+#[test]
+fn a_container_with_an_empty_command_is_created_but_does_not_start() {
+    let lab = workstation();
+    let host = lab.host(1);
+    let config = json!({ "Image": IMAGE, "Entrypoint": [""], "Cmd": [""] });
+    let (status, body) = post(host, "/containers/create?name=empty", &config);
+    assert_eq!(status, 201, "{body}");
+    assert_eq!(get(host, "/containers/empty/json")["Config"]["Cmd"], json!([""]));
+    let (status, body) = call(host, "POST /containers/empty/start");
+    assert!(status == 400 && body.contains("not found"), "{status} {body}");
+}
+
+#[test]
+fn the_additions_of_recent_api_versions_are_served() {
+    let lab = workstation();
+    let host = lab.host(1);
+    assert_eq!(get(host, &format!("/images/{IMAGE}/attestations")), json!([]));
+    assert_eq!(call(host, "GET /images/absent/attestations").0, 404);
+
+    idle(host, "--name model");
+    let model = get(host, "/containers/model/json");
+    let mut config = model["Config"].clone();
+    config["HostConfig"] = model["HostConfig"].clone();
+    config["HostConfig"]["Umask"] = json!(0o027);
+    assert_eq!(post(host, "/containers/create?name=masked", &config).0, 201);
+    host.run("start masked").unwrap();
+    let masks = script(host, "masked", "grep -h Umask /proc/1/status /proc/self/status").unwrap();
+    assert_eq!(masks.matches("0027").count(), 2, "{masks}");
+    assert_eq!(get(host, "/containers/masked/stats?stream=0&one-shot=1")["os_type"], "linux");
+
+    let request = "GET /events?since=1 HTTP/1.0\r\nAccept: application/json-seq\r\n\r\n";
+    let mut start = [0; 2];
+    raw_request(host, request.as_bytes()).1.read_exact(&mut start).unwrap();
+    assert_eq!(&start, b"\x1e{");
 }

@@ -80,7 +80,7 @@ async fn choose_variant(
     let own = platform::native();
     let found = node.runtime.images().find(image).ok().flatten();
     let foreign =
-        found.filter(|it| !it.architecture.is_empty() && it.architecture != own.architecture);
+        found.filter(|it| !it.architecture.is_empty() && !platform::runs_here(&it.config_json));
     let warning = foreign.map(|image| {
         format!(
             "The requested image's platform ({}) does not match the detected host platform ({own}) \
@@ -230,7 +230,10 @@ pub(crate) async fn rename(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn update(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
-    let change = request.json().await?;
+    let mut change: docker_api::object::create::HostConfig = request.json().await?;
+    if request.version() < (1, 55) {
+        change.forget_empty_device_limits();
+    }
     let container = standalone(&node, &request.parameter)?;
     let warnings =
         run_to_completion(async move { node.containers.update(&container, change).await }).await?;
