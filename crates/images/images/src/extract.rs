@@ -11,7 +11,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
+use nix::errno::Errno;
+use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::unistd::linkat;
 use safefs::Root;
 
@@ -167,8 +168,19 @@ impl FileLocation {
             (false, true) => Err(invalid_data(format!(
                 "cannot overwrite non-directory \"{path}\" with directory"
             ))),
+            (false, false) if self.is_mount_point() => Err(io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                format!("cannot replace \"{path}\", which is mounted: device or resource busy"),
+            )),
             (true, true) | (false, false) => Ok(()),
         }
+    }
+
+    /// The kernel only protects the caller's own mounts. It would detach that of a container.
+    fn is_mount_point(&self) -> bool {
+        let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+        let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_XDEV);
+        openat2(&self.parent, self.name.as_os_str(), how).is_err_and(|error| error == Errno::EXDEV)
     }
 }
 

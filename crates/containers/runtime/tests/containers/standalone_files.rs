@@ -16,6 +16,7 @@ use crate::support::{TestHost, base_layer, block_on, config_json, image_archive}
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("standalone_copies_work_while_stopped", || block_on(copies_reach_a_stopped_one())),
+    ("standalone_copies_spare_mounted_files", || block_on(copies_spare_mounted_files())),
     ("standalone_starts_wait_for_a_copy", || block_on(starts_wait_for_a_copy())),
     ("standalone_diff_lists_only_its_changes", || block_on(changes_are_its_own())),
     ("standalone_commits_are_saved_and_loaded", || block_on(commits_are_saved_and_loaded())),
@@ -68,6 +69,24 @@ async fn copies_reach_a_stopped_one() {
     assert!(error.ends_with("mounted volume is marked read-only"), "{error}");
     host.runtime.remove("a").await.unwrap();
     assert_eq!(std::fs::read(host.runtime.volumes().path("data").join("f")).unwrap(), b"two ");
+}
+
+async fn copies_spare_mounted_files() {
+    let host = TestHost::new().await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "old").unwrap();
+    let mount =
+        Mount { kind: types::MountKind::Bind, ..volume(file.path().to_str().unwrap(), "/f") };
+    let config =
+        host.create_standalone("a", "sleep 600", |c| c.container.spec.mounts = vec![mount]).await;
+    host.runtime.prepare_run(&config, 1).await.unwrap();
+    host.runtime.start_attached("a", Vec::new()).await.unwrap();
+
+    let copied = host.runtime.copy_in("a", "/", true, pieces(archive(&[(FILE, "f", "new")]))).await;
+    let error = copied.unwrap_err().to_string();
+    assert!(error.contains("device or resource busy"), "{error}");
+    assert_eq!(copied_out(&host, "a", "/f").await, [("f".to_owned(), "old".to_owned())]);
+    host.runtime.remove("a").await.unwrap();
 }
 
 async fn starts_wait_for_a_copy() {
