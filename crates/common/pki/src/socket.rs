@@ -73,7 +73,7 @@ pub(crate) fn make_urgent(tcp: &TcpStream, patience: Duration) -> io::Result<()>
 pub(crate) async fn connect_repeatedly(address: &str, period: Duration) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
     loop {
-        attempts.push(TcpStream::connect(address));
+        attempts.push(streams::dial(address));
         tokio::select! {
             biased;
             Some(result) = attempts.next() => return result,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use http_client::ViaProxy;
 use md5::{Digest, Md5};
 use reqwest::header::CONTENT_LENGTH;
 use reqwest::{Body, Client, RequestBuilder, Url};
@@ -193,13 +194,13 @@ impl S3Bucket {
 
             // Run it as a task, so that shutting down the runtime cancels it.
             let error = match self.runtime.block_on(self.runtime.spawn(sent))? {
-                Ok((200..300, body)) => return Ok(body),
+                Ok((200..300, body, _)) => return Ok(body),
                 // The object is shorter than expected, so it has no bytes in the range.
-                Ok((416, _)) => return Ok(Vec::new()),
-                Ok((status, body)) if is_transient(status, &body) => {
-                    response_error(status, &body).to_string()
+                Ok((416, ..)) => return Ok(Vec::new()),
+                Ok((status, body, via)) if is_transient(status, &body) => {
+                    response_error(status, &body, &via).to_string()
                 }
-                Ok((status, body)) => return Err(response_error(status, &body)),
+                Ok((status, body, via)) => return Err(response_error(status, &body, &via)),
                 Err(error) => error.to_string(),
             };
             let outage = || io::Error::new(io::ErrorKind::HostUnreachable, error);
@@ -218,9 +219,11 @@ fn upload(bytes: &Bytes, progress: &Progress) -> Body {
     })))
 }
 
-async fn send(request: RequestBuilder, progress: Progress) -> io::Result<(u16, Vec<u8>)> {
-    let failed =
-        |error: reqwest::Error| io::Error::other(base::chain(&error.without_url()).to_string());
+async fn send(request: RequestBuilder, progress: Progress) -> io::Result<(u16, Vec<u8>, ViaProxy)> {
+    let failed = |error: reqwest::Error| {
+        let via = ViaProxy::of_error(&error);
+        io::Error::other(format!("{}{via}", base::chain(&error.without_url())))
+    };
     let mut response = request.send().await.map_err(failed)?;
 
     let mut body = Vec::new();
@@ -230,7 +233,7 @@ async fn send(request: RequestBuilder, progress: Progress) -> io::Result<(u16, V
         progress.record();
         body.extend_from_slice(&chunk);
     }
-    Ok((response.status().as_u16(), body))
+    Ok((response.status().as_u16(), body, ViaProxy::of_response(&response)))
 }
 
 fn is_transient(status: u16, body: &[u8]) -> bool {
@@ -244,10 +247,10 @@ fn error_code(body: &[u8]) -> String {
 }
 
 /// Includes only the error code, because the rest of the body may repeat the signed request.
-fn response_error(status: u16, body: &[u8]) -> io::Error {
+fn response_error(status: u16, body: &[u8], via: &ViaProxy) -> io::Error {
     let code = error_code(body);
     let kind = if code == "NoSuchKey" { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
-    io::Error::new(kind, format!("the server returned {status} {code}"))
+    io::Error::new(kind, format!("the server returned {status} {code}{via}"))
 }
 
 const CHECKSUM: &str = "content-md5";

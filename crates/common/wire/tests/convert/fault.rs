@@ -1,8 +1,6 @@
 //! Faults as gRPC statuses.
 
-use prost::Message;
 use tonic::Status;
-use tonic::metadata::MetadataValue;
 use types::{ErrorCode, Fault, FaultCause};
 use wire::{fault_to_status, status_to_fault};
 

@@ -1,6 +1,6 @@
 //! A standby keeps its role until its successor has a copy, unless it makes no progress itself.
 
-use types::{NodeDescription, NodeId};
+use types::NodeId;
 
 use super::*;
 
