@@ -7,6 +7,7 @@ from pathlib import Path
 
 import output
 import pages
+import postgres
 from harness.lab import LabError, Machines
 
 RETRY_SECONDS = 60
@@ -69,6 +70,8 @@ def main() -> int:
     hosts = Machines()
     try:
         hosts.start(page.setup)
+        if page.real_postgres:
+            postgres.push()
         return 0 if run_page(page, hosts, "--update" in sys.argv) else 1
     except (LabError, TimeoutError) as error:
         print(f"{page.path}: {error}")

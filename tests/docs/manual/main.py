@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pages
+import postgres
 from harness import debian, launch
 from harness.launch import SKIPPED
 from harness.paths import DEBIAN_DOCKER, LOGS, ROOT, SERVERS, SHOAL, SYSTEM_PATH, WHOAMI
@@ -109,6 +110,8 @@ def main() -> int:
         selected = select_pages(all_pages, programs)
         if any(page.setup == "swarm" for page in selected):
             debian.unpack_dockerd()
+        if any(page.real_postgres for page in selected):
+            postgres.fetch()
         with ThreadPoolExecutor(arguments.jobs) as pool:
             results = list(pool.map(lambda page: test_page(page, programs, options), selected))
     commands = [command for page in selected for command in page.visible_commands()]

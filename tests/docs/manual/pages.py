@@ -45,6 +45,7 @@ class Command:
 class Page:
     path: Path
     setup: str | None = None
+    real_postgres: bool = False
     needs: list[str] = field(default_factory=list)
     commands: list[Command] = field(default_factory=list)
     skipped: list[tuple[int, str]] = field(default_factory=list)
@@ -94,6 +95,9 @@ def apply_directives(page: Page, options: Options, text: str, line: int) -> Opti
                 page.setup = setup
             case ["needs", program]:
                 page.needs.append(program)
+            case ["real-postgres"]:
+                page.real_postgres = True
+                page.needs.append("micromamba")
             case ["on", node]:
                 options.node = node
             case ["exit", status] if status.isdigit():
