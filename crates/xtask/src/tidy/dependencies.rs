@@ -1,5 +1,5 @@
 //! Checks the dependencies between crates against the tables in
-//! `docs/contributing/dependencies.md`, which is the only place where the rules are written down.
+//! `crates/xtask/dependencies.md`, which is the only place where the rules are written down.
 //!
 //! A crate that the tables don't name may not depend on any other crate of the workspace.
 
@@ -12,7 +12,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 use super::layers::Layers;
 use super::{Finding, package_dir, relative};
 
-const RULES: &str = "docs/contributing/dependencies.md";
+const RULES: &str = "crates/xtask/dependencies.md";
 
 pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
     let read = |name: &str| {
@@ -262,7 +262,7 @@ mod tests {
         let places = BTreeMap::from([("x".to_owned(), "node/x".to_owned())]);
         assert_eq!(
             rules.unknown(&places)[0].to_string(),
-            "docs/contributing/dependencies.md:1: the directions do not name node/x"
+            "crates/xtask/dependencies.md:1: the directions do not name node/x"
         );
         assert!(Rules::parse("no tables").is_err());
     }

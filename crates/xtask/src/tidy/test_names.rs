@@ -45,4 +45,4 @@ fn test_names(line: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| word.len() > 12 && word.matches('_').count() >= 3)
 }
 
-const PAGES: [&str; 2] = ["docs/contributing/security-tests.md", "docs/contributing/advisories.md"];
+const PAGES: [&str; 2] = ["tests/security/README.md", "tests/security/advisories.md"];
