@@ -47,7 +47,7 @@ enum Chore {
         #[arg(long)]
         check: bool,
     },
-    /// Generate the command line reference from the definitions in clients/cli
+    /// Generate the command line reference, and the tables of labels and limits
     Docs {
         /// Only check that the generated files are up to date
         #[arg(long)]

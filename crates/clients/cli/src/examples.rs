@@ -11,7 +11,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("shoal swarm init", &["shoal swarm init --advertise-addr 192.0.2.10"]),
     ("shoal swarm join", &["shoal swarm join --token TOKEN 192.0.2.10:2377"]),
     ("shoal swarm join-token", &["shoal swarm join-token worker"]),
-    ("shoal swarm upgrade", &["shoal swarm upgrade shoal_0.3.0_amd64.deb shoal_0.3.0_arm64.deb"]),
+    ("shoal swarm upgrade", &["shoal swarm upgrade shoal_0.6.0_amd64.deb shoal_0.6.0_arm64.deb"]),
     ("shoal swarm inspect", &["shoal swarm inspect", "shoal swarm inspect --format json"]),
     ("shoal swarm update", &["shoal swarm update --autolock"]),
     (

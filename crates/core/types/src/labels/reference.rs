@@ -62,7 +62,11 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_label_as_the_table_declares_it() {
-        let page = include_str!("../../../../../docs/reference/labels.md");
+        let page = concat!(
+            include_str!("../../../../../docs/reference/labels.md"),
+            "\n",
+            include_str!("../../../../../docs/contributing/internal-labels.md"),
+        );
         assert!(fill_reference(page) == page, "the page is stale: run `cargo xtask docs`");
         for label in all() {
             assert!(page.contains(&format!("| {} |", cells(label)[0])), "{}", label.name);

@@ -160,7 +160,7 @@ labels! {
     /// `acme`, `cluster`, `none` for plain HTTP, or a secret with a certificate chain and its key
     HTTP_CERT = "shoal.http-cert", http(Text, Web);
 
-    /// `off` to place tasks regardless of where the volume is; default `on`
+    /// Whether tasks run where their volume is; `on` by default, unless there are several replicas
     FOLLOW_VOLUME = "shoal.follow-volume", Label::on(&[Volume, Service], ON_OFF);
     /// The number of standby copies: `0` (the default) or `1`
     COPIES = "shoal.copies",
