@@ -1,5 +1,5 @@
 //! Checks that the API reference describes exactly the `/shoal/` routes in the route table, each
-//! with the right permission and serving node.
+//! with its serving node and a token that has its permission.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,16 +25,23 @@ pub(super) fn check(root: &Path) -> Result<Vec<Finding>> {
 }
 
 fn differences(table: &str, reference: &str) -> Vec<String> {
-    let served: BTreeSet<String> = table.split(".on(").skip(1).filter_map(served_route).collect();
+    let served: Vec<Vec<String>> = table.split(".on(").skip(1).filter_map(served_route).collect();
     let documented: BTreeSet<String> =
         reference.split("\n## `").skip(1).filter_map(documented_route).collect();
-    let missing = served.difference(&documented).map(|route| format!("describe {route}"));
-    let stale = documented.difference(&served).map(|route| format!("there is no route {route}"));
+    let missing = served
+        .iter()
+        .filter(|forms| !forms.iter().any(|form| documented.contains(form)))
+        .map(|forms| format!("describe {}", forms[0]));
+    let stale = documented
+        .iter()
+        .filter(|route| !served.iter().any(|forms| forms.contains(route)))
+        .map(|route| format!("there is no route {route}"));
     missing.chain(stale).collect()
 }
 
 /// Formats the arguments of one `.on(…)` call in the way that the reference starts a section.
-fn served_route(call: &str) -> Option<String> {
+/// A route can need a higher token than its permission, so there is one form for each such token.
+fn served_route(call: &str) -> Option<Vec<String>> {
     let mut arguments = call.split(',').map(str::trim);
     let method = arguments.next()?;
     let path = arguments.next()?.trim_matches('"');
@@ -44,8 +51,9 @@ fn served_route(call: &str) -> Option<String> {
         _ => "this node",
     };
     let permission = arguments.next()?.to_lowercase();
-    path.starts_with("/shoal/")
-        .then(|| format!("`{method} {path}` (Permission: {permission}. Served by: {server}.)"))
+    let form = |token: &str| format!("`{method} {path}` (Token: `{token}`. Served by: {server}.)");
+    let lowest = TOKENS.iter().position(|token| *token == permission).unwrap_or(0);
+    path.starts_with("/shoal/").then(|| TOKENS[lowest..].iter().copied().map(form).collect())
 }
 
 fn documented_route(section: &str) -> Option<String> {
@@ -54,9 +62,11 @@ fn documented_route(section: &str) -> Option<String> {
     let segments: Vec<&str> =
         route.split('/').map(|part| if part.starts_with('{') { "{}" } else { part }).collect();
     let summary = rest.trim_start().lines().next().unwrap_or_default();
+    let summary = summary.replace(" for all stacks", "");
     Some(format!("`{}` ({summary})", segments.join("/")))
 }
 
+const TOKENS: [&str; 3] = ["view", "deploy", "admin"];
 const ROUTE_TABLE: &str = "crates/api/api/src/routes.rs";
 const REFERENCE: &str = "docs/reference/api";
 
@@ -74,11 +84,12 @@ mod tests {
             volumes::relocate,
         )"#;
     const PAGE: &str = "# API\n\n## `POST /shoal/volumes/{name}/move`\n\n\
-                        Permission: deploy. Served by: the leader.\n";
+                        Token: `deploy`. Served by: the leader.\n";
 
     #[test]
     fn a_complete_reference_passes() {
         assert_eq!(differences(TABLE, PAGE), Vec::<String>::new());
+        assert_eq!(differences(TABLE, &PAGE.replace("deploy", "admin")), Vec::<String>::new());
     }
 
     #[test]
