@@ -14,12 +14,15 @@ class Allowances:
     def __init__(self) -> None:
         self.titles: dict[re.Pattern[str], str] = {}
         self.used: set[re.Pattern[str]] = set()
+        self.described: set[str] = set()
 
         title = ""
         for line in (hosts.HERE / "differences.txt").read_text().splitlines():
             if line.startswith("== "):
                 title = line[3:]
-            elif line and not line.startswith("#"):
+            elif line.startswith("#"):
+                self.described.add(title)
+            elif line:
                 self.titles[re.compile(rf"(?:\S+ ){{0,3}}(?:{line})")] = title
 
     def allow(self, difference: str) -> bool:
@@ -37,7 +40,7 @@ class Allowances:
         documented = set(re.findall(r"^- \**([^.\n]+)", section, re.MULTILINE))
         allowed = set(self.titles.values())
 
-        for title in sorted(allowed - documented):
+        for title in sorted(allowed - documented - self.described):
             yield f"differences.txt allows `{title}`, but {MANUAL.name} doesn't list it"
         for title in sorted(documented - allowed):
             yield f"{MANUAL.name} lists `{title}`, but differences.txt doesn't allow it"
