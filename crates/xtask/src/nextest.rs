@@ -35,12 +35,11 @@ Variables that the tests read:
   SHOAL_PAGE             The script in tests/dashboard that drives Chromium
   DOCKER_BIN, DOCKERD, TRAEFIK_BIN, COMPOSE_BIN
                          The other programs to compare with
-  COMPOSE_FILES          A directory of public Compose files
-
-docs/contributing/testing.md has examples.";
+  COMPOSE_FILES          A directory of public Compose files";
+const LONGER_RUNS: &str = include_str!("nextest/longer_runs.txt");
 
 #[derive(Args, Default)]
-#[command(after_help = VARIABLES)]
+#[command(after_help = VARIABLES, after_long_help = format!("{VARIABLES}\n\n{LONGER_RUNS}"))]
 pub(crate) struct TestOptions {
     /// Only test these packages [default: all]
     #[arg(long, short)]

@@ -7,6 +7,13 @@
 //!
 //! `SHOAL_STORE_SEEDS=FIRST..END` chooses other seeds. With `SHOAL_STORE_TRACE=1`, a run prints its
 //! events and the stores' logs.
+//!
+//! A reverted manager forgets what it has confirmed, so a write that depended on it can be lost.
+//! While a minority is reverted, the simulation demands that every write survives that all voters
+//! have stored.
+//!
+//! It can't generate older releases, address changes, CA rotation, scheduled backups, a crash while
+//! a log is being moved, or damage to certificates, `node.json` or `tasks.db`.
 
 mod agent;
 mod chain;

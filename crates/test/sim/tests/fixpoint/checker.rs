@@ -5,6 +5,23 @@
 //! event its outages end, and everything must settle.
 //!
 //! `SHOAL_LONG_TESTS=1` selects the larger bounds, and `SHOAL_SEEDS=FIRST..END` other seeds.
+//!
+//! The checker can't generate these situations:
+//!
+//! - Several services, dependencies, held updates, autoscaling, secrets, reservations, constraints
+//!   and isolation timeouts.
+//! - Protected or CSI volumes, invalid mounts, and the drain of a node that has a single replica's
+//!   volume.
+//! - Older nodes or format levels, removed nodes, lost disks, and a daemon that restarts while its
+//!   containers run.
+//! - Delayed messages, clock skew, and a decider that works from an outdated snapshot.
+//! - A process that outlives its grace period, and a version that behaves differently from one
+//!   start to the next.
+//! - Requests, names, addresses and logs.
+//! - A command that changes nothing, such as scaling to the current number.
+//!
+//! It has no rule for the slots of a paused rollback, or for a rollback after `failure_action:
+//! continue`.
 
 mod cluster;
 mod command;
