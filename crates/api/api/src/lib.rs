@@ -3,6 +3,9 @@
 //!
 //! Every request goes through `server`, whichever listener it arrived on.
 
+// These macros panic if the write fails. Use `process_setup::log_line!`.
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
 mod attach;
 mod caller;
 mod confined;
@@ -12,7 +15,6 @@ mod dry_run;
 mod forward;
 mod git_sync;
 mod hsts;
-mod legacy_grpc;
 mod router;
 mod routes;
 mod server;

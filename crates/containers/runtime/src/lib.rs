@@ -73,7 +73,7 @@ use local_volumes::{PluginVolumes, VolumeStore};
 pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
 use parking_lot::{Mutex, RwLock};
 use registry::RegistryClient;
-pub use registry::{LAYERS_MAX, RemoteImage, SearchResult, too_many_layers};
+pub use registry::{LAYERS_MAX, Mirror, RemoteImage, SearchResult, too_many_layers};
 use shim::cgroup::Cgroups;
 pub use shim::proto::{AttachOptions, HealthReport};
 use tokio::sync::OwnedMutexGuard;
@@ -96,7 +96,7 @@ use crate::shim_binary::ShimBinary;
 pub use crate::spec::{MASKED_PATHS, READONLY_PATHS, ResourceLimits, is_cleared_entrypoint};
 pub use crate::standalone::StandaloneConfig;
 use crate::storage_mode::StorageMode;
-pub use crate::usage::{BlockIoUsage, ContainerUsage, InterfaceUsage};
+pub use crate::usage::{BlockIoUsage, ContainerUsage, InterfaceUsage, node_memory};
 pub use crate::volume::{VolumeWriters, requested_volume};
 
 /// The socket of the node's API, in the run directory.
@@ -295,6 +295,7 @@ impl Inner {
         let registry = RegistryClient {
             insecure: options.insecure_registries.clone(),
             mirrors: options.registry_mirrors.clone(),
+            ..RegistryClient::default()
         };
         let containers = Arc::new(ContainerTable::default());
         let images =

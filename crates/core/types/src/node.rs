@@ -9,9 +9,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::json::is_default;
-use crate::{
-    Feature, Labels, NodeEncryption, NodeId, ObjectMeta, PortBinding, ResourceClaims, Resources,
-};
+use crate::{Labels, NodeEncryption, NodeId, ObjectMeta, PortBinding, ResourceClaims, Resources};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeRole {
@@ -112,7 +110,7 @@ pub struct Platform {
     pub architecture: String,
     #[serde(rename = "OS")]
     pub os: String,
-    /// Such as `v7` for arm. A node also runs images for older variants.
+    /// Such as `v7` for arm or `v3` for amd64. A node also runs images for older variants.
     #[serde(skip_serializing_if = "is_default")]
     pub variant: String,
 }
@@ -149,6 +147,23 @@ impl Platform {
         };
         same(&self.architecture, &wanted.architecture) && same(&self.os, &wanted.os) && variant
     }
+
+    /// Ranks an image's platform for a machine with this one. Lower is better, and `None` means
+    /// that the image can't run. The newest variant is best, but a machine whose own variant is
+    /// unknown prefers the oldest, which is the most likely to run.
+    #[must_use]
+    pub fn rank(&self, image: &Self) -> Option<u32> {
+        let unmarked = match Self::normalize_architecture(&image.architecture) {
+            "arm64" => 8,
+            "arm" => 7,
+            _ => 1,
+        };
+        self.matches(image).then(|| match (self.variant_number(), image.variant_number()) {
+            (Some(own), Some(marked)) => 2 * (own - marked),
+            (Some(own), None) => 2 * own.saturating_sub(unmarked) + 1,
+            (None, marked) => marked.unwrap_or(0),
+        })
+    }
 }
 
 /// Properties that a node reports about itself.
@@ -181,40 +196,6 @@ pub struct NodeDescription {
     pub default_sandbox: crate::sandbox::DefaultSandbox,
     /// Its CSI drivers, and the cluster volumes that it has mounted.
     pub csi: crate::csi::CsiReport,
-}
-
-impl NodeDescription {
-    /// Returns the part of the description that managers at format `level` can store.
-    #[must_use]
-    pub fn downgraded_to(mut self, level: u32) -> Self {
-        if !Feature::NodeResources.is_in(level) {
-            self.devices.clear();
-            self.named.clear();
-            self.resources.generic.clear();
-            self.platform.variant.clear();
-            self.trust.clear();
-        }
-        if !Feature::NodeLevels.is_in(level) {
-            self.format_level = 0;
-        }
-        if !Feature::Monitoring.is_in(level) {
-            self.volumes = None;
-        }
-        self.plugins.retain(|plugin| plugin.kind.format_level() <= level);
-        if !Feature::Sandbox.is_in(level) {
-            self.has_user_namespaces = false;
-            self.runtimes.clear();
-            self.default_sandbox = crate::sandbox::DefaultSandbox::Plain;
-        }
-        if !Feature::Csi.is_in(level) {
-            self.csi = crate::csi::CsiReport::default();
-        }
-        if !Feature::Sites.is_in(level) {
-            self.data_path.far_port = 0;
-            self.data_path.site = crate::site::SiteOrigin::Unknown;
-        }
-        self
-    }
 }
 
 /// A node's VXLAN endpoint, and the host routes that subnets must not overlap.
@@ -327,22 +308,6 @@ impl ConditionCode {
         Self::NetworkFailed,
     ];
 
-    /// `true` if managers at format `level` can store the condition.
-    #[must_use]
-    pub fn is_known_at(self, level: u32) -> bool {
-        match self {
-            Self::LoopFailing => Feature::FailingLoops.is_in(level),
-            Self::HostFindings => Feature::HostFindings.is_in(level),
-            Self::StoreDamaged
-            | Self::LogSetAside
-            | Self::ManagersBehind
-            | Self::UnlockKeyStale => Feature::StoreHealth.is_in(level),
-            Self::Awaited => Feature::ReturningNodes.is_in(level),
-            Self::NetworkFailed => Feature::FailedNetworks.is_in(level),
-            _ => self < Self::DiskLow || Feature::Monitoring.is_in(level),
-        }
-    }
-
     #[must_use]
     pub fn from_number(number: i32) -> Option<Self> {
         Self::ALL.into_iter().find(|code| *code as i32 == number)
@@ -444,6 +409,7 @@ impl Node {
         self.status.state == NodeState::Ready
             && self.spec.availability == Availability::Active
             && !self.status.has(ConditionCode::ShuttingDown)
+            && !self.is_too_old()
     }
 
     /// `true` if the node is down. Its tasks are replaced, unless it is awaited.
@@ -458,17 +424,17 @@ impl Node {
         self.is_lost() && self.status.has(ConditionCode::Awaited) && !self.is_drained()
     }
 
-    /// `true` if the node's release has the feature. Managers store a node's level only from
-    /// [`Feature::NodeLevels`] on.
+    /// `true` if the node has reported a release that the managers send no orders to.
     #[must_use]
-    pub fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.description.format_level)
+    pub fn is_too_old(&self) -> bool {
+        let NodeDescription { engine_version, format_level, .. } = &self.description;
+        !engine_version.is_empty() && *format_level < crate::limits::OLDEST_PEER_LEVEL
     }
 
-    /// `true` if the node is reachable and its version can exchange data with other nodes.
+    /// `true` if the node is reachable, and so can exchange data with other nodes.
     #[must_use]
     pub fn is_peer(&self) -> bool {
-        self.status.state == NodeState::Ready && self.supports(Feature::Peers)
+        self.status.state == NodeState::Ready
     }
 
     /// `true` if it is drained only for a reboot, which is no reason to copy its volumes.

@@ -134,7 +134,7 @@ async fn from_any_source<T, F: Future<Output = Result<T, ImageError>>>(
     attempt: impl Fn(Arc<RegistrySession>) -> F,
 ) -> Result<T, ImageError> {
     let name = parse_image_name(reference)?;
-    let platform = platform.and_then(platform::for_registry);
+    let platform = platform.map(platform::for_registry);
     for session in registry.mirror_sessions(&name, reference) {
         match attempt(Arc::new(session.for_platform(platform.clone()))).await {
             Ok(result) => return Ok(result),
@@ -198,11 +198,9 @@ async fn pull_from(
     let store = Arc::clone(store);
     blocking("cannot record the image", move || {
         let named = store.add_pulled_variant(image.clone())?;
-        if named.id != image.id {
-            return Ok(image);
-        }
-        store.save_manifests(&chain);
-        Ok(named)
+        let has_names = named.id == image.id;
+        store.save_variant_manifests(chain, has_names);
+        Ok(if has_names { named } else { image })
     })
     .await
 }

@@ -121,7 +121,7 @@ impl RegistryClient {
 }
 
 async fn describe(session: &RegistrySession) -> Result<RemoteImage, RegistryError> {
-    let (bytes, digest) = session.manifest_bytes(&session.reference).await?;
+    let (bytes, digest) = session.resolve().await?;
     let size = bytes.len() as u64;
     let media_type = |value: serde_json::Value| {
         value.get("mediaType").and_then(|kind| kind.as_str()).unwrap_or_default().to_owned()
@@ -144,7 +144,8 @@ async fn describe(session: &RegistrySession) -> Result<RemoteImage, RegistryErro
 pub(crate) fn api_host(registry: &str) -> &str {
     let host = registry.trim_start_matches("https://").trim_start_matches("http://");
     match host.split('/').next().unwrap_or_default() {
-        "" | "docker.io" => "index.docker.io",
+        // Firewalls that follow Docker's allow list let only this host through.
+        "" | "docker.io" | "index.docker.io" => "registry-1.docker.io",
         host => host,
     }
 }

@@ -25,12 +25,16 @@ impl HostInfo {
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
             cpus: cpus as u64,
-            memory_bytes: memory_bytes(),
+            memory_bytes: runtime::node_memory(),
             kernel: release.unwrap_or_default(),
             os: pretty_name(),
             architecture: machine.unwrap_or_default(),
             cgroup_version: cgroup_version().into(),
         }
+    }
+
+    pub(crate) fn platform(&self) -> Platform {
+        Platform { architecture: self.architecture.clone(), ..runtime::platform::host() }
     }
 
     pub(crate) fn description(
@@ -44,11 +48,7 @@ impl HostInfo {
         let sandbox = &runtime.options().defaults.sandbox;
         NodeDescription {
             hostname: options.hostname.clone(),
-            platform: Platform {
-                architecture: self.architecture.clone(),
-                os: "linux".into(),
-                ..Platform::default()
-            },
+            platform: self.platform(),
             resources: Resources {
                 cpu_nanos: self.cpus * 1_000_000_000,
                 memory_bytes: self.memory_bytes,
@@ -71,13 +71,6 @@ impl HostInfo {
             format_level: types::limits::FORMAT_LEVEL,
         }
     }
-}
-
-fn memory_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    kib.unwrap_or(0) * 1_024
 }
 
 fn pretty_name() -> String {

@@ -90,10 +90,7 @@ impl Files {
     ) -> io::Result<Written> {
         self.check_claimed()?;
         let place = self.target.name();
-        let (year, month, day, hour, minute, second, _) = now.civil();
-        let stem = &self.stem;
-        let name =
-            format!("{stem}-{year}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z{SUFFIX}");
+        let name = format!("{}-{}{SUFFIX}", self.stem, now.civil().strftime("%Y%m%dT%H%M%SZ"));
         self.target.put(&name, file)?;
         let read = store::export::import(self.target.get_uncached(&name)?, key);
         let is_read_back = read.is_ok();
@@ -218,10 +215,8 @@ fn newest_sound(
     let is_future = |time: Timestamp| time > limit;
     files.sort_by_key(|(time, _)| (is_future(*time), std::cmp::Reverse(*time)));
     for (time, name) in files.iter().take(TRIES_MAX) {
-        let file = match target.get(name, None) {
-            Err(error) if error.kind() == io::ErrorKind::HostUnreachable => return Err(error),
-            file => file.ok().filter(|file| store::export::import(file.clone(), key).is_ok()),
-        };
+        let file = target.find(name, None)?;
+        let file = file.filter(|file| store::export::import(file.clone(), key).is_ok());
         let Some(file) = file else { continue };
         let newer = files.iter().filter(|(other, _)| other > time);
         let newer: Vec<String> = newer.map(|(_, name)| name.clone()).collect();

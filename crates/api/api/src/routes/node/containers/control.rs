@@ -57,7 +57,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     }
     let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
     let object = LabelObject::StandaloneContainer;
-    respell(object, &mut wanted.config.labels, None, types::limits::FORMAT_LEVEL)?;
+    respell(object, &mut wanted.config.labels, None);
     let ignored_labels = docker_api::label_warnings(object, &wanted.config.labels);
     let (id, mut warnings) =
         run_to_completion(async move { node.containers.create_from(&name, wanted, variant).await })
@@ -80,7 +80,7 @@ async fn choose_variant(
     let own = platform::native();
     let found = node.runtime.images().find(image).ok().flatten();
     let foreign =
-        found.filter(|it| !it.architecture.is_empty() && it.architecture != own.architecture);
+        found.filter(|it| !it.architecture.is_empty() && !platform::runs_here(&it.config_json));
     let warning = foreign.map(|image| {
         format!(
             "The requested image's platform ({}) does not match the detected host platform ({own}) \
@@ -230,7 +230,10 @@ pub(crate) async fn rename(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn update(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {
-    let change = request.json().await?;
+    let mut change: docker_api::object::create::HostConfig = request.json().await?;
+    if request.version() < (1, 55) {
+        change.forget_empty_device_limits();
+    }
     let container = standalone(&node, &request.parameter)?;
     let warnings =
         run_to_completion(async move { node.containers.update(&container, change).await }).await?;
