@@ -75,7 +75,7 @@ pub(crate) enum Command {
     ///
     /// If most nodes fall silent at once, the leader waits for them, and `shoal status` says so.
     /// Run this if you know that they are lost. Tasks with --isolation-stop still wait for their
-    /// timeout.
+    /// timeout. This also ends an upgrade's wait for lost nodes that ran an old release.
     ReplaceTasks,
     /// List running tasks that have no service because they are newer than the restored backup
     Unknown {
