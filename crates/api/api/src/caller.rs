@@ -74,7 +74,7 @@ pub(crate) fn inherit_caller(request: &mut Request<Body>, other: &HeaderMap) {
     }
 }
 
-/// Reads the caller and request ID from a request that a manager sent. Older releases send neither.
+/// Reads the caller and request ID from a request that a manager sent. Its own requests have none.
 pub(crate) fn read_forwarded_caller(
     request: &mut Request<Body>,
     manager: Option<NodeId>,

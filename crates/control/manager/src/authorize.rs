@@ -24,7 +24,7 @@ pub(crate) fn authorize_node<T>(
     let node = NodeId(require_role(request, roles, now)?.node);
     let view = store.snapshot();
     check_present(&view, node)?;
-    if roles == AllowedRoles::Manager && store.leadership().borrow().is_leader {
+    if roles == AllowedRoles::Manager && store.leadership().borrow().is_elected() {
         check_manages(&view, node)?;
     }
     Ok(node)

@@ -191,11 +191,17 @@ impl Dispatcher for DispatcherService {
         }
         let (tx, outbox) = mpsc::channel(OUTBOX_MAX);
         let rx = Box::pin(request.into_inner().map_while(Result::ok));
-        let session = self.managers.dispatcher.attach_stream(node, address, tx, rx).await;
-
-        // A follower only redirects the node, but it may be elected before it reads the session.
         let mut response = Response::<Out>::new(Box::pin(ReceiverStream::new(outbox).map(Ok)));
-        response.metadata_mut().insert(wire::SESSION_HEADER, session.into());
+
+        // A follower only redirects the node, which then needs no second stream. It decides that
+        // once, because the heartbeats of a session without that stream would get no replies.
+        let leadership = self.managers.store.leadership().borrow().clone();
+        if leadership.is_elected() {
+            let session = self.managers.dispatcher.attach_stream(node, address, tx, rx).await;
+            response.metadata_mut().insert(wire::SESSION_HEADER, session.into());
+        } else {
+            let _ = tx.try_send(crate::dispatcher::redirect(leadership));
+        }
         Ok(response)
     }
 

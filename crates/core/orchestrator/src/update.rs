@@ -24,7 +24,7 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
     }
     // A node that accepts no tasks keeps the one it has, and the update doesn't wait for it.
     let takes = |slot: &SlotView<'_>| match slot.key {
-        SlotKey::Node(id) => decision.view.node(id).is_some_and(|node| node.is_schedulable()),
+        SlotKey::Node(id) => decision.view.node(id).is_some_and(|node| node.is_available()),
         SlotKey::Replica(_) => true,
     };
     let kept: &KeptSlots<'_> = &kept.iter().copied().filter(|slot| takes(slot)).collect();

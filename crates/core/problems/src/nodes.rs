@@ -317,7 +317,6 @@ fn certificate(view: &Snapshot, facts: &LiveFacts, node: &Node, now: Timestamp) 
     })
 }
 
-/// A node of an older release may have joined after the rotation began.
 fn blocks_ca_rotation(view: &Snapshot, node: &Node, now: Timestamp) -> Option<Problem> {
     view.cluster().filter(|it| it.ca_phase().is_some() && it.has_stale_trust(node))?;
     let name = node.hostname();

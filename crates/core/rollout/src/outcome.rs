@@ -142,7 +142,7 @@ impl<'a> SlotRules<'a> {
         let node = self.view.node_of(task);
         let is_only_attempt = self.is_only_attempt(task);
         let is_stranded = task.slot == Slot::Node
-            && !node.is_some_and(|node| node.is_schedulable() && self.template.allows(node));
+            && !node.is_some_and(|node| node.is_available() && self.template.allows(node));
 
         match phase {
             TaskPhase::Ended(TaskEnd::Succeeded) => Some(SlotOutcome::Succeeded(task)),

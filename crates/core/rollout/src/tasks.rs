@@ -53,6 +53,11 @@ pub fn is_crash_looping(view: &Snapshot, task: &Task, since: Timestamp, now: Tim
 /// process that is stuck in the kernel can still be there.
 #[must_use]
 pub fn exit_deadline(view: &Snapshot, task: &Task) -> Timestamp {
+    // A node whose release is refused keeps running the task until it has been upgraded.
+    if view.node_of(task).is_some_and(|node| node.is_too_old()) {
+        return Timestamp(u64::MAX);
+    }
+
     let revision = view.revision(task.service, task.revision);
     let grace = revision.map_or(Millis::ZERO, |it| it.spec.container.stop_grace());
     // A node that was down only gets the order when it returns.

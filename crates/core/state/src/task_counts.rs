@@ -32,7 +32,7 @@ fn nodes_wanted(view: &Snapshot, service: &Service) -> u64 {
     let active = view.tasks_of_service(service.id).filter(|task| task.is_active());
     let has: BTreeSet<NodeId> = active.filter_map(|task| task.node).collect();
     let is_wanted = |node: &&Arc<types::Node>| {
-        has.contains(&node.id) || node.is_schedulable() && revision.allows(node)
+        has.contains(&node.id) || node.is_available() && revision.allows(node)
     };
     view.nodes().filter(is_wanted).count() as u64
 }

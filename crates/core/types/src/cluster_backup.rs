@@ -24,7 +24,6 @@ pub struct ClusterBackup {
     pub file: String,
     /// The value of [`Cluster::trust`] in that file.
     pub trust: String,
-    ///
     pub skips_images: bool,
 }
 

@@ -8,7 +8,7 @@ use std::fmt::{self, Debug, Formatter};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Labels, Node, RedactedString};
+use crate::{Cluster, Labels, RedactedString};
 
 /// A server that signs node certificates, with the field names of Docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,8 +115,6 @@ impl Debug for CaRotation {
         f.debug_struct("Succession").field("trust", &self.trust).finish_non_exhaustive()
     }
 }
-
-impl Node {}
 
 impl Cluster {
     /// Returns the phase of a staged rotation, if there is one.

@@ -406,10 +406,15 @@ impl Node {
     /// `true` if the node may be given new tasks.
     #[must_use]
     pub fn is_schedulable(&self) -> bool {
+        self.is_available() && !self.is_too_old()
+    }
+
+    /// `true` if the node is up and active, so that an update has to reach its tasks.
+    #[must_use]
+    pub fn is_available(&self) -> bool {
         self.status.state == NodeState::Ready
             && self.spec.availability == Availability::Active
             && !self.status.has(ConditionCode::ShuttingDown)
-            && !self.is_too_old()
     }
 
     /// `true` if the node is down. Its tasks are replaced, unless it is awaited.

@@ -103,3 +103,23 @@ impl Gate {
         level >= self.level()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::Gate::*;
+
+    #[test]
+    fn released_levels_keep_their_rules() {
+        let released = [
+            &[FullSpecs, ServiceLabels, SecretsAndConfigs, ChangeTimes][..],
+            &[ExternalEndpoints, ExactSpecs, LogOptions, ContentVersions, LostTaskNetworks],
+            &[ImageTrust, History, Monitoring, Plugins, Web, FreeNames, HostNetworkPorts, LogCache],
+            &[BindSources, UpdateStatus, Sandbox, SecretDrivers, Csi, Delivery, OneOff],
+            &[RevisionPorts, RemovedStacks],
+            &[PreparedUpdates, VersionOutcomes],
+        ];
+        for (level, gates) in (2..).zip(released) {
+            gates.iter().for_each(|gate| assert_eq!(gate.level(), level, "{gate:?}"));
+        }
+    }
+}

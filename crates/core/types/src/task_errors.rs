@@ -1,6 +1,6 @@
 //! What a task's status says about its failure, and the messages that go with the causes.
 //!
-//! Managers of format 4 and earlier know no causes, and recognize these messages instead.
+//! Statuses that were stored below format level 5 have only such a message, and no cause.
 
 use crate::{Task, TaskCause, TaskState, TaskStatus, legacy_text};
 
@@ -11,8 +11,6 @@ pub const TASK_LOST: &str = "the node no longer has this task: its record of it 
 pub const NOT_LISTENING: &str = "started, but it did not listen on all of its published ports";
 /// The start of the message of a task that failed its health check. The check's output follows.
 pub const HEALTH_CHECK_FAILED: &str = "the last health check";
-
-impl TaskCause {}
 
 impl TaskStatus {
     #[must_use]

@@ -173,7 +173,7 @@ impl VolumeGroup {
 
     /// Checks that the node can keep the group's data, even if its tasks don't fit there for now.
     fn check_storage(&self, input: VolumeInput<'_>, node: &Node) -> Result<(), &'static str> {
-        if !node.is_schedulable() {
+        if !node.is_available() {
             return Err("it does not accept tasks");
         }
         let report = input

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use state::Snapshot;
 use types::web::{
     CertificateSource, HTTP, HTTP_AUTH, HTTP_CERT, HTTP_CLIENTS, HTTP_PORT, HTTP_PREVIEW,
-    HTTP_PRIORITY, HTTPS_PORT, LabelDialect, WebSpec, host_matches,
+    HTTP_PRIORITY, HTTPS_PORT, WebSpec, host_matches,
 };
 use types::{ErrorCode, Fault, PortProtocol, ServiceId, ServiceSpec};
 
@@ -24,10 +24,6 @@ pub fn check_service(
     spec: &ServiceSpec,
 ) -> Result<WebSpec, Fault> {
     let dialect = view.label_dialect();
-    if dialect == LabelDialect::None && spec.labels.contains_key(HTTP) {
-        let message = format!("upgrade all managers before you use {HTTP}");
-        return Err(Fault::new(ErrorCode::FailedPrecondition, message));
-    }
     let mut web = spec.public_web(dialect, &view.web_settings())?;
     web.warnings.append(&mut web.rejections);
     let had_labels = id.and_then(|id| view.service(id)).is_some_and(|it| has_labels(&it.spec));

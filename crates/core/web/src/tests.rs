@@ -52,6 +52,25 @@ fn cluster_at(level: u32, services: &[&str]) -> Snapshot {
     view
 }
 
+#[test]
+fn the_limit_on_routes_rises_at_level_8() {
+    let service = |number: usize| {
+        let hosts = Vec::from_iter((0..100).map(|host| format!("h{host}.s{number}.test")));
+        format!("s{number} shoal.http={}", hosts.join(","))
+    };
+    for (level, max) in [(7, 2_000), (8, 20_000)] {
+        let services = Vec::from_iter((1..max / 100).map(service));
+        let mut services = Vec::from_iter(services.iter().map(String::as_str));
+        let last = service(0);
+        assert!(check_new(&cluster_at(level, &services), &spec(&last)).is_ok());
+
+        services.push(&last);
+        let full = cluster_at(level, &services);
+        let fault = check_new(&full, &spec("one shoal.http=one.test")).unwrap_err();
+        assert!(fault.message.contains(&format!("at most {max} routes")), "{fault}");
+    }
+}
+
 fn store_file(view: &mut Snapshot, content: &[u8]) {
     let mut config = SecretOrConfigSpec { name: "file".into(), ..Default::default() };
     config.content.0.extend(content);

@@ -7,11 +7,11 @@ use types::{Labels, SecretOrConfigKind};
 
 use crate::WebProblem;
 
-/// Each value's key repeats those of its parents, so a small file could otherwise become huge.
 use crate::toml_depth::toml_depth;
 
 /// The parsers recurse. Traefik's own settings are less than ten levels deep.
 const DEPTH_MAX: usize = 32;
+/// Each value's key repeats those of its parents, so a small file could otherwise become huge.
 const KEY_BYTES_MAX: usize = 512;
 const VALUES_MAX: usize = 10_000;
 

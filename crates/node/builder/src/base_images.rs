@@ -48,7 +48,13 @@ impl<'a> Build<'a> {
                 self.image_sharing().provide_for_build(reference).await.map_err(BuildError::new)?
         {
             let variants = self.runtime().images().variants(reference).map_err(BuildError::new)?;
-            let found = platform::choose(&variants, platform, |image| &image.config_json);
+            // A pull takes the best variant for this CPU, but a build's result must run on every
+            // node. For example, `FROM base` needs the plain variant even if `amd64/v3` is here.
+            let found =
+                platform::choose(&variants, platform, |image| &image.config_json).filter(|it| {
+                    !(image_sharing::is_from_registry(it)
+                        && needs_newer_cpu(&it.config_json, platform))
+                });
             // An image that exists only here is used whatever its platform, as in BuildKit.
             let is_only_choice = is_native && !image_sharing::is_from_registry(&record);
             if let Some(found) = found.or(is_only_choice.then_some(&record)) {
@@ -156,4 +162,10 @@ fn base_image(config: &[u8]) -> Result<BaseImage> {
         id: digest(config),
         document: serde_json::from_slice(config).map_err(BuildError::new)?,
     })
+}
+
+/// `true` if the image is for a higher level of x86-64 than the platform names.
+fn needs_newer_cpu(config_json: &str, wanted: &ImagePlatform) -> bool {
+    let actual = platform::of_config(config_json);
+    actual.architecture == "amd64" && actual.variant > wanted.variant
 }

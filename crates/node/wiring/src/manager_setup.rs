@@ -174,7 +174,7 @@ impl RunningManager {
 
     async fn stop_all(mut self) {
         // Handing over is quicker than the election that would follow, and no write is refused.
-        if self.cluster.is_leader() {
+        if self.cluster.is_elected() {
             let _ =
                 tokio::time::timeout(HANDOVER_TIMEOUT, self.store.raft().transfer_leader()).await;
         }

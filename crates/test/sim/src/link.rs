@@ -277,21 +277,17 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
         let (link, manager_end) = self.net.open(self.host, manager);
         let session = handle.attach(node, format!("10.0.0.{}", self.host + 1), manager_end).await;
 
-        // Every third host has only one stream, as with an older release at either end.
-        let heartbeats = (!self.host.is_multiple_of(3)).then(|| {
-            let (link, mut manager_end) = self.net.open(self.host, manager);
-            tokio::spawn(async move {
-                while let Some(beat) = manager_end.rx.recv().await {
-                    if let Some(reply) = handle.answer_heartbeat(node, session, beat) {
-                        let _ = manager_end.tx.send(reply).await;
-                    }
+        let (heartbeats, mut manager_end) = self.net.open(self.host, manager);
+        tokio::spawn(async move {
+            while let Some(beat) = manager_end.rx.recv().await {
+                if let Some(reply) = handle.answer_heartbeat(node, session, beat) {
+                    let _ = manager_end.tx.send(reply).await;
                 }
-            });
-            link
+            }
         });
         // A follower may redirect and close the link before the node has sent anything.
         sleep(self.net.delay()).await;
-        Ok(DialledSession { link, heartbeats, failure: Arc::default() })
+        Ok(DialledSession { link, heartbeats: Some(heartbeats), failure: Arc::default() })
     }
 
     async fn find_leader(&self, address: &str) -> Option<String> {

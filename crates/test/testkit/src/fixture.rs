@@ -6,6 +6,7 @@
 //! level   4                                 the cluster's format level
 //! node    a ready drain=60s cpu=2 mem=1GiB label.zone=x arch=arm64 role=manager since=90s
 //! node    b ready full                      its disk is full
+//! node    c ready too-old                   its release is older than the previous one
 //! service web replicas=3 constraint=node.labels.zone==x reserve.cpu=0.5 restart=on-failure …
 //! service web job=5/2 label.shoal.schedule=@daily update.order=start-first rollback.delay=3s …
 //! change  web image=other                   a later revision of the service
@@ -396,7 +397,8 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
         meta: ObjectMeta::default(),
         spec: NodeSpec { labels: labels("label."), role, availability, ..NodeSpec::default() },
         description: NodeDescription {
-            format_level: types::limits::FORMAT_LEVEL,
+            format_level: if has("too-old") { 6 } else { types::limits::FORMAT_LEVEL },
+            engine_version: has("too-old").then(|| "0.4.0".to_owned()).unwrap_or_default(),
             hostname: name.to_owned(),
             platform: Platform { architecture, os: "linux".into(), ..Platform::default() },
             resources,

@@ -15,12 +15,12 @@ fn a_paused_manager_stops_no_task() {
     // The worker resumes last, so that none of its heartbeats is waiting when the manager does.
     let worker = lab.host(2).pause();
     let manager = lab.host(1).pause();
-    sleep(Duration::from_millis(DOWN_GRACE_DEFAULT.0) + Duration::from_secs(3));
+    sleep(DOWN_GRACE_DEFAULT.as_duration() + Duration::from_secs(3));
     drop(manager);
     sleep(Duration::from_millis(300));
     drop(worker);
 
-    sleep(Duration::from_secs(3));
+    sleep(DOWN_GRACE_DEFAULT.as_duration());
     assert_undisturbed(&lab, ledger);
 }
 

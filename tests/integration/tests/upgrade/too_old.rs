@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use integration::{Host, IMAGE, LONG, Lab, containers, eventually, joined};
 use types::limits::{DOWN_GRACE_DEFAULT, FORMAT_LEVEL, OLDEST_PEER_LEVEL};
+use types::volume_policy::LEASE;
 
 use crate::{level, upgrade};
 
@@ -36,10 +37,29 @@ fn cluster_with_leases() -> Lab {
     lab
 }
 
+/// Starts a task with a replicated volume on the worker, and returns the standby's host.
+fn create_database(lab: &Lab) -> &Host {
+    let manager = lab.host(1);
+    let mount = "--mount src=db,dst=/db,volume-label=shoal.copies=1";
+    manager.run("node update --availability pause h1").unwrap();
+    manager.run("node update --availability pause h3").unwrap();
+    let create = format!("service create -q --name db --constraint node.hostname!=h2 {mount}");
+    manager.run(&format!("{create} {IMAGE}")).unwrap();
+    manager.run("service update -q --constraint-rm node.hostname!=h2 db").unwrap();
+    eventually("the standby", LONG, || Ok(manager.run("volume ls --cluster")?.contains("h2")))
+        .unwrap();
+    for name in ["h1", "h3"] {
+        manager.run(&format!("node update --availability active {name}")).unwrap();
+    }
+    wait_for_status(manager, "No problems");
+    lab.host(2)
+}
+
 #[test]
 fn the_upgrade_waits_for_the_last_node() {
     let lab = cluster_with_leases();
     let manager = lab.host(3);
+    let standby = create_database(&lab);
     let before = all_containers(&lab);
 
     upgrade(manager).unwrap();
@@ -51,6 +71,10 @@ fn the_upgrade_waits_for_the_last_node() {
     wait_for_status(manager, "node h4 runs a release before 0.5");
     manager.attempt("service rm web").unwrap().failure().unwrap();
     assert!(!manager.run("swarm replace-tasks").unwrap().contains("h4"), "it is alive");
+    // The database then depends on the waiting leader for its lease.
+    let paused = standby.pause();
+    sleep(LEASE.as_duration() + Duration::from_secs(5));
+    drop(paused);
     assert_undisturbed(&lab, &before);
     assert!(level(manager) < OLDEST_PEER_LEVEL);
 

@@ -106,10 +106,6 @@ async fn observe(daemon: &mut Daemon, name: &str, id: &str) -> Result<DrainStatu
     };
     match daemon.get(&format!("/shoal/explain/node/{id}")).await {
         Ok(Explanation { drain: Some(status), .. }) => Ok(status),
-        Ok(_) if node::find(daemon, id).await?.spec.availability == Availability::Drain => {
-            let message = format!("{name} is draining, but the leader cannot report the progress");
-            Err(CliError::failed(message).hint("upgrade Shoal on the managers"))
-        }
         Ok(_) => Err(CliError::failed(format!("the drain of {name} was cancelled"))),
         Err(error) if is_transient(&error) => {
             Ok(DrainStatus { blocked: vec![error.message], ..DrainStatus::default() })

@@ -81,7 +81,7 @@ const TOKENS: ListLayout = ListLayout {
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     match command {
         Command::Create(args) => {
-            let quota = quota(daemon, &args).await?;
+            let quota = quota(&args)?;
             let Create { name, role, stack, http, expires, .. } = args;
             let request = TokenRequest {
                 name,
@@ -105,26 +105,17 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     }
 }
 
-async fn quota(daemon: &mut Daemon, args: &Create) -> Result<StackQuota, CliError> {
+fn quota(args: &Create) -> Result<StackQuota, CliError> {
     let cap = |flag: &str, value: Option<u64>| match value {
         Some(0) => Err(CliError::usage(flag, "use a value above 0, or omit it for no limit")),
         _ => Ok(value.unwrap_or(0)),
     };
-    let quota = StackQuota {
+    Ok(StackQuota {
         tasks: cap("--max-tasks", args.max_tasks)?,
         memory_bytes: cap("--max-memory", args.max_memory)?,
         cpu_nanos: cap("--max-cpu", args.max_cpu)?,
         requires_userns: args.require_userns,
-    };
-
-    // A leader without this route would ignore the quota and create an unlimited token.
-    if quota.is_set()
-        && let Err(error) = daemon.get_raw("/shoal/stacks").await
-    {
-        let hint = "upgrade all managers before you use quotas or --require-userns";
-        return Err(if error.is_not_found() { error.hint(hint) } else { error });
-    }
-    Ok(quota)
+    })
 }
 
 fn row(token: &TokenSummary) -> Row {

@@ -332,10 +332,7 @@ impl Dispatcher {
     fn attach(&mut self, node: NodeId, address: String, link: NodeLink) {
         let view = self.store.snapshot();
         if !self.has_quorum {
-            let leader = self.store.leadership().borrow().leader.clone();
-            let leader = leader.map(|(_, address)| address).unwrap_or_default();
-            let out = super::messages::message(Out::Redirect(v1::Redirect { leader }));
-            let _ = link.tx.try_send(out);
+            let _ = link.tx.try_send(super::redirect(self.store.leadership().borrow().clone()));
             return;
         }
         let Some(known) = view.node(node) else {
@@ -372,6 +369,7 @@ impl Dispatcher {
         let is_parked = self.sessions.get(&node).is_some_and(|session| session.is_parked);
         match message.message {
             Some(In::Probe(reply)) => self.handle_probe_reply(node, reply),
+            Some(In::Heartbeat(beat)) if is_parked => self.answer_in_session(node, beat),
             _ if is_parked => {}
             Some(In::Hello(hello)) if self.park_if_needed(node, &hello) => {}
             Some(In::Hello(hello)) => self.handle_hello(node, hello),

@@ -60,6 +60,12 @@ use crate::options::INBOX_MAX;
 
 pub use event_loop::Dispatcher;
 
+/// The only message of a session with a manager that doesn't lead.
+pub(crate) fn redirect(leadership: interfaces::Leadership) -> ManagerMessage {
+    let leader = leadership.leader.map(|(_, address)| address).unwrap_or_default();
+    messages::message(wire::v1::manager_message::Message::Redirect(wire::v1::Redirect { leader }))
+}
+
 /// The leader's end of a session. The node's messages come straight from its connection, because a
 /// queue for them would take more memory than the rest of the session.
 pub(crate) struct NodeLink {

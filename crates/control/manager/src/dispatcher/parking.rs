@@ -14,7 +14,7 @@ use wire::v1;
 
 use super::event_loop::Dispatcher;
 
-/// A release without a stream for heartbeats gets no replies, and only reconnects after a pause.
+/// An old release may drop a session that isn't welcomed, and pause.
 pub(super) const PARKED_GRACE: Millis = Millis::from_secs(60);
 
 impl Dispatcher {
@@ -38,6 +38,15 @@ impl Dispatcher {
         self.sessions.entry(node).and_modify(|session| session.is_parked = true);
         self.allow_renewals_if_safe(node);
         true
+    }
+
+    /// Keeps the leases of a node whose release has no separate stream for heartbeats.
+    pub(super) fn answer_in_session(&mut self, node: NodeId, beat: v1::Heartbeat) {
+        let Some(session) = self.sessions.get(&node) else { return };
+        let reply = self.handle.responder.answer(node, session.number, beat);
+        if let Some(reply) = reply.and_then(|reply| reply.message) {
+            self.send(node, reply);
+        }
     }
 
     /// Stops waiting for the upgrade of the nodes that are silent, and returns them.

@@ -45,11 +45,6 @@ impl Dispatcher {
     pub(super) fn call(&mut self, call: v1::Call, node: NodeId) -> Result<(), &'static str> {
         let session = self.sessions.get_mut(&node).filter(|session| session.has_hello);
         let session = session.ok_or("it is not connected to the managers")?;
-        if !session.has_hello {
-            return Err(
-                "its version of Shoal does not accept requests from other nodes: upgrade it first",
-            );
-        }
         session.send(Out::Call(call)).then_some(()).ok_or("it is not reading its messages")
     }
 

@@ -37,6 +37,10 @@ impl Dispatcher {
     pub(super) fn reset_volumes(&mut self, leads: bool) {
         let now = self.clock.monotonic();
         self.volumes = VolumeDriver::default();
+        // No decision follows that would set these, and no volume can fail over meanwhile.
+        if leads && self.awaits_upgrade {
+            self.handle.responder.set_replicated_volumes(replicated_volumes(&self.view));
+        }
         if leads {
             self.volumes.poll_now(now);
         }

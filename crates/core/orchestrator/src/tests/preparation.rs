@@ -33,6 +33,22 @@ fn the_old_task_stops_once_the_new_one_is_prepared() {
 }
 
 #[test]
+fn a_replacement_waits_until_the_old_task_has_stopped_on_a_refused_node() {
+    for (release, is_released) in [("", true), ("too-old", false)] {
+        let plan = decided(&format!(
+            "now 12:00:00
+             node a ready {release}
+             node b ready
+             service web replicas=1
+             change web image=nginx:2
+             task web.1 @a running desired=shutdown rev=old age=600s
+             task web.1 @b ready desired=ready age=590s"
+        ));
+        assert_eq!(plan.contains("running web.1"), is_released, "{plan}");
+    }
+}
+
+#[test]
 fn the_old_task_runs_through_the_restart_delay_of_the_new_one() {
     let retry = "tally web.1 attempts=1 resume=12:00:04\ntask web.1 @a ready desired=ready age=1s";
     assert!(!stops(&updating("", "", retry)));

@@ -143,7 +143,7 @@ fn without_successor(
 /// needs no replacement.
 fn is_stranded(view: &Snapshot, service: &Service, task: &Task, is_current: bool) -> bool {
     let needs_replacement = !is_current && !service.spec.is_stopped();
-    let is_absent = |node: &Node| node.is_lost() || needs_replacement && !node.is_schedulable();
+    let is_absent = |node: &Node| node.is_lost() || needs_replacement && !node.is_available();
     service.spec.mode.is_global() && view.node_of(task).is_some_and(|node| is_absent(node))
 }
 

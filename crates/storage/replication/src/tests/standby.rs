@@ -1,4 +1,4 @@
-//! Scrubbing, proofs, reuse of old data, groups, and peers from the earlier release.
+//! Scrubbing, proofs, reuse of old data, and groups.
 
 use std::thread::JoinHandle;
 

@@ -91,7 +91,6 @@ pub(crate) async fn preview_stack_rollback(
     Ok(docker_api::json(&rollback.into_preview()))
 }
 
-/// Takes no options, because a leader of an older release would ignore them.
 pub(crate) async fn roll_back_stack(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     perform(cluster, &request.parameter, StackRollbackRequest::default()).await
 }

@@ -84,16 +84,11 @@ pub(super) async fn follow(daemon: &mut Daemon, args: Follow) -> Result<(), CliE
     };
 
     let before = record::find(daemon, &args.sync.stack).await?;
-    match daemon.post(&path(&args.sync.stack, "/follow"), &settings).await {
-        Ok(status) => {
-            if let Some(stack) = before.filter(|it| !it.expires.is_empty()) {
-                eprintln!("WARNING: stack {} now follows Git, and no longer expires", stack.name);
-            }
-            wait(daemon, &args.sync, status).await
-        }
-        Err(error) if error.is_not_found() => Err(error.hint("upgrade all managers first")),
-        Err(error) => Err(error),
+    let status = daemon.post(&path(&args.sync.stack, "/follow"), &settings).await?;
+    if let Some(stack) = before.filter(|it| !it.expires.is_empty()) {
+        eprintln!("WARNING: stack {} now follows Git, and no longer expires", stack.name);
     }
+    wait(daemon, &args.sync, status).await
 }
 
 pub(super) async fn sync(daemon: &mut Daemon, args: &SyncOptions) -> Result<(), CliError> {

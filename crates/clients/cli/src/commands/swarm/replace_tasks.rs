@@ -8,12 +8,13 @@ use crate::commands::print_line;
 use crate::error::CliError;
 
 pub(super) async fn run(daemon: &mut Daemon) -> Result<(), CliError> {
+    // The level may rise as soon as the leader has given up.
+    let swarm: Swarm = daemon.get("/swarm").await?;
     let hosts: Vec<String> = daemon.post("/shoal/replace-tasks", &()).await?;
     if hosts.is_empty() {
         return print_line("No node's tasks are waiting to be replaced.");
     }
     let hosts = hosts.join(", ");
-    let swarm: Swarm = daemon.get("/swarm").await?;
     print_line(match swarm.format_level < OLDEST_PEER_LEVEL {
         true => format!("No longer waiting for the upgrade of {hosts}."),
         false => format!("Replacing the tasks of {hosts}."),
