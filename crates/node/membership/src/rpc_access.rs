@@ -36,8 +36,6 @@ enum Access {
     Managers,
     /// Managers of the cluster, over the Raft protocol only.
     Raft,
-    /// Available only on the local socket.
-    Nobody,
 }
 
 /// The access table. Add a row for each new RPC, and consider carefully who needs it.
@@ -121,7 +119,6 @@ fn expected(open: Access, caller: Caller, raft: bool) -> Outcome {
             Outcome::NoConnection
         }
         (_, open) if raft != (open == Access::Raft) => Outcome::Rejected(Code::Unimplemented),
-        (_, Access::Nobody) => Outcome::Rejected(Code::Unimplemented),
         (_, Access::Everybody) | (C::Manager, _) => Outcome::Handled,
         (C::Nobody, _) => Outcome::Rejected(Code::Unauthenticated),
         (C::Worker | C::FormerManager, Access::Nodes) => Outcome::Handled,
