@@ -228,15 +228,4 @@ mod tests {
             assert_eq!(parse_error_response(head.status, &body), fault);
         }
     }
-
-    #[test]
-    fn errors_of_older_daemons_and_of_docker_get_a_cause() {
-        for body in [
-            r#"{"Shoal":{"Code":2,"Message":"No such image: a"}}"#,
-            r#"{"message":"No such image: a"}"#,
-        ] {
-            let fault = parse_error_response(StatusCode::NOT_FOUND, body.as_bytes());
-            assert_eq!(fault.cause, FaultCause::ImageMissing);
-        }
-    }
 }

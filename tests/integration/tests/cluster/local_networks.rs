@@ -7,6 +7,10 @@ use integration::{
     whoami_tcp,
 };
 
+fn container_id(task: &Task) -> String {
+    types::container_id(task.id.parse().unwrap())
+}
+
 fn done(host: &Host, args: &[&str]) -> String {
     host.shoal(args).unwrap().ok().unwrap()
 }
@@ -107,7 +111,7 @@ fn containers_on_a_nodes_bridge_find_each_other_and_are_connected_to_more() {
     let connected: IpAddr = [10, 77, 0, 40].into();
     assert_eq!(ask_from(worker, item, connected).unwrap().task, two.name);
     let shown = worker.shoal(&["network", "inspect", "lan"]).unwrap().json().unwrap();
-    let there = &shown[0]["Containers"][&two.id];
+    let there = &shown[0]["Containers"][container_id(two)];
     assert_eq!(there["IPv4Address"], "10.77.0.40/24");
     assert_eq!(there["Name"], container(two).as_str());
 
@@ -195,7 +199,8 @@ fn each_node_creates_a_network_from_its_own_configuration() {
         let shown = host.shoal(&["network", "inspect", "wire"]).unwrap().json().unwrap();
         assert_eq!((&shown[0]["Scope"], &shown[0]["Driver"]), (&"swarm".into(), &"macvlan".into()));
         assert_eq!(shown[0]["ConfigFrom"]["Network"], "parts");
-        let there = shown[0]["Containers"][&task.id]["IPv4Address"].as_str().unwrap().to_owned();
+        let there =
+            shown[0]["Containers"][container_id(&task)]["IPv4Address"].as_str().unwrap().to_owned();
         there.split('/').next().unwrap().parse().unwrap()
     };
     let at_two = address(second, two);
@@ -285,7 +290,7 @@ fn running_containers_are_connected_to_an_attachable_overlay() {
     works();
     assert!(listed(third).contains(&"side overlay swarm".to_owned()));
     let shown = second.shoal(&["network", "inspect", "side"]).unwrap().json().unwrap();
-    assert_eq!(shown[0]["Containers"][&item.id]["IPv4Address"], "10.99.0.77/24");
+    assert_eq!(shown[0]["Containers"][container_id(&item)]["IPv4Address"], "10.99.0.77/24");
     refused(manager, &["network", "rm", "side"], "is in use by container");
     refused(second, &["network", "rm", "side"], "is a cluster network");
 

@@ -70,6 +70,14 @@ impl Fake {
             ("POST", "/containers/box/attach") => {
                 Err(Fault::new(ErrorCode::Conflict, format!("a body of {} bytes", bytes.len())))
             }
+            ("GET", path) if path.ends_with("/progress") => {
+                Ok(docker_api::json(&docker_api::object::ServiceProgress {
+                    name: "web".into(),
+                    state: types::delivery::ProgressState::Blocked,
+                    message: "no node".into(),
+                    ..Default::default()
+                }))
+            }
             ("GET", "/tasks") => Ok(docker_api::json(&json!([]))),
             ("GET", "/shoal/logs") => {
                 seen.asked.push(requested);

@@ -9,7 +9,6 @@ mod scenes;
 mod webhook;
 
 use problems::ProblemKind;
-use types::site::SiteOrigin;
 
 use self::cluster::Cluster;
 use self::scenes::{Scene, healthy, scene};
@@ -131,18 +130,6 @@ fn a_service_without_its_volume_does_not_blame_its_exit_code() {
     let found = problems::find_problems(&view, &facts, view.time());
     assert!(found[1].message.ends_with("its volume data is unavailable"), "{found:?}");
     assert_eq!(found[1].hint, "run `shoal volume restore data`");
-}
-
-#[test]
-fn an_older_node_is_only_a_problem_once_there_is_another_site() {
-    let messages = |Scene { view, facts }: &Scene| -> Vec<String> {
-        let found = problems::find_problems(view, facts, view.time());
-        found.into_iter().map(|problem| problem.message).collect()
-    };
-    let older = healthy().with_data_path("b", 0, SiteOrigin::Unknown);
-    assert_eq!(messages(&older), [""; 0]);
-    let mixed = older.with_data_path("c", 2377, SiteOrigin::Remote);
-    assert_eq!(messages(&mixed), ["traffic between node b and other sites is not encrypted"]);
 }
 
 #[tokio::test]

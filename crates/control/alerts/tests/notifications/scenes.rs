@@ -6,10 +6,9 @@ use base::{Millis, Timestamp};
 use problems::{LiveFacts, ProblemKind};
 use state::{AlertChange, Change, ChangeAuthor, FailedStep, PanicGuard, Snapshot, StoredObject};
 use testkit::{apply, fixture, node_id, service_id};
-use types::site::SiteOrigin;
 use types::{
-    AlertMessage, ConditionCode, DataPath, ManagerStatus, NodeCondition, ServiceReason,
-    UpdateStatus, Volume, VolumeId,
+    AlertMessage, ConditionCode, ManagerStatus, NodeCondition, ServiceReason, UpdateStatus, Volume,
+    VolumeId,
 };
 
 const NODES: &str = "node a ready\nnode b ready\nnode c ready\n";
@@ -47,14 +46,6 @@ impl Scene {
         let mut status = self.view.node(id).unwrap().status.clone();
         status.conditions = vec![NodeCondition { code, message: "bad".into(), ports: Vec::new() }];
         self.with(ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status })
-    }
-
-    pub(crate) fn with_data_path(self, name: &str, far_port: u16, site: SiteOrigin) -> Self {
-        let id = node_id(name);
-        let mut description = Box::new(self.view.node(id).unwrap().description.clone());
-        let address = Some([10, 0, 0, 1].into());
-        description.data_path = DataPath { address, far_port, site, ..DataPath::default() };
-        self.with(ChangeAuthor::Dispatch, Change::DescribeNode { id, description })
     }
 
     pub(crate) fn with_unavailable_volume(self) -> Self {
