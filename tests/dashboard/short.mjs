@@ -5,7 +5,7 @@ import { checkEditing } from './editing.mjs';
 import { checkFormats } from './formats.mjs';
 import { checkIndentation } from './indentation.mjs';
 import { checkMerge } from './merge.mjs';
-import { checkOlderLeader } from './older-leader.mjs';
+import { checkSparseResponses } from './sparse-responses.mjs';
 import { checkRedraw } from './redraw.mjs';
 import { breakCheckout, button, confirm, deployShop, drive, go, inspect, link, screenshot, see, shoal, until } from './rig.mjs';
 
@@ -70,5 +70,5 @@ await drive(async ({ page, address }) => {
   await inspect(page, 'versions');
   await checkEditing(page);
   await checkIndentation(page);
-  await checkOlderLeader(page);
+  await checkSparseResponses(page);
 });

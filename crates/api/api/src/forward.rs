@@ -121,7 +121,7 @@ fn deploy_of(request: &Request<Body>) -> Result<String, Fault> {
 /// Sends a write again if the manager that got it had handed over without storing it.
 async fn write(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Body>) -> ApiResult {
     let pattern = found.route.pattern;
-    if pattern != REPLACE_TASKS_PATH {
+    if request.method() != Method::GET && pattern != REPLACE_TASKS_PATH {
         cluster.check_upgraded().await?;
     }
 

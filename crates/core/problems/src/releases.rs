@@ -18,7 +18,9 @@ pub(crate) fn find(node: &Node, facts: &LiveFacts) -> Option<Problem> {
             false => format!("node {name} has not connected with {OLDEST_PEER_RELEASE} or later"),
         };
         (
-            format!("{state}, so upgraded managers change nothing"),
+            format!(
+                "{state}, so upgraded managers change nothing, and don't notice tasks that end"
+            ),
             format!("{upgrade}; if its host is lost, run `shoal swarm replace-tasks`"),
         )
     } else if is_refused {

@@ -141,6 +141,11 @@ impl Active {
         {
             return Err(join_timed_out());
         }
+        // No node becomes ready until the others have been upgraded, which `status` reports.
+        if member.manager.as_ref().is_some_and(|part| part.cluster.snapshot().awaits_upgrade()) {
+            return Ok(());
+        }
+
         let mut orders = member.agent.directives.clone();
         let ready = orders.wait_for(|orders| orders.connected && orders.ready);
         match tokio::time::timeout(JOIN_TIMEOUT, ready).await {

@@ -211,7 +211,7 @@ impl Replica {
             (0, _) | (_, 0) => tree.is_some_and(|tree| tree.root() != self.state.tree.root()),
             (own, theirs) => own != theirs,
         };
-        let is_older = head.progress < own.progress;
+        let is_older = head.is_extended && head.progress < own.progress;
         if own.round > 0 && (differs || is_older) && !is_explained {
             return Err(io::Error::other(OtherDirectory));
         }

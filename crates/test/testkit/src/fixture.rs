@@ -398,7 +398,7 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
         spec: NodeSpec { labels: labels("label."), role, availability, ..NodeSpec::default() },
         description: NodeDescription {
             format_level: if has("too-old") { 6 } else { types::limits::FORMAT_LEVEL },
-            engine_version: has("too-old").then(|| "0.4.0".to_owned()).unwrap_or_default(),
+            engine_version: if has("too-old") { "0.4.0" } else { "" }.to_owned(),
             hostname: name.to_owned(),
             platform: Platform { architecture, os: "linux".into(), ..Platform::default() },
             resources,

@@ -200,7 +200,7 @@ fn each_node_creates_a_network_from_its_own_configuration() {
         assert_eq!((&shown[0]["Scope"], &shown[0]["Driver"]), (&"swarm".into(), &"macvlan".into()));
         assert_eq!(shown[0]["ConfigFrom"]["Network"], "parts");
         let there =
-            shown[0]["Containers"][container_id(&task)]["IPv4Address"].as_str().unwrap().to_owned();
+            shown[0]["Containers"][container_id(task)]["IPv4Address"].as_str().unwrap().to_owned();
         there.split('/').next().unwrap().parse().unwrap()
     };
     let at_two = address(second, two);

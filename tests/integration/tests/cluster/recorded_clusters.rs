@@ -147,6 +147,7 @@ fn an_old_state_waits_for_a_lost_node_until_the_user_gives_up_on_it() {
     assert!(status.contains("node h2 has not connected") && !status.contains("h1"), "{status}");
     assert!(status.contains("shoal swarm replace-tasks"), "{status}");
     assert!(level(manager).unwrap() < OLDEST_PEER_LEVEL);
+    manager.run("volume ls --cluster").unwrap();
 
     assert!(manager.run("swarm replace-tasks").unwrap().contains("h2"));
     manager.run("service rm db").unwrap();

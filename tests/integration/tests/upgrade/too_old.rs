@@ -70,7 +70,7 @@ fn the_upgrade_waits_for_the_last_node() {
     [2, 1].into_iter().for_each(|number| upgrade(lab.host(number)).unwrap());
     wait_for_status(manager, "node h4 runs a release before 0.5");
     manager.attempt("service rm web").unwrap().failure().unwrap();
-    assert!(!manager.run("swarm replace-tasks").unwrap().contains("h4"), "it is alive");
+    manager.attempt("swarm replace-tasks").unwrap().failure().expect("every node is alive");
     // The database then depends on the waiting leader for its lease.
     let paused = standby.pause();
     sleep(LEASE.as_duration() + Duration::from_secs(5));

@@ -91,15 +91,14 @@ impl ClusterRequest {
     /// Ends the leader's wait for silent nodes, so that their tasks are replaced. Returns their
     /// host names once that is stored.
     pub async fn give_up_awaited_nodes(&self) -> Result<Vec<String>, Fault> {
+        if self.view.awaits_upgrade() {
+            return self.give_up_lost_upgrades().await;
+        }
+
         let dispatcher = &self.api.dispatcher;
         let Some(nodes) = dispatcher.give_up_awaited_nodes().await else {
             return Err(self.api.leader.redirection().await);
         };
-
-        // The decision only takes effect once the other nodes have been upgraded.
-        if self.view.awaits_upgrade() {
-            return Ok(nodes.into_iter().map(|id| self.view.node_name(id)).collect());
-        }
 
         let stored = async {
             loop {

@@ -32,13 +32,8 @@ impl ClusterRequest {
         id: Option<ServiceId>,
         spec: &ServiceSpec,
     ) -> Result<Vec<String>, Fault> {
-        if spec.follow_tag_period()?.is_some() {
-            if ::web::follow_tag::followed_name(spec).is_none() {
-                return Err(Fault::invalid(
-                    labels::FOLLOW_TAG,
-                    "the image has a digest, but no tag",
-                ));
-            }
+        if spec.follow_tag_period()?.is_some() && ::web::follow_tag::followed_name(spec).is_none() {
+            return Err(Fault::invalid(labels::FOLLOW_TAG, "the image has a digest, but no tag"));
         }
         let web = ::web::check_service(view, || self.api.web_plan(view), id, spec)?;
         let known = id.and_then(|id| view.service(id));

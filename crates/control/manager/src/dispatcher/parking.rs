@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use base::Millis;
 use cluster::Release;
+use interfaces::Clock;
 use types::NodeId;
 use types::limits::OLDEST_PEER_LEVEL;
 use wire::v1;
@@ -49,12 +50,18 @@ impl Dispatcher {
         }
     }
 
-    /// Stops waiting for the upgrade of the nodes that are silent, and returns them.
-    pub(super) fn give_up_silent_upgrades(&self) -> BTreeSet<NodeId> {
+    /// Returns the nodes that hold up an upgrade and are silent. It only stops waiting for those
+    /// whose grace period has passed, because the others may just be restarting.
+    pub(super) fn give_up_silent_upgrades(&mut self) -> BTreeSet<NodeId> {
+        self.liveness.update_overdue(&self.view, self.clock.monotonic());
+        let is_silent =
+            |node: &NodeId| !self.sessions.contains_key(node) || self.liveness.is_silent(*node);
+
         let mut releases = self.handle.releases.lock();
         let awaited = cluster::awaited_upgrades(&self.view, &releases).map(|node| node.id);
-        let silent = BTreeSet::from_iter(awaited.filter(|node| self.liveness.is_silent(*node)));
-        releases.extend(silent.iter().map(|node| (*node, Release::GivenUp)));
+        let silent = BTreeSet::from_iter(awaited.filter(is_silent));
+        let overdue = silent.intersection(self.liveness.overdue());
+        releases.extend(overdue.map(|node| (*node, Release::GivenUp)));
         silent
     }
 }

@@ -154,7 +154,8 @@ impl Leader {
     async fn connect(&self) -> Connection {
         let (link, far) = SessionLink::pair(64);
         let session = self.handle.attach(node_id("a"), "10.0.0.9".into(), far).await;
-        link.tx.try_send(NodeMessage { message: Some(In::Hello(v1::Hello::default())) }).unwrap();
+        let hello = v1::Hello { format_level: types::limits::FORMAT_LEVEL, ..v1::Hello::default() };
+        link.tx.try_send(NodeMessage { message: Some(In::Hello(hello)) }).unwrap();
         sleep(Duration::from_secs(1)).await;
         Connection { session, link }
     }

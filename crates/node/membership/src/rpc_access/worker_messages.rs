@@ -97,11 +97,10 @@ async fn no_message_but_a_volume_report_does_so_after_a_restore() {
 }
 
 async fn hello(scene: &mut Scene) {
-    for format_level in [types::limits::FORMAT_LEVEL, 1] {
-        let description = Some(scene.impersonation());
-        let hello = v1::Hello { description, format_level, ..v1::Hello::default() };
-        scene.attacker.send(FromNode::Hello(hello)).await;
-    }
+    let description = Some(scene.impersonation());
+    let format_level = types::limits::FORMAT_LEVEL;
+    let hello = v1::Hello { description, format_level, ..v1::Hello::default() };
+    scene.attacker.send(FromNode::Hello(hello)).await;
 }
 
 async fn heartbeat(scene: &mut Scene) {

@@ -11,12 +11,11 @@ pub(super) async fn run(daemon: &mut Daemon) -> Result<(), CliError> {
     // The level may rise as soon as the leader has given up.
     let swarm: Swarm = daemon.get("/swarm").await?;
     let hosts: Vec<String> = daemon.post("/shoal/replace-tasks", &()).await?;
-    if hosts.is_empty() {
-        return print_line("No node's tasks are waiting to be replaced.");
+    match (swarm.format_level < OLDEST_PEER_LEVEL, hosts.join(", ").as_str()) {
+        (false, "") => print_line("No node's tasks are waiting to be replaced."),
+        (false, hosts) => print_line(format!("Replacing the tasks of {hosts}.")),
+        (true, "") => Err(CliError::failed("the leader has found no node that is lost")
+            .hint("upgrade the nodes that `shoal status` names")),
+        (true, hosts) => print_line(format!("No longer waiting for the upgrade of {hosts}.")),
     }
-    let hosts = hosts.join(", ");
-    print_line(match swarm.format_level < OLDEST_PEER_LEVEL {
-        true => format!("No longer waiting for the upgrade of {hosts}."),
-        false => format!("Replacing the tasks of {hosts}."),
-    })
 }

@@ -53,7 +53,9 @@ pub(super) struct TestNode {
     address: String,
     tls: Arc<NodeTls>,
     outbox: mpsc::Sender<v1::NodeMessage>,
-    inbox: tonic::Streaming<v1::ManagerMessage>,
+    heartbeats: mpsc::Sender<v1::NodeMessage>,
+    /// The messages of both streams.
+    inbox: futures::stream::BoxStream<'static, Result<v1::ManagerMessage, tonic::Status>>,
 }
 
 impl TestNode {
@@ -63,10 +65,21 @@ impl TestNode {
         let address = manager.address.to_string();
         let channel = pki::channel(&address, manager.shown(&tls, false).unwrap()).unwrap();
         let (outbox, messages) = mpsc::channel(16);
-        let session = DispatcherClient::new(channel.clone()).session(messages).await;
-        let mut node = Self { channel, address, tls, outbox, inbox: session.unwrap().into_inner() };
+        let mut client = DispatcherClient::new(channel.clone());
+        let session = client.session(messages).await.unwrap();
+
+        let (heartbeats, beats) = mpsc::channel(16);
+        let mut request = tonic::Request::new(beats);
+        let number = session.metadata().get(wire::SESSION_HEADER).unwrap().clone();
+        request.metadata_mut().insert(wire::SESSION_HEADER, number);
+        let replies = client.heartbeats(request).await.unwrap().into_inner();
+        let inbox = Box::pin(futures::stream::select(session.into_inner(), replies));
+
+        let mut node = Self { channel, address, tls, outbox, heartbeats, inbox };
         let description = Some(described(hostname));
-        node.send(FromNode::Hello(v1::Hello { description, ..v1::Hello::default() })).await;
+        let hello =
+            v1::Hello { description, format_level: limits::FORMAT_LEVEL, ..v1::Hello::default() };
+        node.send(FromNode::Hello(hello)).await;
         node.send(FromNode::Report(v1::StatusReport { tasks: Vec::new(), complete: true })).await;
         node
     }
@@ -76,7 +89,9 @@ impl TestNode {
     }
 
     pub(super) async fn send(&mut self, message: FromNode) {
-        self.outbox.send(v1::NodeMessage { message: Some(message) }).await.unwrap();
+        let is_heartbeat = matches!(message, FromNode::Heartbeat(_));
+        let stream = if is_heartbeat { &mut self.heartbeats } else { &mut self.outbox };
+        stream.send(v1::NodeMessage { message: Some(message) }).await.unwrap();
     }
 
     /// Returns the next message that `pick` accepts.

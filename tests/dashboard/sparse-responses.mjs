@@ -1,7 +1,7 @@
-// Changes the responses to those of an older release, which has no diagnoses, history or inputs.
+// Changes the responses to a problem without a diagnosis, and a stack that was stored without inputs.
 
 import assert from 'node:assert/strict';
-import { button, go, inspectWidths, see } from './rig.mjs';
+import { go, inspectWidths, see } from './rig.mjs';
 
 const PROBLEM = {
   Kind: 'sync-failed', ObjectType: 'stack', Object: 'notes', ObjectID: 'notes', Cause: 'notes',
@@ -12,7 +12,6 @@ const PROBLEM = {
 const changeResponses = (problem) => {
   const { fetch } = window;
   window.fetch = async (path, options) => {
-    if (/\/(history|rollback)$/.test(path)) return Response.json({ message: 'page not found' }, { status: 404 });
     if (path.includes('/explain/')) return Response.json({ Lines: ['the old line'] });
     const response = await fetch(path, options);
     if (path.endsWith('/overview')) return Response.json({ ...await response.json(), Problems: [problem] });
@@ -20,7 +19,7 @@ const changeResponses = (problem) => {
   };
 };
 
-export async function checkOlderLeader(page) {
+export async function checkSparseResponses(page) {
   await page.addInitScript(changeResponses, PROBLEM);
   await go(page, '');
   await page.reload();
@@ -30,12 +29,6 @@ export async function checkOlderLeader(page) {
 
   await problems.getByRole('link').click();
   await see(page, 'the old line');
-  await button(page, 'Roll back notes').click();
-  const dialog = page.getByRole('dialog');
-  await see(dialog, 'older release');
-  await see(dialog.locator('.command'), /stack rollback notes$/);
-  assert(await button(dialog, 'Roll back').isEnabled());
-  await button(dialog, 'Cancel').click();
 
   await go(page, 'stacks/notes/files');
   await see(page.getByRole('alert'), /Enter PASSWORD, .*app\.env.* once/);
