@@ -37,7 +37,7 @@ fn a_replacement_waits_until_the_old_task_has_stopped_on_a_refused_node() {
     for (release, is_released) in [("", true), ("too-old", false)] {
         let plan = decided(&format!(
             "now 12:00:00
-             node a ready {release}
+             node a ready since=900s {release}
              node b ready
              service web replicas=1
              change web image=nginx:2
