@@ -29,11 +29,11 @@ fn assert_undisturbed(lab: &Lab, before: &BTreeSet<String>) {
     assert_eq!(states, "Ready\n".repeat(lab.hosts().len()));
 }
 
-/// Every node has a task that stops if the managers don't renew its lease.
+/// Every node but h2, which gets paused, has a task that stops unless its lease is renewed.
 fn cluster_with_leases() -> Lab {
     let lab = joined(3, 1).unwrap();
-    let options = "--name web --mode global --isolation-stop 15s -p 8080:80";
-    lab.host(1).run(&format!("service create -q {options} {IMAGE}")).unwrap();
+    let options = "--name web --mode global --isolation-stop 15s --constraint node.hostname!=h2";
+    lab.host(1).run(&format!("service create -q {options} -p 8080:80 {IMAGE}")).unwrap();
     lab
 }
 
