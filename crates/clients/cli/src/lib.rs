@@ -17,6 +17,7 @@ mod examples;
 mod flags;
 mod help_groups;
 mod hints;
+mod interrupt;
 mod object_kind;
 mod output;
 mod polling;

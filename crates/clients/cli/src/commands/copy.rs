@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use super::print_line;
 use crate::client::{Daemon, next_chunk, request};
 use crate::error::CliError;
+use crate::interrupt::interruptible;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Copy {
@@ -278,13 +279,19 @@ async fn receive(response: Response<Body>, path: &str, to: &str) -> Result<(), C
         archive::unpack(ChannelReader { receiver, piece: Bytes::new() }, &dir, &top)
     });
     let mut body = response.into_body();
-    while let Some(piece) = next_chunk(&mut body).await? {
-        if sender.send(piece).await.is_err() {
-            break;
+    let download = async move {
+        while let Some(piece) = next_chunk(&mut body).await? {
+            if sender.send(piece).await.is_err() {
+                break;
+            }
         }
-    }
-    drop(sender);
+        Ok(())
+    };
+    let downloaded = interruptible(download, "files that were copied completely stay").await;
+
+    // Exiting before the thread has ended could leave its temporary file behind.
     let unpacked = unpacked.await.map_err(|error| CliError::failed(error.to_string()))?;
+    downloaded?;
     unpacked.map_err(|error| CliError::failed(format!("cannot write {}: {error}", to.display())))
 }
 

@@ -9,7 +9,6 @@ use compose::Project;
 use docker_api::object::DeploySteps;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::send::PlanSender;
 use super::bind_sources::NewBindSources;
@@ -21,8 +20,11 @@ use crate::args::ReportFormat;
 use crate::args::service_options::Waiting;
 use crate::client::{Daemon, Host, connect};
 use crate::commands::{print_line, print_one, terminal};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
+use crate::interrupt::interruptible;
 use crate::output::board::{Progress, ProgressBoard};
+
+const CONTINUES: &str = "the changes that were sent continue in the background";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Deploy {
@@ -274,10 +276,10 @@ pub(super) async fn deploy(
     }
 
     let mut sender = PlanSender::new(&board, resumed.is_none());
-    let sent = interruptible(sender.send(daemon, &project, plan, &orphans)).await;
+    let sent = interruptible(sender.send(daemon, &project, plan, &orphans), CONTINUES).await;
     let awaited = sent.map_err(|error| sender.applied.explain_incomplete(error))?;
     if !args.waiting.detach {
-        let outcome = interruptible(wait::wait(daemon, &board, awaited, &waiting)).await;
+        let outcome = interruptible(wait::wait(daemon, &board, awaited, &waiting), CONTINUES).await;
         bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
         if let Err(error) = outcome {
             return Err(sender.applied.explain_failure(daemon, error).await);
@@ -307,18 +309,4 @@ async fn check_plan(
         check::warn_of_skipped(&Skipped::TooLarge);
     }
     Ok(())
-}
-
-/// A CI system cancels a job with SIGTERM.
-async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let status = tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => 130,
-        _ = terminate.recv() => 143,
-        result = Box::pin(work) => return result,
-    };
-
-    let error = CliError { exit: ExitKind::Program(status), ..CliError::failed("interrupted") };
-    Err(error.hint("the changes that were sent continue in the background"))
 }
