@@ -150,6 +150,8 @@ fn an_old_state_waits_for_a_lost_node_until_the_user_gives_up_on_it() {
     manager.run("volume ls --cluster").unwrap();
 
     assert!(manager.run("swarm replace-tasks").unwrap().contains("h2"));
+    let status = manager.attempt("status").unwrap().out;
+    assert!(status.contains("node h2"), "{status}");
     manager.run("service rm db").unwrap();
     eventually("the newest level", LONG, || Ok(level(manager)? == FORMAT_LEVEL)).unwrap();
 }

@@ -79,12 +79,17 @@ impl ClusterApi {
         let signing = view.cluster().and_then(|it| SigningCa::from_cluster(it).ok());
         let external = signing.filter(SigningCa::is_external);
         let releases = self.dispatcher.releases.lock().clone();
-        let refused = releases.iter().filter(|(_, release)| **release == Release::TooOld);
+        let nodes_with = |wanted: Release| {
+            let found = releases.iter().filter(|(_, release)| **release == wanted);
+            found.map(|(node, _)| *node).collect()
+        };
         // While it awaits an upgrade, a manager also answers by itself if it has a leader.
         let has_leader = view.awaits_upgrade() && self.leader.address().is_some();
         let mut facts = LiveFacts {
             is_leaderless: is_leaderless && !has_leader,
-            refused_nodes: refused.map(|(node, _)| *node).collect(),
+            refused_nodes: nodes_with(Release::TooOld),
+            // A manager that awaits an upgrade can't mark these nodes as down yet.
+            disconnected_nodes: nodes_with(Release::GivenUp),
             awaited_upgrades: cluster::awaited_upgrades(view, &releases).map(|it| it.id).collect(),
             recovery_advice: self.recovery_advice.borrow().as_ref().map(|it| it.text.clone()),
             web_plan: self.dispatcher.checked_web_plan(view),
