@@ -48,12 +48,12 @@ impl ClusterApi {
         self.is_store_stalled.send_replace(is_stalled);
     }
 
-    fn stalled_leader(&self, view: &Snapshot) -> Option<NodeId> {
+    fn own_node(&self, view: &Snapshot) -> Option<NodeId> {
         let raft_id = self.store.raft_id();
         let mut managers = view.managers();
         let own =
             managers.find(|node| node.manager.as_ref().is_some_and(|it| it.raft_id == raft_id));
-        own.map(|node| node.id).filter(|_| *self.is_store_stalled.borrow())
+        own.map(|node| node.id)
     }
 
     fn disconnected_nodes(&self, view: &Snapshot) -> BTreeSet<NodeId> {
@@ -100,6 +100,9 @@ impl ClusterApi {
             signing_failure: external.and_then(|ca| self.signer.recent_failure(&ca)),
             ..LiveFacts::default()
         };
+        // This manager needs no upgrade, so the wait only lacks its session.
+        let unconnected = self.own_node(view).filter(|own| facts.awaited_upgrades.remove(own));
+        facts.disconnected_nodes.extend(unconnected);
         if self.is_leader() {
             let members = self.store.members();
             let managers = |is_wanted: fn(&RaftMember) -> bool| {
@@ -113,7 +116,7 @@ impl ClusterApi {
             facts.lagging_managers = managers(|it| it.reachable && it.lagging);
             facts.learners = managers(|it| !it.voter);
             facts.disconnected_nodes = self.disconnected_nodes(view);
-            facts.stalled_leader = self.stalled_leader(view);
+            facts.stalled_leader = self.own_node(view).filter(|_| *self.is_store_stalled.borrow());
             facts.overdue_nodes = self.dispatcher.overdue_nodes.borrow().clone();
             facts.floating_outages = self.floating_outages();
             self.dispatcher.with_volumes(view, &self.clock, |it| add_volume_facts(it, &mut facts));
