@@ -4,7 +4,7 @@ import hosts
 from harness.engine import Refused
 from names import container_of
 from stack import Stack
-from task_views import dns, inside, traffic, wait_for_addresses
+from task_views import dns, inside, traffic, wait_for_dns
 from tool_views import containers, events, logs, progress, resources, specs
 
 
@@ -30,7 +30,6 @@ def updates(stack: Stack) -> None:
     lookups = dns("client.1#1", "web-1", "web-2", "web-3")
     stack.deploy()
     stack.wait_for_tasks(running=3)
-    wait_for_addresses(stack, "client.1#1", 3, "tasks.client", "tasks.web")
     stack.deploy()
     stack.observe("redeploy", progress, lookups)
 
@@ -104,12 +103,12 @@ def unusual(stack: Stack) -> None:
 def balancing(stack: Stack) -> None:
     stack.deploy()
     stack.wait_for_tasks(running=3)
-    wait_for_addresses(stack, "client.1#1", 2, "tasks.web")
+    wait_for_dns(stack, "client.1#1")
     stack.observe("deploy", traffic)
 
     stack.deploy(VERSION="2")
     stack.wait_for_tasks(running=3, ended=2)
-    wait_for_addresses(stack, "client.1#1", 2, "tasks.web")
+    wait_for_dns(stack, "client.1#1")
     stack.observe("update", traffic)
     stack.remove()
 

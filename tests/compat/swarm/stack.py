@@ -14,6 +14,10 @@ Subjects = Iterable[tuple[str, str, facts.Pairs]]
 View = Callable[["Stack"], Subjects]
 
 
+class Unsettled(Exception):
+    """Raised by a view that can tell that the engine hasn't converged yet."""
+
+
 class Stack:
     def __init__(self, engine: Engine, name: str) -> None:
         self.engine = engine
@@ -95,7 +99,7 @@ class Stack:
 
         def is_stable() -> bool:
             # A container can disappear between two requests.
-            with suppress(Refused):
+            with suppress(Refused, Unsettled):
                 looks.append(self.look(step, views))
             return len(looks) > 1 and looks[-1] == looks[-2]
 

@@ -1,11 +1,13 @@
 """Observes what a task sees: its process, files and interfaces, DNS, and traffic."""
 
 import subprocess
+from collections import defaultdict
 
 import hosts
 from facts import Pairs
+from harness.engine import Json
 from names import container_of
-from stack import Stack, Subjects, View
+from stack import Stack, Subjects, Unsettled, View
 
 # Even if tasks are chosen at random, this many requests reach both of them.
 REQUESTS = 24
@@ -40,19 +42,52 @@ def known_names(stack: Stack) -> set[str]:
     return {name.split("/")[0] for name in names if name}
 
 
+def addresses_by_network(task: Json) -> dict[str, set[str]]:
+    return {
+        it["Network"]["ID"]: {address.split("/")[0] for address in it.get("Addresses") or []}
+        for it in task.get("NetworksAttachments") or []
+        if not it["Network"]["Spec"].get("Ingress")
+    }
+
+
+def has_caught_up(stack: Stack, client: str, answers: Pairs) -> bool:
+    """Says whether each `tasks.SERVICE` lists just the running tasks that the client can reach.
+
+    A busy node changes its DNS a while after a task is reported as running or ended.
+    """
+    networks = addresses_by_network(stack.tasks[client]).keys()
+    running = stack.in_state("running").values()
+    found = defaultdict(set)
+    for fact, address in answers:
+        found[fact].add(address)
+
+    for service in stack.services.values():
+        listed = found[f"resolve tasks.{service['Spec']['Name']}"]
+        own = [task for task in running if task["ServiceID"] == service["ID"]]
+        reachable = [it for it in map(addresses_by_network, own) if networks & it.keys()]
+        if len(listed) != len(reachable):
+            return False
+        if not all(any(listed & addresses for addresses in it.values()) for it in reachable):
+            return False
+    return True
+
+
 def dns(client: str, *more_names: str) -> View:
     def view(stack: Stack) -> Subjects:
         names = known_names(stack).union(more_names)
-        yield "dns", client, run_script(stack, client, "lookup.sh", *names)
+        answers = list(run_script(stack, client, "lookup.sh", *names))
+        if not has_caught_up(stack, client, answers):
+            raise Unsettled
+        yield "dns", client, answers
 
     return view
 
 
-def wait_for_addresses(stack: Stack, client: str, count: int, *names: str) -> None:
-    """A busy node adds a task to its DNS a while after that task is reported as running."""
+def wait_for_dns(stack: Stack, client: str) -> None:
+    names = [f"tasks.{service['Spec']['Name']}" for service in stack.services.values()]
     stack.wait(
-        f"{count} addresses for {', '.join(names)}",
-        lambda: len(list(run_script(stack, client, "lookup.sh", *names))) == count,
+        "DNS to list the running tasks",
+        lambda: has_caught_up(stack, client, run_script(stack, client, "lookup.sh", *names)),
     )
 
 
