@@ -142,6 +142,7 @@ pub(crate) fn task(shown: object::Task) -> Result<(Task, Arc<TaskSpec>), CliErro
         ports: (!ports.is_empty()).then(|| Arc::new(ports)),
         ran_since: Timestamp::ZERO,
         missing_binds: None,
+        file_binds: None,
         has_closed_connections: false,
         silent_ports: None,
     };

@@ -24,7 +24,16 @@ fn first<const N: usize>(settings: [(bool, &'static str); N]) -> Option<&'static
 /// Names a setting in the spec that only an administrator may use.
 #[must_use]
 pub fn excluded_setting(spec: &ServiceSpec) -> Option<&'static str> {
-    let ServiceSpec { name: _, labels, task, mode: _, update: _, rollback: _, endpoint } = spec;
+    let ServiceSpec {
+        name: _,
+        labels,
+        task,
+        mode: _,
+        update: _,
+        rollback: _,
+        endpoint,
+        data_sharing: _,
+    } = spec;
     let TaskSpec {
         container,
         resources: _,

@@ -22,7 +22,10 @@ pub struct UnknownTask {
 impl UnknownTask {
     #[must_use]
     pub fn adoption(&self) -> Change {
-        Change::AdoptTask { task: Box::new(self.task.clone()), spec: Arc::clone(&self.spec) }
+        let mut task = Box::new(self.task.clone());
+        // The cluster's format level may lack this, and the node's next report brings it back.
+        task.status.file_binds = None;
+        Change::AdoptTask { task, spec: Arc::clone(&self.spec) }
     }
 
     fn has_template(&self, known: &TaskSpec) -> bool {

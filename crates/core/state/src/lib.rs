@@ -51,6 +51,7 @@ mod transition;
 mod verify;
 mod visits;
 mod volumes;
+mod writable_data;
 
 pub use alerts::AlertChange;
 pub use apply::{EntryStamp, RollbackTarget};

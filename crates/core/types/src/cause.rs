@@ -84,6 +84,10 @@ causes! {
         InvalidWorkdir = 16, "invalid-workdir";
         /// A mount can't be set up, usually because the node lacks a bind mount's source.
         InvalidMount = 17, "invalid-mount";
+        /// Another container still writes to the task's data, but is being stopped.
+        AwaitsWriter = 18, "awaits-writer";
+        /// Another container holds the task's data, and stays until the user intervenes.
+        DataHeld = 19, "data-held";
     }
 }
 

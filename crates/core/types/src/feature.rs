@@ -10,6 +10,8 @@
 pub enum Feature {
     /// The cluster may have [`crate::limits::WEB_ROUTES_MAX`] routes.
     ManyRoutes,
+    /// Specs record who shares their data, and tasks which of their bind mounts are files.
+    DataSharing,
 }
 
 impl Feature {
@@ -17,7 +19,7 @@ impl Feature {
     #[must_use]
     pub const fn is_in(self, level: u32) -> bool {
         match self {
-            Self::ManyRoutes => level >= 8,
+            Self::ManyRoutes | Self::DataSharing => level >= 8,
         }
     }
 }

@@ -80,6 +80,7 @@ mod volume_job;
 mod volume_mounts;
 pub mod volume_policy;
 pub mod web;
+pub mod writable_data;
 
 pub use alert::{Alert, AlertFormat, AlertMessage, AlertProblem, AlertTarget};
 pub use bind_source::{BindSource, BindSources};

@@ -36,6 +36,8 @@ impl ServiceSpec {
     pub fn normalized(&self) -> Self {
         let mut spec = Self { task: self.task.normalized(), ..self.clone() };
         spec.endpoint.get_or_insert_default().ports.sort();
+        // The leader adds to what a client declares.
+        spec.data_sharing.clear();
 
         // A job's task is never restarted after it has succeeded.
         if spec.mode.is_job() && spec.task.restart.condition == RestartCondition::Any {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::json::{self, is_default};
 use crate::omitted::TaskTemplateJson;
+use crate::writable_data::DataSharing;
 use crate::{
     ContainerSpec, EndpointMode, IpFamily, Labels, NetworkId, OmittedFields, Platform,
     PortProtocol, PublishMode, Slot, limits,
@@ -29,6 +30,9 @@ pub struct ServiceSpec {
     pub rollback: Option<UpdateConfig>,
     #[serde(rename = "EndpointSpec", skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<EndpointSpec>,
+    /// The leader completes this, so a client may leave it out.
+    #[serde(skip_serializing_if = "DataSharing::is_empty")]
+    pub data_sharing: DataSharing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

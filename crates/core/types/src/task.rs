@@ -144,6 +144,9 @@ pub struct TaskStatus {
     /// The indexes of the bind mounts whose sources the node lacked before it created the
     /// container. `None` if there are no bind mounts, or the node has not looked.
     pub missing_binds: Option<Arc<Vec<u32>>>,
+    /// The indexes of the writable bind mounts whose sources are files or sockets, and so no data.
+    /// `None` if there are none, or the node has not looked.
+    pub file_binds: Option<Arc<Vec<u32>>>,
     /// It has exited, and its node has seen all of its TCP connections close.
     pub has_closed_connections: bool,
     /// The published or proxied ports without a listener. An older node doesn't name them.

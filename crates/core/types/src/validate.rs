@@ -400,6 +400,7 @@ mod tests {
             update: None,
             rollback: None,
             endpoint: None,
+            data_sharing: Default::default(),
         };
         change(&mut spec);
         spec

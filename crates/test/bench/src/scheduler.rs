@@ -193,6 +193,7 @@ fn spec(number: u64, replicas: u64) -> ServiceSpec {
         update: None,
         rollback: None,
         endpoint: None,
+        data_sharing: Default::default(),
     }
 }
 

@@ -441,6 +441,7 @@ fn spec(words: &[&str]) -> Option<ServiceSpec> {
         update: None,
         rollback: None,
         endpoint: None,
+        data_sharing: Default::default(),
     };
     words[1..].iter().try_for_each(|word| set(&mut spec, word))?;
     Some(spec)

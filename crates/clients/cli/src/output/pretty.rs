@@ -291,6 +291,7 @@ mod tests {
             update: None,
             rollback: None,
             endpoint: None,
+            data_sharing: Default::default(),
         };
         Service {
             id: ServiceId(Id::from_u128(36).unwrap()),

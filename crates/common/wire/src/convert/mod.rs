@@ -44,6 +44,7 @@ mod used_services;
 mod volume;
 mod volume_job;
 mod web;
+mod writable_data;
 
 pub(crate) use node::role;
 pub(crate) use secret_or_config::secret_or_config_kind;

@@ -7,6 +7,7 @@ use types::{
     TaskSpec, UpdateConfig, UpdateOrder,
 };
 
+use super::writable_data::{sharing_from_wire, sharing_to_wire};
 use super::{required, unknown};
 use crate::v1;
 
@@ -20,6 +21,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             update: spec.update.as_ref().map(Into::into),
             rollback: spec.rollback.as_ref().map(Into::into),
             endpoint: spec.endpoint.as_ref().map(Into::into),
+            data_sharing: sharing_to_wire(&spec.data_sharing),
         }
     }
 }
@@ -36,6 +38,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             update: spec.update.map(TryInto::try_into).transpose()?,
             rollback: spec.rollback.map(TryInto::try_into).transpose()?,
             endpoint: spec.endpoint.map(TryInto::try_into).transpose()?,
+            data_sharing: sharing_from_wire(spec.data_sharing)?,
         })
     }
 }

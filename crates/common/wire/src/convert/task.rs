@@ -62,6 +62,7 @@ impl From<&TaskStatus> for v1::TaskStatus {
                 .missing_binds
                 .as_ref()
                 .map(|it| v1::MountIndexes { indexes: it.to_vec() }),
+            file_binds: status.file_binds.as_deref().cloned().unwrap_or_default(),
             has_closed_connections: status.has_closed_connections,
             silent_ports: status
                 .silent_ports
@@ -91,6 +92,7 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
             ports: (!ports.is_empty()).then(|| Arc::new(ports)),
             ran_since: Timestamp(status.ran_since),
             missing_binds: status.missing_binds.map(|it| Arc::new(it.indexes)),
+            file_binds: (!status.file_binds.is_empty()).then(|| Arc::new(status.file_binds)),
             has_closed_connections: status.has_closed_connections,
             silent_ports: (!status.silent_ports.is_empty())
                 .then(|| Arc::new(ports_from_wire(&status.silent_ports))),

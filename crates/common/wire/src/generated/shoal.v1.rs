@@ -540,6 +540,24 @@ pub struct ServiceSpec {
     pub rollback: ::core::option::Option<UpdateConfig>,
     #[prost(message, optional, tag = "7")]
     pub endpoint: ::core::option::Option<EndpointSpec>,
+    /// by mount source; stored from format level 8
+    #[prost(btree_map = "string, message", tag = "8")]
+    pub data_sharing: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Sharing,
+    >,
+}
+/// Who may write to a mount's data beside its service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sharing {
+    /// a `types::writable_data::SharingOrigin`
+    #[prost(uint32, tag = "1")]
+    pub origin: u32,
+    /// a `types::writable_data::Audience`
+    #[prost(uint32, tag = "2")]
+    pub audience: u32,
+    #[prost(string, repeated, tag = "3")]
+    pub peers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServiceMode {
@@ -1355,6 +1373,9 @@ pub struct TaskStatus {
     /// stored from format level 6
     #[prost(uint32, repeated, tag = "13")]
     pub silent_ports: ::prost::alloc::vec::Vec<u32>,
+    /// indexes of mounts; stored from format level 8
+    #[prost(uint32, repeated, tag = "14")]
+    pub file_binds: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {
@@ -3622,6 +3643,34 @@ pub struct TaskAssignment {
     /// another node may still add to `required_binds`
     #[prost(bool, tag = "10")]
     pub awaits_bind_reports: bool,
+    /// absent without writable data, or without a service
+    #[prost(message, optional, tag = "11")]
+    pub data_claim: ::core::option::Option<DataClaim>,
+}
+/// A task's claim to its writable data: a `types::writable_data::Claim`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DataClaim {
+    #[prost(string, tag = "1")]
+    pub owner: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub shares_all: bool,
+    #[prost(uint32, tag = "5")]
+    pub slot: u32,
+    #[prost(uint32, tag = "6")]
+    pub own_tasks: u32,
+    /// by mount source, before templates are expanded
+    #[prost(btree_map = "string, message", tag = "7")]
+    pub sharing: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Sharing,
+    >,
+    /// also while the stop is held for connection draining
+    #[prost(bool, tag = "8")]
+    pub is_leaving: bool,
 }
 /// A task's network configuration and connection draining.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -83,6 +83,7 @@ pub(super) fn full() -> ServiceSpec {
         update: Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() }),
         rollback: None,
         endpoint: Some(EndpointSpec { ports: vec![port()], ..EndpointSpec::default() }),
+        data_sharing: Default::default(),
     }
 }
 

@@ -125,6 +125,9 @@ fn validated(
             format!("is {bytes} bytes, but at most {max} are allowed"),
         ));
     }
+    if !view.supports(types::Feature::DataSharing) {
+        spec.data_sharing.clear();
+    }
     spec.validate(view.format_level())?;
     spec.validate_volumes()?;
     template::check_spec(&spec.task.container, stored.map(|stored| &stored.task.container))?;

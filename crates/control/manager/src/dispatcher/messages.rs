@@ -162,6 +162,7 @@ fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
             .collect(),
         required_binds: view.required_binds(task),
         awaits_bind_reports: view.awaits_bind_reports(task),
+        data_claim: view.claim_of(task).as_ref().map(Into::into),
         claims: task.claims.as_deref().map(wire::names_to_wire).unwrap_or_default(),
     })
 }

@@ -54,6 +54,7 @@ pub(super) fn status(form: Option<v1::TaskStatus>) -> v1::TaskStatus {
     if let Some(missing) = &mut form.missing_binds {
         missing.indexes.truncate(limits::LIST_ENTRIES_MAX);
     }
+    form.file_binds.truncate(limits::LIST_ENTRIES_MAX);
     if form.encoded_len() > REPORT_BYTES_MAX {
         form.ports.clear();
     }

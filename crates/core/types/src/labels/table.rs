@@ -93,6 +93,11 @@ labels! {
     SHARED = "shoal.shared",
         Label::on(&[Network, Secret, Config, Volume, CsiVolume, Service], Parsed(parsers::shared))
             .only_warns().see("../how-to/deploy-from-ci.md");
+    /// `true` to let other services and containers write to its volumes and host directories at
+    /// the same time
+    SHARED_DATA = "shoal.shared-data",
+        Label::on(&[Service, StandaloneContainer], TRUE_FALSE)
+            .see("volumes.md#share-data-between-services");
 
     /// How long a task may run after its node has lost the managers, from `15s` to `12h`
     ISOLATION_STOP = "shoal.isolation-stop",

@@ -42,6 +42,7 @@ fn content_v1() -> (Vec<(TaskId, StoredTask)>, StoredNode) {
             claims: Default::default(),
             volumes: Vec::new(),
             required_binds: Vec::new(),
+            data_claim: None,
             awaits_bind_reports: false,
         };
         let revision = v1::AssignedRevision {

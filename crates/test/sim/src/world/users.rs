@@ -231,5 +231,6 @@ pub(super) fn spec(name: String, replicas: u64, image: &str) -> ServiceSpec {
         update: None,
         rollback: None,
         endpoint: None,
+        data_sharing: Default::default(),
     }
 }

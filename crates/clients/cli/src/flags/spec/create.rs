@@ -45,6 +45,7 @@ pub(crate) fn create(args: &Create) -> Result<ServiceSpec, CliError> {
         update: None,
         rollback: None,
         endpoint: None,
+        data_sharing: Default::default(),
     };
     let ports: Vec<PortSpec> = args.publish.iter().flat_map(|item| item.0.clone()).collect();
     if !ports.is_empty() {

@@ -154,6 +154,7 @@ mod tests {
             update: None,
             rollback: None,
             endpoint: None,
+            data_sharing: Default::default(),
         }
     }
 

@@ -1,0 +1,69 @@
+//! Answers which data a task writes to, and whom its service may share that data with.
+
+use types::writable_data::{Claim, DataName, OwnTasks, Sharing, WritableData, Writer};
+use types::{Mount, Service, ServiceId, Task, TaskState};
+
+use crate::Snapshot;
+
+impl Snapshot {
+    /// The task's writable data, without the bind mounts that its node has found to be files.
+    #[must_use]
+    pub fn writable_data(&self, task: &Task) -> Vec<WritableData> {
+        let Some(revision) = self.revision(task.service, task.revision) else { return Vec::new() };
+        let service = self.service(task.service).map_or("", |it| it.spec.name.as_str());
+        let files = task.status.file_binds.as_deref().map_or(&[][..], Vec::as_slice);
+        let all = revision.spec.container.writable_data(service, task.slot.number());
+        all.filter(|data| !files.contains(&data.mount)).collect()
+    }
+
+    /// `true` if tasks of the two services may write to the data at the same time.
+    #[must_use]
+    pub fn is_sharing_declared(&self, a: ServiceId, b: ServiceId, name: &DataName) -> bool {
+        let side = |id| {
+            let service = self.service(id)?;
+            let mut specs = [&service.spec].into_iter().chain(&service.previous);
+            let found = specs.find_map(|spec| Some(spec.sharing_of(spec.mount_writing_to(name)?)));
+            Some((self.owner_of(service), Writer::of_service(&service.spec), found))
+        };
+        let (Some((a, one, own)), Some((b, other, theirs))) = (side(a), side(b)) else {
+            return false;
+        };
+        a == b || one.may_share(&own.unwrap_or_default(), &other, &theirs.unwrap_or_default())
+    }
+
+    /// The claim that the task's node enforces. `None` if the task has no writable data, or its
+    /// service has been removed.
+    #[must_use]
+    pub fn claim_of(&self, task: &Task) -> Option<Claim> {
+        let template = &self.revision(task.service, task.revision)?.spec;
+        let mounts = template.container.mounts.iter().filter(|it| it.may_be_writable_data());
+        mounts.clone().next()?;
+
+        let service = self.service(task.service)?;
+        let own_tasks = match template.is_pre_deploy() {
+            true => OwnTasks::Overlapping,
+            false => OwnTasks::of_service(&service.spec),
+        };
+        Some(Claim {
+            owner: self.owner_of(service).to_string(),
+            writer: Writer::of_service(&service.spec),
+            slot: task.slot.number(),
+            own_tasks,
+            sharing: mounts.map(|it| (it.source.clone(), sharing_of(service, it))).collect(),
+            is_leaving: task.desired > TaskState::Running,
+        })
+    }
+
+    /// A one-off command counts as a task of its service.
+    fn owner_of(&self, service: &Service) -> ServiceId {
+        let writer = Writer::of_service(&service.spec);
+        let parent = self.service_by_name(&writer.name);
+        parent.filter(|it| it.spec.stack() == service.spec.stack()).map_or(service.id, |it| it.id)
+    }
+}
+
+/// A task that an update hasn't replaced yet may have a mount that only the previous spec declares.
+fn sharing_of(service: &Service, mount: &Mount) -> Sharing {
+    let is_current = service.spec.task.container.mounts.iter().any(|it| it.source == mount.source);
+    service.previous.as_ref().filter(|_| !is_current).unwrap_or(&service.spec).sharing_of(mount)
+}
