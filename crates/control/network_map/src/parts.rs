@@ -180,7 +180,7 @@ pub(super) fn locate(view: &Snapshot, id: TaskId) -> Option<PublishedTask> {
 /// A canary has no claim, because a held update changes the names when it goes live.
 fn name_claim(view: &Snapshot, task: &Task) -> NameClaim {
     let is_replica = view.service(task.service).is_some_and(|it| view.is_replica(it, task));
-    if !is_replica || task.desired > TaskState::Running {
+    if !is_replica || task.desired > TaskState::Running || task.status.is_unhealthy() {
         NameClaim::None
     } else if is_serving(view, task) {
         NameClaim::Serving

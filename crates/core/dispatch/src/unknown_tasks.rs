@@ -68,6 +68,7 @@ impl UnknownTask {
             other.slot_key() == self.task.slot_key()
                 && other.is_active()
                 && other.status.state == TaskState::Running
+                && !other.status.is_unhealthy()
                 && is_heard
         };
         if view.tasks_of_service(service.id).any(is_rival) {

@@ -2,7 +2,8 @@
 //! observed state.
 //!
 //! The agent calls it again after every operation, observation or new assignment. Each call returns
-//! exactly one step, and the reported state never moves backwards.
+//! exactly one step, and the reported state never moves backwards. A terminal state means that the
+//! task's process has exited, because the managers may then give its data to another task.
 
 pub mod csi_mount;
 pub mod lease;
@@ -21,6 +22,10 @@ use types::task_errors::{CONTAINER_LOST, HEALTH_CHECK_FAILED, NODE_RESTARTED};
 use types::{RestartCondition, TaskCause, TaskState, TaskStatus};
 
 pub use self::reporting::report_delay;
+
+const UNHEALTHY_STOPPING: &str = "unhealthy container: waiting for it to stop";
+/// Docker's message.
+const UNHEALTHY_EXITED: &str = "task: non-zero exit (137): dockerexec: unhealthy container";
 
 /// State of a task's container, as far as the node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,16 +102,26 @@ pub fn decide_step(
     now: Timestamp,
 ) -> TaskStep {
     let desired = match wanted {
-        DesiredTask::Deleted if *observed == TaskObservation::Absent => return TaskStep::Forget,
-        DesiredTask::Deleted => return TaskStep::Remove,
+        DesiredTask::Deleted => {
+            return match observed {
+                TaskObservation::Absent => TaskStep::Forget,
+                // A node that was cut off gets no order to stop before the deletion.
+                TaskObservation::Running { .. } => TaskStep::Stop,
+                _ => TaskStep::Remove,
+            };
+        }
         DesiredTask::Desired(desired) => desired,
     };
     if status.state.is_terminal() {
-        // The container stays for its logs until the manager deletes the task.
+        // The container stays for its logs until the manager deletes the task. It only runs if a
+        // daemon of release 0.5 stored this status.
         return match observed {
             TaskObservation::Running { .. } => TaskStep::Stop,
             _ => TaskStep::Wait,
         };
+    }
+    if status.is_unhealthy() {
+        return end_unhealthy(status, observed);
     }
     if desired > TaskState::Running {
         return match observed {
@@ -125,6 +140,19 @@ pub fn decide_step(
         };
     }
     step_towards_running(desired, status, observed, now)
+}
+
+/// A task that was reported as unhealthy is stopped and then fails, whatever happens meanwhile. For
+/// example, its check may pass again, or its process may handle the stop signal and exit with 0.
+fn end_unhealthy(status: &TaskStatus, observed: &TaskObservation) -> TaskStep {
+    if matches!(observed, TaskObservation::Running { .. }) {
+        return TaskStep::Stop;
+    }
+
+    // The time stays, so that a slow exit doesn't make a short run look like a stable one.
+    let ended = failed(TaskState::Failed, UNHEALTHY_EXITED, Some(137), status.at);
+    let message = status.message.clone();
+    TaskStep::Report(TaskStatus { message, stated_cause: status.stated_cause, ..ended })
 }
 
 /// Interprets what a daemon finds when it starts. A reboot leaves no record that a container was
@@ -187,10 +215,14 @@ fn run(status: &TaskStatus, observed: &TaskObservation, now: Timestamp) -> TaskS
             TaskStep::Report(interrupted(TaskCause::NodeRestarted, NODE_RESTARTED, now))
         }
         TaskObservation::Created => TaskStep::Start,
-        // Docker's message. The next step stops it.
-        TaskObservation::Running { health: Health::Unhealthy, .. } => {
-            let error = "task: non-zero exit (137): dockerexec: unhealthy container";
-            TaskStep::Report(failed(TaskState::Failed, error, Some(137), now))
+        TaskObservation::Running { pid, health: Health::Unhealthy } => {
+            TaskStep::Report(TaskStatus {
+                pid: *pid,
+                error: Some(Arc::from(UNHEALTHY_STOPPING)),
+                stated_cause: Some(TaskCause::HealthCheckFailed),
+                // It must never be reported as running if it was never healthy.
+                ..at(status.state.max(TaskState::Starting), now, "unhealthy")
+            })
         }
         TaskObservation::Running { health: Health::Starting, .. } => TaskStep::Wait,
         TaskObservation::Running { pid, .. } if status.state < TaskState::Running => {
@@ -334,7 +366,7 @@ mod tests {
                 Running,
                 Starting,
                 with(Health::Unhealthy),
-                "failed: task: non-zero exit (137): dockerexec: unhealthy container",
+                "starting: unhealthy container: waiting for it to stop",
             ),
             (Running, Running, exited(0, false), "complete"),
             (Running, Running, exited(3, false), "failed: task: non-zero exit (3)"),
@@ -373,13 +405,37 @@ mod tests {
     }
 
     #[test]
+    fn an_unhealthy_task_fails_only_when_its_process_is_gone() {
+        let with = |health| TaskObservation::Running { pid: 7, health };
+        let runs = DesiredTask::Desired(TaskState::Running);
+        let started = at(TaskState::Running, Timestamp(1), "started");
+        let step = decide_step(runs, &started, &with(Health::Unhealthy), Timestamp(5));
+        let TaskStep::Report(unhealthy) = step else { panic!("{step:?}") };
+        assert!(unhealthy.is_unhealthy() && unhealthy.state == TaskState::Running);
+
+        for wanted in [runs, DesiredTask::Desired(TaskState::Shutdown)] {
+            let step = |observed| decide_step(wanted, &unhealthy, &observed, Timestamp(9));
+            for health in [Health::Unhealthy, Health::Healthy, Health::Starting] {
+                assert_eq!(step(with(health)), TaskStep::Stop);
+            }
+            let exited = TaskObservation::Exited { code: 0, oom: false };
+            for gone in [exited, TaskObservation::Lost, TaskObservation::Created] {
+                let TaskStep::Report(ended) = step(gone) else { panic!("it must be reported") };
+                assert_eq!((ended.state, ended.at), (TaskState::Failed, Timestamp(5)));
+                assert_eq!(ended.cause(), TaskCause::HealthCheckFailed);
+            }
+        }
+    }
+
+    #[test]
     fn a_deleted_task_leaves_nothing() {
         let status = TaskStatus::default();
         let step = |observed| decide_step(DesiredTask::Deleted, &status, &observed, Timestamp(9));
         assert_eq!(
             step(TaskObservation::Running { pid: 1, health: Health::Healthy }),
-            TaskStep::Remove
+            TaskStep::Stop
         );
+        assert_eq!(step(TaskObservation::Exited { code: 0, oom: false }), TaskStep::Remove);
         assert_eq!(step(TaskObservation::Absent), TaskStep::Forget);
     }
 

@@ -127,7 +127,7 @@ impl UpdateJudge {
             TaskPhase::Ended(TaskEnd::Succeeded) => {
                 decision.revision.spec.restart.condition == RestartCondition::Any
             }
-            _ => false,
+            _ => task.status.is_unhealthy(),
         };
 
         let status = &task.status;

@@ -92,5 +92,5 @@ pub(crate) fn may_overlap(decision: &ServiceDecision<'_>) -> bool {
 
 /// `true` if the task was running at its last report.
 fn runs(task: &Task) -> bool {
-    task.status.state == TaskState::Running
+    task.status.state == TaskState::Running && !task.status.is_unhealthy()
 }

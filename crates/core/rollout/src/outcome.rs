@@ -119,6 +119,12 @@ impl<'a> SlotRules<'a> {
             }
             TaskPhase::Ready => SlotOutcome::Running(task),
             TaskPhase::Unreachable(_) => SlotOutcome::Unreachable(task),
+            // A job's attempt lasts until its process has exited.
+            TaskPhase::Unhealthy if self.service.spec.mode.is_job() => SlotOutcome::Running(task),
+            TaskPhase::Unhealthy if self.may_restart(task, TaskEnd::Failed) => {
+                SlotOutcome::Restarting(task)
+            }
+            TaskPhase::Unhealthy => SlotOutcome::Failed(task),
             TaskPhase::Stopping => SlotOutcome::Empty,
             TaskPhase::Ended(TaskEnd::Succeeded) if !restarts_always => {
                 SlotOutcome::Succeeded(task)
@@ -147,7 +153,10 @@ impl<'a> SlotRules<'a> {
         match phase {
             TaskPhase::Ended(TaskEnd::Succeeded) => Some(SlotOutcome::Succeeded(task)),
             _ if !is_only_attempt && !is_stranded => None,
-            TaskPhase::Starting | TaskPhase::NotListening | TaskPhase::Ready => None,
+            TaskPhase::Starting
+            | TaskPhase::NotListening
+            | TaskPhase::Ready
+            | TaskPhase::Unhealthy => None,
             // After a restore, the node may be about to connect.
             TaskPhase::Unreachable(_) if node.is_some_and(|node| !node.is_lost()) => None,
             TaskPhase::Unreachable(_) | TaskPhase::Ended(TaskEnd::Orphaned) => {

@@ -85,6 +85,7 @@ impl<'a> SlotView<'a> {
             TaskPhase::Unplaced
             | TaskPhase::Starting
             | TaskPhase::NotListening
+            | TaskPhase::Unhealthy
             | TaskPhase::Stopping
             | TaskPhase::Ended(_) => false,
         }

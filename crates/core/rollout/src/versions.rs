@@ -68,7 +68,7 @@ pub fn is_rolling_out(view: &Snapshot, service: &Service) -> bool {
 fn is_starting_first_version(view: &Snapshot, service: &Service) -> bool {
     let is_first =
         view.history(service).current().is_some_and(|it| it.cause == VersionCause::Create);
-    let has_worked = |task: &Task| match task.status.has_failed() {
+    let has_worked = |task: &Task| match task.status.has_failed() || task.status.is_unhealthy() {
         true => task.status.at.since(task.meta.created) >= STABLE_RUN,
         false => task.status.state >= TaskState::Running,
     };

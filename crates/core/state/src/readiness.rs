@@ -19,6 +19,9 @@ pub enum TaskPhase {
     /// It runs, but its update waits for it to listen.
     NotListening,
     Ready,
+    /// It has failed its health check, and its node is stopping it. It is still wanted, and becomes
+    /// [`Self::Stopping`] if it is replaced before it has exited.
+    Unhealthy,
     /// It was told to stop, and its process may still be running.
     Stopping,
     /// Its node can't report, so it may be in any other phase.
@@ -42,6 +45,7 @@ impl TaskPhase {
             Self::NotListening | Self::Ready | Self::Unreachable(LastKnown::Running) => true,
             Self::Unplaced
             | Self::Starting
+            | Self::Unhealthy
             | Self::Stopping
             | Self::Unreachable(LastKnown::Starting | LastKnown::Stopping)
             | Self::Ended(_) => false,
@@ -52,7 +56,7 @@ impl TaskPhase {
 impl LastKnown {
     pub(crate) fn of(task: &Task) -> Self {
         match task.desired.min(task.status.state) {
-            _ if !task.is_active() => Self::Stopping,
+            _ if !task.is_active() || task.status.is_unhealthy() => Self::Stopping,
             TaskState::Running => Self::Running,
             _ => Self::Starting,
         }
@@ -102,8 +106,9 @@ impl Snapshot {
             return TaskPhase::Unreachable(known);
         };
         match known {
-            LastKnown::Stopping => TaskPhase::Stopping,
+            LastKnown::Stopping if !task.is_active() => TaskPhase::Stopping,
             _ if self.is_unheard(node.id) => TaskPhase::Unreachable(known),
+            LastKnown::Stopping => TaskPhase::Unhealthy,
             LastKnown::Starting => TaskPhase::Starting,
             LastKnown::Running if self.awaits_port(task) => TaskPhase::NotListening,
             LastKnown::Running => TaskPhase::Ready,

@@ -62,7 +62,8 @@ causes! {
         DiskFull = 5, "disk-full";
         /// The task is running, but a published port has no listener.
         NotListening = 6, "not-listening";
-        /// The status message has the check's result and output.
+        /// The status message has the check's result and output. Until the task is `Failed`, its
+        /// node is still stopping it.
         HealthCheckFailed = 7, "health-check-failed";
         /// The registry wants credentials, or has rejected them.
         RegistryDenied = 8, "registry-denied";

@@ -93,6 +93,8 @@ gates! {
     8 => {
         /// The leader decides every step of a rollout, also for jobs and removals.
         DecidedRollouts,
+        /// An unhealthy task isn't ready, although it is reported as running until it has exited.
+        UnhealthyTasks,
     }
 }
 

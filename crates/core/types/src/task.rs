@@ -124,7 +124,8 @@ pub enum SlotKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskStatus {
     pub state: TaskState,
-    /// When the state was reached, by the reporter's clock.
+    /// When the state was reached, by the reporter's clock. For an unhealthy task, this is when its
+    /// check failed, also after it has exited.
     pub at: Timestamp,
     pub message: Option<Arc<str>>,
     pub error: Option<Arc<str>>,

@@ -38,6 +38,13 @@ impl TaskStatus {
         self.state == TaskState::Running && self.cause() == TaskCause::NotListening
     }
 
+    /// `true` if the task has failed its health check, and its process has not exited yet. Its node
+    /// stops it without an order, and then reports it as failed.
+    #[must_use]
+    pub fn is_unhealthy(&self) -> bool {
+        !self.state.is_terminal() && self.stated_cause == Some(TaskCause::HealthCheckFailed)
+    }
+
     #[must_use]
     pub fn awaits_secrets(&self) -> bool {
         self.state < TaskState::Running && self.stated_cause == Some(TaskCause::AwaitsSecrets)

@@ -129,7 +129,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     pub(crate) async fn run(mut self) {
         let mut restarts = Restarts::new("task", self.identity.id);
         while let Err(panic) = restarts.attempt(self.perform_steps()).await {
-            // A running container is left alone. A task that can't start fails, so that the user
+            // A running task is left alone. A task that can't start fails, so that the user
             // sees the error and the restart policy applies.
             if self.is_starting() && self.status.state < TaskState::Running {
                 let now = self.node.clock.now();
@@ -243,9 +243,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.identity.id.to_string()
     }
 
-    /// Returns `true` if the task has not reached the running state. A failure then ends it.
+    /// Returns `true` if the task is meant to start or keep running. A failure then ends it.
     fn is_starting(&self) -> bool {
-        !self.status.state.is_terminal() && is_wanted(*self.wanted.borrow())
+        let is_ending = self.status.state.is_terminal() || self.status.is_unhealthy();
+        !is_ending && is_wanted(*self.wanted.borrow())
     }
 
     async fn fail(&mut self, error: &RuntimeError) {
@@ -358,9 +359,6 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     }
 
     async fn start(&mut self) -> StepOutcome {
-        if !self.wait_for_failed_predecessor().await {
-            return StepOutcome::Cancelled;
-        }
         match self.record_start().await {
             StepOutcome::Done => {}
             other => return other,
@@ -421,7 +419,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     }
 
     async fn stop(&mut self) -> StepOutcome {
-        if let Some(limit) = self.network.drain {
+        // An unhealthy task may never finish its requests, and its successor may wait for its data.
+        if let Some(limit) = self.network.drain.filter(|_| !self.status.is_unhealthy()) {
             // The load balancers have dropped the task. Let open connections finish.
             let id = self.id();
             tokio::select! {
@@ -431,10 +430,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             }
         }
         let grace = self.spec.container.stop_grace();
-        if let Err(error) = self.node.runtime.stop(&self.id(), grace).await {
-            return StepOutcome::Failed(error);
+        match self.node.runtime.stop(&self.id(), grace).await {
+            Ok(()) | Err(RuntimeError::NoContainer { .. }) => self.observe().await,
+            Err(error) => StepOutcome::Failed(error),
         }
-        self.observe().await
     }
 
     async fn remove(&mut self) -> StepOutcome {

@@ -144,10 +144,15 @@ impl Liveness {
     fn of(view: &Snapshot, task: &Task) -> Option<Self> {
         match view.phase(task) {
             TaskPhase::Ready | TaskPhase::NotListening => Some(Self::Wanted),
-            TaskPhase::Stopping if task.status.state == TaskState::Running => Some(Self::Stopping),
+            TaskPhase::Unhealthy | TaskPhase::Stopping
+                if task.status.state == TaskState::Running =>
+            {
+                Some(Self::Stopping)
+            }
             TaskPhase::Unreachable(LastKnown::Running) => Some(Self::Unreachable),
             TaskPhase::Unplaced
             | TaskPhase::Starting
+            | TaskPhase::Unhealthy
             | TaskPhase::Stopping
             | TaskPhase::Unreachable(LastKnown::Starting | LastKnown::Stopping)
             | TaskPhase::Ended(_) => None,

@@ -163,7 +163,10 @@ impl Dispatcher {
         let known = self.view.task(task).map(|task| &task.status);
         let now = self.clock.now();
         // A repeated status is not a change, even if the clock offset was measured again.
-        let at = match known.filter(|known| known.state == status.state) {
+        let is_repeated = |known: &&TaskStatus| {
+            known.state == status.state && known.is_unhealthy() == status.is_unhealthy()
+        };
+        let at = match known.filter(is_repeated) {
             Some(known) => known.at.min(now),
             None => self.clocks.to_leader_time(node, status.at, now),
         };

@@ -107,7 +107,7 @@ impl Trial {
             && view
                 .tasks_of_service(service.id)
                 .filter(|task| task.desired <= TaskState::Running && view.is_new_task(task))
-                .all(|task| task.status.state == TaskState::Running);
+                .all(|task| task.status.state == TaskState::Running && !task.status.is_unhealthy());
         if !is_over && now.0 < self.judged_at.0 + JUDGEMENT_PERIOD.0 {
             return None;
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::delivery::HoldPhase;
+use types::replay::Gate;
 use types::{Service, ServiceId, Task, TaskId, TaskState, VersionCause};
 
 use super::{ChangeOrigin, EntryStamp, missing, out_of_date};
@@ -106,8 +107,22 @@ impl Snapshot {
             && basis.delivery == service.delivery
             && basis.update == service.update.as_ref().map(|update| update.state)
             && (basis.ready_new_tasks == 0
-                || self.ready_new_slots(service).len() as u64 >= basis.ready_new_tasks);
+                || self.count_ready_new_slots(service) >= basis.ready_new_tasks);
         if is_current { Ok(()) } else { Err(out_of_date(service)) }
+    }
+
+    fn count_ready_new_slots(&self, service: &Service) -> u64 {
+        let mut slots = self.ready_new_slots(service);
+        if !self.follows(Gate::UnhealthyTasks) {
+            // A manager of release 0.5 applies the same entry, and only sees a running task.
+            let unhealthy = self.tasks_of_service(service.id).filter(|it| it.status.is_unhealthy());
+            for task in unhealthy.filter(|task| self.is_new_task(task)) {
+                let mut task = Task::clone(task);
+                task.status.stated_cause = Some(types::TaskCause::Other);
+                slots.extend(self.is_ready(&task).then_some(task.slot));
+            }
+        }
+        slots.len() as u64
     }
 
     /// The entry that ends a hold also stops the tasks that lose. Afterwards, the orchestrator sees

@@ -3,7 +3,7 @@
 use interfaces::Clock;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::{ContainerBackend, RuntimeError};
-use lifecycle::{Health, TaskObservation};
+use lifecycle::TaskObservation;
 use tokio::sync::oneshot;
 use types::{TaskCause, TaskState, TaskStatus};
 
@@ -20,7 +20,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             status.missing_binds.clone().or_else(|| self.status.missing_binds.clone());
         let mut status = TaskStatus { ports, missing_binds, ..status };
 
-        let missed = self.listening.missed().filter(|_| status.state == TaskState::Running);
+        let is_up = status.state == TaskState::Running && !status.is_unhealthy();
+        let missed = self.listening.missed().filter(|_| is_up);
         status.silent_ports = missed.as_ref().map(|_| self.listening.silent_ports());
         let missed = missed.map(|message| (TaskCause::NotListening, message));
         let unhealthy = || Some((TaskCause::HealthCheckFailed, self.failed_check(&status)?));
@@ -31,7 +32,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
         let is_over = status.state.is_terminal();
         if is_over {
-            self.stop_if_isolated().await;
+            self.ensure_exited().await;
         }
 
         tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
@@ -48,6 +49,17 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         if is_over && !publishes {
             self.leave().await;
         }
+        if self.status.is_unhealthy() {
+            // The next daemon would otherwise take the exit for the task's own result.
+            self.sync_status().await;
+        }
+    }
+
+    /// Returns `true` once the last status is on disk, and `false` if it can't be written.
+    async fn sync_status(&self) -> bool {
+        let (reply, is_stored) = oneshot::channel();
+        let _ = self.node.updates.send(TaskUpdate::Sync(reply)).await;
+        is_stored.await == Ok(true)
     }
 
     /// Waits until the `starting` status of a task that may run only once is on disk. Without that
@@ -65,9 +77,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             if failures > 0 {
                 self.retry_later(&error, failures).await;
             }
-            let (reply, is_stored) = oneshot::channel();
-            let _ = self.node.updates.send(TaskUpdate::Sync(reply)).await;
-            let is_stored = is_stored.await == Ok(true);
+            let is_stored = self.sync_status().await;
             if !is_wanted(*self.wanted.borrow()) {
                 return StepOutcome::Cancelled;
             }
@@ -78,15 +88,19 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         StepOutcome::Failed(error)
     }
 
-    /// The managers replace a task as soon as it is reported as ended. One that must never run
-    /// twice therefore has to exit first, even if it is unhealthy.
-    async fn stop_if_isolated(&mut self) {
-        let is_running = matches!(self.observed, TaskObservation::Running { .. });
-        if !is_running || self.spec.container.isolation_stop().is_none() {
+    /// A terminal state promises that no process is left. A step that fails, such as a start that
+    /// times out, may have left one that the loop hasn't seen.
+    async fn ensure_exited(&mut self) {
+        let may_run = match self.observed {
+            TaskObservation::Absent | TaskObservation::Exited { .. } => false,
+            TaskObservation::Created => self.status.state >= TaskState::Starting,
+            TaskObservation::Running { .. } | TaskObservation::Lost => true,
+        };
+        if !may_run {
             return;
         }
 
-        // It still gets new connections, so a drain would only use up its limit.
+        // It has never served, or it is already gone.
         self.network.drain = None;
         let mut failures = 0;
         while let StepOutcome::Failed(error) = self.stop_with_lease().await {
@@ -105,12 +119,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             && self.node.network.wait_until_closed(&self.id()).await
     }
 
-    /// Describes the health check that made the task fail, if one did.
+    /// Describes the health check that made the task unhealthy, if one did.
     fn failed_check(&self, status: &TaskStatus) -> Option<String> {
-        let is_unhealthy =
-            matches!(self.observed, TaskObservation::Running { health: Health::Unhealthy, .. });
         let (code, output) = self.node.runtime.last_health_check(&self.id())?;
-        (is_unhealthy && status.has_failed()).then(|| lifecycle::describe_check(code, &output))
+        status.is_unhealthy().then(|| lifecycle::describe_check(code, &output))
     }
 
     /// Detaches a finished task from its networks. The container is kept for its logs.
