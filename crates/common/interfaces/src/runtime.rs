@@ -13,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use futures::Stream;
 pub use lifecycle::Health;
+use types::writable_data::{Claim, Conflict, DataName};
 use types::{ContainerSpec, Labels, LogDriver, SensitiveBytes, TaskResources};
 
 use crate::volumes::VolumeLease;
@@ -240,12 +241,41 @@ pub enum RuntimeError {
     /// The disk is full; free space below `path`.
     #[error("no space left in {path}")]
     NoSpace { path: PathBuf },
+    /// Another container writes to the same data.
+    #[error("{0}")]
+    DataHeld(Box<DataHolder>),
     /// Like `Failed`, with a cause that callers act on.
     #[error("{step}: {problem}")]
     Classified { step: &'static str, problem: String, cause: StepCause },
     /// Anything else: the text says which step failed on what. Trying again may help.
     #[error("{step}: {problem}")]
     Failed { step: &'static str, problem: String },
+}
+
+/// A container that keeps another one from starting, because both would write to the same data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataHolder {
+    pub data: DataName,
+    /// The holder's name.
+    pub name: String,
+    pub conflict: Conflict,
+}
+
+impl std::fmt::Display for DataHolder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { data, name, conflict } = self;
+        match conflict {
+            Conflict::Leaving => {
+                write!(f, "{data} is held by container {name} until it has exited")
+            }
+            Conflict::Undeclared => write!(
+                f,
+                "{data} is held by container {name}: remove that or its service, or share the \
+                 data with the label {}=true",
+                types::labels::SHARED_DATA
+            ),
+        }
+    }
 }
 
 /// Why a step of a runtime operation failed.
@@ -332,6 +362,24 @@ pub trait ContainerBackend: Send + Sync + 'static {
     /// `true` if a container can bind-mount this path without creating it.
     fn has_bind_source(&self, _source: &str) -> impl Future<Output = bool> + Send {
         std::future::ready(true)
+    }
+
+    /// `true` if the path exists, and is a file or a socket rather than a directory.
+    fn is_file_source(&self, _source: &str) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
+    }
+
+    /// Sets a task's claim to its writable data, until its container is removed. The container
+    /// needn't exist yet.
+    fn set_claim(&self, _id: &str, _claim: Claim) {}
+
+    /// Says that the container is going to be stopped, so that others wait for its data.
+    fn mark_leaving(&self, _id: &str) {}
+
+    /// After a start has failed with [`RuntimeError::DataHeld`], waits until that error is out of
+    /// date.
+    fn wait_for_holder(&self, _id: &str, _holder: &DataHolder) -> impl Future<Output = ()> + Send {
+        std::future::pending()
     }
 
     /// Prepares the container; does nothing when it is there already.

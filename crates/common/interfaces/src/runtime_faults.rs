@@ -62,6 +62,7 @@ impl FaultStyle {
     fn code(self, error: &RuntimeError) -> ErrorCode {
         match error {
             RuntimeError::NoSpace { .. } => ErrorCode::NoSpace,
+            RuntimeError::DataHeld(_) => ErrorCode::Conflict,
             _ if self == Self::Internal => ErrorCode::Internal,
             RuntimeError::NoContainer { .. } if self == Self::Plugin => ErrorCode::Internal,
             RuntimeError::ImageMissing { .. }

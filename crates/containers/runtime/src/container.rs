@@ -116,6 +116,8 @@ pub(crate) struct Container {
     known_since_ms: u64,
     /// A copy of the freezer's state, which only this daemon changes.
     paused: AtomicBool,
+    /// It has been told to stop, or is about to be.
+    pub(crate) is_leaving: AtomicBool,
     control: Mutex<Option<mpsc::Sender<ShimRequest>>>,
     /// The secrets and configs to hand to the shim when the container starts.
     pub(crate) pending_files: Mutex<Vec<MountedSecretOrConfig>>,
@@ -159,6 +161,7 @@ impl Container {
             adoption_deadline: OnceLock::new(),
             known_since_ms: clock::now_ms(),
             paused: AtomicBool::new(paused),
+            is_leaving: AtomicBool::new(false),
             control: Mutex::new(None),
             pending_files: Mutex::new(Vec::new()),
             start_gate: watch::Sender::new(None),

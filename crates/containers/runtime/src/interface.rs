@@ -35,6 +35,26 @@ impl ContainerBackend for ContainerRuntime {
         found.await.unwrap_or(false)
     }
 
+    async fn is_file_source(&self, source: &str) -> bool {
+        let source = source.to_owned();
+        let found = tokio::task::spawn_blocking(move || std::fs::metadata(source));
+        matches!(found.await, Ok(Ok(found)) if !found.is_dir())
+    }
+
+    fn set_claim(&self, id: &str, claim: types::writable_data::Claim) {
+        self.inner.holders.set_claim(id, claim);
+    }
+
+    fn mark_leaving(&self, id: &str) {
+        if let Some(container) = self.inner.container(id) {
+            self.inner.holders.mark_leaving(&container);
+        }
+    }
+
+    async fn wait_for_holder(&self, id: &str, holder: &interfaces::runtime::DataHolder) {
+        self.inner.holders.wait_for_change(id, holder).await;
+    }
+
     fn pull_image(
         &self,
         reference: &str,
@@ -151,6 +171,7 @@ impl ContainerBackend for ContainerRuntime {
 
     async fn stop(&self, id: &str, grace: base::Millis) -> Result<(), RuntimeError> {
         let container = self.container(id)?;
+        self.inner.holders.mark_leaving(&container);
         lifecycle::stop(&container, grace).await?;
         // The task's successor may need the same disk on another node.
         container.plugin_volumes_released().await;

@@ -25,6 +25,7 @@ mod exec;
 mod filesystem;
 #[doc(hidden)]
 pub mod fuzzing;
+mod holders;
 pub mod host;
 mod host_features;
 mod image_labels;
@@ -151,6 +152,7 @@ struct Inner {
     userns_problem: Option<String>,
     volumes: Arc<VolumeStore>,
     plugin_volumes: PluginVolumes,
+    holders: holders::DataHolders,
     execs: ExecTable,
     events: Events,
     features: OnceLock<HostFeatures>,
@@ -207,6 +209,7 @@ impl ContainerRuntime {
             let found =
                 blocking("cannot look for containers", move || inner.load_containers()).await?;
             runtime.inner.adopt_plugin_volumes(&found);
+            runtime.inner.adopt_holders(&found).await;
             for container in &found {
                 if container.phase() != Phase::Created {
                     log_driver::resume_forwarding(&runtime.inner, container);
@@ -315,6 +318,7 @@ impl Inner {
             features: OnceLock::new(),
             volumes,
             plugin_volumes,
+            holders: holders::DataHolders::default(),
             execs: ExecTable::default(),
             options,
             binary: Arc::new(binary),

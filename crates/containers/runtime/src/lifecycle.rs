@@ -29,8 +29,13 @@ pub(crate) async fn start(
     if clients.len() > CLIENTS_MAX {
         return Err(refused(step, format!("more than {CLIENTS_MAX} clients are attached")));
     }
-    // Other containers may need the layer lock, so it is not held while a plugin is called.
     let known = inner.existing(id)?;
+    let permit = match (known.phase(), known.record.standalone()) {
+        (Phase::Created, Some(_)) => inner.acquire_data_patiently(&known).await?,
+        (Phase::Created, None) => inner.acquire_data(&known).await?,
+        _ => None,
+    };
+    // Other containers may need the layer lock, so it is not held while a plugin is called.
     let volumes = match known.phase() {
         Phase::Created => inner.mount_plugin_volumes(&known.record).await?,
         _ => Vec::new(),
@@ -45,7 +50,7 @@ pub(crate) async fn start(
     let inner = Arc::clone(inner);
     // Keeps running if the caller is cancelled, so that the shim is always monitored.
     let started = tokio::spawn(async move {
-        let _layer = layer;
+        let _held = (layer, permit);
         let forwarding = log_driver::prepare_forwarding(&inner, &container).await?;
         let launched = || {
             container.hold_until_exit(volumes);
@@ -159,8 +164,12 @@ pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError>
 
 /// Kills the container and removes everything that belongs to it.
 pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeError> {
-    let Ok((container, guard)) = inner.lock_container(id).await else { return Ok(()) };
+    let Ok((container, guard)) = inner.lock_container(id).await else {
+        inner.holders.forget(id);
+        return Ok(());
+    };
     if container.phase() != Phase::Created {
+        inner.holders.mark_leaving(&container);
         kill(&container).await?;
         container.plugin_volumes_released().await;
     }
@@ -184,6 +193,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
             .map_err(io_failed("cannot remove the run directory", &this.run_dir))?;
         owner.docker_log_links.remove(&this.record.id);
         owner.forget(&this.record.id);
+        owner.holders.forget(&this.record.id);
         owner.release_volumes(&this.record);
         this.emit(ContainerEvent::Removed);
         this.wake_waiters();

@@ -32,8 +32,10 @@ pub(crate) fn needs_client(container: &Container) -> bool {
 
 pub(crate) async fn start_with_client(
     inner: &Arc<Inner>,
-    container: &Container,
+    container: &Arc<Container>,
 ) -> Result<(), RuntimeError> {
+    // A client attaches only once, so the start mustn't be turned away after that.
+    let _permit = inner.acquire_data(container).await?;
     let (sender, mut clients) = mpsc::channel(1);
     container.start_gate.send_replace(Some(sender));
     let client = timeout(WAIT_MAX, clients.recv()).await.ok().flatten();

@@ -165,6 +165,7 @@ impl Supervisor {
         let id = &container.id;
         let order =
             guard.stop.get_or_insert_with(|| StopOptions::default().order(&container.settings()));
+        runtime.mark_leaving(id);
         let was_paused = self.is_paused(container);
         let first = order.signal.take();
         let is_over = first == Some(SIGKILL) || Instant::now() >= order.kill_at;

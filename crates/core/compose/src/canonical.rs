@@ -133,7 +133,11 @@ impl BaseDirs<'_> {
                 };
                 return Err(item.error(format!("unknown field {name}{hint}")));
             };
-            let form = if is_bind && key == "source" { &FieldForm::Path } else { &field.form };
+            let is_source = is_bind && key == "source";
+            if is_source && !item.text().starts_with(['/', '~']) {
+                item.origin = crate::node::Origin::RelativePath;
+            }
+            let form = if is_source { &FieldForm::Path } else { &field.form };
             self.convert(item, form, &name, budget)?;
             merge::remove_duplicates(item, field.merge);
         }

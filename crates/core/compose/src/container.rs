@@ -11,15 +11,15 @@ use crate::{ComposeError, DeployTarget, Project, ReadFile, YamlNode, hash};
 
 /// Compose's labels.
 pub mod label {
-    pub const PROJECT: &str = "com.docker.compose.project";
-    pub const SERVICE: &str = "com.docker.compose.service";
-    pub const NUMBER: &str = "com.docker.compose.container-number";
+    pub const PROJECT: &str = types::labels::COMPOSE_PROJECT;
+    pub const SERVICE: &str = types::labels::COMPOSE_SERVICE;
+    pub const NUMBER: &str = types::labels::COMPOSE_NUMBER;
     pub const ONE_OFF: &str = "com.docker.compose.oneoff";
-    pub const HASH: &str = "com.docker.compose.config-hash";
+    pub const HASH: &str = types::labels::COMPOSE_HASH;
     pub const IMAGE: &str = "com.docker.compose.image";
     pub const DEPENDS_ON: &str = "com.docker.compose.depends_on";
     pub const FILES: &str = "com.docker.compose.project.config_files";
-    pub const DIR: &str = "com.docker.compose.project.working_dir";
+    pub const DIR: &str = types::labels::COMPOSE_DIR;
     pub const VERSION: &str = "com.docker.compose.version";
 }
 
@@ -129,6 +129,11 @@ fn add_labels(
         (label::VERSION, COMPOSE_VERSION),
     ] {
         labels[key] = json!(value);
+    }
+    if (service["volumes"].is_set() || service["volumes_from"].is_set())
+        && let Some(sharing) = project.data_sharing("").get(replica.service)
+    {
+        labels[types::labels::DATA_SHARING] = json!(json!(sharing).to_string());
     }
     if let Some(number) = replica.number {
         labels[label::NUMBER] = json!(number.to_string());

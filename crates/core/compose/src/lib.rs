@@ -22,6 +22,7 @@ mod node;
 mod pre_start;
 mod project;
 mod render;
+mod sharing;
 mod short_syntax;
 pub mod stack;
 mod stack_compat;

@@ -16,7 +16,7 @@ pub struct YamlNode {
     pub(crate) origin: Origin,
 }
 
-/// How a value depends on the project's name.
+/// How a value depends on the project's name or directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Origin {
     #[default]
@@ -25,6 +25,8 @@ pub(crate) enum Origin {
     NameVariable,
     /// The value is the default, which contains the project's name.
     Derived,
+    /// A file gives a bind mount's source as a relative path.
+    RelativePath,
 }
 
 /// In a project, sizes are `Int` bytes and durations `Int` nanoseconds.
@@ -172,7 +174,7 @@ impl YamlNode {
 
     /// `true` if the value would be different in a project of another name.
     pub fn follows_project_name(&self) -> bool {
-        self.origin != Origin::Literal
+        matches!(self.origin, Origin::NameVariable | Origin::Derived)
     }
 
     /// Removes all derived values, which then follow the name of the project that loads the result.

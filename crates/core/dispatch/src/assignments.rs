@@ -21,6 +21,8 @@ pub struct SentAssignments {
     outdated: BTreeSet<TaskId>,
     /// Tasks that were told to wait for other nodes' reports on their bind sources.
     awaiting_binds: BTreeSet<TaskId>,
+    /// For each task with writable data, the version of the spec that its claim was made from.
+    claim_versions: BTreeMap<TaskId, u64>,
 }
 
 /// The assignment changes that a session must be sent now.
@@ -29,6 +31,9 @@ pub struct AssignmentChanges {
     /// Revisions that the session does not know yet; before the tasks that refer to them.
     pub revisions: Vec<(ServiceId, u64)>,
     pub tasks: Vec<TaskId>,
+    /// Those of `tasks` whose stop is held back. The node only learns that they are leaving, so
+    /// that nothing else starts on their data.
+    pub leaving: BTreeSet<TaskId>,
     pub removed: Vec<TaskId>,
 }
 
@@ -86,18 +91,23 @@ impl SentAssignments {
         });
 
         changed.extend(&outdated);
-        changed.append(&mut self.held);
+        let were_held = std::mem::take(&mut self.held);
+        changed.extend(&were_held);
         for id in changed {
             // A global task has its node before that is confirmed.
             let is_assigned =
                 |task: &&Task| task.node == Some(node) && task.status.state >= TaskState::Assigned;
             let Some(task) = view.task(id).map(|task| &**task).filter(is_assigned) else {
                 self.connected.remove(&id);
+                self.claim_versions.remove(&id);
                 difference.removed.extend(self.tasks.remove(&id).map(|_| id));
                 continue;
             };
             let reported = self.tasks.get(&id).copied();
-            let is_current = reported == Some(task.desired) && !outdated.contains(&id);
+            let claim_version = claim_version(view, task);
+            let is_current = reported == Some(task.desired)
+                && !outdated.contains(&id)
+                && claim_version.is_none_or(|it| self.claim_versions.get(&id) == Some(&it));
             if is_current && !self.update_connections(task) {
                 continue;
             }
@@ -106,10 +116,15 @@ impl SentAssignments {
                 && task.status.state == TaskState::Running;
             if leaves && holds(task) {
                 self.held.insert(id);
+                if !were_held.contains(&id) && !view.writable_data(task).is_empty() {
+                    difference.tasks.push(id);
+                    difference.leaving.insert(id);
+                }
                 continue;
             }
             self.update_connections(task);
             self.tasks.insert(id, task.desired);
+            self.claim_versions.extend(claim_version.map(|version| (id, version)));
             self.awaiting_binds.extend(view.awaits_bind_reports(task).then_some(id));
             let key = (task.service, task.revision);
             if view.revision(key.0, key.1).is_some() && self.revisions.insert(key) {
@@ -133,6 +148,13 @@ impl SentAssignments {
         };
         true
     }
+}
+
+/// A claim follows the service's spec, also where that changes without new tasks.
+fn claim_version(view: &Snapshot, task: &Task) -> Option<u64> {
+    let mounts = &view.revision(task.service, task.revision)?.spec.container.mounts;
+    let has_data = task.is_active() && mounts.iter().any(types::Mount::may_be_writable_data);
+    view.service(task.service).filter(|_| has_data).map(|service| service.meta.spec_version)
 }
 
 #[cfg(test)]

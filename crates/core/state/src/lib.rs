@@ -10,6 +10,7 @@ mod census;
 mod change;
 mod csi;
 mod decide;
+mod declare_sharing;
 mod definitions;
 mod error;
 mod event;

@@ -37,6 +37,12 @@ pub const MAINTENANCE_UPGRADE: &str = "upgrade";
 /// Docker's labels for a service's stack, and for the image as the Compose file names it.
 pub const STACK: &str = "com.docker.stack.namespace";
 pub const STACK_IMAGE: &str = "com.docker.stack.image";
+/// The labels by which Compose identifies a container.
+pub const COMPOSE_PROJECT: &str = "com.docker.compose.project";
+pub const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+pub const COMPOSE_NUMBER: &str = "com.docker.compose.container-number";
+pub const COMPOSE_HASH: &str = "com.docker.compose.config-hash";
+pub const COMPOSE_DIR: &str = "com.docker.compose.project.working_dir";
 
 /// Condition that another service must meet before a dependent one starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

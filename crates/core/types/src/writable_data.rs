@@ -5,6 +5,7 @@
 //! [`Sharing`], and each container on a node has a [`Claim`] that is made from them.
 
 mod claim;
+mod compose;
 mod names;
 mod sharing;
 

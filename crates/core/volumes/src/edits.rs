@@ -31,7 +31,7 @@ pub struct ServiceEdit<'a> {
 /// Returns the warnings about an edit. The view of `input` is the state with that edit.
 ///
 /// # Errors
-/// A renamed service would write beside its old self.
+/// A service would write beside another one, and nothing declares that they share the data.
 pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<String>, Fault> {
     let services = || edit.services.iter().filter_map(|name| input.view.service_by_name(name));
     let names = BTreeSet::from_iter(services().flat_map(|it| data::volume_names(&it.spec)));
@@ -41,10 +41,12 @@ pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<S
     let orphans = edit.orphans.iter().filter_map(|name| edit.before.service_by_name(name));
     let orphans = Vec::from_iter(orphans.map(|orphan| ServiceData::of(before, orphan)));
 
-    let others = OtherWriters::find(after, edit, &names);
+    let others = OtherWriters::find(&decided, edit);
 
     let mut warnings = Vec::new();
     for service in edit.services.iter().filter_map(|name| decided.service_by_name(name)) {
+        let old = edit.before.service(service.id);
+        warnings.extend(others.check(&decided, old.map(|old| &**old), service)?);
         let new = ServiceData::of(after, service);
         if service.spec.mode.is_job() {
             warnings.extend(job_warnings(after, &new));
@@ -52,15 +54,11 @@ pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<S
             continue;
         }
 
-        let old = edit.before.service(service.id).map(|old| ServiceData::of(before, old));
-        warnings.extend(others.check(after, old.as_ref(), &new)?);
+        let old = old.map(|old| ServiceData::of(before, old));
         warnings.extend(match &old {
             Some(old) => changes::of_update(before, old, &new),
             None => changes::of_new_service(before, &orphans, &new),
         });
-        let staying =
-            orphans.iter().filter(|it| old.is_none() && decided.service(it.service.id).is_some());
-        warnings.extend(staying.filter_map(|orphan| second_writers::shared_bind(orphan, &new)));
         warnings.extend(new.volumes.iter().find_map(|it| failover_warning(after, service, it)));
     }
     Ok(warnings)

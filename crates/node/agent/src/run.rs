@@ -5,6 +5,7 @@
 
 mod assignments;
 mod contact;
+mod data_claims;
 mod directives;
 mod halt;
 mod heartbeat;

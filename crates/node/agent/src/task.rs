@@ -6,6 +6,7 @@
 mod bind_sources;
 mod csi;
 mod files;
+mod holders;
 mod predecessors;
 mod report;
 mod volumes;
@@ -142,6 +143,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let mut failures = 0;
         self.recover_connections().await;
         self.recover_ports().await;
+        self.recover_file_binds().await;
         loop {
             self.publish_holding();
             let wanted = *self.wanted.borrow_and_update();
@@ -388,10 +390,11 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             Ok(mounted) => mounted,
             Err(outcome) => return outcome,
         };
-        if let Err(error) = self.node.runtime.start(&self.id()).await {
-            return StepOutcome::Failed(error);
+        match self.node.runtime.start(&self.id()).await {
+            Ok(()) => self.observe().await,
+            Err(RuntimeError::DataHeld(holder)) => self.wait_for_holder(&holder).await,
+            Err(error) => StepOutcome::Failed(error),
         }
-        self.observe().await
     }
 
     /// Waits until a task that must never run twice may start. A manager must have replied within

@@ -89,6 +89,7 @@ mod rolling;
 mod run_command;
 mod sandboxes;
 mod scale;
+mod second_writers;
 mod service;
 mod shared_images;
 mod signals;

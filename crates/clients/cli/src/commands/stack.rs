@@ -13,6 +13,7 @@ mod plan;
 mod record;
 mod redeploy;
 mod rollback;
+mod sharing;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -56,7 +56,6 @@ impl From<&Claim> for v1::DataClaim {
             slot: claim.slot,
             own_tasks: claim.own_tasks as u32,
             sharing: sharing_to_wire(&claim.sharing),
-            is_leaving: claim.is_leaving,
         }
     }
 }
@@ -78,7 +77,7 @@ impl TryFrom<v1::DataClaim> for Claim {
             slot: form.slot,
             own_tasks,
             sharing: sharing_from_wire(form.sharing)?,
-            is_leaving: form.is_leaving,
+            is_leaving: false,
         })
     }
 }

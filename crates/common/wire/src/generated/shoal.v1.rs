@@ -3646,6 +3646,9 @@ pub struct TaskAssignment {
     /// absent without writable data, or without a service
     #[prost(message, optional, tag = "11")]
     pub data_claim: ::core::option::Option<DataClaim>,
+    /// its stop is only held back for connection draining
+    #[prost(bool, tag = "12")]
+    pub is_leaving: bool,
 }
 /// A task's claim to its writable data: a `types::writable_data::Claim`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3668,9 +3671,6 @@ pub struct DataClaim {
         ::prost::alloc::string::String,
         Sharing,
     >,
-    /// also while the stop is held for connection draining
-    #[prost(bool, tag = "8")]
-    pub is_leaving: bool,
 }
 /// A task's network configuration and connection draining.
 #[derive(Clone, PartialEq, ::prost::Message)]

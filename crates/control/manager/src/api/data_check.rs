@@ -4,7 +4,7 @@ use std::slice;
 
 use orchestrator::{StackRollbackPlan, StackRollbackStep};
 use state::{RollbackTarget, Snapshot};
-use types::{Fault, Mount, ServiceSpec};
+use types::{Fault, ServiceSpec};
 use volumes::{ServiceEdit, VolumeInput};
 
 use super::{ClusterApi, ClusterRequest};
@@ -13,20 +13,20 @@ impl ClusterApi {
     /// Returns the warnings about an edit that leads to the state `after`.
     ///
     /// # Errors
-    /// A renamed service would write beside its old self.
+    /// A service would write beside another one, and nothing declares that they share the data.
     pub fn check_data(
         &self,
         after: &Snapshot,
         edit: ServiceEdit<'_>,
     ) -> Result<Vec<String>, Fault> {
-        let has_volume = |view: &Snapshot, name: &String| {
-            view.service_by_name(name).is_some_and(|service| has_named_volume(&service.spec))
+        let is_concerned = |view: &Snapshot, name: &String| {
+            view.service_by_name(name).is_some_and(|service| has_data(&service.spec))
         };
         if edit.orphans.is_empty()
             && !edit
                 .services
                 .iter()
-                .any(|name| has_volume(edit.before, name) || has_volume(after, name))
+                .any(|name| is_concerned(edit.before, name) || is_concerned(after, name))
         {
             return Ok(Vec::new());
         }
@@ -43,14 +43,17 @@ impl ClusterApi {
 
 impl ClusterRequest {
     /// The warnings about creating a service with this spec, or giving it to the one with its name.
-    pub async fn data_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
+    ///
+    /// # Errors
+    /// See [`ClusterApi::check_data`].
+    pub async fn check_service_data(&self, spec: &ServiceSpec) -> Result<Vec<String>, Fault> {
         let old = self.view.service_by_name(&spec.name);
-        let has_data = has_named_volume(spec) || old.is_some_and(|old| has_named_volume(&old.spec));
+        let is_concerned = has_data(spec) || old.is_some_and(|old| has_data(&old.spec));
         // A deploy has been checked as a whole.
-        if !self.deploy.is_empty() || !has_data {
-            return Vec::new();
+        if !self.deploy.is_empty() || !is_concerned {
+            return Ok(Vec::new());
         }
-        self.check_specs(slice::from_ref(spec), &[]).await.unwrap_or_default()
+        self.check_specs(slice::from_ref(spec), &[]).await
     }
 
     /// Checks a stack's rollback like a deploy of the earlier files, which lack the services that
@@ -97,6 +100,6 @@ impl ClusterRequest {
     }
 }
 
-fn has_named_volume(spec: &ServiceSpec) -> bool {
-    spec.task.container.mounts.iter().any(Mount::is_named_volume)
+fn has_data(spec: &ServiceSpec) -> bool {
+    spec.task.container.mounts.iter().any(|it| it.is_named_volume() || it.may_be_writable_data())
 }

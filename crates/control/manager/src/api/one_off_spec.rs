@@ -45,6 +45,8 @@ pub(super) fn job_spec(
         bind.create_mountpoint = false;
     }
     apply_request(container, request)?;
+    let shared_data = source.labels.get_key_value(labels::SHARED_DATA);
+    marks.extend(shared_data.map(|(key, value)| (key.clone(), value.clone())));
 
     let suffix = format!("-run-{number:08x}");
     let prefix: String = source.name.chars().take(limits::NAME_CHARS_MAX - suffix.len()).collect();

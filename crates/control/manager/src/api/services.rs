@@ -24,7 +24,7 @@ impl ClusterRequest {
         &self,
         spec: ServiceSpec,
     ) -> Result<(ServiceId, Vec<String>), Fault> {
-        let spec = Arc::new(validated(&self.view, spec, None)?);
+        let spec = Arc::new(validated(&self.view, self.with_sharing(spec), None)?);
         spec.validate_delivery(None)?;
         let id = self.api.new_id();
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
@@ -42,6 +42,7 @@ impl ClusterRequest {
         spec: ServiceSpec,
     ) -> Result<(), Fault> {
         let known = self.view.service(id);
+        let spec = self.with_sharing(spec);
         let mut spec = validated(&self.view, spec, known.map(|known| &*known.spec))?;
 
         spec.validate_delivery(known.map(|known| &*known.spec))?;
@@ -62,6 +63,15 @@ impl ClusterRequest {
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
         self.write_service(Some(id), &spec, change).await.map(drop)
+    }
+
+    /// A trial stores nothing, so it keeps the declarations that its check needs at any level.
+    fn with_sharing(&self, mut spec: ServiceSpec) -> ServiceSpec {
+        match self.view.supports(types::Feature::DataSharing) || self.dry_state.is_some() {
+            true => self.view.declare_sharing(&mut spec),
+            false => spec.data_sharing.clear(),
+        }
+        spec
     }
 
     /// Starts a run of a job now, whatever its schedule.
@@ -124,9 +134,6 @@ fn validated(
             "spec",
             format!("is {bytes} bytes, but at most {max} are allowed"),
         ));
-    }
-    if !view.supports(types::Feature::DataSharing) {
-        spec.data_sharing.clear();
     }
     spec.validate(view.format_level())?;
     spec.validate_volumes()?;

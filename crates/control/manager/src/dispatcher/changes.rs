@@ -103,13 +103,32 @@ impl Dispatcher {
                         .extend(volumes.flat_map(|volume| volume.attachments.keys().copied()));
                 }
             }
+            StateEvent::Service(id) => self.resend_changed_claims(*id),
             StateEvent::Images => self.tasks.extend(self.sessions.keys().copied()),
             StateEvent::Task { node: None, .. }
-            | StateEvent::Service(_)
             | StateEvent::Network(_)
             | StateEvent::Records
             | StateEvent::ExternalEndpoint(_)
             | StateEvent::Volume(_) => {}
+        }
+    }
+
+    /// A new spec, such as one with the label that shares data, may change its tasks' claims.
+    fn resend_changed_claims(&mut self, id: types::ServiceId) {
+        let Some(service) = self.view.service(id) else { return };
+        let specs = [&service.spec].into_iter().chain(&service.previous);
+        let mut mounts = specs.flat_map(|spec| &spec.task.container.mounts);
+        if !mounts.any(types::Mount::may_be_writable_data) {
+            return;
+        }
+
+        for task in self.view.tasks_of_service(id).filter(|task| task.is_active()) {
+            if let Some(node) = task.node
+                && let Some(session) = self.sessions.get_mut(&node)
+            {
+                session.mark_task(task.id);
+                self.tasks.push(node);
+            }
         }
     }
 

@@ -101,7 +101,8 @@ pub(crate) fn assignments(
                 revisions.extend(revision(view, task.service, task.revision));
                 unsent.remove(&(task.service, task.revision));
             }
-            tasks.extend(assignment(view, *id));
+            let is_held = difference.leaving.contains(id);
+            tasks.extend(assignment(view, *id).map(|it| if is_held { held_back(it) } else { it }));
         });
         left_out.extend(added.is_none().then_some(*id));
     }
@@ -162,9 +163,15 @@ fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
             .collect(),
         required_binds: view.required_binds(task),
         awaits_bind_reports: view.awaits_bind_reports(task),
+        is_leaving: false,
         data_claim: view.claim_of(task).as_ref().map(Into::into),
         claims: task.claims.as_deref().map(wire::names_to_wire).unwrap_or_default(),
     })
+}
+
+/// Tells the node that a task is leaving, without stopping it yet.
+fn held_back(assignment: TaskAssignment) -> TaskAssignment {
+    TaskAssignment { desired: types::TaskState::Running as i32, is_leaving: true, ..assignment }
 }
 
 /// Returns the network settings in a task's assignment; `None`: its container has outgoing access

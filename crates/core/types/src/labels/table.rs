@@ -258,6 +258,8 @@ labels! {
         cluster("--remove-down-nodes", Timed(|it| parsers::down_time(it).map(drop))).off_removes()
             .see("nodes.md#remove-nodes-that-stay-down");
 
+    /// Who shares the writable data of a container that `shoal compose` has created
+    DATA_SHARING = "shoal.data-sharing", Label::on(&[StandaloneContainer], Reserved);
     /// The `swarm import` command that wrote a service, or the group that a config records
     IMPORT = "shoal.import", Label::on(&[Service, Config], Reserved);
     /// Marks an imported service that had completed, until its next run

@@ -45,7 +45,7 @@ impl DataName {
     /// The directory or share that a volume with these options of the local driver leads to.
     #[must_use]
     pub fn behind_volume(options: &Labels, subpath: &str) -> Option<Self> {
-        let device = options.get("device").filter(|_| !is_memory(options))?;
+        let device = options.get("device").filter(|_| !Self::is_memory(options))?;
         let device = below(device.trim_end_matches('/'), subpath);
         let mut words = options.get("o").into_iter().flat_map(|it| it.split(','));
         if words.clone().any(|word| matches!(word, "bind" | "rbind")) {
@@ -56,6 +56,12 @@ impl DataName {
         let server = words.find_map(|word| word.strip_prefix("addr="));
         let server = server.filter(|_| device.starts_with(':')).unwrap_or_default();
         crate::is_external_volume(options).then(|| Self::Share(format!("{server}{device}")))
+    }
+
+    /// `true` if a volume with these options of the local driver is a tmpfs, and so no data.
+    #[must_use]
+    pub fn is_memory(options: &Labels) -> bool {
+        options.get("type").is_some_and(|kind| kind == "tmpfs" || kind == "ramfs")
     }
 
     #[must_use]
@@ -70,7 +76,7 @@ impl Mount {
     pub fn may_be_writable_data(&self) -> bool {
         let is_data = match self.kind {
             MountKind::Bind => !DOCKER_SOCKETS.contains(&self.source.as_str()),
-            _ => self.is_named_volume() && !is_memory(self.driver_options()),
+            _ => self.is_named_volume() && !DataName::is_memory(self.driver_options()),
         };
         is_data && !self.read_only
     }
@@ -132,10 +138,6 @@ impl ContainerSpec {
             names.map(move |name| WritableData { name, mount: index, may_span_nodes })
         })
     }
-}
-
-fn is_memory(options: &Labels) -> bool {
-    options.get("type").is_some_and(|kind| kind == "tmpfs" || kind == "ramfs")
 }
 
 fn below(parent: &str, subpath: &str) -> String {

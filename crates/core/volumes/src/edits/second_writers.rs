@@ -1,140 +1,191 @@
-//! Finds the services that an edit would have write to one volume, although that may not be meant.
+//! Refuses an edit that gives a service data that another one still writes to, unless the user has
+//! declared that the two share it.
 //!
-//! Services that the same files define share their volumes on purpose.
+//! The node would keep the new task waiting anyway. This says so before anything has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use state::ServiceClass;
-use types::{ErrorCode, Fault, Mount, MountKind, Service, ServiceMode, Task};
+use state::{ServiceClass, Snapshot};
+use types::labels::SHARED_DATA;
+use types::writable_data::{DataName, SharingOrigin, WritableData, Writer};
+use types::{ErrorCode, Fault, Mount, Service, ServiceMode, Volume};
 
 use super::ServiceEdit;
-use super::data::{MountedVolume, ServiceData, has_same_target, volume_names};
-use crate::VolumeInput;
-use crate::records::allows;
+use crate::records::{allowed_nodes, allows};
 
-/// The services outside an edit that mount one of its volumes.
+/// The services outside an edit that write to any of its data.
 pub(super) struct OtherWriters<'a> {
-    by_volume: BTreeMap<String, Vec<ServiceData<'a>>>,
-    orphans: BTreeSet<&'a String>,
+    by_data: BTreeMap<DataName, Vec<DataUse<'a>>>,
+}
+
+/// One service's use of some data.
+struct DataUse<'a> {
+    service: &'a Service,
+    data: WritableData,
+}
+
+/// What stands between a new writer and one that has the data.
+enum Verdict {
+    Declared,
+    /// A command shares the data just by naming it, which may be a mistake.
+    NamedByCommand,
+    Undeclared,
+    /// Naming a replicated or backed-up volume isn't enough.
+    Protected,
 }
 
 impl<'a> OtherWriters<'a> {
-    /// `input` has the edit, whose volumes have these names.
-    pub(super) fn find(
-        input: VolumeInput<'a>,
-        edit: ServiceEdit<'a>,
-        names: &BTreeSet<String>,
-    ) -> Self {
+    /// `view` has the edit.
+    pub(super) fn find(view: &'a Snapshot, edit: ServiceEdit<'_>) -> Self {
         let edited = BTreeSet::from_iter(edit.services);
-        let all = input.view.services_in(ServiceClass::HasMounts);
-        let mut by_volume = BTreeMap::<_, Vec<_>>::new();
-        for service in all.filter(|it| !it.spec.mode.is_job() && !edited.contains(&it.spec.name)) {
-            for name in &BTreeSet::from_iter(volume_names(&service.spec)) & names {
-                by_volume.entry(name).or_default().push(ServiceData::of(input, service));
+        let uses = edited.iter().filter_map(|name| view.service_by_name(name));
+        let names = uses.flat_map(|service| service.spec.all_writable_data());
+        let mut by_data = BTreeMap::from_iter(names.map(|data| (data.name, Vec::new())));
+
+        let all = view.services_in(ServiceClass::HasMounts);
+        // A job holds its data only during a run.
+        let lasting = all.filter(|it| !it.spec.mode.is_job() && has_tasks(it));
+        for service in lasting.filter(|it| !edited.contains(&it.spec.name)) {
+            for data in service.spec.all_writable_data() {
+                if let Some(uses) = by_data.get_mut(&data.name) {
+                    uses.push(DataUse { service, data });
+                }
             }
         }
-        Self { by_volume, orphans: edit.orphans.iter().collect() }
+        Self { by_data }
     }
 
-    /// Checks the volumes that the service didn't write to before.
+    /// Checks the data that the service didn't write to before, and returns warnings.
     pub(super) fn check(
         &self,
-        input: VolumeInput<'_>,
-        old: Option<&ServiceData<'_>>,
-        new: &ServiceData<'_>,
+        view: &Snapshot,
+        old: Option<&Service>,
+        service: &Service,
     ) -> Result<Vec<String>, Fault> {
-        let name = &new.service.spec.name;
-        let written = new.volumes.iter().filter(|it| !it.mount.read_only && has_tasks(new.service));
-        let was_written = |volume: &MountedVolume<'_>| {
-            let running = old.iter().filter(|old| has_tasks(old.service));
-            let mut had = running.flat_map(|old| &old.volumes);
-            had.any(|it| it.name == volume.name && !it.mount.read_only)
-        };
+        let had = old.filter(|old| has_tasks(old)).map(|old| old.spec.all_writable_data());
+        let had = BTreeSet::from_iter(had.into_iter().flatten().map(|data| data.name));
+        let all = service.spec.all_writable_data().into_iter().filter(|_| has_tasks(service));
 
         let mut warnings = Vec::new();
-        for own in written.filter(|it| !was_written(it)) {
-            let volume = &own.name;
-            for other in self.by_volume.get(volume).into_iter().flatten() {
-                let is_shared = |it: &&MountedVolume<'_>| {
-                    !it.mount.read_only && may_meet(input, (new.service, own), (other.service, it))
-                };
-                let Some(theirs) = other.volumes.iter().find(is_shared) else { continue };
-                let other_name = &other.service.spec.name;
-                let is_orphan = self.orphans.contains(other_name);
-                let is_twin =
-                    new.has_repository_of(other) && has_same_target(own.mount, theirs.mount);
-
-                if is_orphan && is_twin && is_only_writer(other.service, theirs) {
-                    return Err(rejection(name, other_name, volume));
-                }
-                if is_orphan || is_twin {
-                    warnings.push(warning(name, other_name, &format!("volume {volume}")));
+        for data in all.filter(|data| !had.contains(&data.name)) {
+            let own = DataUse { service, data };
+            let others = self.by_data.get(&own.data.name).into_iter().flatten();
+            let mut named = None;
+            for other in others.filter(|other| own.may_meet(view, other)) {
+                match own.judge(view, old, other) {
+                    Verdict::Declared => {}
+                    Verdict::NamedByCommand => named = named.or(Some(other)),
+                    Verdict::Undeclared => return Err(undeclared(&own, other)),
+                    Verdict::Protected => return Err(protected(&own, other)),
                 }
             }
+            warnings.extend(named.map(|other| warning(&own, other)));
         }
         Ok(warnings)
     }
 }
 
-/// A host's directory may be a database's, but also something like a socket, so this only warns.
-pub(super) fn shared_bind(orphan: &ServiceData<'_>, new: &ServiceData<'_>) -> Option<String> {
-    let [theirs, own] = [orphan, new].map(|it| {
-        let mounts = it.service.spec.task.container.mounts.iter();
-        mounts.filter(|mount| mount.kind == MountKind::Bind && !mount.read_only)
-    });
-    let is_shared = |mount: &&Mount| {
-        theirs.clone().any(|it| it.source == mount.source && has_same_target(it, mount))
-    };
-    let shared = own.clone().find(is_shared).filter(|_| new.has_repository_of(orphan))?;
-    Some(warning(&new.service.spec.name, &orphan.service.spec.name, &shared.source))
+impl DataUse<'_> {
+    fn mount(&self) -> &Mount {
+        &self.service.spec.task.container.mounts[self.data.mount as usize]
+    }
+
+    /// The record of the volume, if the service follows it.
+    fn record<'v>(&self, view: &'v Snapshot) -> Option<&'v Volume> {
+        let name = self.service.spec.volume_name(self.mount(), 1)?;
+        view.followed_volume(self.service.id, &name).map(|record| &**record)
+    }
+
+    /// `true` if tasks of the two services can get the same directory.
+    fn may_meet(&self, view: &Snapshot, other: &Self) -> bool {
+        if let Some((own, theirs)) = self.record(view).zip(other.record(view)) {
+            return own.id == theirs.id;
+        }
+        let mut nodes = allowed_nodes(view, self.service);
+        let is_shared_storage = self.data.may_span_nodes && other.data.may_span_nodes;
+        !other.is_file(view)
+            && (is_shared_storage || nodes.any(|node| allows(view, other.service, node)))
+    }
+
+    fn is_file(&self, view: &Snapshot) -> bool {
+        let tasks = view.tasks_of_service(self.service.id);
+        let mut current = tasks.filter(|task| task.revision == self.service.revision);
+        current.any(|task| task.status.file_binds.iter().any(|it| it.contains(&self.data.mount)))
+    }
+
+    fn is_protected(&self, view: &Snapshot) -> bool {
+        self.mount().asks_for_protection()
+            || self.record(view).is_some_and(|record| record.policy().protection().is_some())
+    }
+
+    /// `old` is this service before the edit, and `other` has the data now.
+    fn judge(&self, view: &Snapshot, old: Option<&Service>, other: &Self) -> Verdict {
+        let [(writer, own), (holder, mut theirs)] = [self, other].map(|it| {
+            (Writer::of_service(&it.service.spec), it.service.spec.sharing_of(it.mount()))
+        });
+        if old.is_none() && writer.is_in_group_of(&holder) {
+            // It means an earlier service of this name.
+            theirs.peers.clear();
+        }
+        let is_in_files = [(&own, &holder), (&theirs, &writer)]
+            .iter()
+            .any(|(it, peer)| it.origin == SharingOrigin::Files && it.peers.contains(&peer.name));
+        let had_mount = old.is_some_and(|it| it.spec.mount_writing_to(&self.data.name).is_some());
+
+        if writer.shares_all || holder.shares_all || is_in_files {
+            Verdict::Declared
+        } else if !writer.may_share(&own, &holder, &theirs) {
+            Verdict::Undeclared
+        } else if had_mount {
+            Verdict::Declared
+        } else if self.is_protected(view) || other.is_protected(view) {
+            Verdict::Protected
+        } else if own.origin == SharingOrigin::Command {
+            Verdict::NamedByCommand
+        } else {
+            Verdict::Declared
+        }
+    }
 }
 
-fn warning(name: &str, other: &str, data: &str) -> String {
+fn warning(own: &DataUse<'_>, other: &DataUse<'_>) -> String {
+    let [name, other] = [own, other].map(|it| &it.service.spec.name);
     format!(
-        "services {name} and {other} can write to {data} at the same time: if {name} replaces \
-         {other}, remove that first"
+        "services {name} and {other} can write to {} at the same time: if {name} replaces {other}, \
+         remove that first",
+        own.data.name
     )
 }
 
-fn rejection(name: &str, orphan: &str, volume: &str) -> Fault {
-    let message = format!(
-        "service {name} would write to volume {volume} beside {orphan}, which is not in this \
-         version of the stack"
-    );
-    let hint = format!(
-        "if it was renamed, deploy with --prune or run `shoal service rm {orphan}` first; to run \
-         both, deploy their files together"
-    );
+fn undeclared(own: &DataUse<'_>, other: &DataUse<'_>) -> Fault {
+    let [name, holder] = [own, other].map(|it| &it.service.spec.name);
+    let data = &own.data.name;
+    let (whose, way_out) = match other.service.spec.stack() {
+        stack if stack == own.service.spec.stack() => (
+            "is not in this version of the stack".to_owned(),
+            format!("if it was renamed, deploy with --prune or run `shoal service rm {holder}`"),
+        ),
+        stack => (
+            format!("belongs to the stack {}", stack.unwrap_or_default()),
+            format!("give {name} data of its own, or run `shoal service rm {holder}` first"),
+        ),
+    };
+    let message = format!("service {name} would write to {data} beside {holder}, which {whose}");
+    let hint = format!("{way_out}; to run both, add {SHARED_DATA}=true to its deploy.labels");
     Fault::new(ErrorCode::Conflict, message).hint(hint)
 }
 
-/// `true` if tasks of the two services can get the same directory.
-fn may_meet(
-    input: VolumeInput<'_>,
-    (service, own): (&Service, &MountedVolume<'_>),
-    (other, theirs): (&Service, &MountedVolume<'_>),
-) -> bool {
-    let can_run_beside = |task: &Task| {
-        let node = task.node.filter(|_| task.is_active());
-        match own.record.and_then(|volume| volume.primary) {
-            Some(primary) => node == Some(primary),
-            None => node.is_some_and(|node| allows(input.view, service, node)),
-        }
-    };
-    own.has_data_of(theirs)
-        && (own.mount.is_external()
-            || own.record.is_some() && theirs.record.is_some()
-            || input.view.tasks_of_service(other.id).any(|task| can_run_beside(task)))
-}
-
-/// `true` if the service runs, and has never had to share the volume with itself.
-fn is_only_writer(service: &Service, volume: &MountedVolume<'_>) -> bool {
-    let is_alone = match service.spec.mode {
-        ServiceMode::Replicated(1) => true,
-        ServiceMode::Replicated(_) => volume.mount.source.contains(".Task.Slot"),
-        _ => !volume.mount.is_external(),
-    };
-    is_alone && has_tasks(service)
+fn protected(own: &DataUse<'_>, other: &DataUse<'_>) -> Fault {
+    let [name, holder] = [own, other].map(|it| &it.service.spec.name);
+    let message = format!(
+        "service {name} would write to {} beside {holder}, but it is replicated or backed up",
+        own.data.name
+    );
+    let hint = format!(
+        "mount it read-only, or run `shoal service rm {holder}` first; to run both, give {name} \
+         the label {SHARED_DATA}=true"
+    );
+    Fault::new(ErrorCode::Conflict, message).hint(hint)
 }
 
 /// A service that sleeps counts too, since any request wakes it.

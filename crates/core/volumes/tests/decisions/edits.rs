@@ -80,29 +80,15 @@ fn assert_says(warnings: &[String], expected: Option<&str>) {
 type Edit = fn(&mut ServiceSpec);
 
 #[test]
-fn a_renamed_service_is_rejected_unless_its_old_self_is_pruned() {
-    let edits: [Edit; 4] = [
-        |_| {},
-        |spec| spec.task.container.image = "docker.io/library/postgres:18".into(),
-        |spec| spec.task.container.args = vec!["-c".into(), "fsync=on".into()],
-        |spec| spec.mode = ServiceMode::Global,
-    ];
-    for edit in edits {
-        let mut scene = Scene::database("");
-        let fault = scene.deploy(&[scene.renamed(edit)], false).unwrap_err();
-        assert!(fault.message.contains("volume data beside db"), "{fault:?}");
-        assert!(fault.hint.contains("--prune"), "{fault:?}");
-    }
-
+fn a_renamed_service_gets_the_data_of_its_pruned_self() {
     let mut scene = Scene::database("copies=1");
     assert_says(&scene.deploy(&[scene.renamed(|_| {})], true).unwrap(), None);
     assert_eq!(scene.followers(), [service_id("postgres")]);
 }
 
 #[test]
-fn a_new_service_that_may_be_meant_to_share_is_accepted() {
-    let cases: [(Edit, Option<&str>); 4] = [
-        (|spec| spec.task.container.image = "backup:1".into(), Some("at the same time")),
+fn a_new_service_that_misses_the_data_of_one_that_has_left_is_named() {
+    let cases: [(Edit, Option<&str>); 3] = [
         (|spec| mount(spec).read_only = true, None),
         (|spec| mount(spec).source = "other".into(), Some("its data stays in volume data on a")),
         (pin_to_b, Some("gets the new, empty volume data at /data")),
@@ -115,13 +101,6 @@ fn a_new_service_that_may_be_meant_to_share_is_accepted() {
     let mut scene = Scene::database("");
     let both = [scene.edited(|_| {}), scene.renamed(|_| {})];
     assert_says(&scene.deploy(&both, false).unwrap(), None);
-
-    let mut scene = Scene::database("");
-    let twin = scene.renamed(|_| {});
-    scene.deploy(&[scene.edited(|spec| spec.mode = ServiceMode::Replicated(0))], false).unwrap();
-    assert_says(&scene.deploy(&[twin], false).unwrap(), Some("at the same time"));
-    let restarted = scene.edited(|spec| spec.mode = ServiceMode::Replicated(1));
-    assert!(scene.deploy(&[restarted], false).is_err());
 }
 
 #[test]

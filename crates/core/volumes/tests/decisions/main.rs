@@ -10,6 +10,7 @@ mod jobs;
 mod namesakes;
 mod risks;
 mod safety;
+mod second_writers;
 mod set_aside;
 mod successors;
 

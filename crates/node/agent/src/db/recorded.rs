@@ -43,6 +43,7 @@ fn content_v1() -> (Vec<(TaskId, StoredTask)>, StoredNode) {
             volumes: Vec::new(),
             required_binds: Vec::new(),
             data_claim: None,
+            is_leaving: false,
             awaits_bind_reports: false,
         };
         let revision = v1::AssignedRevision {

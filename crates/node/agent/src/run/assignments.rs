@@ -109,6 +109,8 @@ where
     }
 
     fn apply_staged(&mut self, batch: &Batch, removed: &[TaskId]) {
+        removed.iter().for_each(|id| self.node.runtime.mark_leaving(&id.to_string()));
+        batch.put.iter().for_each(|(id, stored)| self.update_claim(*id, stored));
         for (id, stored) in &batch.put {
             let desired = stored.assignment.as_ref().map_or(0, |assignment| assignment.desired);
             match self.tasks.get_mut(id) {

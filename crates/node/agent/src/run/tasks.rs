@@ -26,9 +26,9 @@ use crate::volumes::TaskVolumes;
 const OBSERVE_RETRY: Millis = Millis::from_secs(1);
 
 /// The parts of a task's loop that are derived from its stored record.
-struct TaskSetup {
+pub(super) struct TaskSetup {
     identity: TaskIdentity,
-    spec: TaskSpec,
+    pub(super) spec: TaskSpec,
     scope: TemplateContext,
     network: TaskNetworking,
     volumes: TaskVolumes,
@@ -65,11 +65,11 @@ where
         };
         let mut found: BTreeMap<String, TaskObservation> =
             seen.into_iter().map(|item| (item.id, observed(&item.state))).collect();
-        for task in stored {
-            let Some(id) = task.assignment.as_ref().and_then(|a| TaskId::from_bytes(&a.task))
-            else {
-                continue;
-            };
+        let with_id =
+            |it: StoredTask| Some((TaskId::from_bytes(&it.assignment.as_ref()?.task)?, it));
+        let stored = Vec::from_iter(stored.into_iter().filter_map(with_id));
+        stored.iter().for_each(|(id, task)| self.update_claim(*id, task));
+        for (id, task) in stored {
             let observed = found.remove(&id.to_string()).unwrap_or(TaskObservation::Absent);
             self.start_task(id, task, observed);
         }
@@ -120,7 +120,7 @@ where
         self.spawn_loop(id, stored, setup, observed);
     }
 
-    fn read_task(&self, id: TaskId, stored: &StoredTask) -> Result<TaskSetup, Fault> {
+    pub(super) fn read_task(&self, id: TaskId, stored: &StoredTask) -> Result<TaskSetup, Fault> {
         let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
             return Err(Fault::invalid("revision", "is missing"));
         };

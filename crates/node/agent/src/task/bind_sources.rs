@@ -8,13 +8,14 @@ use base::Millis;
 use interfaces::Clock;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::{ContainerBackend, RuntimeError, StepCause};
-use types::{Mount, MountKind, TaskStatus};
+use types::{Mount, MountKind, TaskState, TaskStatus};
 use wire::v1;
 
 use super::TaskLoop;
 
 /// Long enough for the managers to give up on a node that is down.
 const REPORTS_WAIT_MAX: Millis = Millis::from_secs(120);
+const LOOKUP_WAIT_MAX: Millis = Millis::from_secs(1);
 
 /// What the managers have decided about a task's bind sources.
 pub(crate) struct BindRules {
@@ -47,8 +48,37 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let missing = self.missing_sources(mounts).await;
         if self.first_required(&missing).is_none() {
             let missing_binds = Some(Arc::new(missing));
-            self.report(TaskStatus { missing_binds, ..self.status.clone() }).await;
+            let file_binds = self.file_sources().await;
+            self.report(TaskStatus { missing_binds, file_binds, ..self.status.clone() }).await;
         }
+    }
+
+    /// Completes the status of a task that an earlier release has started.
+    pub(super) async fn recover_file_binds(&mut self) {
+        if self.status.state != TaskState::Running || self.status.file_binds.is_some() {
+            return;
+        }
+        // A share that hangs must not keep the task from being stopped.
+        let until = Millis(self.node.clock.monotonic().0 + LOOKUP_WAIT_MAX.0);
+        let file_binds = tokio::select! {
+            biased;
+            found = self.file_sources() => found,
+            () = self.node.clock.sleep_until(until) => None,
+        };
+        if file_binds.is_some() {
+            self.report(TaskStatus { file_binds, ..self.status.clone() }).await;
+        }
+    }
+
+    async fn file_sources(&self) -> Option<Arc<Vec<u32>>> {
+        let mut files = Vec::new();
+        for (index, _, mount) in self.spec.container.bind_sources() {
+            if mount.may_be_writable_data() && self.node.runtime.is_file_source(&mount.source).await
+            {
+                files.push(index);
+            }
+        }
+        (!files.is_empty()).then(|| Arc::new(files))
     }
 
     /// Fails if a required source is missing, and keeps the runtime from creating one.

@@ -18,7 +18,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let ports = ports.filter(|_| status.state == TaskState::Running);
         let missing_binds =
             status.missing_binds.clone().or_else(|| self.status.missing_binds.clone());
-        let mut status = TaskStatus { ports, missing_binds, ..status };
+        let file_binds = status.file_binds.clone().or_else(|| self.status.file_binds.clone());
+        let mut status = TaskStatus { ports, missing_binds, file_binds, ..status };
 
         let is_up = status.state == TaskState::Running && !status.is_unhealthy();
         let missed = self.listening.missed().filter(|_| is_up);

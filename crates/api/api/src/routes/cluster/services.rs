@@ -95,7 +95,7 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     store_credentials(&mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut writers = manager::api::writer_warnings(&cluster.view, &spec);
-    writers.extend(cluster.data_warnings(&spec).await);
+    writers.extend(cluster.check_service_data(&spec).await?);
 
     let (id, routes) = cluster.create_service_with_warnings(spec.clone()).await?;
     let notes = adapted.into_iter().chain(source).chain(routes).chain(writers);
@@ -143,7 +143,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     notes.extend(spec.adapt_swarm_settings());
     notes.extend(route_warnings(&cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
-    notes.extend(cluster.data_warnings(&spec).await);
+    notes.extend(cluster.check_service_data(&spec).await?);
     notes.extend(monitor_warning(&spec, Some(&service.spec)));
     notes.extend(delivery::scale_warning(&service, &spec));
     notes.extend(rollout::superseding_warning(&service, &spec, cluster.api.now()));
@@ -172,7 +172,7 @@ async fn roll_back(cluster: &ClusterRequest, service: &Service, version: u64) ->
 
     let mut warnings = Vec::from_iter(cluster.preview_rollback(service).and_then(|it| it.warning));
     warnings.extend(cluster.rollback_warnings(service, state::RollbackTarget::Previous));
-    warnings.extend(cluster.data_warnings(previous).await);
+    warnings.extend(cluster.check_service_data(previous).await?);
     cluster.roll_back_service(service.id, version).await?;
     Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
 }

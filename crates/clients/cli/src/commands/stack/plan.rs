@@ -100,6 +100,7 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
             Err(fault) => faults.push(fault),
         }
     }
+    super::sharing::declare(project, &mut specs);
     reject_unsupported(project, DeployTarget::Stack, faults).map(|()| in_label_order(specs))
 }
 
@@ -187,7 +188,10 @@ impl DeployPlan {
                 plan.relabelled.push(id);
             }
         }
-        Ok(super::data_order::reordered(plan))
+        super::sharing::add_differences(&mut plan.services);
+        super::sharing::check_projects(daemon, &plan.services).await?;
+        super::data_order::create_services_before_their_jobs(&mut plan.services);
+        Ok(plan)
     }
 
     /// The plan in the form that the leader can try on a copy of its state.

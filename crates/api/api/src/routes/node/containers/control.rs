@@ -145,6 +145,7 @@ async fn stop_task(
     let id = &facts.id;
     let grace = options.grace.unwrap_or(limits::STOP_GRACE_DEFAULT);
     let Some(signal) = options.signal else { return node.runtime.stop(id, grace).await };
+    node.runtime.mark_leaving(id);
     node.runtime.signal(id, signal).await?;
     match tokio::time::timeout(grace.as_duration(), node.runtime.wait(id)).await {
         Ok(ended) => ended.map(|_| node.events.container(facts, "stop", &[])),

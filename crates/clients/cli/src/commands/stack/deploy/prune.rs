@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use docker_api::object::Service;
 use http::Method;
-use types::ServiceSpec;
 use types::delivery::HoldPhase;
+use types::{MountKind, ServiceSpec};
 
 use crate::client::Daemon;
 use crate::commands::stack::plan::DeployPlan;
@@ -91,9 +91,10 @@ pub(super) async fn take_deferred(
 fn claims(spec: &ServiceSpec) -> BTreeSet<String> {
     let ports = spec.ports().iter().filter(|port| port.published != 0);
     let mut claims: BTreeSet<_> = ports.map(|port| format!("port {}", port.published)).collect();
+    claims.extend(spec.all_writable_data().iter().map(|data| data.name.to_string()));
     let mounts = spec.task.container.mounts.iter();
-    let written = mounts.filter(|mount| !mount.read_only && !mount.source.is_empty());
-    claims.extend(written.map(|mount| format!("data {}", mount.source)));
+    let attached = mounts.filter(|mount| mount.kind == MountKind::Cluster && !mount.read_only);
+    claims.extend(attached.map(|mount| format!("CSI volume {}", mount.source)));
 
     for (key, value) in &spec.labels {
         if key == types::web::HTTP {
@@ -121,6 +122,6 @@ mod tests {
             ]}}
         }"#;
         let spec: ServiceSpec = serde_json::from_str(text).unwrap();
-        assert_eq!(Vec::from_iter(claims(&spec)), ["data db", "port 81", "route a.test"]);
+        assert_eq!(Vec::from_iter(claims(&spec)), ["port 81", "route a.test", "volume db"]);
     }
 }

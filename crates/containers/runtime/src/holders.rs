@@ -1,0 +1,231 @@
+//! Gives writable data one holder. Every start of a task's or a user's container passes through
+//! [`Inner::acquire_data`].
+//!
+//! A container holds its data from there until its process has exited. Nothing has to release it:
+//! an entry counts only while its container is starting or alive. After a restart, the daemon
+//! enters the containers that it finds running before it starts any.
+
+mod data_mounts;
+mod labelled_claim;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use interfaces::runtime::{DataHolder, RuntimeError};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use types::writable_data::{Claim, Conflict};
+
+use self::data_mounts::{DataId, DataMount};
+use self::labelled_claim::labelled_claim;
+use crate::Inner;
+use crate::container::{Container, Phase};
+
+/// How long a user's container waits for a holder that is leaving. A task waits without a limit.
+const LEAVING_WAIT_MAX: Duration = Duration::from_secs(60);
+/// In a container's run directory, it has the number of the run that was told to stop.
+const LEAVING_FILE: &str = "leaving";
+
+#[derive(Debug, Default)]
+pub(crate) struct DataHolders {
+    table: Mutex<Table>,
+    /// Signals a new claim, a holder that starts to leave, or a start that was given up.
+    changes: watch::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    /// The containers that have asked for data, whether or not they got it.
+    entries: BTreeMap<String, Entry>,
+    /// The ID of each container that has asked for the data, and the index of its mount.
+    by_data: BTreeMap<DataId, BTreeMap<String, usize>>,
+    /// The claims that the managers have sent for tasks. They replace those made from labels.
+    assigned: BTreeMap<String, Claim>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    container: Weak<Container>,
+    mounts: Vec<DataMount>,
+    labelled: Claim,
+    start: Weak<StartPermit>,
+}
+
+/// Holds a container's data until its shim exists.
+#[derive(Debug)]
+pub(crate) struct StartPermit(watch::Sender<()>);
+
+impl Drop for StartPermit {
+    fn drop(&mut self) {
+        self.0.send_replace(());
+    }
+}
+
+impl Entry {
+    fn holder(&self) -> Option<Arc<Container>> {
+        // The permit is read first, because it is only dropped once the phase has changed.
+        let is_starting = self.start.strong_count() > 0;
+        self.container.upgrade().filter(|it| is_starting || it.phase().is_alive())
+    }
+}
+
+impl Table {
+    fn insert(&mut self, container: &Arc<Container>, mounts: Vec<DataMount>) {
+        let id = &container.record.id;
+        let start = self.remove(id).map(|entry| entry.start).unwrap_or_default();
+        for (index, mount) in mounts.iter().enumerate() {
+            for data in &mount.ids {
+                self.by_data.entry(data.clone()).or_default().insert(id.clone(), index);
+            }
+        }
+
+        let labelled = labelled_claim(container, &mounts);
+        let entry = Entry { container: Arc::downgrade(container), mounts, labelled, start };
+        self.entries.insert(id.clone(), entry);
+    }
+
+    fn remove(&mut self, id: &str) -> Option<Entry> {
+        let entry = self.entries.remove(id)?;
+        for data in entry.mounts.iter().flat_map(|mount| &mount.ids) {
+            let Some(users) = self.by_data.get_mut(data) else { continue };
+            users.remove(id);
+            if users.is_empty() {
+                self.by_data.remove(data);
+            }
+        }
+        Some(entry)
+    }
+
+    /// Returns a holder that keeps the container from starting. One that stays comes first, since
+    /// waiting for the others wouldn't help.
+    fn blocker(&self, id: &str) -> Option<(DataHolder, Arc<Container>)> {
+        let own = self.entries.get(id)?;
+        let claim = self.assigned.get(id).unwrap_or(&own.labelled);
+        let conflict_with = |mount: &DataMount, other: &String, index: usize| {
+            let entry = self.entries.get(other).filter(|_| other != id)?;
+            let holder = entry.holder()?;
+            let mut theirs = self.assigned.get(other).unwrap_or(&entry.labelled).clone();
+            theirs.is_leaving = holder.is_leaving.load(Ordering::Relaxed);
+            let held = &entry.mounts[index].source;
+            let conflict = claim.conflict_with(&mount.source, &theirs, held)?;
+            Some((DataHolder { data: mount.name.clone(), name: holder.name(), conflict }, holder))
+        };
+
+        let blockers = own.mounts.iter().flat_map(|mount| {
+            let users = mount.ids.iter().filter_map(|data| self.by_data.get(data)).flatten();
+            users.filter_map(|(other, index)| conflict_with(mount, other, *index))
+        });
+        blockers.max_by_key(|(holder, _)| holder.conflict)
+    }
+}
+
+impl DataHolders {
+    pub(crate) fn set_claim(&self, id: &str, claim: Claim) {
+        self.table.lock().assigned.insert(id.to_owned(), claim);
+        self.changes.send_replace(());
+    }
+
+    pub(crate) fn forget(&self, id: &str) {
+        let mut table = self.table.lock();
+        table.remove(id);
+        table.assigned.remove(id);
+    }
+
+    /// Records that the container has been told to stop, also for the next daemon.
+    pub(crate) fn mark_leaving(&self, container: &Container) {
+        if container.is_leaving.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let id = &container.record.id;
+        if self.table.lock().entries.contains_key(id) {
+            self.changes.send_replace(());
+            let run = container.record.run().to_string();
+            if let Err(error) = std::fs::write(container.run_dir.join(LEAVING_FILE), run) {
+                tracing::warn!(container.id = id, %error, "cannot record a container's stop");
+            }
+        }
+    }
+
+    /// Returns once the container is no longer blocked by this holder, for this reason.
+    pub(crate) async fn wait_for_change(&self, id: &str, seen: &DataHolder) {
+        let mut changes = self.changes.subscribe();
+        loop {
+            let blocker = self.table.lock().blocker(id);
+            let Some((_, holder)) = blocker.filter(|(now, _)| now == seen) else { return };
+            tokio::select! {
+                _ = changes.changed() => {}
+                // A run that has failed to start keeps its permit for a moment longer.
+                _ = holder.wait_for(Phase::has_ended) => tokio::task::yield_now().await,
+            }
+        }
+    }
+}
+
+impl Inner {
+    /// Makes the container a holder of its writable data, or names the one that is in its way.
+    /// Returns `None` if it has no such data.
+    pub(crate) async fn acquire_data(
+        self: &Arc<Self>,
+        container: &Arc<Container>,
+    ) -> Result<Option<Arc<StartPermit>>, RuntimeError> {
+        let mounts = data_mounts::find(self, container).await?;
+        if mounts.is_empty() {
+            return Ok(None);
+        }
+
+        let id = &container.record.id;
+        let mut table = self.holders.table.lock();
+        // A removal in the meantime has forgotten it already.
+        self.existing(id)?;
+        table.insert(container, mounts);
+        if let Some((holder, _)) = table.blocker(id) {
+            return Err(RuntimeError::DataHeld(Box::new(holder)));
+        }
+
+        let Some(entry) = table.entries.get_mut(id) else { unreachable!("it was entered above") };
+        let permit = entry.start.upgrade();
+        let permit = permit.unwrap_or_else(|| Arc::new(StartPermit(self.holders.changes.clone())));
+        entry.start = Arc::downgrade(&permit);
+        Ok(Some(permit))
+    }
+
+    /// Like [`Self::acquire_data`], but waits a while for holders that are leaving.
+    pub(crate) async fn acquire_data_patiently(
+        self: &Arc<Self>,
+        container: &Arc<Container>,
+    ) -> Result<Option<Arc<StartPermit>>, RuntimeError> {
+        let deadline = tokio::time::Instant::now() + LEAVING_WAIT_MAX;
+        loop {
+            let holder = match self.acquire_data(container).await {
+                Err(RuntimeError::DataHeld(it)) if it.conflict == Conflict::Leaving => it,
+                other => return other,
+            };
+            let changed = self.holders.wait_for_change(&container.record.id, &holder);
+            if tokio::time::timeout_at(deadline, changed).await.is_err() {
+                return Err(RuntimeError::DataHeld(holder));
+            }
+        }
+    }
+
+    /// Enters the containers that an earlier daemon has started.
+    pub(crate) async fn adopt_holders(self: &Arc<Self>, found: &[Arc<Container>]) {
+        let adopt = |container| async move {
+            let container: &Arc<Container> = container;
+            let marked = std::fs::read_to_string(container.run_dir.join(LEAVING_FILE));
+            let is_leaving = marked.is_ok_and(|run| run == container.record.run().to_string());
+            container.is_leaving.store(is_leaving, Ordering::Relaxed);
+
+            match data_mounts::find(self, container).await {
+                Ok(mounts) if mounts.is_empty() => {}
+                Ok(mounts) => self.holders.table.lock().insert(container, mounts),
+                Err(error) => {
+                    let id = &container.record.id;
+                    tracing::error!(container.id = id, %error, "cannot find a container's data");
+                }
+            }
+        };
+        futures::future::join_all(found.iter().filter(|it| it.phase().is_alive()).map(adopt)).await;
+    }
+}

@@ -1,0 +1,137 @@
+//! Finds the writable data among a container's mounts, and what identifies it on this node.
+//!
+//! The mounts come from the files that the shim runs the container from, which every release has
+//! written.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{blocking, io_failed};
+use serde::Deserialize;
+use shim::files;
+use shim::launch::LaunchRecord;
+use shim::oci::Mount;
+use types::Labels;
+use types::writable_data::DataName;
+
+use crate::Inner;
+use crate::container::Container;
+
+const STEP: &str = "cannot find the container's data";
+/// A lookup can hang on a network share. The data is then known by its names alone.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Two mounts have the same data if they have any of these in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DataId {
+    Name(DataName),
+    /// It is the same through a symbolic link, a bind mount, or a volume that binds the directory.
+    Inode {
+        device: u64,
+        inode: u64,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct DataMount {
+    /// The volume's name or the path, as the container's spec has it.
+    pub(super) source: String,
+    pub(super) name: DataName,
+    pub(super) ids: Vec<DataId>,
+    pub(super) volume_labels: Labels,
+    /// `None` for a plugin's volume, which is only mounted during a run.
+    directory: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+struct OciMounts {
+    #[serde(default)]
+    mounts: Vec<Mount>,
+}
+
+pub(super) async fn find(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+) -> Result<Vec<DataMount>, RuntimeError> {
+    if container.record.is_plugin() {
+        return Ok(Vec::new());
+    }
+    let (owner, dir) = (Arc::clone(inner), container.dir.clone());
+    let named = blocking(STEP, move || read(&owner, &dir)).await?;
+    let found = futures::future::join_all(named.into_iter().map(identify)).await;
+    Ok(found.into_iter().flatten().collect())
+}
+
+/// Adds the directory's inode. Returns `None` for a file, a socket or a missing path.
+async fn identify(mut mount: DataMount) -> Option<DataMount> {
+    let Some(path) = mount.directory.clone() else { return Some(mount) };
+    let lookup = tokio::task::spawn_blocking(move || std::fs::metadata(path));
+    match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
+        Ok(Ok(Ok(found))) if !found.is_dir() => return None,
+        Ok(Ok(Ok(it))) => mount.ids.push(DataId::Inode { device: it.dev(), inode: it.ino() }),
+        Ok(Ok(Err(error))) if error.kind() == std::io::ErrorKind::NotFound => return None,
+        _ => tracing::warn!(data = %mount.name, "cannot look up a container's directory"),
+    }
+    Some(mount)
+}
+
+/// Blocks, but only on the node's own directories.
+fn read(inner: &Inner, dir: &Path) -> Result<Vec<DataMount>, RuntimeError> {
+    let step = io_failed(STEP, dir);
+    let spec = std::fs::read(dir.join(files::SPEC)).map_err(&step)?;
+    let spec: OciMounts = serde_json::from_slice(&spec).map_err(|error| step(error.into()))?;
+    let is_writable_bind = |mount: &&Mount| {
+        mount.kind == "bind"
+            && mount.destination != Path::new("/dev/shm")
+            && !mount.options.iter().any(|option| option == "ro" || option == "rro")
+    };
+
+    let mut found = Vec::new();
+    for mount in spec.mounts.iter().filter(is_writable_bind) {
+        let source = Path::new(&mount.source);
+        if source.starts_with(dir.join("mounts")) {
+            // The shim stages a volume's subpath, and a source with shared propagation, in there.
+            let launch = safefs::read_record::<LaunchRecord>(&dir.join(files::LAUNCH));
+            let more = launch.map_err(&step)?.map(|launch| launch.more).unwrap_or_default();
+            for volume in more.volumes.iter().filter(|it| it.at == source) {
+                found.extend(data_at(inner, &volume.path, &volume.subpath)?);
+            }
+            for shared in more.shared.iter().filter(|it| it.at == source) {
+                found.extend(data_at(inner, &shared.source, Path::new(""))?);
+            }
+        } else if !source.starts_with(dir) {
+            found.extend(data_at(inner, source, Path::new(""))?);
+        }
+    }
+    Ok(found)
+}
+
+/// Returns `None` for an anonymous volume, or one in memory.
+fn data_at(inner: &Inner, path: &Path, subpath: &Path) -> Result<Option<DataMount>, RuntimeError> {
+    let directory = Some(path.components().chain(subpath.components()).collect());
+    let name = inner.volumes.name_of(path).filter(|name| inner.volumes.path(name) == path);
+    let Some(volume) = name.map(|name| inner.volumes.find(&name)).transpose()?.flatten() else {
+        let source = path.display().to_string();
+        let name = DataName::Directory(base::path::clean(&source));
+        let ids = vec![DataId::Name(name.clone())];
+        return Ok(Some(DataMount { source, name, ids, volume_labels: Labels::new(), directory }));
+    };
+
+    let is_local = volume.driver.is_empty();
+    if volume.anonymous || is_local && DataName::is_memory(&volume.options) {
+        return Ok(None);
+    }
+    let subpath = subpath.to_string_lossy();
+    let name = DataName::of_volume(&volume.name, &subpath);
+    let behind = DataName::behind_volume(&volume.options, &subpath).filter(|_| is_local);
+    Ok(Some(DataMount {
+        ids: [name.clone()].into_iter().chain(behind).map(DataId::Name).collect(),
+        source: volume.name,
+        name,
+        volume_labels: volume.labels,
+        directory: directory.filter(|_| is_local),
+    }))
+}
