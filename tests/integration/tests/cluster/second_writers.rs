@@ -37,7 +37,7 @@ fn write_file(site: &Project<'_>, services: &Json) {
 fn deploy(site: &Project<'_>, stack: &str, services: &Json) -> Option<String> {
     write_file(site, services);
     let line = format!("stack deploy -q --resolve-image never -c compose.yml {stack}");
-    site.run(Tool::Shoal, &line).failure()
+    site.run(Tool::Shoal, &line).failure().ok()
 }
 
 /// The number of times that the writer has changed, plus one.
@@ -127,14 +127,14 @@ fn a_compose_project_keeps_its_data_from_a_stack_and_from_its_own_renamed_servic
         }
 
         write_file(&site, &json!({ "postgres": writer("data") }));
-        let renamed = site.run(Tool::Shoal, "compose -p dev up -d").failure();
+        let renamed = site.run(Tool::Shoal, "compose -p dev up -d").failure().ok();
         assert_names(renamed, &["volume pgdata is held by container dev-db-1"]);
         site.compose(Tool::Shoal, "-p dev down -t 0 --remove-orphans");
     }
 
     assert_eq!(deploy(&site, "prod", &json!({ "files": writer("./files") })), None);
     for tool in [Tool::Shoal, Tool::Plugin] {
-        let beside = site.run(tool, "compose -p dev up -d").failure();
+        let beside = site.run(tool, "compose -p dev up -d").failure().ok();
         assert_names(beside, &["is held by container prod_files.1"]);
     }
 }
