@@ -28,7 +28,7 @@ fn state<T>(found: Option<T>, name: &str) -> Result<T, CliError> {
 pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
     let reason = |reason: object::Reason| ServiceReason {
         decider: reason.decider,
-        code: reason.code,
+        code: reason.code.as_str().into(),
         message: reason.message,
         count: reason.count,
         since: reason.since,

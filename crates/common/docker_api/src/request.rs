@@ -56,6 +56,14 @@ impl ApiRequest {
         agent.is_some_and(|agent| agent.as_bytes().starts_with(b"shoal/"))
     }
 
+    /// `true` if the client can read the update order `auto`. Docker's clients can't, and neither
+    /// can the previous release's command line.
+    #[must_use]
+    pub fn knows_auto_order(&self) -> bool {
+        let agent = self.request.headers().get(header::USER_AGENT);
+        self.is_from_own_cli() && !agent.is_some_and(|it| it.as_bytes().starts_with(b"shoal/0.5."))
+    }
+
     #[must_use]
     pub fn headers(&self) -> &HeaderMap {
         self.request.headers()

@@ -4,20 +4,19 @@
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, Plan};
-use types::{Service, ServiceReason};
+use types::{ReasonCode, Service, ServiceReason};
 
 pub(crate) fn set(
     plan: &mut Plan,
     now: Timestamp,
     service: &Service,
     count: usize,
-    code: &'static str,
+    code: ReasonCode,
     message: &str,
 ) {
     let name = &service.spec.name;
-    plan.note(code, Some(service.id), format!("{name} {count} tasks: {message}"));
+    plan.note(code.static_name(), Some(service.id), format!("{name} {count} tasks: {message}"));
     let decider = ChangeAuthor::Allocator.name().to_owned();
-    let code = code.to_owned();
     let message = message.to_owned();
     let count = count as u64;
     let reason = Some(ServiceReason { decider: decider.clone(), code, message, count, since: now });

@@ -11,8 +11,8 @@ use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Quarantined, Snapshot};
 use types::{
     Attachment, EndpointMode, IpFamily, Network, NetworkAttachment, NetworkDriver, NetworkId,
-    PortProtocol, PortSpec, PublishMode, Revision, Service, ServiceEndpoint, ServiceId, Slot, Task,
-    TaskId, TaskNetwork, VirtualAddress, limits,
+    PortProtocol, PortSpec, PublishMode, ReasonCode, Revision, Service, ServiceEndpoint, ServiceId,
+    Slot, Task, TaskId, TaskNetwork, VirtualAddress, limits,
 };
 
 use crate::addresses::Allocations;
@@ -26,14 +26,14 @@ const ADMITTED_PER_PLAN_MAX: usize = 20_000;
 /// Why something can't be allocated now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Shortage {
-    pub(crate) code: &'static str,
+    pub(crate) code: ReasonCode,
     pub(crate) text: String,
     /// A network that could be made larger.
     full: Option<(NetworkId, IpFamily)>,
 }
 
 impl Shortage {
-    fn new(code: &'static str, text: String) -> Self {
+    fn new(code: ReasonCode, text: String) -> Self {
         Self { code, text, full: None }
     }
 }
@@ -77,7 +77,7 @@ fn handle_shortage(
         plan.more = true;
         return;
     }
-    reason::set(plan, now, service, count, lack.code, &lack.text);
+    reason::set(plan, now, service, count, lack.code.clone(), &lack.text);
     // A quarantine expires without an event, so set a timer. Everything else is freed with an
     // event.
     if let Some(at) = view.next_quarantine_expiry(now) {
@@ -124,7 +124,7 @@ fn endpoint(
             let protocol = port.protocol.name();
             let text =
                 format!("port {number}/{protocol} is not free yet: service {other} is using it");
-            return Err(Shortage::new("port-taken", text));
+            return Err(Shortage::new(ReasonCode::PortTaken, text));
         }
         taken.insert((port.protocol, port.published));
         ports.push(port);
@@ -145,14 +145,14 @@ fn other_port_owner(view: &Snapshot, own: ServiceId, port: &PortSpec) -> Option<
 fn usable(view: &Snapshot, id: NetworkId) -> Result<&Network, Shortage> {
     let network = view.network(id).map(Arc::as_ref);
     let Some(network) = network else {
-        return Err(Shortage::new("no-network", format!("network {id} does not exist")));
+        return Err(Shortage::new(ReasonCode::NoNetwork, format!("network {id} does not exist")));
     };
     let waits = network.spec.driver == NetworkDriver::Overlay && !network.is_allocated();
     match waits {
         true => {
             let name = &network.spec.name;
             Err(Shortage::new(
-                "no-subnet",
+                ReasonCode::NoSubnet,
                 format!("network {name} has no subnet: the address pools are exhausted"),
             ))
         }
@@ -190,12 +190,15 @@ fn families(network: &Network) -> impl Iterator<Item = IpFamily> {
 fn full(network: &Network, family: IpFamily) -> Shortage {
     let name = &network.spec.name;
     let text = format!("network {name} has no free {} address left", family.name());
-    Shortage { full: Some((network.id, family)), ..Shortage::new("network-full", text) }
+    Shortage { full: Some((network.id, family)), ..Shortage::new(ReasonCode::NetworkFull, text) }
 }
 
 fn not_free(network: &Network, address: IpAddr) -> Shortage {
     let name = &network.spec.name;
-    Shortage::new("address-taken", format!("address {address} of network {name} is not free yet"))
+    Shortage::new(
+        ReasonCode::AddressTaken,
+        format!("address {address} of network {name} is not free yet"),
+    )
 }
 
 /// The port that was allocated before, or else the next free one.
@@ -232,7 +235,7 @@ fn dynamic_port(
     };
     let number = (next..=max).chain(min..next).find(free).ok_or_else(|| {
         let text = format!("no {} port is left between {min} and {max}", protocol.name());
-        Shortage::new("no-port", text)
+        Shortage::new(ReasonCode::NoPort, text)
     })?;
     Ok(PortSpec { published: number, ..requested.clone() })
 }
@@ -313,7 +316,7 @@ fn attach(
     if revision.mesh {
         let ingress = view.ingress().map(|network| network.id);
         let id = ingress.ok_or_else(|| {
-            Shortage::new("no-ingress", "no ingress network is present".to_owned())
+            Shortage::new(ReasonCode::NoIngress, "no ingress network is present".to_owned())
         })?;
         all.mesh = Some(addresses(usable(view, id)?, None, given)?);
     }

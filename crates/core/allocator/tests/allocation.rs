@@ -168,7 +168,7 @@ impl World {
     }
 
     fn reason(&self, service: ServiceId) -> Option<String> {
-        self.view.service(service).unwrap().reasons.first().map(|reason| reason.code.clone())
+        self.view.service(service).unwrap().reasons.first().map(|reason| reason.code.to_string())
     }
 
     fn set_behind(&mut self, behind: bool) {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use state::{RaftMember, SetAsideReasons, Snapshot};
-use types::{Node, SharedImage, Task, Volume, VolumePhase};
+use types::{Node, ReasonCode, SharedImage, Task, Volume, VolumePhase};
 
 use crate::down_nodes::sole_volumes;
 
@@ -189,7 +189,7 @@ impl<'a> DrainProgress<'a> {
 
         let ids: BTreeSet<_> = view.tasks_on_node(node.id).map(|task| task.service).collect();
         for service in ids.into_iter().filter_map(|id| view.service(id)) {
-            if service.reasons.iter().any(|reason| reason.code == "no-suitable-node") {
+            if service.reasons.iter().any(|reason| reason.code == ReasonCode::NoSuitableNode) {
                 let name = &service.spec.name;
                 self.warnings.push(format!("no other node can run a task of service {name}"));
             }

@@ -14,7 +14,7 @@ use types::labels::REQUEST_ALERTS;
 use types::web::FailedRequests;
 use types::{
     BadPath, BrokenPath, ConditionCode, Network, NetworkId, Node, NodeId, PortBinding,
-    PortProtocol, PortSpec, PublishMode, Service, ServiceId, ServiceReason, Task,
+    PortProtocol, PortSpec, PublishMode, ReasonCode, Service, ServiceId, ServiceReason, Task,
 };
 
 use crate::broken_paths::PathGroups;
@@ -84,7 +84,7 @@ impl<'a> ReachabilityProblems<'a> {
     #[must_use]
     pub fn reasons(&self, service: &Service) -> Vec<ServiceReason> {
         let set_aside = self.set_aside.of_service(service.id);
-        let set_aside = set_aside.map(|message| reason(ServiceReason::SET_ASIDE, message, 0));
+        let set_aside = set_aside.map(|message| reason(ReasonCode::SetAside, message, 0));
         set_aside.into_iter().chain(self.reachability_reasons(service)).collect()
     }
 
@@ -115,7 +115,7 @@ impl<'a> ReachabilityProblems<'a> {
                 (None, None) => continue,
             };
             let message = format!("the proxy cannot listen on port {port}: {message}");
-            reasons.push(reason("port-taken", message, nodes.map_or(0, Vec::len)));
+            reasons.push(reason(ReasonCode::PortTaken, message, nodes.map_or(0, Vec::len)));
         }
         reasons.extend(self.silent_port(service));
         reasons.extend(self.failing_requests(service));
@@ -131,7 +131,7 @@ impl<'a> ReachabilityProblems<'a> {
             "a task {}: check the route's port, and that the process listens on 0.0.0.0",
             silent().next()?.status.message.as_deref()?
         );
-        Some(reason("not-listening", message, silent().count()))
+        Some(reason(ReasonCode::NotListening, message, silent().count()))
     }
 
     fn failing_requests(&self, service: &Service) -> Option<ServiceReason> {
@@ -151,7 +151,7 @@ impl<'a> ReachabilityProblems<'a> {
         let names: BTreeSet<_> = nodes.map(|node| node.hostname().to_owned()).collect();
         let names = shortened(names.into_iter(), ", ");
         let message = format!("HTTP requests through {names} {outcome}");
-        Some(reason(FailedRequests::REASON, message, 0))
+        Some(reason(ReasonCode::RequestsFailing, message, 0))
     }
 
     fn followed_tag(&self, service: &Service) -> Option<ServiceReason> {
@@ -160,10 +160,10 @@ impl<'a> ReachabilityProblems<'a> {
         if record.rejected.contains(&record.digest) && record.error.is_empty() {
             let digest = &record.digest;
             let message = format!("the image's tag points to {digest}, which was rolled back");
-            return Some(reason("tag-rolled-back", message, 0));
+            return Some(reason(ReasonCode::TagRolledBack, message, 0));
         }
         let message = format!("cannot check the image's tag: {}", record.error);
-        (!record.error.is_empty()).then(|| reason("tag-check-failed", message, 0))
+        (!record.error.is_empty()).then(|| reason(ReasonCode::TagCheckFailed, message, 0))
     }
 
     fn ports(&self, service: &Service) -> Option<ServiceReason> {
@@ -189,7 +189,7 @@ impl<'a> ReachabilityProblems<'a> {
             "not published on nodes where a host process is using the port: {}",
             shortened(texts.iter().cloned(), "; ")
         );
-        (!texts.is_empty()).then(|| reason("port-taken", message, all.len()))
+        (!texts.is_empty()).then(|| reason(ReasonCode::PortTaken, message, all.len()))
     }
 
     /// The nodes where a host process has bound this port. For a mesh port, every node counts.
@@ -256,7 +256,7 @@ impl<'a> ReachabilityProblems<'a> {
 
         let message =
             format!("not reachable from every node: {}", shortened(texts.iter().cloned(), "; "));
-        (!texts.is_empty()).then(|| reason(BrokenPath::REASON, message, ends.values().sum()))
+        (!texts.is_empty()).then(|| reason(ReasonCode::BadPath, message, ends.values().sum()))
     }
 
     #[must_use]
@@ -286,10 +286,10 @@ impl<'a> ReachabilityProblems<'a> {
     }
 }
 
-fn reason(code: &str, message: String, count: usize) -> ServiceReason {
+fn reason(code: ReasonCode, message: String, count: usize) -> ServiceReason {
     ServiceReason {
         decider: ChangeAuthor::Dispatch.name().into(),
-        code: code.into(),
+        code,
         message,
         count: count as u64,
         since: Timestamp::default(),

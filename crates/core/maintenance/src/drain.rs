@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use cluster::floating_ip::{has_spare, is_candidate};
 use state::Snapshot;
 use types::floating_ip::FloatingIp;
-use types::{Node, ServiceId, Task, Volume, VolumePhase};
+use types::{Node, ReasonCode, ServiceId, Task, Volume, VolumePhase};
 
 use crate::ClusterFacts;
 
@@ -104,7 +104,7 @@ pub(crate) fn stranded(view: &Snapshot, off: &[&Node]) -> BTreeSet<ServiceId> {
 /// `true` if the task keeps running until its host shuts down.
 fn stays(view: &Snapshot, task: &Task) -> bool {
     let fits_nowhere = view.service(task.service).is_some_and(|service| {
-        service.reasons.iter().any(|reason| reason.code == "no-suitable-node")
+        service.reasons.iter().any(|reason| reason.code == ReasonCode::NoSuitableNode)
     });
     task.is_active() && (fits_nowhere || view.volumes_of(task).any(|it| it.primary == task.node))
 }

@@ -11,8 +11,8 @@ use rollout::{SlotOutcome, SlotRules, SlotView, slots_of};
 use state::{Change, ChangeAuthor, ChangeSet, DecisionContext, Plan, Snapshot};
 use types::delivery::ScaleCause;
 use types::{
-    JobRun, NodeId, Rebalance, RestartHistory, Revision, Service, ServiceReason, SlotKey, Task,
-    TaskId, TaskState, UpdateStatus,
+    JobRun, NodeId, ReasonCode, Rebalance, RestartHistory, Revision, Service, ServiceReason,
+    SlotKey, Task, TaskId, TaskState, UpdateStatus,
 };
 
 use crate::paused::PausedUpdate;
@@ -52,7 +52,7 @@ pub(crate) struct ServiceDecision<'a> {
     /// Description of the dependency that must be ready before the service's first task.
     pub waits_for: Option<String>,
     /// The reason code that goes with `waits_for`.
-    pub wait_code: &'static str,
+    pub wait_code: ReasonCode,
     /// No replica may run, because a pre-deploy command needs exclusive access.
     pub yields_to_command: bool,
     pub plan: Plan,
@@ -130,7 +130,7 @@ impl<'a> ServiceDecision<'a> {
             job_run: None,
             overriding_change: None,
             waits_for: None,
-            wait_code: "waits-for-service",
+            wait_code: ReasonCode::WaitsForService,
             yields_to_command: false,
             plan: Plan::default(),
         }

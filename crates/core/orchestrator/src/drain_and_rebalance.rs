@@ -67,7 +67,7 @@ pub fn rebalance_moves(view: &Snapshot, service: &Service) -> u32 {
 /// once.
 pub(crate) fn drain_config(decision: &ServiceDecision<'_>) -> UpdateConfig {
     let spec = &decision.service.spec;
-    let stops_first = spec.update.as_ref().is_some_and(UpdateConfig::asks_to_stop_first);
+    let stops_first = spec.update.as_ref().is_some_and(|it| it.order == UpdateOrder::StopFirst);
     // A fixed address or a run-once task can't be taken over until the old task has stopped.
     match decision.has_fixed_addresses() || stops_first || decision.is_fenced() {
         true => UpdateConfig { order: UpdateOrder::StopFirst, ..active_config(spec, None) },

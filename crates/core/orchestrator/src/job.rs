@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base::Timestamp;
 use rollout::{SlotOutcome, SlotView};
 use types::{
-    ContainerSpec, ImageName, JobRun, NodeId, ServiceMode, ServiceReason, SlotKey, Task, TaskState,
+    ContainerSpec, ImageName, JobRun, NodeId, ReasonCode, ServiceMode, SlotKey, Task, TaskState,
     labels,
 };
 
@@ -153,7 +153,7 @@ fn waits_for_removed_tasks(decision: &mut ServiceDecision<'_>) -> bool {
     let Some(task) = exiting else { return false };
 
     decision.waits_for = Some(waiting_for_task(view, "a task of a removed service", task));
-    decision.wait_code = ServiceReason::WAITS_FOR_EXIT;
+    decision.wait_code = ReasonCode::WaitsForExit;
     decision.plan.wake(decision.now + POLL_PERIOD);
     true
 }

@@ -76,7 +76,7 @@ impl ReplacementBudget {
 pub(crate) fn active_config(spec: &ServiceSpec, state: Option<UpdateState>) -> UpdateConfig {
     let rolls_back = matches!(state, Some(UpdateState::RollbackStarted));
     let config = if rolls_back { &spec.rollback } else { &spec.update };
-    config.clone().unwrap_or_default()
+    config.clone().unwrap_or_default().without_auto()
 }
 
 /// Counts the `busy` slots that have lost their place to a slot that had none before the update.

@@ -10,7 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use rollout::SlotView;
 use scheduler::Succession;
 use state::{Change, ChangeAuthor, ChangeSet, TaskPhase};
-use types::{Mount, Revision, Task, TaskCause, TaskState, UpdateOrder, UpdateState, volume_plugin};
+use types::{
+    Mount, ReasonCode, Revision, Task, TaskCause, TaskState, UpdateOrder, UpdateState,
+    volume_plugin,
+};
 
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::parallelism::active_config;
@@ -180,7 +183,8 @@ fn needs_address_of(decision: &ServiceDecision<'_>, old: &Task, new: &Task) -> b
     let mut held = old.held_network().flat_map(|it| it.addresses());
     let has_fixed = held.any(|address| networks().any(|it| it.addresses.contains(&address)));
 
-    let is_full = decision.service.reasons.iter().any(|reason| reason.code == "network-full");
+    let is_full =
+        decision.service.reasons.iter().any(|reason| reason.code == ReasonCode::NetworkFull);
     let is_on_all =
         networks().all(|wanted| old.held_network().any(|it| wanted.network() == Some(it.network)));
     has_fixed || is_full && is_on_all

@@ -5,7 +5,7 @@
 use base::Millis;
 use rollout::{SlotOutcome, SlotView};
 use state::ChangeAuthor;
-use types::{ServiceReason, TaskState};
+use types::{ReasonCode, ServiceReason, TaskState};
 
 use crate::decision::{KeptSlots, ServiceDecision};
 
@@ -42,7 +42,7 @@ fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<S
     };
     Some(ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
-        code: "task-failing".into(),
+        code: ReasonCode::TaskFailing,
         message: format!(
             "task {}.{} {verb}{reason}",
             decision.service.spec.name,
@@ -56,7 +56,7 @@ fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<S
 fn waiting(decision: &ServiceDecision<'_>) -> Option<ServiceReason> {
     decision.waits_for.as_ref().map(|message| ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
-        code: decision.wait_code.into(),
+        code: decision.wait_code.clone(),
         message: message.clone(),
         count: 1,
         since: decision.now,
@@ -67,7 +67,7 @@ fn paused(decision: &ServiceDecision<'_>) -> Option<ServiceReason> {
     let status = decision.service.update.as_ref()?;
     status.state.is_paused().then(|| ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
-        code: "update-paused".into(),
+        code: ReasonCode::UpdatePaused,
         message: status.message.clone(),
         count: 1,
         since: decision.now,

@@ -15,7 +15,7 @@ use base::Timestamp;
 use rollout::{Progress, ProgressCause};
 use state::Snapshot;
 use types::delivery::ProgressState;
-use types::{Diagnosis, Service, ServiceReason, Slot, Task, TaskId};
+use types::{Diagnosis, ReasonCode, Service, ServiceReason, Slot, Task, TaskId};
 
 use self::remedy::Remedy;
 use crate::ProblemKind;
@@ -210,8 +210,8 @@ impl<'a> Examiner<'a> {
         format!("{kind} {}", self.service.spec.name)
     }
 
-    fn reason(&self, code: &str) -> Option<&'a ServiceReason> {
-        self.service.reasons.iter().chain(self.live).find(|reason| reason.code == code)
+    fn reason(&self, code: &ReasonCode) -> Option<&'a ServiceReason> {
+        self.service.reasons.iter().chain(self.live).find(|reason| reason.code == *code)
     }
 
     fn tasks(&self) -> impl Iterator<Item = &'a Task> + use<'a> {

@@ -4,7 +4,7 @@
 //! Only the leader knows the paths. Other managers list the conditions that the nodes have.
 
 use state::Snapshot;
-use types::{BrokenPath, ConditionCode, Node, NodeCondition, ServiceId};
+use types::{BrokenPath, ConditionCode, Node, NodeCondition, ReasonCode, ServiceId};
 
 use crate::nodes::{condition_topic, subject};
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
@@ -31,7 +31,7 @@ pub(crate) fn explains(facts: &LiveFacts, node: &Node, condition: &NodeCondition
 fn effect(view: &Snapshot, facts: &LiveFacts, id: ServiceId) -> Option<Problem> {
     let service = view.service(id)?;
     let reasons = facts.unreachable_services.get(&id)?;
-    let reason = reasons.iter().find(|reason| reason.code == BrokenPath::REASON)?;
+    let reason = reasons.iter().find(|reason| reason.code == ReasonCode::BadPath)?;
 
     let name = &service.spec.name;
     Some(Problem::new(
@@ -74,7 +74,7 @@ mod tests {
         };
         let reason = ServiceReason {
             decider: String::new(),
-            code: BrokenPath::REASON.into(),
+            code: ReasonCode::BadPath,
             message: String::new(),
             count: 1,
             since: view.time(),

@@ -1,7 +1,6 @@
 //! Reports services whose tasks look healthy, but whose HTTP requests keep failing.
 
-use types::Service;
-use types::web::FailedRequests;
+use types::{ReasonCode, Service};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
@@ -12,7 +11,7 @@ const CAUSES: [ProblemKind; 3] =
 /// `known` are the service's other problems.
 pub(crate) fn failing(facts: &LiveFacts, service: &Service, known: &[Problem]) -> Option<Problem> {
     let reasons = facts.unreachable_services.get(&service.id)?;
-    let reason = reasons.iter().find(|reason| reason.code == FailedRequests::REASON)?;
+    let reason = reasons.iter().find(|reason| reason.code == ReasonCode::RequestsFailing)?;
     if service.spec.is_stopped() || known.iter().any(|problem| CAUSES.contains(&problem.kind)) {
         return None;
     }

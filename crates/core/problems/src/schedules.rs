@@ -2,7 +2,7 @@
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
-use types::{Service, TaskState};
+use types::{ReasonCode, Service, TaskState};
 
 use crate::{Problem, ProblemKind, Subject};
 
@@ -32,7 +32,7 @@ pub(crate) fn overdue_job(view: &Snapshot, service: &Service, now: Timestamp) ->
     } else {
         // A run that waits for another service has no task, so each scheduled time replaces it.
         // Only the reason shows how long that has been going on.
-        let reason = service.reasons.iter().find(|reason| reason.code != "task-failing");
+        let reason = service.reasons.iter().find(|reason| reason.code != ReasonCode::TaskFailing);
         let waiting_since = reason.map_or(run.started, |reason| reason.since.min(run.started));
         let due = Some(if has_begun { next } else { waiting_since }).filter(|due| is_late(*due))?;
         let cause = reason.map(|reason| format!(": {}", reason.message)).unwrap_or_default();

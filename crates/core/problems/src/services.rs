@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::{Millis, Timestamp};
 use rollout::{SlotOutcome, SlotRules, SlotView};
 use state::{Census, Snapshot, TaskEnd, TaskPhase, task_counts};
-use types::{NodeId, RestartCondition, Service, SlotKey, Task, TaskState};
+use types::{NodeId, ReasonCode, RestartCondition, Service, SlotKey, Task, TaskState};
 
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
@@ -116,7 +116,8 @@ impl ServiceCheck<'_> {
         if running + excused >= desired {
             return None;
         }
-        let reason = self.service.reasons.iter().find(|reason| reason.code != "update-paused");
+        let reason =
+            self.service.reasons.iter().find(|reason| reason.code != ReasonCode::UpdatePaused);
         let reason = reason.map(|reason| format!(": {}", reason.message)).or_else(|| {
             let waiting =
                 self.current_tasks().find(|task| task.status.state < TaskState::Running)?;
@@ -147,7 +148,8 @@ impl ServiceCheck<'_> {
     /// Finds a task that a drain is going to stop, although its replacement has no node.
     fn blocked_drain(&self) -> Option<Problem> {
         let view = self.view;
-        let reason = self.service.reasons.iter().find(|it| it.code == "no-suitable-node")?;
+        let reason =
+            self.service.reasons.iter().find(|it| it.code == ReasonCode::NoSuitableNode)?;
         let has_no_node = |task: &Arc<Task>| {
             view.phase(task) == TaskPhase::Unplaced
                 && self.now.since(task.meta.created) >= PLACEMENT_ALLOWANCE
@@ -193,8 +195,8 @@ impl ServiceCheck<'_> {
     }
 
     fn unreachable(&self, facts: &LiveFacts) -> Option<Problem> {
-        let codes = ["port-taken", web::WebProblem::NOT_SERVED];
-        let is_unreachable = |reason: &&types::ServiceReason| codes.contains(&reason.code.as_str());
+        let codes = [ReasonCode::PortTaken, ReasonCode::RouteNotServed];
+        let is_unreachable = |reason: &&types::ServiceReason| codes.contains(&reason.code);
         let reason =
             facts.unreachable_services.get(&self.service.id)?.iter().find(is_unreachable)?;
         let message = format!("service {}: {}", self.name, reason.message);

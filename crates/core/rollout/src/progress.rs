@@ -10,8 +10,8 @@ use base::{Millis, Timestamp};
 use state::{Census, Snapshot, TaskClass, TaskPhase};
 use types::delivery::{ProgressState, Verdict, WaitIntent};
 use types::{
-    Service, ServiceReason, Slot, Task, TaskCause, TaskId, TaskState, UpdateState, UpdateStatus,
-    VersionCause, limits,
+    ReasonCode, Service, ServiceReason, Slot, Task, TaskCause, TaskId, TaskState, UpdateState,
+    UpdateStatus, VersionCause, limits,
 };
 
 pub use self::held::superseding_warning;
@@ -263,7 +263,7 @@ impl Judge<'_> {
 
     /// The tasks may look as wanted although their nodes have not been told.
     fn set_aside(&self) -> Option<Progress> {
-        let reason = self.reasons().find(|reason| reason.code == ServiceReason::SET_ASIDE)?;
+        let reason = self.reasons().find(|reason| reason.code == ReasonCode::SetAside)?;
         // The managers retry the failed step after a change, which may have fixed it.
         let is_retrying = self.now < self.changed_at() + DECISION_MAX;
         let state = if is_retrying { ProgressState::Working } else { ProgressState::Failed };
@@ -441,7 +441,7 @@ impl Judge<'_> {
     fn is_moving(&self) -> bool {
         self.tasks().any(|task| self.view.phase(task) == TaskPhase::Starting)
             || self.is_shutting_down()
-            || self.reasons().any(|reason| reason.code == ServiceReason::WAITS_FOR_EXIT)
+            || self.reasons().any(|reason| reason.code == ReasonCode::WaitsForExit)
     }
 
     fn is_shutting_down(&self) -> bool {

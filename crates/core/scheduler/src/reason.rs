@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot};
-use types::{Service, ServiceId, ServiceReason};
+use types::{ReasonCode, Service, ServiceId, ServiceReason};
 
 use crate::filter::FilterMisses;
 
@@ -21,7 +21,7 @@ pub(crate) fn set_unplaced(
     let name = &service.spec.name;
     plan.note("unplaced", Some(service.id), format!("{name} {count} tasks: {message}"));
     let decider = ChangeAuthor::Scheduler.name().to_owned();
-    let code = "no-suitable-node".to_owned();
+    let code = ReasonCode::NoSuitableNode;
     let count = count as u64;
     let reason = Some(ServiceReason { decider: decider.clone(), code, message, count, since: now });
     if plan.should_update_reason(now, current(service), reason.as_ref()) {

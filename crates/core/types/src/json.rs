@@ -17,7 +17,7 @@ use crate::csi::{CsiScope, CsiSharing};
 use crate::{
     Availability, EndpointMode, FailureAction, FileReference, MountKind, NodeRole, PortProtocol,
     PublishMode, ReplicatedJob, RestartCondition, SecretOrConfigId, Selinux, ServiceMode,
-    TaskRuntime, UpdateOrder,
+    TaskRuntime, UpdateConfig, UpdateOrder,
 };
 
 /// Docker omits fields that have their default value.
@@ -58,7 +58,13 @@ by_name! {
     PublishMode: "publish mode", "ingress and host";
     RestartCondition: "restart condition", "none, on-failure and any";
     TaskRuntime: "runtime", "container";
-    UpdateOrder: "order", "stop-first and start-first";
+    UpdateOrder: "order", "auto, stop-first and start-first";
+}
+
+pub(crate) fn rollback_config<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<UpdateConfig>, D::Error> {
+    Ok(Option::<UpdateConfig>::deserialize(deserializer)?.map(UpdateConfig::without_auto))
 }
 
 /// Durations are nanoseconds.

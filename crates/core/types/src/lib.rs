@@ -53,6 +53,7 @@ pub mod one_off;
 mod plugin;
 mod port_mapping;
 mod random_name;
+mod reason_code;
 mod record;
 pub mod replay;
 pub mod request_log;
@@ -139,6 +140,7 @@ pub use plugin::{
 };
 pub use port_mapping::{PortRange, PortRangeError, split_port_mapping};
 pub use random_name::random_name;
+pub use reason_code::ReasonCode;
 pub use record::{
     AcmeAccount, AcmeOrder, ApiToken, FollowedTag, IssuedPair, Record, RecordKey, RecordKind,
     WebCa, WebCertificate,

@@ -43,10 +43,7 @@ pub struct BrokenPath {
     pub hint: String,
 }
 
-impl BrokenPath {
-    /// The code of the reason that each of its services shows.
-    pub const REASON: &str = "bad-path";
-}
+impl BrokenPath {}
 
 /// Findings of a node that checked one network.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use base::Timestamp;
 
 use crate::constraint::Constraint;
 use crate::{
-    Node, ObjectMeta, PortSpec, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec, UpdateCause,
-    VirtualAddress, legacy_text,
+    Node, ObjectMeta, PortSpec, ReasonCode, ServiceEndpoint, ServiceId, ServiceSpec, TaskSpec,
+    UpdateCause, VirtualAddress, legacy_text,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -310,17 +310,9 @@ impl UpdateStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceReason {
     pub decider: String,
-    /// From a closed list of that decider, e.g. `no-suitable-node`.
-    pub code: String,
+    pub code: ReasonCode,
     pub message: String,
     /// How many tasks it concerns.
     pub count: u64,
     pub since: Timestamp,
-}
-
-impl ServiceReason {
-    /// The code for an internal error that keeps changes to the service from taking effect.
-    pub const SET_ASIDE: &'static str = "set-aside";
-    /// The code for a wait that ends when a removed service's task has exited or its node is lost.
-    pub const WAITS_FOR_EXIT: &'static str = "waits-for-exit";
 }

@@ -26,7 +26,9 @@ pub struct ServiceSpec {
     pub mode: ServiceMode,
     #[serde(rename = "UpdateConfig", skip_serializing_if = "Option::is_none")]
     pub update: Option<UpdateConfig>,
+    /// Its order is never `Auto`: see [`UpdateConfig::without_auto`].
     #[serde(rename = "RollbackConfig", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "json::rollback_config")]
     pub rollback: Option<UpdateConfig>,
     #[serde(rename = "EndpointSpec", skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<EndpointSpec>,
@@ -304,9 +306,11 @@ pub enum FailureAction {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum UpdateOrder {
+    /// Updates stop first. A drain starts first, unless the task has writable data to itself.
     #[default]
-    StopFirst = 1,
-    StartFirst = 2,
+    Auto,
+    StopFirst,
+    StartFirst,
 }
 
 impl FailureAction {
@@ -333,20 +337,21 @@ impl FailureAction {
 }
 
 impl UpdateOrder {
-    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
+            Self::Auto => "auto",
             Self::StopFirst => "stop-first",
             Self::StartFirst => "start-first",
         }
     }
 
-    /// An empty name selects Docker's default.
+    /// An empty name selects the default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
-            "" | "stop-first" => Some(Self::StopFirst),
+            "" | "auto" => Some(Self::Auto),
+            "stop-first" => Some(Self::StopFirst),
             "start-first" => Some(Self::StartFirst),
             _ => None,
         }
@@ -365,11 +370,13 @@ pub struct UpdateConfig {
     pub monitor: Nanos,
     /// 0 to 1.
     pub max_failure_ratio: f64,
+    /// Docker has no `auto`, and leaves the default out.
+    #[serde(skip_serializing_if = "is_default")]
     pub order: UpdateOrder,
-    /// Whether the user gave `order`, which Docker's JSON can't say because it always has one.
-    /// `None` if that is unknown, as it is before format level 7.
+    /// A flag that format 7 may store beside an order other than `Auto`. It has no meaning, but all
+    /// managers must store and compare the same spec.
     #[serde(skip)]
-    pub is_order_given: Option<bool>,
+    pub stored_order_flag: Option<bool>,
 }
 
 impl Default for UpdateConfig {
@@ -380,17 +387,21 @@ impl Default for UpdateConfig {
             failure_action: FailureAction::Pause,
             monitor: limits::UPDATE_MONITOR_DEFAULT.into(),
             max_failure_ratio: 0.0,
-            order: UpdateOrder::StopFirst,
-            is_order_given: None,
+            order: UpdateOrder::Auto,
+            stored_order_flag: None,
         }
     }
 }
 
 impl UpdateConfig {
-    /// `true` if the order is stop-first, and not just by default.
+    /// Returns the settings as an update or a rollback applies them. For those, `auto` always means
+    /// stop-first.
     #[must_use]
-    pub fn asks_to_stop_first(&self) -> bool {
-        self.order == UpdateOrder::StopFirst && self.is_order_given != Some(false)
+    pub fn without_auto(self) -> Self {
+        match self.order {
+            UpdateOrder::Auto => Self { order: UpdateOrder::StopFirst, ..self },
+            UpdateOrder::StopFirst | UpdateOrder::StartFirst => self,
+        }
     }
 }
 
@@ -423,17 +434,6 @@ pub struct PortSpec {
 }
 
 impl ServiceSpec {
-    /// See [`UpdateConfig::is_order_given`].
-    #[must_use]
-    pub fn is_order_given(&self) -> Option<bool> {
-        self.update.as_ref()?.is_order_given
-    }
-
-    /// Has no effect on a spec without update settings.
-    pub fn set_order_given(&mut self, is_given: Option<bool>) {
-        self.update.iter_mut().for_each(|config| config.is_order_given = is_given);
-    }
-
     #[must_use]
     pub fn endpoint_mode(&self) -> EndpointMode {
         self.endpoint.as_ref().map(|endpoint| endpoint.mode).unwrap_or_default()

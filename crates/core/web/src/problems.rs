@@ -2,7 +2,7 @@
 
 use base::Timestamp;
 use state::Snapshot;
-use types::{IssuedPair, ServiceId};
+use types::{IssuedPair, ReasonCode, ServiceId};
 
 use crate::WebPlan;
 use crate::certificates::WantedCertificate;
@@ -10,15 +10,14 @@ use crate::plan::is_listed;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebProblem {
-    /// `route-not-served`, `label-ignored` or `certificate-failed`.
-    pub code: &'static str,
+    pub code: ReasonCode,
     pub message: String,
 }
 
 impl WebProblem {
-    pub const NOT_SERVED: &str = "route-not-served";
-    pub const IGNORED: &str = "label-ignored";
-    pub const CERTIFICATE: &str = "certificate-failed";
+    pub const NOT_SERVED: ReasonCode = ReasonCode::RouteNotServed;
+    pub const IGNORED: ReasonCode = ReasonCode::LabelIgnored;
+    pub const CERTIFICATE: ReasonCode = ReasonCode::CertificateFailed;
 }
 
 impl WebPlan {

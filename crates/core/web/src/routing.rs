@@ -7,7 +7,7 @@ use types::web::{
     ANY_HOST, EntryPoints, HTTP_PRIORITY, Middleware, ProxyRoute, RouteAction, RouteTarget,
     WebRoute, WebSpec, hosts_overlap,
 };
-use types::{ServiceId, labels};
+use types::{ReasonCode, ServiceId, labels};
 
 use crate::WebProblem;
 use crate::catalog::{Catalog, Unresolved};
@@ -47,7 +47,7 @@ impl<'a> Routing<'a> {
         }
     }
 
-    fn report(&mut self, owner: Owner<'_>, code: &'static str, message: String) {
+    fn report(&mut self, owner: Owner<'_>, code: ReasonCode, message: String) {
         self.problems.push((owner.id, WebProblem { code, message }));
     }
 

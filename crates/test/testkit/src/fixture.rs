@@ -185,7 +185,7 @@ impl Builder {
         let [service, decider, code, since, count, message @ ..] = words else { return None };
         let reason = ServiceReason {
             decider: (*decider).to_owned(),
-            code: (*code).to_owned(),
+            code: (*code).into(),
             message: message.join(" "),
             count: count.strip_prefix("count=")?.parse().ok()?,
             since: clock(since.strip_prefix("since=")?)?,
@@ -467,7 +467,8 @@ fn set(spec: &mut ServiceSpec, word: &str) -> Option<()> {
     }
     for (prefix, config) in [("update.", &mut spec.update), ("rollback.", &mut spec.rollback)] {
         if let Some(key) = key.strip_prefix(prefix) {
-            return set_update(config.get_or_insert_default(), key, value);
+            let config = config.get_or_insert_with(|| UpdateConfig::default().without_auto());
+            return set_update(config, key, value);
         }
     }
     match key {
@@ -550,7 +551,6 @@ fn set_update(config: &mut UpdateConfig, key: &str, value: &str) -> Option<()> {
         "monitor" => config.monitor = seconds(value)?.into(),
         "action" => config.failure_action = FailureAction::from_name(value)?,
         "ratio" => config.max_failure_ratio = value.parse().ok()?,
-        "order" if value == "default" => config.is_order_given = Some(false),
         "order" => config.order = UpdateOrder::from_name(value)?,
         _ => return None,
     }

@@ -75,6 +75,8 @@ fn fingerprint(view: &Snapshot, service: &Service) -> String {
 fn comparable(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     spec.task.force_update = 0;
+    // Stored fingerprints are of Docker's JSON, which has no `auto`.
+    spec.update = spec.update.map(types::UpdateConfig::without_auto);
     if spec.labels.contains_key(labels::FOLLOW_TAG)
         && let Some(at) = spec.task.container.image.find('@')
     {

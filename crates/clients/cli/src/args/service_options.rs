@@ -278,8 +278,8 @@ pub(crate) struct Change {
     /// Fraction of tasks that may fail during an update, from 0 to 1 [default: 0]
     #[arg(long, value_name = "RATIO")]
     pub(crate) update_max_failure_ratio: Option<f64>,
-    /// Update order: stop-first, or start-first to start the new task before stopping the old one
-    /// [default: stop-first]
+    /// Update order: stop-first, start-first or auto. Auto updates stop-first, and drains
+    /// start-first unless a task has writable data to itself [default: auto]
     #[arg(long, value_name = "ORDER", value_parser = parse_order)]
     pub(crate) update_order: Option<UpdateOrder>,
     /// Number of tasks to roll back at once, or 0 for all
@@ -353,7 +353,7 @@ fn parse_action(text: &str) -> Result<FailureAction, String> {
 
 fn parse_order(text: &str) -> Result<UpdateOrder, String> {
     let found = UpdateOrder::from_name(text).filter(|_| !text.is_empty());
-    found.ok_or_else(|| format!("`{text}`: use stop-first or start-first"))
+    found.ok_or_else(|| format!("`{text}`: use auto, stop-first or start-first"))
 }
 
 /// Uses Docker's error messages.

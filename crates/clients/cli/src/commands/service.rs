@@ -261,8 +261,7 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
     // Before a registry is asked, which may take a while.
     spec.validate(types::limits::FORMAT_LEVEL).map_err(CliError::from_daemon)?;
     let login = pin(daemon, &mut spec.task.container.image, &args.common).await?;
-    let path = super::service_change::with_order_source("/services/create", &spec);
-    let created = daemon.post_with_login(&path, &spec, login.as_ref()).await;
+    let created = daemon.post_with_login("/services/create", &spec, login.as_ref()).await;
     let Created { id, warnings } = created?;
     warn(&warnings.unwrap_or_default());
     print_line(&id)?;

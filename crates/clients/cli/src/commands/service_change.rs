@@ -19,13 +19,6 @@ pub(super) struct ChangeOptions<'a> {
     pub keeps_pause: bool,
 }
 
-/// Adds to a request's path whether the user gave the update order, which the spec's JSON omits.
-pub(super) fn with_order_source(path: &str, spec: &ServiceSpec) -> String {
-    let Some(is_given) = spec.is_order_given() else { return path.to_owned() };
-    let separator = if path.contains('?') { '&' } else { '?' };
-    format!("{path}{separator}updateOrder={}", if is_given { "given" } else { "default" })
-}
-
 /// Changes a service's spec, and returns its ID.
 pub(super) async fn change(
     daemon: &mut Daemon,
@@ -51,7 +44,6 @@ pub(super) async fn change(
         resolve_secret_ids(daemon, &mut spec).await?;
         let index = version.unwrap_or(service.version.index);
         let path = format!("/services/{}/update?version={index}{credentials}", service.id);
-        let path = with_order_source(&path, &spec);
         match daemon.post_with_login::<Created>(&path, &spec, login).await {
             Ok(response) => {
                 warn(&response.warnings.unwrap_or_default());

@@ -193,10 +193,6 @@ fn update_config(page: &mut Page, config: &UpdateConfig, order: &str) {
         types::FailureAction::Continue => "continue",
         types::FailureAction::Rollback => "rollback",
     };
-    let order_name = match config.order {
-        types::UpdateOrder::StopFirst => "stop-first",
-        types::UpdateOrder::StartFirst => "start-first",
-    };
     page.line(format!(" Parallelism:\t{}", config.parallelism));
     if config.delay.0 > 0 {
         page.line(format!(" Delay:\t\t{}", human::format_go_duration(config.delay.as_millis())));
@@ -207,7 +203,7 @@ fn update_config(page: &mut Page, config: &UpdateConfig, order: &str) {
         human::format_go_duration(config.monitor.as_millis())
     ));
     page.line(format!(" Max failure ratio: {}", config.max_failure_ratio));
-    page.line(format!(" {order}{order_name}"));
+    page.line(format!(" {order}{}", config.order.name()));
 }
 
 fn container(page: &mut Page, task: &TaskSpec) {

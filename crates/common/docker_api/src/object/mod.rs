@@ -76,7 +76,8 @@ pub use secret_or_config::{
     ContentComparison, Driver, SecretOrConfigObject, SecretOrConfigRequest,
 };
 pub use service::{
-    Endpoint, JobStatus, Reason, Service, ServiceStatus, UpdateStatus, VirtualIp, with_defaults,
+    Endpoint, JobStatus, Reason, Service, ServiceStatus, ShownSpec, UpdateStatus, VirtualIp,
+    with_defaults,
 };
 pub use shared_image::SharedImageSummary;
 pub use stack::{

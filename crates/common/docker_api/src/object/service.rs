@@ -3,12 +3,14 @@
 //! `Version.Index` is that of the last change by a user, so a node's report never makes an update
 //! stale.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use base::Timestamp;
 use serde::{Deserialize, Serialize, Serializer};
 use types::{
-    DnsConfig, EndpointSpec, NetworkAttachment, PortSpec, ServiceSpec, UpdateConfig, limits,
+    DnsConfig, EndpointSpec, NetworkAttachment, PortSpec, ServiceSpec, UpdateConfig, UpdateOrder,
+    limits,
 };
 
 use super::{Delivery, ObjectVersion, is_default, time};
@@ -25,7 +27,7 @@ pub struct Service {
     pub updated_at: Timestamp,
     #[serde(serialize_with = "with_networks")]
     pub spec: Arc<ServiceSpec>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(serialize_with = "shown_previous", skip_serializing_if = "Option::is_none")]
     pub previous_spec: Option<Arc<ServiceSpec>>,
     pub endpoint: Endpoint,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,9 +49,6 @@ pub struct Service {
     pub created_bind_sources: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub delivery: Delivery,
-    /// See [`UpdateConfig::is_order_given`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub update_order_given: Option<bool>,
 }
 
 /// The last run of a job.
@@ -64,16 +63,54 @@ pub struct JobStatus {
     pub completed_at: Timestamp,
 }
 
+/// A spec as users see it. Unlike a request, it spells out the update order `auto`.
+#[derive(Serialize)]
+pub struct ShownSpec<'a> {
+    #[serde(flatten)]
+    spec: Cow<'a, ServiceSpec>,
+    #[serde(rename = "UpdateConfig", skip_serializing_if = "Option::is_none")]
+    auto_update: Option<AutoUpdate<'a>>,
+}
+
+#[derive(Serialize)]
+struct AutoUpdate<'a> {
+    #[serde(flatten)]
+    config: &'a UpdateConfig,
+    #[serde(rename = "Order")]
+    order: UpdateOrder,
+}
+
+impl<'a> ShownSpec<'a> {
+    #[must_use]
+    pub fn new(spec: &'a ServiceSpec) -> Self {
+        match spec.update.as_ref().filter(|config| config.order == UpdateOrder::Auto) {
+            None => Self { spec: Cow::Borrowed(spec), auto_update: None },
+            Some(config) => Self {
+                spec: Cow::Owned(ServiceSpec { update: None, ..spec.clone() }),
+                auto_update: Some(AutoUpdate { config, order: config.order }),
+            },
+        }
+    }
+}
+
+fn shown_previous<S: Serializer>(
+    spec: &Option<Arc<ServiceSpec>>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    spec.as_deref().map(ShownSpec::new).serialize(serializer)
+}
+
 /// Also writes the networks next to the template, where older clients look for them.
 fn with_networks<S: Serializer>(spec: &ServiceSpec, serializer: S) -> Result<S::Ok, S::Error> {
     #[derive(Serialize)]
     struct SpecWithNetworks<'a> {
         #[serde(flatten)]
-        spec: &'a ServiceSpec,
+        spec: ShownSpec<'a>,
         #[serde(rename = "Networks", skip_serializing_if = "<[_]>::is_empty")]
         networks: &'a [NetworkAttachment],
     }
-    SpecWithNetworks { spec, networks: &spec.task.networks }.serialize(serializer)
+    SpecWithNetworks { spec: ShownSpec::new(spec), networks: &spec.task.networks }
+        .serialize(serializer)
 }
 
 /// Endpoint settings that a service asked for, and the ports and virtual addresses that it was
@@ -143,7 +180,7 @@ pub fn with_defaults(spec: &ServiceSpec) -> ServiceSpec {
     container.stop_grace.get_or_insert(limits::STOP_GRACE_DEFAULT);
     container.dns.get_or_insert_with(DnsConfig::default);
     spec.update.get_or_insert_with(UpdateConfig::default);
-    spec.rollback.get_or_insert_with(UpdateConfig::default);
+    spec.rollback.get_or_insert_with(|| UpdateConfig::default().without_auto());
     spec.endpoint.get_or_insert_with(EndpointSpec::default);
     spec
 }
@@ -220,14 +257,14 @@ mod tests {
     fn defaults_fill_empty_fields() {
         let mut given = spec();
         given.task.container.stop_grace = Some(base::Millis(0));
-        let shown = serde_json::to_value(with_defaults(&given)).unwrap();
+        let shown = json!(ShownSpec::new(&with_defaults(&given)));
         assert_eq!(shown["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"], 0);
         assert_eq!(shown["EndpointSpec"]["Mode"], "vip");
         assert_eq!(
             shown["UpdateConfig"],
             json!({
                 "Parallelism": 1, "FailureAction": "pause", "Monitor": 5_000_000_000_u64,
-                "MaxFailureRatio": 0.0, "Order": "stop-first",
+                "MaxFailureRatio": 0.0, "Order": "auto",
             })
         );
     }

@@ -157,7 +157,7 @@ impl From<&ServiceReason> for v1::Reason {
     fn from(reason: &ServiceReason) -> Self {
         Self {
             decider: reason.decider.clone(),
-            code: reason.code.clone(),
+            code: reason.code.to_string(),
             message: reason.message.clone(),
             count: reason.count,
             since: reason.since.0,
@@ -169,7 +169,7 @@ impl From<v1::Reason> for ServiceReason {
     fn from(reason: v1::Reason) -> Self {
         Self {
             decider: reason.decider,
-            code: reason.code,
+            code: reason.code.as_str().into(),
             message: reason.message,
             count: reason.count,
             since: Timestamp(reason.since),

@@ -187,16 +187,21 @@ impl From<v1::Placement> for Placement {
 
 impl From<&UpdateConfig> for v1::UpdateConfig {
     fn from(config: &UpdateConfig) -> Self {
+        let (order, order_given) = match config.order {
+            UpdateOrder::Auto => (v1::UpdateOrder::StopFirst, Some(false)),
+            UpdateOrder::StopFirst => (v1::UpdateOrder::StopFirst, config.stored_order_flag),
+            UpdateOrder::StartFirst => (v1::UpdateOrder::StartFirst, config.stored_order_flag),
+        };
         Self {
             parallelism: config.parallelism,
             delay_ms: config.delay.split().0,
             failure_action: config.failure_action as i32,
             monitor_ms: config.monitor.split().0,
             max_failure_ratio: config.max_failure_ratio,
-            order: config.order as i32,
+            order: order as i32,
             delay_ns: config.delay.split().1,
             monitor_ns: config.monitor.split().1,
-            order_given: config.is_order_given,
+            order_given,
         }
     }
 }
@@ -205,6 +210,12 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
     type Error = Fault;
 
     fn try_from(config: v1::UpdateConfig) -> Result<Self, Fault> {
+        let (order, stored_order_flag) = match (config.order, config.order_given) {
+            (0 | 1, Some(false)) => (UpdateOrder::Auto, None),
+            (0 | 1, flag) => (UpdateOrder::StopFirst, flag),
+            (2, flag) => (UpdateOrder::StartFirst, flag),
+            (other, _) => return Err(unknown("spec.update.order", other)),
+        };
         Ok(Self {
             parallelism: config.parallelism,
             delay: Nanos::from_parts(config.delay_ms, config.delay_ns),
@@ -216,12 +227,8 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
             },
             monitor: Nanos::from_parts(config.monitor_ms, config.monitor_ns),
             max_failure_ratio: config.max_failure_ratio,
-            order: match config.order {
-                0 | 1 => UpdateOrder::StopFirst,
-                2 => UpdateOrder::StartFirst,
-                other => return Err(unknown("spec.update.order", other)),
-            },
-            is_order_given: config.order_given,
+            order,
+            stored_order_flag,
         })
     }
 }

@@ -36,7 +36,7 @@ fn service_spec() -> types::ServiceSpec {
     spec.task.container.host.shm_size = 1 << 20;
     let attached = &mut spec.task.networks[0];
     attached.target = network().to_string();
-    spec.set_order_given(Some(true));
+    spec.update.as_mut().unwrap().stored_order_flag = Some(true);
     spec
 }
 

@@ -9,8 +9,8 @@ use docker_api::object::{DrainStatus, ObjectDiagnosis};
 use problems::Topic;
 use state::{SetAsideReasons, Snapshot};
 use types::{
-    Availability, ConditionCode, Diagnosis, Node, Service, ServiceMode, ServiceReason, Task,
-    TaskState, UpdateState,
+    Availability, ConditionCode, Diagnosis, Node, ReasonCode, Service, ServiceMode, ServiceReason,
+    Task, TaskState, UpdateState,
 };
 
 use super::explain_delivery::{hold_lines, last_decision, scale_lines};
@@ -44,9 +44,12 @@ impl Covered<'_> {
     }
 
     fn has_reason(self, reason: &ServiceReason) -> bool {
-        match (reason.code.as_str(), self.topic) {
-            ("task-failing" | "update-paused", Some(Topic::PausedUpdate | Topic::Tasks))
-            | ("not-listening", Some(Topic::PausedUpdate | Topic::Listening)) => true,
+        match (&reason.code, self.topic) {
+            (
+                ReasonCode::TaskFailing | ReasonCode::UpdatePaused,
+                Some(Topic::PausedUpdate | Topic::Tasks),
+            )
+            | (ReasonCode::NotListening, Some(Topic::PausedUpdate | Topic::Listening)) => true,
             _ => self.has_text(&reason.message),
         }
     }

@@ -57,7 +57,7 @@ impl ClusterRequest {
             spec.labels.entry(rules.to_owned()).or_insert_with(|| value.clone());
         }
         if let Some(known) = known {
-            keep_unknown_order(&mut spec, &known.spec);
+            keep_order_flag(&mut spec, &known.spec);
         }
         let spec = Arc::new(spec);
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
@@ -154,13 +154,11 @@ fn check_preferences(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result
 }
 
 /// Sending the same spec again after an upgrade must not create a version.
-fn keep_unknown_order(spec: &mut ServiceSpec, known: &ServiceSpec) {
-    let Some(stated) = spec.is_order_given().filter(|_| known.is_order_given().is_none()) else {
-        return;
-    };
-    spec.set_order_given(None);
-    if !spec.is_same_version(known) {
-        spec.set_order_given(Some(stated));
+fn keep_order_flag(spec: &mut ServiceSpec, known: &ServiceSpec) {
+    if let Some((config, known)) = spec.update.as_mut().zip(known.update.as_ref())
+        && config.order == known.order
+    {
+        config.stored_order_flag = known.stored_order_flag;
     }
 }
 

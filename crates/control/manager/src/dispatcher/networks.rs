@@ -11,7 +11,8 @@ use interfaces::Clock;
 use network_map::{NetworkMap, Urgency};
 use state::{Change, ChangeAuthor, ChangeSet, Plan, Snapshot, StateEvent};
 use types::{
-    ConditionCode, NetworkId, NodeId, NodeState, ServiceId, ServiceReason, Task, TaskState,
+    ConditionCode, NetworkId, NodeId, NodeState, ReasonCode, ServiceId, ServiceReason, Task,
+    TaskState,
 };
 use wire::v1;
 
@@ -190,7 +191,7 @@ impl NetworkSync {
                 nodes.iter().filter_map(|id| Some(view.node(*id)?.hostname())).collect();
             let reason = (!names.is_empty()).then(|| ServiceReason {
                 decider: decider.into(),
-                code: "still-sent-to".into(),
+                code: ReasonCode::StillSentTo,
                 message: format!(
                     "a task was stopped before {} had stopped sending traffic to it",
                     names.join(", ")

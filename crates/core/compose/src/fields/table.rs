@@ -270,7 +270,7 @@ const ROLLOUT: FieldForm = Object(&[
     row("failure_action", Text),
     row("monitor", Duration),
     row("max_failure_ratio", Float),
-    row("order", Word(&["start-first", "stop-first"])),
+    row("order", Word(&["auto", "start-first", "stop-first"])),
 ]);
 
 const RESOURCE_LIMITS: FieldForm = Object(&[

@@ -46,18 +46,10 @@ fn a_service_that_stops_first_leaves_a_drained_node_one_by_one() {
 #[test]
 fn update_settings_without_an_order_leave_a_drain_start_first() {
     check(
-        &drained("update.action=rollback update.order=default", "10s"),
+        &drained("update.action=rollback update.order=auto", "10s"),
         "create web.1..2 running
          wake 12:09:50
          note drained web 2 of 2 tasks leave",
-    );
-    // An earlier release has stored this spec, so the user may have asked for stop-first.
-    check(
-        &drained("update.action=rollback", "10s"),
-        "create web.1 ready
-         shutdown web.1
-         wake 12:09:50
-         note drained web 1 of 2 tasks leave",
     );
 }
 

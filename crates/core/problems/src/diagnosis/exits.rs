@@ -2,7 +2,7 @@
 
 use base::Timestamp;
 use rollout::{SlotOutcome, SlotRules};
-use types::{ContainerSpec, Task, TaskCause, TaskSpec, TaskState, format_memory};
+use types::{ContainerSpec, ReasonCode, Task, TaskCause, TaskSpec, TaskState, format_memory};
 
 use super::remedy::{Remedy, Setting};
 use super::{Examiner, Symptom};
@@ -21,7 +21,7 @@ impl Examiner<'_> {
         }
 
         // Without this reason, the last exit in a slot that runs again is only history.
-        let is_failing = self.reason("task-failing").is_some();
+        let is_failing = self.reason(&ReasonCode::TaskFailing).is_some();
         rules.outcomes(rules.template.number).into_iter().find_map(|outcome| match outcome {
             SlotOutcome::Failed(task) => self.ended_task(own_exit(task)?, "will not be restarted"),
             SlotOutcome::Restarting(task) => self.ended_task(own_exit(task)?, "will be restarted"),

@@ -3,14 +3,14 @@
 use base::Millis;
 use rollout::Wait;
 use types::delivery::ProgressState;
-use types::{Service, ServiceReason, ServiceSpec, Task, TaskState, labels};
+use types::{ReasonCode, Service, ServiceSpec, Task, TaskState, labels};
 
 use super::remedy::{Remedy, Setting};
 use super::{Examiner, Finding, Symptom, Topic};
 
 impl<'a> Examiner<'a> {
     pub(super) fn set_aside(&self) -> Option<Symptom> {
-        let reason = self.reason(ServiceReason::SET_ASIDE)?;
+        let reason = self.reason(&ReasonCode::SetAside)?;
         let remedy = Remedy::command("this is a bug in Shoal; to see what to do", &["status"]);
         Some(Symptom::new(format!("{}: {}", self.subject(), reason.message), remedy))
     }
@@ -18,14 +18,16 @@ impl<'a> Examiner<'a> {
     /// Finds a port or an address that the managers can't give to the service.
     pub(super) fn unallocated(&self) -> Option<Symptom> {
         self.service.reasons.iter().find_map(|reason| {
-            let remedy = match reason.code.as_str() {
-                "port-taken" | "no-port" => {
+            let remedy = match reason.code {
+                ReasonCode::PortTaken | ReasonCode::NoPort => {
                     Remedy::edit("publish a port that is free", vec![Setting::PORTS])
                 }
-                "no-network" | "no-subnet" | "network-full" => Remedy::edit(
-                    "use a network that exists and has free addresses",
-                    vec![Setting::NETWORKS],
-                ),
+                ReasonCode::NoNetwork | ReasonCode::NoSubnet | ReasonCode::NetworkFull => {
+                    Remedy::edit(
+                        "use a network that exists and has free addresses",
+                        vec![Setting::NETWORKS],
+                    )
+                }
                 _ => return None,
             };
             Some(Symptom::new(
@@ -37,7 +39,7 @@ impl<'a> Examiner<'a> {
 
     /// Blames the dependency if that has a problem. One that is still starting is no failure.
     pub(super) fn unready_dependency(&self) -> Option<Finding> {
-        let reason = self.reason("waits-for-service")?;
+        let reason = self.reason(&ReasonCode::WaitsForService)?;
         let waiting = format!("{} is {}", self.subject(), reason.message);
         if let Some(finding) = self.failing_dependency(&self.service.spec, &waiting) {
             return Some(finding);
@@ -99,7 +101,7 @@ impl<'a> Examiner<'a> {
     }
 
     pub(super) fn taken_port(&self) -> Option<Symptom> {
-        let reason = self.live.iter().find(|reason| reason.code == "port-taken")?;
+        let reason = self.live.iter().find(|reason| reason.code == ReasonCode::PortTaken)?;
         let remedy = match self.service.spec.ports() {
             [] => Remedy::advice("stop the process or service that is using the port"),
             _ => Remedy::edit("free that port, or publish another", vec![Setting::PORTS]),

@@ -1,14 +1,14 @@
 //! Diagnoses tasks that no node can take.
 
 use scheduler::FailedFilter;
-use types::{Constraint, Resources, Revision, format_memory};
+use types::{Constraint, ReasonCode, Resources, Revision, format_memory};
 
 use super::remedy::{Remedy, Setting};
 use super::{Examiner, Symptom};
 
 impl Examiner<'_> {
     pub(super) fn unplaced(&self) -> Option<Symptom> {
-        let reason = self.reason("no-suitable-node")?;
+        let reason = self.reason(&ReasonCode::NoSuitableNode)?;
         let revision = self.view.revision(self.service.id, self.service.revision)?;
         Some(self.no_suitable_node(revision, &reason.message))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::Timestamp;
 use state::{Snapshot, TaskPhase};
 use types::delivery::WaitIntent;
-use types::{Node, Service, ServiceMode, SlotKey, Task, TaskId, TaskState};
+use types::{Node, ReasonCode, Service, ServiceMode, SlotKey, Task, TaskId, TaskState};
 
 use crate::outcome::{SlotOutcome, SlotRules};
 use crate::tasks::runs_version;
@@ -105,7 +105,7 @@ impl Tally {
             intent == WaitIntent::Rebalance && service.rebalance.is_some_and(|it| it.moves > 0);
         // A global service has no tasks to count while it waits for its dependencies.
         let is_waiting = service.spec.mode.is_global()
-            && service.reasons.iter().any(|reason| reason.code == "waits-for-service");
+            && service.reasons.iter().any(|reason| reason.code == ReasonCode::WaitsForService);
         let is_busy = is_updating || is_moving || is_waiting;
         Self { ready, wanted, is_settled: ready == wanted && present == wanted && !is_busy, ..self }
     }

@@ -20,8 +20,6 @@ pub struct FailedRequests {
 }
 
 impl FailedRequests {
-    /// The code of the service reason for persistent failures.
-    pub const REASON: &str = "requests-failing";
     /// The number of services that one heartbeat reports, which keeps it small.
     pub const REPORTED_MAX: usize = 64;
 

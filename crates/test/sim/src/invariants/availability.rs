@@ -51,8 +51,8 @@ fn max_unavailable(spec: &ServiceSpec) -> u64 {
         let config = config.clone().unwrap_or_default();
         match (config.order, config.parallelism) {
             (UpdateOrder::StartFirst, _) => 0,
-            (UpdateOrder::StopFirst, 0) => u64::MAX,
-            (UpdateOrder::StopFirst, parallelism) => parallelism,
+            (UpdateOrder::StopFirst | UpdateOrder::Auto, 0) => u64::MAX,
+            (UpdateOrder::StopFirst | UpdateOrder::Auto, parallelism) => parallelism,
         }
     };
     of(&spec.update).max(of(&spec.rollback))

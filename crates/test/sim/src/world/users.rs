@@ -94,7 +94,7 @@ impl World {
             failure_action: actions[self.random.random_below(3) as usize],
             max_failure_ratio: [0.0, 0.3][self.random.random_below(2) as usize],
             order: orders[self.random.random_below(2) as usize],
-            is_order_given: None,
+            stored_order_flag: None,
         }
     }
 

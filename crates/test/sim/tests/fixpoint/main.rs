@@ -342,7 +342,8 @@ fn check_counts(view: &Snapshot) -> Result<(), String> {
             ServiceMode::Replicated(count) => count,
             _ => continue,
         };
-        let waits = service.reasons.iter().any(|reason| reason.code == "waits-for-service");
+        let waits =
+            service.reasons.iter().any(|reason| reason.code == types::ReasonCode::WaitsForService);
         if slots.len() as u64 != want && !waits {
             return Err(format!("{} has {} slots, not {want}", service.spec.name, slots.len()));
         }

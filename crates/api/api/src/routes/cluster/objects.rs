@@ -24,7 +24,7 @@ pub(super) fn service(
 ) -> object::Service {
     let reason = |reason: &types::ServiceReason| Reason {
         decider: reason.decider.clone(),
-        code: reason.code.clone(),
+        code: reason.code.to_string(),
         message: reason.message.clone(),
         count: reason.count,
         since: reason.since,
@@ -43,7 +43,6 @@ pub(super) fn service(
         revision: service.revision,
         job_status: job_status(service),
         delivery: super::delivery::status(view, service),
-        update_order_given: service.spec.is_order_given(),
         created_bind_sources: service
             .bind_sources
             .iter()

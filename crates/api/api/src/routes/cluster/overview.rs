@@ -82,7 +82,7 @@ fn service(
     let container = &service.spec.task.container;
     let (running, desired) = census.task_counts(service);
     let reason = |item: &ServiceReason| OverviewReason {
-        code: item.code.clone(),
+        code: item.code.to_string(),
         message: item.message.clone(),
         count: item.count,
     };

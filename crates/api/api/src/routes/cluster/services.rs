@@ -11,10 +11,10 @@ use manager::api::{completed, find, task_counts};
 use serde_json::{Value, json};
 use types::{
     ErrorCode, Fault, ImageName, NodeRole, RedactedString, Service, ServiceSpec, SharedImage,
-    random_name,
+    UpdateOrder, random_name,
 };
 
-use super::update_settings::{OrderSource, monitor_warning};
+use super::update_settings::{hide_auto_order, means_auto, monitor_warning};
 use super::{delivery, imports, objects, unsupported};
 use crate::server::set_object_name;
 use crate::token_access;
@@ -38,7 +38,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let shown = |service: &Arc<Service>| {
         let mut shown = for_caller(&cluster, service, problems.reasons(service));
         shown.service_status = with_status.then(|| status(&cluster.view, service, &request));
-        shown
+        for_client(shown, &request)
     };
     let services: Vec<_> = cluster.view.services().filter(listed).map(shown).collect();
     Ok(docker_api::list(services.into_iter()))
@@ -53,6 +53,17 @@ fn for_caller(
     if !token_access::sees_values(&cluster.caller) {
         token_access::hide_service_values(&mut shown.spec);
         shown.previous_spec.iter_mut().for_each(token_access::hide_service_values);
+    }
+    shown
+}
+
+fn for_client(
+    mut shown: docker_api::object::Service,
+    request: &ApiRequest,
+) -> docker_api::object::Service {
+    if !request.knows_auto_order() {
+        hide_auto_order(&mut shown.spec);
+        shown.previous_spec.iter_mut().for_each(hide_auto_order);
     }
     shown
 }
@@ -80,7 +91,7 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
     if request.query.strict_flag("status")? {
         shown.service_status = Some(status(&cluster.view, service, &request));
     }
-    Ok(docker_api::json(&shown))
+    Ok(docker_api::json(&for_client(shown, &request)))
 }
 
 pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
@@ -235,9 +246,14 @@ async fn read_spec(
     unsupported::reject_unsupported(&document)?;
     move_networks(&mut document);
 
-    let order = OrderSource::of(&document, request.query.get("updateOrder"))?;
-    let mut spec = decode_value(document)?;
-    order.apply(&mut spec, known);
+    let is_auto = !request.knows_auto_order()
+        && means_auto(&document, request.query.get("updateOrder"), known)?;
+    let mut spec: ServiceSpec = decode_value(document)?;
+    if let Some(config) = spec.update.as_mut().filter(|it| it.order == UpdateOrder::StopFirst)
+        && is_auto
+    {
+        config.order = UpdateOrder::Auto;
+    }
     Ok(spec)
 }
 

@@ -1,45 +1,38 @@
-//! Reads what Docker's JSON doesn't say about a service's update settings, and warns about settings
-//! that defeat a rollback.
+//! Translates the update order `auto` for clients that lack it, and warns about settings that
+//! defeat a rollback.
+//!
+//! Such a client reads `stop-first`, as it would from Docker. If it sends the spec back, as `docker
+//! service update` does, the order stays `auto`.
+
+use std::sync::Arc;
 
 use base::Millis;
 use serde_json::Value;
-use types::{FailureAction, Fault, Healthcheck, ServiceSpec, limits};
+use types::{FailureAction, Fault, Healthcheck, ServiceSpec, UpdateConfig, UpdateOrder, limits};
 
-/// What a request says about the update order, besides its value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OrderSource {
-    Given,
-    Default,
-    /// The client has edited a spec that it read, and those always show an order.
-    ReadBack,
+pub(super) fn hide_auto_order(spec: &mut Arc<ServiceSpec>) {
+    if spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::Auto) {
+        let spec = Arc::make_mut(spec);
+        spec.update = spec.update.take().map(UpdateConfig::without_auto);
+    }
 }
 
-impl OrderSource {
-    /// `stated` is the query's `updateOrder`, which only our own CLI sends.
-    pub(super) fn of(document: &Value, stated: &str) -> Result<Self, Fault> {
-        let has_text = |part: &str, name: &str| {
-            let text = field(document, part).and_then(|it| field(it, name)).and_then(Value::as_str);
-            text.is_some_and(|text| !text.is_empty())
-        };
-        match stated {
-            "given" => Ok(Self::Given),
-            "default" => Ok(Self::Default),
-            "" if !has_text("UpdateConfig", "Order") => Ok(Self::Default),
-            // The daemon fills in the runtime, and `docker stack deploy` sends none.
-            "" if has_text("TaskTemplate", "Runtime") => Ok(Self::ReadBack),
-            "" => Ok(Self::Given),
-            _ => Err(Fault::invalid("updateOrder", "use given or default")),
-        }
-    }
-
-    /// Records it in `spec`, which replaces `known`.
-    pub(super) fn apply(self, spec: &mut ServiceSpec, known: Option<&ServiceSpec>) {
-        let Some(config) = &mut spec.update else { return };
-        let known = known.and_then(|it| it.update.as_ref()).filter(|it| it.order == config.order);
-        config.is_order_given = match (self, known) {
-            (Self::ReadBack, Some(known)) => known.is_order_given,
-            _ => Some(self != Self::Default),
-        };
+/// `true` if the `stop-first` of a client that lacks `auto` stands for `auto`. `known` is the spec
+/// that the request replaces. The previous release's command line says so in `stated`.
+pub(super) fn means_auto(
+    document: &Value,
+    stated: &str,
+    known: Option<&ServiceSpec>,
+) -> Result<bool, Fault> {
+    // The daemon fills in the runtime, and `docker stack deploy` sends none.
+    let runtime = field(document, "TaskTemplate").and_then(|it| field(it, "Runtime"));
+    let is_read_back = runtime.and_then(Value::as_str).is_some_and(|text| !text.is_empty());
+    let order = known.and_then(|spec| spec.update.as_ref()).map(|config| config.order);
+    match stated {
+        "" => Ok(is_read_back && order == Some(UpdateOrder::Auto)),
+        "given" => Ok(false),
+        "default" => Ok(true),
+        _ => Err(Fault::invalid("updateOrder", "leave it out, and set UpdateConfig.Order")),
     }
 }
 
@@ -90,32 +83,29 @@ mod tests {
 
     use super::*;
 
-    fn read(document: &Value, stated: &str, known: Option<&ServiceSpec>) -> ServiceSpec {
-        let mut spec = docker_api::decode_value(document.clone()).unwrap();
-        OrderSource::of(document, stated).unwrap().apply(&mut spec, known);
-        spec
+    fn read(document: &Value) -> ServiceSpec {
+        docker_api::decode_value(document.clone()).unwrap()
     }
 
     #[test]
-    fn only_a_client_that_names_the_order_changes_whether_it_was_given() {
+    fn a_client_without_auto_reads_stop_first_and_changes_nothing_by_sending_it_back() {
         let with_order = |order: &str| json!({ "UpdateConfig": { "Order": order } });
-        let default = read(&with_order(""), "", None);
-        let given = read(&with_order("stop-first"), "", Some(&default));
-        assert_eq!([default.is_order_given(), given.is_order_given()], [Some(false), Some(true)]);
+        let auto = read(&with_order(""));
+        assert_eq!(auto, read(&with_order("auto")));
 
-        let mut older = given.clone();
-        older.set_order_given(None);
-        for known in [&default, &given, &older] {
-            let shown = json!(known);
-            assert_eq!(shown["UpdateConfig"], json!(given)["UpdateConfig"]);
-            assert_eq!(read(&shown, "", Some(known)), *known);
-            assert_eq!(read(&shown, "given", Some(known)), given);
-            assert_eq!(read(&shown, "default", Some(known)), default);
+        let mut shown = Arc::new(auto.clone());
+        hide_auto_order(&mut shown);
+        let shown = json!(shown);
+        assert_eq!(shown["UpdateConfig"]["Order"], "stop-first");
+        assert_eq!(means_auto(&shown, "", Some(&auto)), Ok(true));
+
+        for order in ["stop-first", "start-first"] {
+            assert_eq!(means_auto(&shown, "", Some(&read(&with_order(order)))), Ok(false));
         }
-
-        let starts_first = read(&with_order("start-first"), "", None);
-        assert_eq!(read(&json!(default), "", Some(&starts_first)), given);
-        assert!(OrderSource::of(&Value::Null, "first").is_err());
+        assert_eq!(means_auto(&with_order("stop-first"), "", Some(&auto)), Ok(false));
+        assert_eq!(means_auto(&shown, "given", Some(&auto)), Ok(false));
+        assert_eq!(means_auto(&shown, "default", None), Ok(true));
+        assert!(means_auto(&shown, "first", None).is_err());
     }
 
     #[test]
@@ -124,7 +114,7 @@ mod tests {
         let spec = |action: &str, monitor: u64, check: &Value| {
             let update = json!({ "FailureAction": action, "Monitor": monitor * SECOND });
             let task = json!({ "ContainerSpec": { "Healthcheck": check } });
-            read(&json!({ "UpdateConfig": update, "TaskTemplate": task }), "", None)
+            read(&json!({ "UpdateConfig": update, "TaskTemplate": task }))
         };
         let warning = |spec: ServiceSpec| monitor_warning(&spec, None);
 

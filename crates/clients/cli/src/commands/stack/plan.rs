@@ -86,8 +86,6 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
         let request = stack::service_request(project, name, &read_file)?;
         let spec = docker_api::decode_value::<ServiceSpec>(request);
         let mut spec = spec.map_err(|error| wrong(error.into()))?;
-        let order = &project.root["services"][name]["deploy"]["update_config"]["order"];
-        spec.set_order_given(Some(!order.text().is_empty()));
         // Otherwise the spec would never equal the stored one.
         spec.respell_labels(None);
         spec.validate(types::limits::FORMAT_LEVEL).map(|()| spec).map_err(wrong)
@@ -172,7 +170,6 @@ impl DeployPlan {
                     spec.task.force_update = old.task.force_update.wrapping_add(1);
                 }
             }
-            differences.extend(old.as_ref().and_then(|old| order_difference(old, &spec)));
             plan.services.push(ServiceChange { spec, old, differences, login });
         }
         let prefix = format!("{}_", project.name);
@@ -229,9 +226,9 @@ impl DeployPlan {
         }
 
         let mut changed = Vec::new();
-        compare("", &json!(old.normalized()), &json!(new.normalized()), &mut changed);
+        compare("", &shown(&old.normalized()), &shown(&new.normalized()), &mut changed);
         let mut lines = Vec::new();
-        compare("", &json!(old), &json!(new), &mut lines);
+        compare("", &shown(&old), &shown(&new), &mut lines);
         let fields: BTreeSet<_> = changed.iter().map(|line| line.split(": ").next()).collect();
         lines.retain(|line| fields.iter().any(|field| *field == line.split(": ").next()));
         // A part that one spec omits has no line of its own.
@@ -275,15 +272,8 @@ impl DeployPlan {
     }
 }
 
-/// Naming the default order changes how a drain moves tasks, although the specs look the same.
-fn order_difference(old: &object::Service, new: &ServiceSpec) -> Option<String> {
-    let was_given = old.update_order_given?;
-    let order = new.update.as_ref()?.order;
-    let is_changed = old.spec.update.as_ref()?.order == order && new.is_order_given()? != was_given;
-
-    let named = json!(order).to_string();
-    let (from, to) = if was_given { (&*named, "default") } else { ("default", &*named) };
-    is_changed.then(|| format!("UpdateConfig.Order: {from} -> {to}"))
+fn shown(spec: &ServiceSpec) -> serde_json::Value {
+    json!(object::ShownSpec::new(spec))
 }
 
 /// The value of the label that records the project's rules.

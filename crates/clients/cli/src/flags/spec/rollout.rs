@@ -23,12 +23,9 @@ pub(super) fn apply(spec: &mut ServiceSpec, change: &Change) {
         ratio: change.rollback_max_failure_ratio,
         order: change.rollback_order,
     };
-    let is_first = spec.update.is_none();
     update.apply(&mut spec.update);
-    if is_first || change.update_order.is_some() {
-        spec.set_order_given(Some(change.update_order.is_some()));
-    }
     rollback.apply(&mut spec.rollback);
+    spec.rollback = spec.rollback.take().map(UpdateConfig::without_auto);
     for (label, value) in [
         (labels::UPDATE_DEADLINE, &change.update_deadline),
         (labels::DEPENDS_ON, &change.depends_on),

@@ -136,7 +136,9 @@ impl Setup {
         let view = fixture(&text).view;
         let mut spec = ServiceSpec::clone(&view.service(service_id(SERVICE)).unwrap().spec);
         spec.task.container.stop_grace = Some(STOP_GRACE);
-        spec.set_order_given(Some(self.order.is_some()));
+        if let Some(config) = spec.update.as_mut().filter(|_| self.order.is_none()) {
+            config.order = types::UpdateOrder::Auto;
+        }
         if self.is_scheduled {
             spec.labels.insert(labels::SCHEDULE.into(), SCHEDULE.into());
         }

@@ -12,7 +12,6 @@ use super::applied::Applied;
 use super::prune;
 use crate::client::Daemon;
 use crate::commands::now;
-use crate::commands::service_change::with_order_source;
 use crate::commands::stack::plan::{
     self, DeployPlan, Ids, ResourceChange, ServiceChange, id_of, name_of,
 };
@@ -134,7 +133,6 @@ impl<'a> PlanSender<'a> {
             }
         };
 
-        let path = with_order_source(&path, &spec);
         let locate = |error: CliError| error.locate_by_name(project, "services", &spec.name);
         let request =
             async { daemon.post_with_login(&path, &spec, login.as_ref()).await.map_err(locate) };
