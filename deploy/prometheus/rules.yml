@@ -60,6 +60,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The update of {{ $labels.object }} was rolled back"
+      - alert: ShoalDataHeld
+        expr: max by (job, object) (shoal_problem{kind="data-held"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A task of {{ $labels.object }} can't start, because another writer has its data"
       - alert: ShoalDrainBlocked
         expr: max by (job, object) (shoal_problem{kind="drain-blocked"}) > 0
         for: 30s

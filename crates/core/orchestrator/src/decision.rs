@@ -2,24 +2,25 @@
 //!
 //! A plan has a size limit. When it is reached, the plan asks to be continued at once.
 
-use std::cell::OnceCell;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::rc::Rc;
 
 use base::{IdGenerator, Timestamp};
 use rollout::{SlotOutcome, SlotRules, SlotView, slots_of};
 use state::{Change, ChangeAuthor, ChangeSet, DecisionContext, Plan, Snapshot};
 use types::delivery::ScaleCause;
+use types::writable_data::DataName;
 use types::{
-    JobRun, NodeId, ReasonCode, Rebalance, RestartHistory, Revision, Service, ServiceReason,
-    SlotKey, Task, TaskId, TaskState, UpdateStatus,
+    JobRun, NodeId, Rebalance, RestartHistory, Revision, Service, ServiceReason, SlotKey, Task,
+    TaskId, TaskState, UpdateStatus,
 };
 
 use crate::paused::PausedUpdate;
-use crate::{
-    drain_and_rebalance, hold, job, preparation, reap, reason, restart, scaling, single_writer,
-    update,
-};
+use crate::single_writer::Rivals;
+use crate::start::{Candidate, Start, start_blocker};
+use crate::wait::{Wait, WaitEnd};
+use crate::{drain_and_rebalance, hold, job, preparation, reap, reason, restart, scaling, update};
 
 /// Tasks that one plan touches at most: one log entry stays small and is applied in milliseconds.
 pub(crate) const TASKS_PER_PLAN_MAX: usize = 5_000;
@@ -35,8 +36,8 @@ pub(crate) struct ServiceDecision<'a> {
     pub paused: Option<PausedUpdate<'a>>,
     /// The replacements that can't be placed until their predecessors have exited.
     pub needs_old_place: BTreeSet<TaskId>,
-    /// Listed once, and only if a slot has to know whether one of them writes to its volume.
-    pub removed_tasks: OnceCell<Vec<Arc<Task>>>,
+    /// Filled only for the data of tasks that are about to start.
+    pub rivals: RefCell<BTreeMap<DataName, Rc<Rivals<'a>>>>,
     budget: usize,
     /// The desired state of the new task in each slot.
     create: BTreeMap<SlotKey, TaskState>,
@@ -49,10 +50,8 @@ pub(crate) struct ServiceDecision<'a> {
     job_run: Option<JobRun>,
     /// Replaces all other changes, because they were decided for another spec.
     overriding_change: Option<Change>,
-    /// Description of the dependency that must be ready before the service's first task.
-    pub waits_for: Option<String>,
-    /// The reason code that goes with `waits_for`.
-    pub wait_code: ReasonCode,
+    /// The wait that becomes the service's reason.
+    pub wait: Option<Wait<'a>>,
     /// No replica may run, because a pre-deploy command needs exclusive access.
     pub yields_to_command: bool,
     pub plan: Plan,
@@ -88,7 +87,7 @@ pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -
     let kept = scaling::decide_slots(&mut decision, &slots);
     // Replicas that slept or made way for a command have to return before an update can be judged.
     let is_returning = decision.yields_to_command
-        || kept.is_empty() && (!decision.create.is_empty() || decision.waits_for.is_some());
+        || kept.is_empty() && (!decision.create.is_empty() || decision.wait.is_some());
     preparation::decide_places(&mut decision, &kept);
     for slot in &kept {
         restart::decide_slot(&mut decision, slot);
@@ -118,7 +117,7 @@ impl<'a> ServiceDecision<'a> {
             history_limit: ctx.view.cluster().map_or(0, |c| c.spec.task_history_limit),
             paused: None,
             needs_old_place: BTreeSet::new(),
-            removed_tasks: OnceCell::new(),
+            rivals: RefCell::default(),
             budget: TASKS_PER_PLAN_MAX,
             create: BTreeMap::new(),
             desire: BTreeMap::new(),
@@ -129,8 +128,7 @@ impl<'a> ServiceDecision<'a> {
             balance: None,
             job_run: None,
             overriding_change: None,
-            waits_for: None,
-            wait_code: ReasonCode::WaitsForService,
+            wait: None,
             yields_to_command: false,
             plan: Plan::default(),
         }
@@ -149,6 +147,40 @@ impl<'a> ServiceDecision<'a> {
     /// `true` if this plan has already decided about the task.
     pub(crate) fn is_decided(&self, task: TaskId) -> bool {
         self.desire.values().any(|tasks| tasks.contains(&task))
+    }
+
+    /// `true` if this plan tells the task to stop.
+    pub(crate) fn is_stopped_now(&self, task: TaskId) -> bool {
+        self.desire.range(TaskState::Shutdown..).any(|(_, tasks)| tasks.contains(&task))
+    }
+
+    /// Runs the decision again when the wait is due to end, and records it as a reason.
+    pub(crate) fn wait_for(&mut self, wait: Wait<'a>) {
+        if let WaitEnd::At(due) = wait.end(self.view, self.now) {
+            self.plan.wake(due);
+        }
+        self.record(wait);
+    }
+
+    /// Keeps the wait that the user most needs to know of, and otherwise the first one.
+    fn record(&mut self, wait: Wait<'a>) {
+        let weight = |wait: &Wait<'_>| {
+            let needs_user = wait.end(self.view, self.now) == WaitEnd::ByUser;
+            (needs_user, wait.is_for_other_service(self.service.id))
+        };
+        if self.wait.as_ref().is_none_or(|known| weight(&wait) > weight(known))
+            && wait.reason(self.view, self.now).is_some()
+        {
+            self.wait = Some(wait);
+        }
+    }
+
+    /// The slot's restart history, as this plan leaves it.
+    pub(crate) fn restart_history(&self, slot: SlotKey) -> Option<&RestartHistory> {
+        match self.restart_histories.get(&slot) {
+            Some(planned) => planned.as_ref(),
+            None => self.view.restart_history(self.service.id, slot).map(|stored| &**stored),
+        }
     }
 
     /// `true` if this plan creates a task in the slot.
@@ -211,23 +243,33 @@ impl<'a> ServiceDecision<'a> {
 
     /// Gives a slot its first task, or its first since it was stopped. `slot` has its earlier ones.
     pub(crate) fn fill(&mut self, key: SlotKey, slot: Option<&SlotView<'_>>) -> bool {
-        // The task of a job's earlier run is only told to stop by this plan.
-        let mut earlier = slot.iter().flat_map(|slot| &slot.tasks);
-        let must_wait = earlier.any(|task| self.is_live(task) && task.is_active())
-            || restart::exit_wait(self, slot).is_some();
-        self.create(key, if must_wait { TaskState::Ready } else { TaskState::Running })
+        self.create_in(key, slot, Start::InTurn)
     }
 
-    pub(crate) fn create(&mut self, slot: SlotKey, desired: TaskState) -> bool {
-        // There may be an older task in the slot, so `restart` decides when this one starts.
-        let must_wait = self.is_fenced() || single_writer::is_blocked(self, slot, None);
-        let desired = if must_wait { TaskState::Ready } else { desired };
-        let spent = self.spend();
-        if spent {
-            let earlier = self.create.insert(slot, desired);
-            debug_assert!(earlier.is_none(), "a plan gives {slot:?} two new tasks");
+    /// Gives a slot a further task, and leaves its current one running.
+    pub(crate) fn create(&mut self, slot: &SlotView<'_>, start: Start) -> bool {
+        self.create_in(slot.key, Some(slot), start)
+    }
+
+    fn create_in(&mut self, key: SlotKey, slot: Option<&SlotView<'_>>, start: Start) -> bool {
+        if !self.spend() {
+            return false;
         }
-        spent
+
+        let template = self.template(key);
+        let may_overlap = start == Start::First;
+        let wait = match start {
+            Start::Later => Some(Wait::NextPlan),
+            Start::InTurn | Start::First => {
+                start_blocker(self, Candidate { key, slot, template, task: None, may_overlap })
+            }
+        };
+        let desired = if wait.is_some() { TaskState::Ready } else { TaskState::Running };
+        wait.into_iter().for_each(|wait| self.record(wait));
+
+        let earlier = self.create.insert(key, desired);
+        debug_assert!(earlier.is_none(), "a plan gives {key:?} two new tasks");
+        true
     }
 
     /// Raises the desired state of a task.
@@ -243,14 +285,23 @@ impl<'a> ServiceDecision<'a> {
     }
 
     /// Replaces the current task of a slot: the old one stops, the new one waits for it.
-    pub(crate) fn replace(&mut self, slot: SlotKey, old: &Task, desired: TaskState) -> bool {
-        if self.rules(slot).is_only_attempt(old) {
+    pub(crate) fn replace(&mut self, slot: &SlotView<'_>, old: &Task, start: Start) -> bool {
+        if self.rules(slot.key).is_only_attempt(old) {
             return self.desire(old, TaskState::Shutdown);
         }
-        self.budget > 1 && self.create(slot, desired) && self.desire(old, TaskState::Shutdown) || {
-            self.plan.more = true;
-            false
+        if !self.can_replace() {
+            return false;
         }
+
+        // The new task's start depends on what this plan does to the old one.
+        self.desire(old, TaskState::Shutdown);
+        self.create(slot, start)
+    }
+
+    /// `false` if the plan is too full for both halves of a replacement. It is then continued.
+    pub(crate) fn can_replace(&mut self) -> bool {
+        self.plan.more |= self.budget < 2;
+        self.budget >= 2
     }
 
     pub(crate) fn delete(&mut self, task: TaskId) {

@@ -10,18 +10,25 @@ use types::labels::{Dependency, StartCondition};
 use types::{Service, ServiceMode, Task, TaskState};
 
 use crate::decision::ServiceDecision;
+use crate::wait::Wait;
 
-pub(crate) const POLL_PERIOD: Millis = Millis::from_secs(1);
+const POLL_PERIOD: Millis = Millis::from_secs(1);
 
 /// `true` if the first tasks of the service may be created now: its dependencies are ready.
 pub(crate) fn may_start(decision: &mut ServiceDecision<'_>) -> bool {
+    let Some(text) = unmet_dependency(decision) else { return true };
+    await_prerequisite(decision, text);
+    false
+}
+
+pub(crate) fn unmet_dependency(decision: &ServiceDecision<'_>) -> Option<String> {
     let spec = &decision.service.spec;
-    let unmet = spec.dependencies().into_iter().find_map(|item| unmet(decision.view, spec, &item));
-    if unmet.is_some() {
-        decision.plan.wake(decision.now + POLL_PERIOD);
-    }
-    decision.waits_for = unmet;
-    decision.waits_for.is_none()
+    spec.dependencies().into_iter().find_map(|item| unmet(decision.view, spec, &item))
+}
+
+pub(crate) fn await_prerequisite(decision: &mut ServiceDecision<'_>, text: String) {
+    decision.plan.wake(decision.now + POLL_PERIOD);
+    decision.wait_for(Wait::Prerequisite(text));
 }
 
 /// `true` if the service has run before, and only lacks tasks because it slept or made way for a

@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 use base::{Millis, Timestamp};
 use rollout::SlotView;
 use state::Snapshot;
-use types::{Node, NodeId, Rebalance, Revision, Service, TaskState, UpdateConfig, UpdateOrder};
+use types::{Node, NodeId, Rebalance, Revision, Service, Task, UpdateConfig, UpdateOrder};
 
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::parallelism::{ReplacementBudget, active_config};
+use crate::single_writer;
+use crate::start::Start;
 
 /// A node that has just returned may fail again, so wait before moving tasks to it.
 const NODE_SETTLE_TIME: Millis = Millis::from_secs(30);
@@ -28,7 +30,7 @@ pub(crate) fn decide_drains(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
             (Some(current), false)
                 if !decision.is_decided(current.id) && !decision.is_created(slot.key) =>
             {
-                decision.replace(slot.key, current, TaskState::Ready);
+                decision.replace(slot, current, Start::Later);
             }
             _ => {}
         }
@@ -36,7 +38,7 @@ pub(crate) fn decide_drains(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
     if leaving.is_empty() {
         return;
     }
-    let config = drain_config(decision);
+    let config = drain_config(decision, &leaving);
     let mut pace = ReplacementBudget::new(decision, kept, &config);
     let moved = leaving.iter().filter(|slot| pace.replace(decision, slot)).count();
     if moved > 0 {
@@ -63,14 +65,26 @@ pub fn rebalance_moves(view: &Snapshot, service: &Service) -> u32 {
     moves_needed(counts.into_values())
 }
 
-/// Replacements start first unless the service says otherwise, so many tasks can safely move at
-/// once.
-pub(crate) fn drain_config(decision: &ServiceDecision<'_>) -> UpdateConfig {
-    let spec = &decision.service.spec;
-    let stops_first = spec.update.as_ref().is_some_and(|it| it.order == UpdateOrder::StopFirst);
+/// With the order `auto`, a replacement starts first unless the old task has writable data to
+/// itself. So a web server stays up during a drain, and a database on a share keeps one writer.
+pub(crate) fn drain_stops_first(decision: &ServiceDecision<'_>, old: &Task) -> bool {
+    let order = decision.service.spec.update.as_ref().map(|config| config.order);
     // A fixed address or a run-once task can't be taken over until the old task has stopped.
-    match decision.has_fixed_addresses() || stops_first || decision.is_fenced() {
-        true => UpdateConfig { order: UpdateOrder::StopFirst, ..active_config(spec, None) },
+    decision.has_fixed_addresses()
+        || decision.is_fenced()
+        || match order.unwrap_or_default() {
+            UpdateOrder::Auto => single_writer::has_data_to_itself(decision, old),
+            UpdateOrder::StopFirst => true,
+            UpdateOrder::StartFirst => false,
+        }
+}
+
+/// If the replacements start first, all tasks can safely move at once.
+fn drain_config(decision: &ServiceDecision<'_>, leaving: &[&&SlotView<'_>]) -> UpdateConfig {
+    let mut tasks = leaving.iter().filter_map(|slot| slot.current());
+    let settings = active_config(&decision.service.spec, None);
+    match tasks.any(|task| drain_stops_first(decision, task)) {
+        true => UpdateConfig { order: UpdateOrder::StopFirst, ..settings },
         false => UpdateConfig {
             order: UpdateOrder::StartFirst,
             parallelism: 0,

@@ -4,15 +4,9 @@
 //! managers gave up on the node, which is later than the node's last contact with them.
 
 use base::Timestamp;
-use rollout::SlotView;
 use types::{Task, TaskState};
 
 use crate::decision::ServiceDecision;
-
-/// The time by which every unreachable task in the slot has stopped.
-pub(crate) fn until(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> Option<Timestamp> {
-    slot.tasks.iter().filter_map(|task| stopped_by(decision, task)).max()
-}
 
 /// `None` if the task may run twice, has already exited, or its node can still report.
 pub(crate) fn stopped_by(decision: &ServiceDecision<'_>, task: &Task) -> Option<Timestamp> {

@@ -16,6 +16,7 @@ use types::{Revision, Service, TaskState};
 
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::job::Slots;
+use crate::start::Start;
 use crate::{drain_and_rebalance, preparation, reap, reason, restart, scaling};
 
 pub(crate) fn decide_held(
@@ -99,7 +100,7 @@ fn decide_stable(
 
     let mut decision = ServiceDecision::new(ctx, &service, revision);
     decision.yields_to_command = held.yields_to_command;
-    decision.waits_for.clone_from(&held.waits_for);
+    decision.wait.clone_from(&held.wait);
 
     let kept = scaling::decide_slots(&mut decision, slots);
     preparation::decide_places(&mut decision, &kept);
@@ -111,7 +112,7 @@ fn decide_stable(
                 && task.status.state < TaskState::Starting
         });
         if let Some(task) = unpinned {
-            decision.replace(slot.key, task, TaskState::Ready);
+            decision.replace(slot, task, Start::Later);
         } else {
             restart::decide_slot(&mut decision, slot);
         }

@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use base::Timestamp;
 use rollout::{SlotOutcome, SlotView};
 use types::{
-    ContainerSpec, ImageName, JobRun, NodeId, ReasonCode, ServiceMode, SlotKey, Task, TaskState,
-    labels,
+    ContainerSpec, ImageName, JobRun, NodeId, ServiceMode, SlotKey, Task, TaskState, labels,
 };
 
 use crate::decision::{ServiceDecision, TASKS_PER_PLAN_MAX};
-use crate::dependencies::{POLL_PERIOD, may_start, waiting_for_task};
+use crate::dependencies::{await_prerequisite, may_start, waiting_for_task};
 use crate::drain_and_rebalance::{drain_deadline, is_eligible};
+use crate::start::Start;
+use crate::wait::Wait;
 use crate::{fence, restart};
 
 pub(crate) type Slots<'a> = BTreeMap<SlotKey, SlotView<'a>>;
@@ -76,7 +77,8 @@ pub(crate) fn decide_job(decision: &mut ServiceDecision<'_>, slots: &Slots<'_>) 
             let nodes = nodes.filter(|it| is_eligible(decision.revision, it) || is_owned(it.id));
             let nodes: Vec<SlotKey> = nodes.map(|node| SlotKey::Node(node.id)).collect();
             if nodes.is_empty() && !has_begun {
-                decision.waits_for = Some("waiting for a node that can run it".to_owned());
+                let text = "waiting for a node that can run it".to_owned();
+                decision.wait_for(Wait::Prerequisite(text));
             }
             decide_slots(decision, slots, &run, nodes.into_iter(), u64::MAX);
         }
@@ -121,8 +123,7 @@ fn waits_for_earlier_run(decision: &mut ServiceDecision<'_>, run: &JobRun) -> bo
         return false;
     }
 
-    decision.waits_for = Some(waiting_for_task(view, "an earlier run", task));
-    decision.plan.wake(decision.now + POLL_PERIOD);
+    await_prerequisite(decision, waiting_for_task(view, "an earlier run", task));
     true
 }
 
@@ -152,9 +153,7 @@ fn waits_for_removed_tasks(decision: &mut ServiceDecision<'_>) -> bool {
     });
     let Some(task) = exiting else { return false };
 
-    decision.waits_for = Some(waiting_for_task(view, "a task of a removed service", task));
-    decision.wait_code = ReasonCode::WaitsForExit;
-    decision.plan.wake(decision.now + POLL_PERIOD);
+    decision.wait_for(Wait::RemovedService(task));
     true
 }
 
@@ -267,7 +266,7 @@ fn stop_at_drain_deadline(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_
     let is_overdue = due.is_some_and(|due| decision.has_come(due));
     if is_overdue && !decision.is_decided(task.id) && !decision.is_created(slot.key) {
         match slot.key {
-            SlotKey::Replica(_) => decision.replace(slot.key, task, TaskState::Ready),
+            SlotKey::Replica(_) => decision.replace(slot, task, Start::Later),
             SlotKey::Node(_) => decision.desire(task, TaskState::Shutdown),
         };
     }

@@ -9,7 +9,9 @@ use types::{RestartCondition, Task, TaskState, UpdateStatus};
 use crate::decision::ServiceDecision;
 use crate::parallelism::active_config;
 use crate::preparation;
+use crate::start::{Candidate, start_blocker};
 use crate::update::{is_up_to_date, why_not_running};
+use crate::wait::{Wait, WaitEnd};
 
 /// How often a slot's new task may find a full disk before that counts as a failure. An image that
 /// fits on no node must not keep the update going forever.
@@ -162,17 +164,24 @@ pub(crate) fn last_stop<'a>(
     stopped.map(|task| task.status.at).max().unwrap_or_default()
 }
 
-/// `false` while the task only waits for its restart delay, or for another task to exit.
+/// `false` while the task only waits for its restart delay, or for another task to exit in time.
 fn is_expected_to_start(decision: &ServiceDecision<'_>, slot: &SlotView<'_>, task: &Task) -> bool {
     let is_being_prepared = || {
         task.status.state < TaskState::Ready
             && slot.surplus().any(|old| preparation::keeps_running(decision, old, task))
     };
+    let is_stuck = || match start_blocker(decision, Candidate::waiting(decision, Some(slot), task))
+    {
+        Some(Wait::Placement) => task.node.is_none(),
+        Some(wait) => wait.end(decision.view, decision.now) == WaitEnd::ByUser,
+        None => false,
+    };
     task.is_active()
         && task.status.state < TaskState::Running
         && (task.desired == TaskState::Running
             || task.status.awaits_secrets()
-            || is_being_prepared())
+            || is_being_prepared()
+            || is_stuck())
 }
 
 /// Returns the slot's current task and those that it has restarted, the newest first.
@@ -186,12 +195,14 @@ pub(crate) fn restarts<'a>(
 
     let was_restarted = move |task: &&Task| {
         let phase = decision.view.phase(task);
-        matches!(phase, TaskPhase::Ended(TaskEnd::Succeeded | TaskEnd::Failed))
+        let has_exited = matches!(phase, TaskPhase::Ended(TaskEnd::Succeeded | TaskEnd::Failed));
+        (has_exited || task.status.is_unhealthy())
             && current.is_some_and(|it| it.revision == task.revision)
     };
     current.into_iter().chain(earlier.take_while(was_restarted))
 }
 
 fn last_exit<'a>(decision: &ServiceDecision<'_>, slot: &SlotView<'a>) -> Option<&'a Task> {
-    restarts(decision, slot).find(|task| task.status.state.is_terminal())
+    restarts(decision, slot)
+        .find(|task| task.status.state.is_terminal() || task.status.is_unhealthy())
 }

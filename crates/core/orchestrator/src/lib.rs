@@ -6,7 +6,7 @@
 //! lost node is being replaced. A held update has two sets of slots.
 //!
 //! It runs again at `Plan::wake_at`, and when the service, one of its tasks or one of their nodes
-//! changes.
+//! changes. A service that waits for another one's task runs again when any task or node changes.
 
 mod decision;
 mod dependencies;
@@ -27,8 +27,11 @@ mod scaling;
 mod single_writer;
 pub mod stack_history;
 mod stack_rollback;
+mod start;
 mod update;
 mod volumes;
+mod wait;
+mod writer_warnings;
 
 #[cfg(test)]
 mod tests;
@@ -39,11 +42,11 @@ use state::{Decider, DecisionContext, Plan, ServiceClass, Snapshot, StateEvent};
 use types::ServiceId;
 
 pub use drain_and_rebalance::rebalance_moves;
-pub use single_writer::writer_warnings;
 pub use stack_rollback::{
     StackRollbackError, StackRollbackPlan, StackRollbackStep, VersionForgotten,
     left_by_unfinished_deploys, plan_stack_restore, plan_stack_rollback,
 };
+pub use writer_warnings::writer_warnings;
 
 /// The decider for the tasks of each service.
 #[derive(Debug)]
@@ -64,6 +67,10 @@ impl Decider for Orchestrator {
     }
 
     fn mark(view: &Snapshot, event: &StateEvent, dirty: &mut BTreeSet<ServiceId>) {
+        if matches!(event, StateEvent::Service(_) | StateEvent::Task { .. } | StateEvent::Node(_)) {
+            dirty.extend(view.services_in(ServiceClass::AwaitsOtherTask).map(|it| it.id));
+        }
+
         match event {
             StateEvent::Service(service) | StateEvent::Task { service, .. } => {
                 dirty.insert(*service);

@@ -9,7 +9,7 @@ use state::TaskPhase;
 use types::{Task, TaskState, UpdateOrder};
 
 use crate::decision::ServiceDecision;
-use crate::drain_and_rebalance::drain_config;
+use crate::drain_and_rebalance::drain_stops_first;
 use crate::fence;
 use crate::scaling::is_displaced;
 use crate::update::is_up_to_date;
@@ -83,11 +83,12 @@ pub(crate) fn is_serving(decision: &ServiceDecision<'_>, task: &Task) -> bool {
         && !is_displaced(decision.view, task.node, decision.template_of(task))
 }
 
-/// `true` if the service ever starts a replacement while the old task still runs.
-pub(crate) fn may_overlap(decision: &ServiceDecision<'_>) -> bool {
+/// `true` if the service ever starts a replacement while this task still runs.
+pub(crate) fn may_overlap(decision: &ServiceDecision<'_>, old: &Task) -> bool {
     let spec = &decision.service.spec;
-    let configs = [&spec.update, &spec.rollback].into_iter().flatten();
-    configs.chain([&drain_config(decision)]).any(|config| config.order == UpdateOrder::StartFirst)
+    let mut configs = spec.update.iter().chain(&spec.rollback);
+    configs.any(|config| config.order == UpdateOrder::StartFirst)
+        || !drain_stops_first(decision, old)
 }
 
 /// `true` if the task was running at its last report.

@@ -10,6 +10,7 @@ use types::{ServiceSpec, SlotKey, Task, TaskState, UpdateConfig, UpdateOrder, Up
 
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::judgement::{Judgement, UpdateJudge, restarts};
+use crate::start::Start;
 
 /// A task that is pending for longer has no suitable node.
 const SCHEDULING_TIME: Millis = Millis::from_secs(2);
@@ -60,14 +61,14 @@ impl ReplacementBudget {
             && !crate::single_writer::must_stop_first(decision, current);
         match first {
             // The old task is stopped once its replacement runs. See `restart::decide_surplus`.
-            true => decision.create(slot.key, TaskState::Running),
+            true => decision.create(slot, Start::First),
             // The old task is stopped once its replacement is prepared.
             false if crate::preparation::awaits_update(decision, current) => {
-                decision.create(slot.key, TaskState::Ready)
+                decision.create(slot, Start::Later)
             }
-            // The replacement is only prepared. `restart::decide_release` starts it once the old
+            // The replacement is only prepared. `start::decide_release` starts it once the old
             // task has stopped.
-            false => decision.replace(slot.key, current, TaskState::Ready),
+            false => decision.replace(slot, current, Start::Later),
         }
     }
 }
@@ -163,10 +164,13 @@ fn is_resting(
     }
 
     let ran_since = |task: &&Task| match task.status.state {
-        TaskState::Running => slot.is_running().then_some(task.status.at),
+        TaskState::Running if !task.status.is_unhealthy() => {
+            slot.is_running().then_some(task.status.at)
+        }
         _ => Some(task.status.ran_since).filter(|since| *since > Timestamp::ZERO),
     };
-    let failed_at = first.status.state.is_terminal().then_some(first.status.at);
+    let has_ended = first.status.state.is_terminal() || first.status.is_unhealthy();
+    let failed_at = has_ended.then_some(first.status.at);
     let began = tasks.iter().rev().find_map(ran_since).or(failed_at);
 
     let rested = began.map(|at| at + config.delay.as_millis());

@@ -17,9 +17,10 @@ use types::{
 
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::parallelism::active_config;
-use crate::restart::resume_at;
 use crate::single_writer;
+use crate::start::{Candidate, resume_at};
 use crate::update::is_up_to_date;
+use crate::wait::Wait;
 
 /// `true` if the task is working, and only an update wants to replace it. It must then keep running
 /// until its replacement is prepared.
@@ -69,9 +70,12 @@ fn competes_for_node(decision: &ServiceDecision<'_>, old: &Task, current: &Task)
 /// `true` if `old` is being kept, because `current` could not start yet.
 pub(crate) fn keeps_running(decision: &ServiceDecision<'_>, old: &Task, current: &Task) -> bool {
     let could_start = || {
+        let candidate = Candidate::waiting(decision, None, current);
+        let writer = || single_writer::other_services_wait(decision, candidate);
         is_up_to_date(decision, current)
             && is_prepared(decision, current)
-            && resume_at(decision, current) <= decision.now
+            && resume_at(decision, candidate.key, current.revision) <= decision.now
+            && !matches!(writer(), Some(Wait::Holder { .. }))
     };
     awaits_update(decision, old) && stops_first(decision, old, current) && !could_start()
 }
@@ -188,16 +192,4 @@ fn needs_address_of(decision: &ServiceDecision<'_>, old: &Task, new: &Task) -> b
     let is_on_all =
         networks().all(|wanted| old.held_network().any(|it| wanted.network() == Some(it.network)));
     has_fixed || is_full && is_on_all
-}
-
-/// `true` if a predecessor is being kept, or this plan has only just stopped it.
-pub(crate) fn must_wait(
-    decision: &ServiceDecision<'_>,
-    slot: &SlotView<'_>,
-    current: &Task,
-) -> bool {
-    slot.surplus().any(|old| {
-        let is_stopping = decision.is_live(old) && old.is_active() && decision.is_decided(old.id);
-        current.desired == TaskState::Ready && is_stopping || keeps_running(decision, old, current)
-    })
 }

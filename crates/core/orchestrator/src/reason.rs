@@ -8,12 +8,18 @@ use state::ChangeAuthor;
 use types::{ReasonCode, ServiceReason, TaskState};
 
 use crate::decision::{KeptSlots, ServiceDecision};
+use crate::wait::WaitEnd;
 
 /// A restarted task that runs this long is no longer failing.
 const SETTLED_RUN: Millis = Millis::from_secs(10);
 
 pub(crate) fn decide_reason(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) {
-    let wanted = failing(decision, kept).or_else(|| waiting(decision)).or_else(|| paused(decision));
+    let is_urgent = decision.wait.as_ref().is_some_and(|wait| {
+        wait.is_for_other_service(decision.service.id)
+            || wait.end(decision.view, decision.now) == WaitEnd::ByUser
+    });
+    let failing = if is_urgent { None } else { failing(decision, kept) };
+    let wanted = failing.or_else(|| waiting(decision)).or_else(|| paused(decision));
     let decider = ChangeAuthor::Orchestrator.name();
     let known = decision.service.reasons.iter().find(|r| r.decider == decider);
     if decision.plan.should_update_reason(decision.now, known, wanted.as_ref()) {
@@ -27,6 +33,7 @@ fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<S
     let slot = failing.first()?;
     let ended = |task: &&std::sync::Arc<types::Task>| {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
+            || task.status.is_unhealthy()
     };
     let last = slot.tasks.iter().copied().rev().find(ended);
     let reason = last.map_or_else(String::new, |task| {
@@ -54,10 +61,11 @@ fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<S
 }
 
 fn waiting(decision: &ServiceDecision<'_>) -> Option<ServiceReason> {
-    decision.waits_for.as_ref().map(|message| ServiceReason {
+    let (code, message) = decision.wait.as_ref()?.reason(decision.view, decision.now)?;
+    Some(ServiceReason {
         decider: ChangeAuthor::Orchestrator.name().to_owned(),
-        code: decision.wait_code.clone(),
-        message: message.clone(),
+        code,
+        message,
         count: 1,
         since: decision.now,
     })
@@ -97,7 +105,8 @@ fn is_failing(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
 fn exhausted(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
     match decision.outcome(slot) {
         SlotOutcome::Failed(task) | SlotOutcome::Stranded(task) | SlotOutcome::Unknown(task) => {
-            task.status.has_failed() && !decision.is_decided(task.id)
+            (task.status.has_failed() || task.status.is_unhealthy())
+                && !decision.is_decided(task.id)
         }
         _ => false,
     }

@@ -1,5 +1,4 @@
-//! Handles a slot whose task has exited or can't stay on its node: restart policy, back-off, and
-//! releasing a replacement once its predecessor has stopped.
+//! Handles a slot whose task has exited or can't stay on its node: restart policy and back-off.
 //!
 //! A task gets exactly one replacement, created in the same change set that marks it as replaced.
 
@@ -13,7 +12,8 @@ use types::{NodeId, RestartHistory, RestartPolicy, SlotKey, Task, TaskState, lim
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::drain_deadline;
 use crate::scaling::is_displaced;
-use crate::{fence, lost_nodes, paused, preparation, single_writer, update, volumes};
+use crate::start::{Start, decide_release};
+use crate::{lost_nodes, paused, preparation, single_writer, update, volumes};
 
 /// Consecutive restarts at the configured delay, before it starts to double.
 const RESTARTS_BEFORE_BACKOFF: u32 = 3;
@@ -32,7 +32,7 @@ pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_
 
     if was_released_too_early(decision, slot, current) {
         // A desired state is never lowered, so the task makes way for one that waits.
-        decision.replace(slot.key, current, TaskState::Ready);
+        decision.replace(slot, current, Start::Later);
         return;
     }
 
@@ -40,9 +40,12 @@ pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_
     let revision = decision.view.revision(current.service, current.revision);
     let revision = revision.map_or(decision.revision, |revision| revision);
     let replicated = !decision.service.spec.mode.is_global();
-    if current.status.state.is_terminal() && leaves_slot_to_predecessor(decision, slot, current) {
+    // An unhealthy task is replaced while its node is still stopping it.
+    let has_ended =
+        current.status.state.is_terminal() || decision.view.phase(current) == TaskPhase::Unhealthy;
+    if has_ended && leaves_slot_to_predecessor(decision, slot, current) {
         decision.desire(current, TaskState::Shutdown);
-    } else if current.status.state.is_terminal() {
+    } else if has_ended {
         if let SlotOutcome::Restarting(ended) = decision.outcome(slot) {
             decide_restart(decision, slot, ended);
         }
@@ -58,8 +61,8 @@ pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_
         let text = format!("{name} task {} leaves its node", current.id);
         let is_replaced = match lost_nodes::may_return(decision, current) {
             // It is stopped when the new one runs.
-            true => decision.create(slot.key, TaskState::Ready),
-            false => decision.replace(slot.key, current, TaskState::Ready),
+            true => decision.create(slot, Start::Later),
+            false => decision.replace(slot, current, Start::Later),
         };
         if is_replaced {
             decision.note("displaced", text);
@@ -68,7 +71,7 @@ pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_
     } else if lost_nodes::predecessor_is_back(decision, slot) {
         decision.desire(current, TaskState::Shutdown);
     } else if current.desired == TaskState::Ready {
-        decide_release(decision, slot, current);
+        decide_release(decision, Some(slot), current);
     }
 }
 
@@ -120,7 +123,7 @@ fn decide_surplus(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
             Some(_) if preparation::stops_first(decision, task, current) => false,
             Some(_) => {
                 !is_blocked_by_predecessor(decision, current)
-                    && lost_nodes::may_overlap(decision)
+                    && lost_nodes::may_overlap(decision, task)
                     && !single_writer::must_stop_first(decision, task)
             }
         }
@@ -151,7 +154,7 @@ fn decide_restart(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended
     let phase = decision.view.phase(ended);
     if phase == TaskPhase::Ended(TaskEnd::Orphaned) {
         if !waits_for_node(decision, key) {
-            decision.replace(key, ended, TaskState::Ready);
+            decision.replace(slot, ended, Start::Later);
         }
         return;
     }
@@ -166,7 +169,7 @@ fn decide_restart(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended
     // A reboot uses up no restart attempts and adds nothing to the back-off.
     if phase == TaskPhase::Ended(TaskEnd::Interrupted) {
         let resume_at = decision.now + policy.delay.as_millis();
-        if decision.replace(key, ended, TaskState::Ready) {
+        if decision.replace(slot, ended, Start::Later) {
             decision.plan.wake(resume_at);
             let history = RestartHistory { attempts: 0, resume_at, ..history };
             decision.set_restart_history(key, Some(history));
@@ -183,14 +186,10 @@ fn decide_restart(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended
         true => RestartHistory { resume_at: decision.now + policy.delay.as_millis(), ..history },
         false => count_restart(policy, history, ended, decision.now),
     };
-    let waits = history.resume_at > decision.now
-        || lost_nodes::predecessor_may_return(decision, slot)
-        || preparation::must_wait(decision, slot, ended)
-        || exit_wait(decision, Some(slot)).is_some();
-    let desired = if waits { TaskState::Ready } else { TaskState::Running };
-    if decision.replace(key, ended, desired) {
+    if decision.can_replace() {
         decision.plan.wake(history.resume_at);
         decision.set_restart_history(key, Some(history));
+        decision.replace(slot, ended, Start::InTurn);
     }
 }
 
@@ -247,58 +246,4 @@ fn backoff(delay: Millis, attempts: u32) -> Millis {
     let doublings = attempts.saturating_sub(RESTARTS_BEFORE_BACKOFF).min(16);
     let longest = delay.max(limits::RESTART_BACKOFF_MAX);
     delay.saturating_mul(1 << doublings).min(longest)
-}
-
-/// Lets a waiting replacement run when its time has come and its predecessor has stopped.
-fn decide_release(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, current: &Task) {
-    if fence::until(decision, slot).is_some_and(|until| !decision.has_come(until)) {
-        return;
-    }
-    if current.status.state < TaskState::Ready && lost_nodes::predecessor_may_return(decision, slot)
-    {
-        return;
-    }
-    if !decision.has_come(resume_at(decision, current)) {
-        return;
-    }
-    if single_writer::is_blocked(decision, slot.key, Some(current.id))
-        || preparation::must_wait(decision, slot, current)
-    {
-        return;
-    }
-    // A predecessor that has returned, but can't stay, is only told to stop by this plan.
-    if decision.is_fenced() && slot.surplus().any(|task| decision.is_live(task)) {
-        return;
-    }
-    // A task that must never run twice waits for its predecessor indefinitely.
-    if exit_wait(decision, Some(slot))
-        .is_some_and(|until| !decision.has_come(until) || decision.is_fenced())
-    {
-        return;
-    }
-    decision.desire(current, TaskState::Running);
-}
-
-/// When the restart delay of a waiting task is over.
-pub(crate) fn resume_at(decision: &ServiceDecision<'_>, task: &Task) -> Timestamp {
-    let history = task.slot_key().and_then(|key| decision.view.restart_history(task.service, key));
-    history.filter(|it| it.revision == task.revision).map_or(Timestamp::ZERO, |it| it.resume_at)
-}
-
-/// If a predecessor of the slot's next task is still exiting, returns how long to wait at most.
-pub(crate) fn exit_wait(
-    decision: &ServiceDecision<'_>,
-    slot: Option<&SlotView<'_>>,
-) -> Option<Timestamp> {
-    let view = decision.view;
-    let service = decision.service;
-    // The only replica may have had another number before it was stopped.
-    let is_single = service.wanted_replicas() == Some(1);
-    let others = view.tasks_of_service(service.id).take_while(|_| is_single);
-    let others = others
-        .filter(|task| view.phase(task) == TaskPhase::Stopping && view.is_replica(service, task));
-
-    let deadline = |task: &Arc<Task>| rollout::exit_deadline(view, task);
-    let own = slot.into_iter().flat_map(SlotView::stopping).map(deadline);
-    own.chain(others.map(deadline)).max()
 }

@@ -1,251 +1,318 @@
-//! Keeps a task from starting while its predecessor may still write to the same volume.
+//! Keeps a task from starting while another one may write to the same data.
 //!
-//! Leases keep the tasks on different nodes apart. This module covers those on one node. A task
-//! always waits for those of a service that has given the volume up, which it may be replacing
-//! under a new name. It waits for those of its own service if the volume is protected, that is
-//! replicated or backed up.
+//! A task waits for a writer that is leaving, and for one that it wasn't declared to share with.
+//! It waits until the writer's node reports the exit, or is down. If the writer must never run
+//! twice, it then waits for its isolation timeout too.
+//!
+//! For example, a database on a share waits for its predecessor on a drained node, and for the task
+//! of its old name. A replica doesn't wait for the other replicas, or for a cron job in its stack.
+//!
+//! Each node enforces the same rule for its own containers. Only the managers can enforce it
+//! between nodes, and on a node of the previous release.
 
-use std::iter::successors;
-use std::sync::Arc;
+use std::cmp::Reverse;
+use std::rc::Rc;
 
-use base::{Millis, Timestamp};
+use base::Timestamp;
+use rollout::{DataIntent, SlotOutcome, SlotRules, data_intent};
 use state::Snapshot;
-use types::{
-    Mount, MountKind, NodeId, ServiceId, ServiceMode, ServiceSpec, Slot, SlotKey, Task, TaskId,
-    TaskState, UpdateOrder,
-};
+use types::writable_data::{DataName, WritableData};
+use types::{Mount, ServiceId, ServiceSpec, Slot, SlotKey, Task, TaskState};
 
 use crate::decision::ServiceDecision;
-use crate::dependencies::waiting_for_task;
+use crate::fence;
+use crate::start::Candidate;
+use crate::wait::Wait;
 
-/// No event marks a service when the task of another one exits.
-const OTHER_SERVICE_POLL: Millis = Millis(500);
-
-/// A named volume that the task of a slot can write to.
-struct WritableVolume<'a> {
-    name: String,
-    mount: &'a Mount,
-    primary: Option<NodeId>,
-    is_followed: bool,
-    is_protected: bool,
+/// What other services do with some data. A decision works it out once for all of its slots.
+#[derive(Default)]
+pub(crate) struct Rivals<'a> {
+    writers: Vec<Writer<'a>>,
+    /// A service that may not share the data could be starting a task at this moment.
+    is_contested: bool,
 }
 
-/// Warns about the ways in which a submitted spec could give a volume two writers.
-#[must_use]
-pub fn writer_warnings(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
-    let mut warnings = start_first_warnings(view, spec);
-    if matches!(spec.mode, ServiceMode::Replicated(2..)) {
-        let volumes = writable_volumes(view, spec, Slot::Replica(1));
-        let shared = volumes.filter(|it| it.is_protected && !it.mount.source.contains("{{"));
-        warnings.extend(shared.map(|volume| {
-            format!(
-                "volume {} is replicated or backed up, but replicas on its node all write to it, \
-                 and the others get an empty volume: use one replica",
-                volume.name
-            )
-        }));
-    }
-    warnings
+/// A task that the candidate must not run beside.
+#[derive(Clone, Copy)]
+struct Writer<'a> {
+    task: &'a Task,
+    is_leaving: bool,
+    may_span_nodes: bool,
 }
 
-fn start_first_warnings(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
-    let mut configs = spec.update.iter().chain(&spec.rollback);
-    if spec.mode.is_job() || !configs.any(|config| config.order == UpdateOrder::StartFirst) {
-        return Vec::new();
+pub(crate) fn other_services_wait<'a>(
+    decision: &ServiceDecision<'a>,
+    candidate: Candidate<'a, '_>,
+) -> Option<Wait<'a>> {
+    let mut waits = Vec::new();
+    for data in data_of(decision, candidate) {
+        let rivals = rivals_for(decision, &data.name);
+        let writers = rivals.writers.iter();
+        waits.extend(writers.filter_map(|writer| wait_for(decision, candidate, &data, *writer)));
+        // Services are decided side by side, so each has to see the other's task before one starts.
+        if rivals.is_contested && data.may_span_nodes && candidate.task.is_none() {
+            waits.push(Wait::NextPlan);
+        }
     }
+    most_lasting(waits)
+}
 
-    let volumes = || writable_volumes(view, spec, Slot::Replica(1));
-    if let Some(volume) = volumes().find(|volume| volume.is_protected) {
-        return vec![format!(
-            "volume {} is replicated or backed up and can have only one writer, so its task is \
-             replaced stop-first instead of start-first",
-            volume.name
-        )];
+/// A task waits for those that are leaving its slot. If it is the only replica, or the volume is
+/// replicated or backed up, it waits for those of all slots. Such a volume allows no overlap at all.
+pub(crate) fn own_tasks_wait<'a>(
+    decision: &ServiceDecision<'a>,
+    candidate: Candidate<'a, '_>,
+) -> Option<Wait<'a>> {
+    let view = decision.view;
+    let service = decision.service;
+    let mut waits = Vec::new();
+    for data in data_of(decision, candidate) {
+        let mount = &candidate.template.spec.container.mounts[data.mount as usize];
+        let is_protected = is_protected(view, &service.spec, mount, slot_number(candidate.key));
+        if candidate.may_overlap && !is_protected {
+            continue;
+        }
+
+        let tasks = match is_protected || service.wanted_replicas() == Some(1) {
+            true => Vec::from_iter(view.tasks_of_service(service.id)),
+            false => {
+                let of_slot = candidate.slot.into_iter().flat_map(|slot| &slot.tasks);
+                of_slot.filter_map(|task| view.task(task.id)).collect()
+            }
+        };
+        for task in tasks.into_iter().filter(|task| may_write(decision, task)) {
+            let is_leaving =
+                !task.is_active() || task.status.is_unhealthy() || decision.is_stopped_now(task.id);
+            if is_leaving || is_protected && task.slot_key() == Some(candidate.key) {
+                let writer = writer_of(decision, task, &data.name, true);
+                waits.extend(writer.and_then(|it| wait_for(decision, candidate, &data, it)));
+            }
+        }
     }
-
-    let is_per_task = |name: &str| name.contains(".Task.ID") || name.contains(".Task.Name");
-    let shared = volumes().filter(|volume| !is_per_task(&volume.name));
-    let warning = |volume: WritableVolume<'_>| {
-        format!(
-            "with start-first, the old and the new task can write to volume {} at the same time: \
-             use stop-first for a database, or mount the volume read-only",
-            volume.name
-        )
-    };
-    shared.map(warning).collect()
+    most_lasting(waits)
 }
 
 /// `true` if the task has to stop before its replacement starts, whatever the update order.
 pub(crate) fn must_stop_first(decision: &ServiceDecision<'_>, task: &Task) -> bool {
-    if decision.view.has_exclusive_csi_volume(task) {
+    let view = decision.view;
+    if view.has_exclusive_csi_volume(task) {
         return true;
     }
-    writable_volumes(decision.view, &decision.service.spec, task.slot).any(|volume| {
-        volume.is_protected
-            && volume.primary.is_none_or(|primary| task.node == Some(primary))
-            && writes_to(decision.view, task, &volume, task.slot)
+
+    let spec = &decision.service.spec;
+    let slot = task.slot.number();
+    spec.task.container.writable_data(&spec.name, slot).any(|data| {
+        let mount = &spec.task.container.mounts[data.mount as usize];
+        let record = spec.volume_name(mount, slot).and_then(|name| view.volume_for(spec, &name));
+        is_protected(view, spec, mount, slot)
+            && record.and_then(|it| it.primary).is_none_or(|primary| task.node == Some(primary))
+            && view.writable_data(task).iter().any(|own| own.name == data.name)
     })
 }
 
-/// `true` if a predecessor may still be writing to one of the slot's protected volumes. `waiting`
-/// is the task that would start, if it exists already.
-pub(crate) fn is_blocked(
-    decision: &mut ServiceDecision<'_>,
-    key: SlotKey,
-    waiting: Option<TaskId>,
-) -> bool {
-    if waits_for_former_writer(decision, key) {
-        return true;
-    }
+/// `true` if the task has writable data that no other replica has: it is the only replica, or the
+/// data is named after its slot.
+pub(crate) fn has_data_to_itself(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let view = decision.view;
+    let Some(revision) = view.revision(task.service, task.revision) else { return false };
+    let is_single = decision.service.wanted_replicas() == Some(1);
+
+    let container = &revision.spec.container;
+    let next_slot = || container.writable_data(&decision.service.spec.name, task.slot.number() + 1);
+    view.writable_data(task)
+        .iter()
+        .any(|own| is_single || next_slot().all(|it| it.name != own.name))
+}
+
+/// `true` for a volume that is replicated or backed up. The labels may be the volume's own, or so
+/// new that its record doesn't have them yet.
+pub(crate) fn is_protected(view: &Snapshot, spec: &ServiceSpec, mount: &Mount, slot: u32) -> bool {
+    let record = || view.volume_for(spec, &spec.volume_name(mount, slot)?);
+    mount.is_named_volume()
+        && (mount.asks_for_protection()
+            || record().is_some_and(|record| record.policy().protection().is_some()))
+}
+
+fn data_of(decision: &ServiceDecision<'_>, candidate: Candidate<'_, '_>) -> Vec<WritableData> {
     let view = decision.view;
     let service = decision.service;
-    let slot = slot_of(key);
-
-    // Another service that mounts the volume does so on purpose, like a web server's cron job.
-    let is_predecessor = |task: &Task| {
-        task.service == service.id
-            && Some(task.id) != waiting
-            && (task.slot_key() == Some(key) || task.desired > TaskState::Running)
+    let container = &candidate.template.spec.container;
+    let slot = slot_number(candidate.key);
+    let mut all = match candidate.task {
+        Some(task) => view.writable_data(task),
+        None => container.writable_data(&service.spec.name, slot).collect(),
     };
-    let mut protected = writable_volumes(view, &service.spec, slot).filter(|it| it.is_protected);
-    protected.any(|volume| {
-        let Some(primary) = volume.primary.and_then(|id| view.node(id)) else { return false };
-        // A task that doesn't follow the volume runs elsewhere while the primary is down.
-        let is_elsewhere = match key {
-            SlotKey::Node(id) => id != primary.id,
-            SlotKey::Replica(_) => primary.is_lost() && !volume.is_followed,
-        };
-        let mut tasks = view.tasks_on_node(primary.id);
-        !is_elsewhere && tasks.any(|it| is_predecessor(it) && is_writer(view, it, &volume, slot))
+
+    // A volume that has a primary is on that node's disk, and its lease covers the other nodes.
+    for data in &mut all {
+        let mount = &container.mounts[data.mount as usize];
+        let name = service.spec.volume_name(mount, slot).filter(|_| mount.is_named_volume());
+        let record = name.and_then(|name| view.followed_volume(service.id, &name));
+        data.may_span_nodes &= record.is_none_or(|record| record.primary.is_none());
+    }
+    all
+}
+
+fn slot_number(key: SlotKey) -> u32 {
+    match key {
+        SlotKey::Replica(number) => number,
+        SlotKey::Node(_) => 0,
+    }
+}
+
+/// Returns the wait for a writer whose data has the same name, if it is the same data.
+fn wait_for<'a>(
+    decision: &ServiceDecision<'a>,
+    candidate: Candidate<'a, '_>,
+    data: &WritableData,
+    Writer { task, is_leaving, may_span_nodes }: Writer<'a>,
+) -> Option<Wait<'a>> {
+    // Global services keep one directory on each node.
+    let are_global = task.slot == Slot::Node && matches!(candidate.key, SlotKey::Node(_));
+    let is_live = decision.is_live(task);
+    if !data.may_span_nodes || !may_span_nodes || are_global {
+        let node = task.node.filter(|_| !task.status.state.is_terminal() || !is_leaving)?;
+        match candidate.node() {
+            Some(own) if own != node => return None,
+            Some(_) if is_live || !is_leaving => {}
+            None if is_live && is_leaving => {}
+            // The writer's node may return, and get the candidate.
+            _ => return Some(Wait::Placement),
+        }
+    }
+
+    if !is_leaving {
+        return Some(Wait::Holder { task, data: data.name.clone() });
+    }
+    let is_unplaced = task.is_active() && !task.holds_resources();
+    if is_live || is_unplaced {
+        return Some(Wait::Exit { task, data: Some(data.name.clone()) });
+    }
+    let until = fence::stopped_by(decision, task).filter(|until| *until > decision.now)?;
+    Some(Wait::Fence { task, until })
+}
+
+fn most_lasting(waits: Vec<Wait<'_>>) -> Option<Wait<'_>> {
+    waits.into_iter().min_by_key(|wait| match wait {
+        Wait::Holder { .. } => 0,
+        Wait::Exit { .. } | Wait::Fence { .. } => 1,
+        _ => 2,
     })
 }
 
-/// `true` if another service has given up one of the slot's volumes, but still writes to it.
-pub(crate) fn waits_for_former_writer(decision: &mut ServiceDecision<'_>, key: SlotKey) -> bool {
+/// `true` if the task has been released, and may have a process or be about to get one.
+fn may_write(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    task.desired >= TaskState::Running
+        && (task.is_active()
+            || task.holds_resources()
+            || fence::stopped_by(decision, task).is_some())
+}
+
+/// `None` if the task's template doesn't have the data.
+fn writer_of<'a>(
+    decision: &ServiceDecision<'a>,
+    task: &'a Task,
+    name: &DataName,
+    is_leaving: bool,
+) -> Option<Writer<'a>> {
     let view = decision.view;
-    let spec = &decision.service.spec;
-    let mut volumes = writable_volumes(view, spec, slot_of(key)).chain(writable_binds(spec));
-    let Some(writer) = volumes.find_map(|volume| former_writer(decision, &volume, key)) else {
-        return false;
+    let mut all = view.writable_data(task);
+    // A removed service's name is gone, and may have been this service's.
+    if view.service(task.service).is_none() {
+        let container = &view.revision(task.service, task.revision)?.spec.container;
+        let renamed = container.writable_data(&decision.service.spec.name, task.slot.number());
+        all = renamed.filter(|data| all.iter().any(|it| it.mount == data.mount)).collect();
+    }
+
+    let data = all.into_iter().find(|data| data.name == *name)?;
+    Some(Writer { task, is_leaving, may_span_nodes: data.may_span_nodes })
+}
+
+fn rivals_for<'a>(decision: &ServiceDecision<'a>, name: &DataName) -> Rc<Rivals<'a>> {
+    let mut known = decision.rivals.borrow_mut();
+    let find = || {
+        let mut rivals = Rivals::default();
+        let mut services = decision.view.services_mounting(name);
+        services.remove(&decision.service.id);
+        services.into_iter().for_each(|other| add_rival(decision, name, other, &mut rivals));
+        Rc::new(rivals)
     };
-
-    // Its update may be paused, so this wait can last.
-    if let Some(other) = view.service(writer.service) {
-        let what = format!("the task of {} that still writes to its volume", other.spec.name);
-        decision.waits_for = Some(waiting_for_task(view, &what, &writer));
-    }
-    decision.plan.wake(decision.now + OTHER_SERVICE_POLL);
-    true
+    Rc::clone(known.entry(name.clone()).or_insert_with(find))
 }
 
-fn slot_of(key: SlotKey) -> Slot {
-    match key {
-        SlotKey::Replica(number) => Slot::Replica(number),
-        SlotKey::Node(_) => Slot::Node,
-    }
-}
-
-/// Finds a task that writes to the volume, although its service is removed or no longer does. One
-/// on a node that is down only counts if the new task has to wait for that node anyway.
-fn former_writer(
-    decision: &ServiceDecision<'_>,
-    volume: &WritableVolume<'_>,
-    key: SlotKey,
-) -> Option<Arc<Task>> {
+fn add_rival<'a>(
+    decision: &ServiceDecision<'a>,
+    name: &DataName,
+    other: ServiceId,
+    rivals: &mut Rivals<'a>,
+) {
     let view = decision.view;
-    let slot = slot_of(key);
     let own = decision.service.id;
-    // A service that has shared the volume with that task must still be able to restart.
-    let is_newcomer = || {
-        let mut tasks = view.tasks_of_service(own);
-        !tasks.any(|it| it.status.ran_since > Timestamp::ZERO && writes_to(view, it, volume, slot))
-    };
-    let has_given_up = |task: &Task| match view.service(task.service) {
-        None => true,
-        Some(other) => {
-            let mut kept = writable_volumes(view, &other.spec, task.slot);
-            let has_left =
-                other.wanted_replicas() == Some(0) || kept.all(|it| it.name != volume.name);
-            other.id != own && volume.mount.is_named_volume() && has_left && is_newcomer()
-        }
-    };
-    let is_former = |task: &&Arc<Task>| is_writer(view, task, volume, slot) && has_given_up(task);
-    let on_node = |node: NodeId| view.tasks_on_node(node).find(is_former).cloned();
+    let tasks = view.tasks_of_service(other);
+    let tasks = tasks.filter(|task| may_write(decision, task) || is_next_in_slot(decision, task));
+    let writers = Vec::from_iter(tasks.filter_map(|task| writer_of(decision, task, name, false)));
+    let wants_data = view.service(other).is_some_and(|service| {
+        service.wanted_replicas() != Some(0) && service.spec.mount_writing_to(name).is_some()
+    });
+    if writers.is_empty() && !wants_data {
+        return;
+    }
 
-    match key {
-        SlotKey::Node(node) => on_node(node),
-        // A new service has yet to be given one of the records.
-        SlotKey::Replica(_) if volume.is_followed => {
-            let primaries = view.volumes_named(&volume.name).filter_map(|record| record.primary);
-            let mut nodes = primaries.filter(|it| is_up(view, *it) || volume.primary == Some(*it));
-            nodes.find_map(on_node)
-        }
-        SlotKey::Replica(_) => {
-            let tasks = decision.removed_tasks.get_or_init(|| tasks_of_removed_services(view));
-            tasks.iter().find(is_former).cloned()
+    let is_declared = view.is_sharing_declared(own, other, name);
+    rivals.is_contested |= !is_declared && view.service(other).is_some();
+    let own_rank = Precedence::of(decision, own, name);
+    let goes_first = !is_declared && Precedence::of(decision, other, name) > own_rank;
+    // A service that has run beside that task must be able to restart, however long it stays.
+    let has_shared = is_declared && own_rank.last_start > Timestamp::ZERO;
+
+    for writer in writers {
+        let task = writer.task;
+        let intent = data_intent(view, task, name);
+        let is_wanted = task.desired <= TaskState::Running && !task.status.is_unhealthy();
+        let counts = match intent {
+            _ if !may_write(decision, task) => goes_first,
+            DataIntent::Keeps => !is_declared,
+            DataIntent::GivesUp | DataIntent::Stalled => !(has_shared && is_wanted),
+        };
+        if counts {
+            let is_leaving = intent == DataIntent::GivesUp || !is_wanted;
+            rivals.writers.push(Writer { is_leaving, ..writer });
         }
     }
 }
 
-fn tasks_of_removed_services(view: &Snapshot) -> Vec<Arc<Task>> {
-    let next = |service: &ServiceId| view.next_service_with_tasks(Some(*service));
-    let services = successors(view.next_service_with_tasks(None), next);
-    let removed = services.filter(|service| view.service(*service).is_none());
-    let tasks = removed.flat_map(|service| view.tasks_of_service(service));
-    tasks.filter(|task| task.node.is_some_and(|node| is_up(view, node))).cloned().collect()
-}
-
-fn is_up(view: &Snapshot, node: NodeId) -> bool {
-    view.node(node).is_some_and(|node| !node.is_lost())
-}
-
-fn is_writer(view: &Snapshot, task: &Task, volume: &WritableVolume<'_>, slot: Slot) -> bool {
-    task.holds_resources() && writes_to(view, task, volume, slot)
-}
-
-fn writable_volumes<'a>(
-    view: &'a Snapshot,
-    spec: &'a ServiceSpec,
-    slot: Slot,
-) -> impl Iterator<Item = WritableVolume<'a>> {
-    spec.task.container.mounts.iter().filter(|mount| is_writable_volume(mount)).map(move |mount| {
-        let is_followed = spec.followed_volumes(slot).any(|(_, it)| it.source == mount.source);
-        let expanded = spec.volume_name(mount, slot.number()).filter(|_| is_followed);
-        let name = expanded.unwrap_or_else(|| mount.source.clone());
-
-        // The labels may be the volume's own, or so new that its record doesn't have them yet.
-        let record = view.volume_for(spec, &name);
-        let is_protected = mount.asks_for_protection()
-            || record.is_some_and(|record| record.policy().protection().is_some());
-        let primary = record.and_then(|it| it.primary);
-        WritableVolume { name, mount, primary, is_followed, is_protected }
-    })
-}
-
-/// A host's directory holds a database just as well, but only counts if its writer was removed.
-fn writable_binds(spec: &ServiceSpec) -> impl Iterator<Item = WritableVolume<'_>> {
-    let mounts = spec.task.container.mounts.iter();
-    mounts.filter(|it| it.kind == MountKind::Bind && !it.read_only).map(|mount| WritableVolume {
-        name: mount.source.clone(),
-        mount,
-        primary: None,
-        is_followed: false,
-        is_protected: false,
-    })
-}
-
-fn is_writable_volume(mount: &Mount) -> bool {
-    mount.is_named_volume() && !mount.read_only
-}
-
-/// `true` if the task's own template mounts the volume that `slot` uses, for writing.
-fn writes_to(view: &Snapshot, task: &Task, volume: &WritableVolume<'_>, slot: Slot) -> bool {
-    let Some(revision) = view.revision(task.service, task.revision) else { return false };
-    let has_same_template = |mount: &Mount| {
-        mount.source == volume.mount.source
-            && (task.slot == slot || !mount.source.contains(".Task.Slot"))
+/// `true` if the task waits to be released, or has exited and is about to be restarted.
+fn is_next_in_slot(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let view = decision.view;
+    let restarts = || {
+        let rules = view.service(task.service).and_then(|it| SlotRules::of(view, it, decision.now));
+        rules.is_some_and(|it| matches!(it.outcome_of(task), SlotOutcome::Restarting(_)))
     };
-    let mounts = revision.spec.container.mounts.iter();
-    let mut mounts = mounts.filter(|it| it.kind == volume.mount.kind && !it.read_only);
-    mounts.any(|mount| mount.source == volume.name || has_same_template(mount))
+    task.is_active() || task.desired <= TaskState::Running && restarts()
+}
+
+/// Of two services that both wait for data that they may not share, the greater one starts. So the
+/// holder keeps its data through a restart, and two new services can't both take it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence {
+    is_writing: bool,
+    last_start: Timestamp,
+    age: Reverse<(Timestamp, ServiceId)>,
+}
+
+impl Precedence {
+    fn of(decision: &ServiceDecision<'_>, service: ServiceId, name: &DataName) -> Self {
+        let view = decision.view;
+        let tasks = view.tasks_of_service(service);
+        let tasks =
+            Vec::from_iter(tasks.filter(|it| writer_of(decision, it, name, false).is_some()));
+        let created = view.service(service).map_or(Timestamp::ZERO, |it| it.meta.created);
+        Self {
+            is_writing: tasks
+                .iter()
+                .any(|it| it.desired >= TaskState::Running && decision.is_live(it)),
+            last_start: tasks.iter().map(|task| task.status.ran_since).max().unwrap_or_default(),
+            age: Reverse((created, service)),
+        }
+    }
 }

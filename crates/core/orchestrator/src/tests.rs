@@ -10,8 +10,10 @@ mod paused;
 mod preparation;
 mod secret_drivers;
 mod secrets;
+mod shares;
 mod single_writer;
 mod stack_rollback;
+mod unhealthy;
 mod updates;
 
 use base::{IdGenerator, Timestamp};

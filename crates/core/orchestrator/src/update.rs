@@ -5,9 +5,9 @@
 
 use base::Timestamp;
 use rollout::SlotView;
-use state::RollbackTarget;
+use state::{ChangeAuthor, RollbackTarget};
 use types::{
-    ConditionCode, FailureAction, SlotKey, Task, TaskState, UpdateCause, UpdateConfig,
+    ConditionCode, FailureAction, SlotKey, Task, TaskCause, TaskState, UpdateCause, UpdateConfig,
     UpdateDetail, UpdateOrder, UpdateState, UpdateStatus,
 };
 
@@ -168,14 +168,18 @@ pub(crate) fn why_not_running(
         return format!("task {slot} did not listen on {which} before the update's deadline");
     }
 
-    let waits_for = decision.service.reasons.iter().find(|reason| reason.decider != "orchestrator");
-    let cause = match (&task.status.error, waits_for) {
-        (Some(error), _) => format!(": {error}"),
-        (None, Some(reason)) if task.status.state < TaskState::Assigned => {
-            format!(": {}", reason.message)
+    let reasons = || decision.service.reasons.iter();
+    let is_held = matches!(task.status.cause(), TaskCause::AwaitsWriter | TaskCause::DataHeld);
+    let cause = match task.status.error.as_deref() {
+        Some(error) => Some(error),
+        None if is_held => task.status.message.as_deref(),
+        None if task.status.state < TaskState::Assigned => {
+            let reason = reasons().find(|it| it.decider != ChangeAuthor::Orchestrator.name());
+            reason.map(|reason| reason.message.as_str())
         }
-        _ => String::new(),
+        None => reasons().find(|it| it.code.awaits_other_task()).map(|it| it.message.as_str()),
     };
+    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
     format!("task {slot} is still {}{cause}", task.status.state.name())
 }
 

@@ -8,6 +8,7 @@ use types::{Task, TaskState};
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::is_eligible;
 use crate::restart::reset_backoff;
+use crate::start::Start;
 
 /// Stops the slot's tasks whose volumes are elsewhere. Returns `true` if there were any.
 pub(crate) fn stop_for_volumes(
@@ -21,7 +22,7 @@ pub(crate) fn stop_for_volumes(
         any = true;
         if task.id != current.id {
             decision.desire(task, TaskState::Shutdown);
-        } else if decision.replace(slot.key, task, TaskState::Ready) {
+        } else if decision.replace(slot, task, Start::Later) {
             reset_backoff(decision, slot.key, task);
         }
     }

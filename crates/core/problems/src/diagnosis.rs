@@ -57,6 +57,7 @@ impl Topic {
             ProblemKind::CrashLoop | ProblemKind::BelowReplicas | ProblemKind::JobFailed => {
                 &[Self::PausedUpdate, Self::Tasks, Self::SlowStart]
             }
+            ProblemKind::DataHeld => &[Self::Tasks],
             ProblemKind::PortNotListening => &[Self::Listening],
             ProblemKind::ServiceUnreachable => &[Self::Publishing],
             _ => &[],
@@ -174,7 +175,8 @@ impl<'a> Examiner<'a> {
                 Topic::SetAside => own(self.set_aside()),
                 Topic::PausedUpdate | Topic::RolledBackUpdate => self.failed_update(topic),
                 Topic::Tasks => {
-                    let symptom = self.unplaced().or_else(|| self.failing_tasks());
+                    let symptom = self.held_data().or_else(|| self.unplaced());
+                    let symptom = symptom.or_else(|| self.failing_tasks());
                     own(symptom.or_else(|| self.unallocated()))
                         .or_else(|| self.unready_dependency())
                 }

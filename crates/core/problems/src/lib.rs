@@ -58,6 +58,7 @@ pub enum ProblemKind {
     VolumeUnavailable,
     WritesLost,
     UpdatePaused,
+    DataHeld,
     CrashLoop,
     BelowReplicas,
     UpdateRolledBack,
@@ -87,7 +88,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::ReplacementDelayed,
@@ -99,6 +100,7 @@ impl ProblemKind {
         Self::VolumeUnavailable,
         Self::WritesLost,
         Self::UpdatePaused,
+        Self::DataHeld,
         Self::CrashLoop,
         Self::BelowReplicas,
         Self::UpdateRolledBack,
@@ -142,6 +144,7 @@ impl ProblemKind {
             Self::VolumeUnavailable => "volume-unavailable",
             Self::WritesLost => "writes-lost",
             Self::UpdatePaused => "update-paused",
+            Self::DataHeld => "data-held",
             Self::CrashLoop => "crash-loop",
             Self::BelowReplicas => "below-replicas",
             Self::UpdateRolledBack => "update-rolled-back",

@@ -52,11 +52,16 @@ pub(crate) fn find(
     if service.spec.mode.is_job() {
         let overdue = || crate::schedules::overdue_job(view, service, now);
         return Vec::from_iter(
-            check.failed_job().or_else(|| check.unfinished_job()).or_else(overdue),
+            check
+                .held_data()
+                .or_else(|| check.failed_job())
+                .or_else(|| check.unfinished_job())
+                .or_else(overdue),
         );
     }
     let missing = || if is_complete { None } else { check.below_replicas() };
-    let availability = check.crash_loop().or_else(missing).or_else(|| check.blocked_drain());
+    let failing = check.held_data().or_else(|| check.crash_loop());
+    let availability = failing.or_else(missing).or_else(|| check.blocked_drain());
     let found = [check.update(), availability, check.silent_port(), check.unreachable(facts)];
     found.into_iter().flatten().collect()
 }
@@ -100,6 +105,12 @@ impl ServiceCheck<'_> {
                 format!("the last update of service {name} failed and was rolled back{reason}");
             self.problem(ProblemKind::UpdateRolledBack, message, self.explain())
         })
+    }
+
+    fn held_data(&self) -> Option<Problem> {
+        let held = rollout::held_data(self.view, self.service)?;
+        let message = format!("service {} can't start a task: {}", self.name, held.message);
+        Some(self.problem(ProblemKind::DataHeld, message, self.explain()).about(AVAILABILITY))
     }
 
     fn crash_loop(&self) -> Option<Problem> {

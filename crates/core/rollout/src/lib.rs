@@ -15,6 +15,7 @@ mod slots;
 mod table;
 mod tasks;
 mod versions;
+mod writers;
 
 pub use decide::{Decided, decide};
 pub use outcome::{SlotOutcome, SlotRules};
@@ -27,3 +28,4 @@ pub use tasks::{
     STABLE_RUN, crash_loops, exit_deadline, is_crash_looping, is_up_to_date, last_exit,
 };
 pub use versions::{has_failed, is_rolling_out, was_stack_rolled_back};
+pub use writers::{DataIntent, HeldData, data_intent, held_data};

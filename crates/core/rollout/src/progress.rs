@@ -2,6 +2,7 @@
 //!
 //! It follows from the state alone, so every manager and every client gets the same one.
 
+mod data;
 mod held;
 mod runs;
 mod tally;
@@ -153,6 +154,7 @@ impl Judge<'_> {
             .withdrawn()
             .or_else(|| self.paused())
             .or_else(|| self.set_aside())
+            .or_else(|| self.waiting_for_user())
             .or_else(|| self.held())
             .unwrap_or_else(|| self.by_tasks());
 
@@ -441,7 +443,9 @@ impl Judge<'_> {
     fn is_moving(&self) -> bool {
         self.tasks().any(|task| self.view.phase(task) == TaskPhase::Starting)
             || self.is_shutting_down()
-            || self.reasons().any(|reason| reason.code == ReasonCode::WaitsForExit)
+            || self
+                .reasons()
+                .any(|it| matches!(it.code, ReasonCode::WaitsForExit | ReasonCode::WaitsForWriter))
     }
 
     fn is_shutting_down(&self) -> bool {
@@ -460,6 +464,9 @@ impl Judge<'_> {
         let texts: Vec<&str> = reasons.map(|reason| reason.message.as_str()).collect();
         if !texts.is_empty() {
             return Some(texts.join("; "));
+        }
+        if let Some(writer) = self.awaited_writer() {
+            return Some(writer);
         }
         if let Some(update) = self.service.update.as_ref().filter(|it| it.detail().waits_for_disk) {
             return Some(update.message.clone());
@@ -510,8 +517,7 @@ impl Judge<'_> {
     }
 
     fn newest_failure(&self, is_relevant: impl Fn(&Task) -> bool) -> Option<&Task> {
-        let has_failed =
-            |task: &Task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+        let has_failed = |task: &Task| task.status.has_failed() || task.status.is_unhealthy();
         let failed = self.tasks().filter(|task| has_failed(task) && is_relevant(task));
         failed.max_by_key(|task| task.status.at)
     }

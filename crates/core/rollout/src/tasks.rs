@@ -41,8 +41,10 @@ pub fn is_crash_looping(view: &Snapshot, task: &Task, since: Timestamp, now: Tim
 
     let restarts = history.times.iter().filter(|at| **at >= since).count();
     // The last failure only enters the history once its delay has passed.
-    let failures = restarts.min(history.attempts as usize) + usize::from(task.status.has_failed());
+    let has_failed = task.status.has_failed() || task.status.is_unhealthy();
+    let failures = restarts.min(history.attempts as usize) + usize::from(has_failed);
     let is_stable = match task.status.state {
+        _ if has_failed => false,
         TaskState::Running => now.since(task.status.at) >= STABLE_RUN,
         state => state == TaskState::Complete,
     };
@@ -69,8 +71,9 @@ pub fn exit_deadline(view: &Snapshot, task: &Task) -> Timestamp {
 #[must_use]
 pub fn last_exit<'a>(view: &'a Snapshot, task: &Task) -> Option<&'a Task> {
     let of_slot = view.tasks_of_service(task.service).filter(|it| it.slot_key() == task.slot_key());
-    let ended =
-        of_slot.filter(|it| it.status.has_failed() || it.status.state == TaskState::Complete);
+    let ended = of_slot.filter(|it| {
+        it.status.has_failed() || it.status.is_unhealthy() || it.status.state == TaskState::Complete
+    });
     ended.max_by_key(|it| it.meta.spec_version).map(|it| &**it)
 }
 

@@ -132,7 +132,7 @@ impl Snapshot {
                 || is_baseline && self.follows(Gate::VersionOutcomes)
         });
         if !current && !self.revision_users.contains_key(&key) {
-            self.revisions.remove(&key);
+            self.drop_revision(key);
         }
     }
 }

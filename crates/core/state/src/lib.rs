@@ -9,6 +9,7 @@ mod apply;
 mod census;
 mod change;
 mod csi;
+mod data_index;
 mod decide;
 mod declare_sharing;
 mod definitions;

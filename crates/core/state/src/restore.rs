@@ -73,7 +73,7 @@ impl SnapshotBuilder {
     }
 
     pub fn revision(&mut self, revision: Revision) {
-        self.state.revisions.insert((revision.service, revision.number), Arc::new(revision));
+        self.state.store_revision(revision);
     }
 
     pub fn task(&mut self, task: Task) {

@@ -17,6 +17,8 @@ pub enum ServiceClass {
     /// It is global or rebalances, so it may want a task on any node.
     WatchesNodes,
     HasReasons,
+    /// It waits for a task that may belong to another service.
+    AwaitsOtherTask,
     HasMounts,
     FollowsTag,
     OneOff,
@@ -25,9 +27,10 @@ pub enum ServiceClass {
 }
 
 impl ServiceClass {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::WatchesNodes,
         Self::HasReasons,
+        Self::AwaitsOtherTask,
         Self::HasMounts,
         Self::FollowsTag,
         Self::OneOff,
@@ -41,6 +44,7 @@ impl ServiceClass {
                 spec.mode.is_global() || spec.labels.contains_key(labels::REBALANCE)
             }
             Self::HasReasons => !service.reasons.is_empty(),
+            Self::AwaitsOtherTask => service.reasons.iter().any(|it| it.code.awaits_other_task()),
             Self::HasMounts => !spec.task.container.mounts.is_empty(),
             Self::FollowsTag => spec.labels.contains_key(labels::FOLLOW_TAG),
             Self::OneOff => spec.is_one_off(),

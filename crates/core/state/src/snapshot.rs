@@ -34,6 +34,7 @@ pub struct Tables {
     pub(crate) nodes: OrdMap<NodeId, Arc<Node>>,
     pub(crate) services: crate::service_table::ServiceTable,
     pub(crate) revisions: OrdMap<(ServiceId, u64), Arc<Revision>>,
+    pub(crate) data_index: crate::data_index::DataIndex,
     pub(crate) tasks: crate::task_table::TaskTable,
     pub(crate) tallies: OrdMap<(ServiceId, SlotKey), Arc<RestartHistory>>,
     /// Nodes that were removed: their certificates are refused until then.

@@ -27,6 +27,7 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
         ("services", fresh.services == view.services),
         ("nodes", fresh.node_indexes == view.node_indexes),
         ("tasks", fresh.tasks == view.tasks),
+        ("data_index", fresh.data_index == view.data_index),
         ("by_node", fresh.by_node == view.by_node),
         ("fresh", fresh.fresh == view.fresh),
         ("pending", fresh.pending == view.pending),

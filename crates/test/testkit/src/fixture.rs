@@ -513,6 +513,12 @@ fn set_task(task: &mut TaskSpec, key: &str, value: &str) -> Option<()> {
             read_only: value.ends_with(":ro"),
             ..types::Mount::default()
         }),
+        "bind" => task.container.mounts.push(types::Mount {
+            kind: types::MountKind::Bind,
+            source: value.to_owned(),
+            target: "/host".to_owned(),
+            ..types::Mount::default()
+        }),
         "image" => value.clone_into(&mut task.container.image),
         // Fixture tokens can't contain spaces.
         "constraint" => task.placement.constraints.push(value.replace("soft:", "prefer ")),

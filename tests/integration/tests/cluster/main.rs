@@ -92,6 +92,7 @@ mod scale;
 mod second_writers;
 mod service;
 mod shared_images;
+mod shares;
 mod signals;
 mod sites;
 mod slow_links;

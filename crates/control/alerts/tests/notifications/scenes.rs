@@ -137,6 +137,11 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
              task web.1 @a failed desired=shutdown exit=1
              task web.1 @a ready desired=ready",
         ),
+        ProblemKind::DataHeld => nodes_and(
+            "service web mount=data
+             reason web orchestrator data-held since=11:59:00 count=1 service db has volume data
+             task web.1 @a ready desired=ready",
+        ),
         ProblemKind::BelowReplicas => nodes_and("service web\ntask web.1 pending"),
         ProblemKind::UpdateRolledBack => rolled_back(now),
         ProblemKind::DrainBlocked => nodes_and(

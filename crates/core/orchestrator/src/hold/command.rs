@@ -8,13 +8,15 @@ use base::IdGenerator;
 use scheduler::Succession;
 use state::TaskPhase;
 use types::delivery::{Hold, HoldCause, HoldPhase, HoldStep, PRE_DEPLOY_TASK, Verdict};
-use types::{SlotKey, Task, TaskId, TaskState};
+use types::{Task, TaskId, TaskState};
 
 use super::is_overdue;
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::drain_deadline;
 use crate::judgement::last_stop;
-use crate::{fence, preparation, single_writer};
+use crate::start::Candidate;
+use crate::wait::Wait;
+use crate::{fence, preparation, start};
 
 /// How many finished commands are kept for their logs.
 const FINISHED_KEPT: usize = 3;
@@ -75,15 +77,11 @@ fn start(decision: &mut ServiceDecision<'_>, ids: &mut IdGenerator) -> Option<Ho
     Some(HoldStep::RunCommand(TaskId(ids.generate())))
 }
 
-/// `true` if no other task keeps the command from running.
-fn has_made_way(decision: &mut ServiceDecision<'_>, command: Option<TaskId>) -> bool {
-    if single_writer::waits_for_former_writer(decision, SlotKey::Replica(1)) {
-        return false;
-    }
-
+/// `true` if the command must run alone, and another of the service's tasks may still run.
+pub(crate) fn awaits_replicas(decision: &ServiceDecision<'_>, command: &Task) -> bool {
     let tasks = decision.view.tasks_of_service(decision.service.id);
-    let mut others = tasks.filter(|task| Some(task.id) != command);
-    !is_exclusive(decision) || !others.any(|task| task.is_active() || may_write(decision, task))
+    let mut others = tasks.filter(|task| task.id != command.id);
+    is_exclusive(decision) && others.any(|task| task.is_active() || may_write(decision, task))
 }
 
 fn is_command_overdue(decision: &mut ServiceDecision<'_>, task: &Task) -> bool {
@@ -120,14 +118,21 @@ pub(crate) fn decide_commands(decision: &mut ServiceDecision<'_>) {
         return;
     }
 
+    // A task on a lost node makes way when its isolation timeout expires.
+    for task in decision.view.tasks_of_service(service.id) {
+        if let Some(until) = fence::stopped_by(decision, task).filter(|it| *it > decision.now) {
+            decision.plan.wake(until);
+        }
+    }
+
     let commands = commands(decision);
     for (age, task) in commands.iter().rev().enumerate() {
         let is_current = service.hold().is_some_and(|hold| hold.command == Some(task.id));
         if task.desired <= TaskState::Running {
             if must_stop(decision, task, is_current) {
                 decision.desire(task, TaskState::Shutdown);
-            } else if task.desired == TaskState::Ready && has_made_way(decision, Some(task.id)) {
-                decision.desire(task, TaskState::Running);
+            } else if task.desired == TaskState::Ready {
+                start::decide_release(decision, None, task);
             }
         } else if age >= FINISHED_KEPT && !task.holds_resources() {
             decision.delete(task.id);
@@ -165,7 +170,9 @@ fn could_start(decision: &mut ServiceDecision<'_>, command: &Task, working: &[&T
         let successions = working.iter().map(|old| Succession { old, new: command });
         preparation::place_successors(decision, successions.collect());
     }
+    let candidate = Candidate::waiting(decision, None, command);
     preparation::is_prepared(decision, command)
+        && !matches!(start::start_blocker(decision, candidate), Some(Wait::Holder { .. }))
 }
 
 fn replicas<'a>(decision: &ServiceDecision<'a>) -> impl Iterator<Item = &'a Task> + use<'a> {
@@ -216,10 +223,10 @@ fn is_exclusive(decision: &ServiceDecision<'_>) -> bool {
 }
 
 /// On a lost node, a task is stopped by its isolation timeout or by its volume's lease.
-fn may_write(decision: &mut ServiceDecision<'_>, task: &Task) -> bool {
+fn may_write(decision: &ServiceDecision<'_>, task: &Task) -> bool {
     decision.is_live(task)
         || task.is_active() && task.node.is_none()
-        || fence::stopped_by(decision, task).is_some_and(|until| !decision.has_come(until))
+        || fence::stopped_by(decision, task).is_some_and(|until| until > decision.now)
 }
 
 fn is_reachable(decision: &ServiceDecision<'_>, task: &Task) -> bool {

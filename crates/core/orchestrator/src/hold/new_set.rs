@@ -11,6 +11,7 @@ use types::{SlotKey, Task, TaskState};
 use super::{is_overdue, missed_deadline};
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::job::Slots;
+use crate::start::Start;
 use crate::{drain_and_rebalance, restart, update};
 
 pub(super) fn next_step(
@@ -48,7 +49,7 @@ pub(super) fn next_step(
 
 fn has_failed(decision: &ServiceDecision<'_>, task: &Task) -> bool {
     let phase = decision.view.phase(task);
-    matches!(phase, TaskPhase::Ended(TaskEnd::Succeeded | TaskEnd::Failed))
+    matches!(phase, TaskPhase::Unhealthy | TaskPhase::Ended(TaskEnd::Succeeded | TaskEnd::Failed))
         && task.desired <= TaskState::Running
 }
 
@@ -78,7 +79,7 @@ pub(super) fn decide_tasks(
     for slot in &kept {
         // The slot's restart history belongs to the stable task, so there is no back-off.
         if let Some(lost) = slot.current().filter(|task| task.status.state.is_terminal()) {
-            decision.replace(slot.key, lost, TaskState::Running);
+            decision.replace(slot, lost, Start::InTurn);
         } else {
             restart::decide_slot(decision, slot);
         }

@@ -7,7 +7,7 @@ use types::{Service, VersionCause};
 
 use super::{command, is_overdue, missed_deadline};
 use crate::decision::ServiceDecision;
-use crate::dependencies::{POLL_PERIOD, may_start, waiting_for_task};
+use crate::dependencies::{await_prerequisite, unmet_dependency, waiting_for_task};
 
 /// A stack is deployed with one request for each secret, config and service, in any order. This
 /// gives the rest of them time to arrive.
@@ -35,17 +35,15 @@ pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Opti
         return Some(HoldStep::Fail(verdict));
     }
 
-    decision.waits_for = command::unfinished(decision)
+    let awaited = command::unfinished(decision)
         .map(|task| waiting_for_task(decision.view, "an earlier pre-deploy command", task))
         .or_else(|| others.iter().find_map(|other| unfinished(decision, other)))
-        .or_else(|| others.iter().find_map(|other| awaited_update(decision, hold, other)));
-    // The command needs its database as much as a first replica does.
-    if decision.waits_for.is_none() && (spec.pre_deploy().is_none() || may_start(decision)) {
-        return Some(HoldStep::Advance);
-    }
+        .or_else(|| others.iter().find_map(|other| awaited_update(decision, hold, other)))
+        // The command needs its database as much as a first replica does.
+        .or_else(|| spec.pre_deploy().and_then(|_| unmet_dependency(decision)));
+    let Some(reason) = awaited else { return Some(HoldStep::Advance) };
 
-    decision.plan.wake(decision.now + POLL_PERIOD);
-    let reason = decision.waits_for.clone()?;
+    await_prerequisite(decision, reason.clone());
     (is_update && is_overdue(decision, hold.since)).then(|| HoldStep::Fail(missed_deadline(reason)))
 }
 
@@ -67,7 +65,10 @@ fn awaited_update(decision: &ServiceDecision<'_>, hold: &Hold, job: &Service) ->
 }
 
 /// Returns the outcomes of the slots in a job's run, unless the run is complete.
-fn open_run<'a>(decision: &ServiceDecision<'a>, job: &'a Service) -> Option<Vec<SlotOutcome<'a>>> {
+fn open_run<'a, 'd: 'a>(
+    decision: &ServiceDecision<'d>,
+    job: &'a Service,
+) -> Option<Vec<SlotOutcome<'a>>> {
     let run = job.run.as_ref().filter(|run| !run.has_ended())?;
     Some(SlotRules::of(decision.view, job, decision.now)?.outcomes(run.revision))
 }

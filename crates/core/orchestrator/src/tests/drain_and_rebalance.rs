@@ -77,7 +77,11 @@ fn a_fenced_task_is_replaced_only_after_its_node_has_stopped_it() {
          task web.1 @a running desired=shutdown
          task web.1 @b ready desired=ready age=20s";
     // A minute, three seconds for the clocks, and ten to stop.
-    check(&text.replace("AGE", "20s"), "wake 12:00:53");
+    check(
+        &text.replace("AGE", "20s"),
+        "reason web waits-for-exit x1 waiting for the isolation timeout of task web.1 on node a
+         wake 12:00:53",
+    );
     check(&text.replace("AGE", "73s"), "running web.1");
 }
 
@@ -94,14 +98,19 @@ fn a_fenced_task_waits_for_whatever_was_in_its_slot() {
          task web.1 @gone orphaned desired=shutdown age=20s
          task web.1 @b ready desired=ready age=20s"
     );
-    check(&removed, "wake 12:00:53");
+    check(&removed, "reason web waits-for-exit x1 waiting for the isolation timeout of task web.1 on a removed node
+         wake 12:00:53");
     // On a reachable node, it waits however long the stop takes.
     let slow = format!(
         "{text}
          task web.1 @b running desired=shutdown age=3600s
          task web.1 @b ready desired=ready age=3600s"
     );
-    check(&slow, "");
+    check(
+        &slow,
+        "reason web exit-overdue x1 waiting for task web.1 on node b to exit: its grace period is \
+         over, so reboot that node or switch it off",
+    );
     check(&slow.replace(" isolation-stop=60s", ""), "running web.1");
 }
 

@@ -104,7 +104,11 @@ fn fenced(text: &str) -> String {
 fn a_fenced_task_may_return_until_its_replacement_is_released() {
     let prepared = "task web.1 @b ready desired=ready age=20s";
     assert_eq!(stopped(&fenced(&lost(""))), []);
-    check(&fenced(&lost(prepared)), "wake 12:00:53");
+    check(
+        &fenced(&lost(prepared)),
+        "reason web waits-for-exit x1 waiting for the isolation timeout of task web.1 on node a
+         wake 12:00:53",
+    );
     assert_eq!(stopped(&fenced(&back(prepared))), [TaskState::Ready]);
 
     let expired = fenced(&lost(prepared)).replace("since=20s", "since=73s");

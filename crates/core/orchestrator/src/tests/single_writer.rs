@@ -1,4 +1,4 @@
-//! A replicated or backed-up volume never gets a second writer on its primary.
+//! Data gets a second writer only if the user has declared that, and never on a protected volume.
 
 use testkit::fixture;
 
@@ -50,8 +50,8 @@ fn a_task_waits_for_every_kind_of_predecessor_however_long_it_takes() {
         assert!(plan("shutdown", "").contains("create web.1 running"), "{predecessor}");
 
         let prepared = "task web.1 @a ready desired=ready age=600s";
-        assert!(!plan("running", prepared).contains("web.1"), "{predecessor}");
-        assert!(plan("shutdown", prepared).contains("web.1"), "{predecessor}");
+        assert!(!plan("running", prepared).contains("running web.1"), "{predecessor}");
+        assert!(plan("shutdown", prepared).contains("running web.1"), "{predecessor}");
     }
 }
 
@@ -90,11 +90,11 @@ fn another_service_may_share_the_volume() {
 }
 
 #[test]
-fn start_first_is_a_warning_for_each_writable_volume() {
+fn settings_that_a_protected_volume_overrides_get_a_warning() {
     for (options, label, expected) in [
         ("mount=data update.order=start-first", "shoal.copies=1", Some("only one writer")),
         ("mount=data rollback.order=start-first", "shoal.backup=/b", Some("only one writer")),
-        ("mount=data update.order=start-first", "", Some("at the same time")),
+        ("mount=data update.order=start-first", "", None),
         ("mount=data:ro update.order=start-first", "shoal.copies=1", None),
         ("mount=own-{{.Task.ID}} update.order=start-first", "", None),
         ("mount=data replicas=2", "shoal.copies=1", Some("use one replica")),

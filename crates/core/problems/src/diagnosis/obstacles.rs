@@ -3,7 +3,7 @@
 use base::Millis;
 use rollout::Wait;
 use types::delivery::ProgressState;
-use types::{ReasonCode, Service, ServiceSpec, Task, TaskState, labels};
+use types::{ReasonCode, Service, ServiceSpec, Task, TaskCause, TaskState, labels};
 
 use super::remedy::{Remedy, Setting};
 use super::{Examiner, Finding, Symptom, Topic};
@@ -13,6 +13,26 @@ impl<'a> Examiner<'a> {
         let reason = self.reason(&ReasonCode::SetAside)?;
         let remedy = Remedy::command("this is a bug in Shoal; to see what to do", &["status"]);
         Some(Symptom::new(format!("{}: {}", self.subject(), reason.message), remedy))
+    }
+
+    /// Finds a writer that the service's task waits for, and that only the user can remove.
+    pub(super) fn held_data(&self) -> Option<Symptom> {
+        let (message, advice) = match rollout::held_data(self.view, self.service) {
+            Some(held) => (
+                held.message,
+                format!(
+                    "stop or remove the other writer; if both are meant to write at once, add the \
+                     label {}=true",
+                    labels::SHARED_DATA
+                ),
+            ),
+            None => (
+                self.reason(&ReasonCode::ExitOverdue)?.message.as_str(),
+                "find out on that node why the process doesn't exit, or reboot the node".to_owned(),
+            ),
+        };
+        let cause = format!("{} cannot start a task: {message}", self.subject());
+        Some(Symptom::new(cause, Remedy::advice(&advice)))
     }
 
     /// Finds a port or an address that the managers can't give to the service.
@@ -78,6 +98,7 @@ impl<'a> Examiner<'a> {
         let is_slow = |task: &&Task| {
             task.is_active()
                 && task.status.state == TaskState::Starting
+                && !matches!(task.status.cause(), TaskCause::AwaitsWriter | TaskCause::DataHeld)
                 && self.now.since(task.status.at) >= SLOW_START
                 && self.view.node_of(task).is_some_and(|node| !node.is_lost())
         };

@@ -168,3 +168,30 @@ fn a_crash_loop_only_fails_the_version_that_is_crashing() {
         assert_eq!(verdict(&fixed, intent, 0).state, ProgressState::Working);
     }
 }
+
+#[test]
+fn a_holder_that_stays_fails_the_wait_and_is_named() {
+    let lines = "service web mount=data
+         reason web orchestrator data-held since=12:00:00 count=1 volume data is held by task db.1
+         task web.1 @a ready desired=ready";
+    assert_eq!(state(lines, 1), ProgressState::Working);
+    let failed = verdict(lines, WaitIntent::Update, 2);
+    assert_eq!(failed.state, ProgressState::Failed);
+    assert!(failed.message.contains("db.1"), "{failed:?}");
+
+    assert_eq!(state(&lines.replace("data-held", "waits-for-writer"), 60), ProgressState::Working);
+    assert_eq!(state(&lines.replace("data-held", "exit-overdue"), 0), ProgressState::Blocked);
+}
+
+#[test]
+fn a_nodes_holder_fails_the_wait_unless_its_update_is_about_to_stop_it() {
+    let held = "service web mount=data
+         task web.1 @a starting cause=data-held
+         service db mount=data";
+    assert_eq!(state(&format!("{held}\ntask db.1 @a running"), 2), ProgressState::Failed);
+
+    let moved = format!("{held}\nchange db mount=\ntask db.1 @a running rev=old");
+    assert_eq!(state(&moved, 60), ProgressState::Working);
+    let paused = format!("{moved}\nupdate db paused since=11:59:00");
+    assert_eq!(state(&paused, 60), ProgressState::Failed);
+}

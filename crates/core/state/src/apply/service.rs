@@ -329,7 +329,7 @@ impl Snapshot {
         {
             revision.default_log_driver = self.cluster().and_then(|it| it.spec.log_driver.clone());
         }
-        self.revisions.insert((service, number), Arc::new(revision));
+        self.store_revision(revision);
     }
 
     pub(crate) fn with_service(

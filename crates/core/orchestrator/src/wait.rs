@@ -1,0 +1,162 @@
+//! The reasons for which a task, or a whole service, may not start yet, and how each of them ends.
+
+use base::Timestamp;
+use state::Snapshot;
+use types::writable_data::DataName;
+use types::{ReasonCode, ServiceId, Slot, Task, labels};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Wait<'a> {
+    /// The plan changes something that the answer depends on, so the next plan decides.
+    NextPlan,
+    /// Whether another task has the same data depends on the node that this one gets.
+    Placement,
+    /// A predecessor keeps running, or may return, until the task is prepared.
+    Preparation,
+    RestartDelay(Timestamp),
+    /// A predecessor is exiting. They share no data, so the task starts at `until` regardless.
+    Predecessor {
+        until: Timestamp,
+    },
+    /// A task that must never run twice may still run on a node that is down.
+    Fence {
+        task: &'a Task,
+        until: Timestamp,
+    },
+    /// A task that must not overlap with this one is leaving. No timeout ends this wait.
+    Exit {
+        task: &'a Task,
+        data: Option<DataName>,
+    },
+    /// Another service keeps the data.
+    Holder {
+        task: &'a Task,
+        data: DataName,
+    },
+    /// A pre-deploy command needs the replicas to stop first.
+    Replicas,
+    /// A job may be replacing the removed service of this task.
+    RemovedService(&'a Task),
+    /// Another service, or an earlier run, has to get further first. The text says which.
+    Prerequisite(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitEnd {
+    /// By then the wait is over, or has turned into one for the user.
+    At(Timestamp),
+    /// It ends with another step of the managers, which has a deadline or a reason of its own.
+    WithStep,
+    /// Only the user can end it, and its reason says how.
+    ByUser,
+}
+
+impl Wait<'_> {
+    pub(crate) fn end(&self, view: &Snapshot, now: Timestamp) -> WaitEnd {
+        match *self {
+            Self::RestartDelay(until) | Self::Predecessor { until } | Self::Fence { until, .. } => {
+                WaitEnd::At(until)
+            }
+            // It has yet to be told to stop.
+            Self::Exit { task, .. } if task.is_active() && !task.status.is_unhealthy() => {
+                WaitEnd::WithStep
+            }
+            Self::Exit { task, .. } => match rollout::exit_deadline(view, task) {
+                due if due > now && !is_on_old_node(view, task) => WaitEnd::At(due),
+                _ => WaitEnd::ByUser,
+            },
+            Self::Holder { .. } => WaitEnd::ByUser,
+            Self::NextPlan
+            | Self::Placement
+            | Self::Preparation
+            | Self::Replicas
+            | Self::RemovedService(_)
+            | Self::Prerequisite(_) => WaitEnd::WithStep,
+        }
+    }
+
+    /// `true` if no change to the service itself ends the wait. Only its stored reason gets the
+    /// service decided again, so that reason must not be displaced.
+    pub(crate) fn is_for_other_service(&self, own: ServiceId) -> bool {
+        match self {
+            Self::Fence { task, .. }
+            | Self::Exit { task, .. }
+            | Self::Holder { task, .. }
+            | Self::RemovedService(task) => task.service != own,
+            _ => false,
+        }
+    }
+
+    /// The reason to store. `None` for the steps of every replacement, which the tasks' states show.
+    pub(crate) fn reason(&self, view: &Snapshot, now: Timestamp) -> Option<(ReasonCode, String)> {
+        Some(match self {
+            Self::NextPlan
+            | Self::Placement
+            | Self::Preparation
+            | Self::RestartDelay(_)
+            | Self::Predecessor { .. }
+            | Self::Replicas => return None,
+            Self::Fence { task, .. } => (
+                ReasonCode::WaitsForExit,
+                format!("waiting for the isolation timeout of {}", describe(view, task)),
+            ),
+            Self::Exit { task, data } => {
+                exit_reason(view, task, data.as_ref(), self.end(view, now))
+            }
+            Self::Holder { task, data } => (
+                ReasonCode::DataHeld,
+                format!(
+                    "{data} is held by {}: stop or remove that service, or share the data with the \
+                     label {}=true",
+                    describe(view, task),
+                    labels::SHARED_DATA
+                ),
+            ),
+            Self::RemovedService(_) => (
+                ReasonCode::WaitsForExit,
+                "waiting for a task of a removed service to finish".to_owned(),
+            ),
+            Self::Prerequisite(text) => (ReasonCode::WaitsForService, text.clone()),
+        })
+    }
+}
+
+fn exit_reason(
+    view: &Snapshot,
+    task: &Task,
+    data: Option<&DataName>,
+    end: WaitEnd,
+) -> (ReasonCode, String) {
+    let name = describe(view, task);
+    let (code, waiting) = match data {
+        Some(data) => (
+            ReasonCode::WaitsForWriter,
+            format!("waiting for {name}, which still writes to {data}"),
+        ),
+        None => (ReasonCode::WaitsForExit, format!("waiting for {name} to exit")),
+    };
+    let remedy = match end {
+        WaitEnd::At(_) | WaitEnd::WithStep => return (code, waiting),
+        WaitEnd::ByUser if is_on_old_node(view, task) => "upgrade that node, which takes no orders",
+        WaitEnd::ByUser => "its grace period is over, so reboot that node or switch it off",
+    };
+    (ReasonCode::ExitOverdue, format!("{waiting}: {remedy}"))
+}
+
+fn is_on_old_node(view: &Snapshot, task: &Task) -> bool {
+    view.node_of(task).is_some_and(|node| node.is_too_old())
+}
+
+/// Such as `task db.1 on node a`.
+fn describe(view: &Snapshot, task: &Task) -> String {
+    let name = match (view.service(task.service), task.slot) {
+        (Some(service), Slot::Replica(number)) => format!("task {}.{number}", service.spec.name),
+        (Some(service), Slot::Node) => format!("the task of {}", service.spec.name),
+        (None, _) => format!("task {} of a removed service", task.id),
+    };
+    match task.node {
+        Some(node) if view.node(node).is_none() => format!("{name} on a removed node"),
+        Some(node) => format!("{name} on node {}", view.node_name(node)),
+        None => name,
+    }
+}

@@ -1,0 +1,108 @@
+//! Checks that a directory which all hosts see keeps one writer, when its tasks change nodes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use integration::{LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined};
+
+/// Appends the task's host name to the share, and keeps doing so for a second after SIGTERM.
+const WRITER: &str = "trap 'left=10' TERM; left=-1; \
+    while ((left--)); do echo $HOSTNAME >>/data/writers; sleep 0.1; done";
+
+fn lab_with_share() -> (Lab, PathBuf) {
+    let lab = joined(1, 1).unwrap();
+    import_machine(&lab).unwrap();
+    let share = lab.folder().join("share");
+    fs::create_dir(&share).unwrap();
+    (lab, share)
+}
+
+/// Waits for the writer with this number, and checks that each earlier one had finished before the
+/// next began.
+fn await_writer(share: &Path, count: usize) {
+    let mut turns = Vec::new();
+    eventually("the next writer", LONG, || {
+        let text = fs::read_to_string(share.join("writers"))?;
+        let last = text.lines().last();
+        let is_settled = text.lines().rev().take(3).all(|line| Some(line) == last);
+        turns = text.lines().map(str::to_owned).collect();
+        turns.dedup();
+        Ok(turns.len() > count || turns.len() == count && is_settled)
+    })
+    .unwrap();
+    assert_eq!(turns.len(), count, "{turns:?}");
+}
+
+#[test]
+fn a_drained_unhealthy_or_removed_task_exits_before_the_next_one_starts_elsewhere() {
+    let (lab, share) = lab_with_share();
+    let manager = lab.host(1);
+    let create = |name: &str| {
+        let words = format!(
+            "service create -d --name {name} --no-resolve-image --restart-delay 0s \
+             --update-monitor 1ms --health-interval 200ms --health-retries 1 \
+             --mount type=bind,source={},target=/data",
+            share.display()
+        );
+        let check = "--health-cmd=! rm /data/sick";
+        let rest = [check, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/bash", "-c", WRITER];
+        manager.shoal(&words.split(' ').chain(rest).collect::<Vec<_>>()).unwrap().ok().unwrap();
+    };
+    let set = |node: &str, availability: &str| {
+        manager.run(&format!("node update -d --availability {availability} {node}")).unwrap();
+    };
+    set("h1", "pause");
+    create("db");
+    await_writer(&share, 1);
+    let order = manager.run("service inspect -f {{.Spec.UpdateConfig.Order}} db").unwrap();
+    assert_eq!(order.trim(), "auto");
+
+    set("h1", "active");
+    set("h2", "drain");
+    await_writer(&share, 2);
+
+    set("h2", "active");
+    set("h1", "pause");
+    eventually("a healthy task", LONG, || Ok(manager.run("service ls")?.contains("1/1"))).unwrap();
+    fs::write(share.join("sick"), "").unwrap();
+    await_writer(&share, 3);
+
+    set("h1", "active");
+    set("h2", "pause");
+    manager.run("service rm db").unwrap();
+    create("pg");
+    await_writer(&share, 4);
+}
+
+#[test]
+fn if_the_service_that_gave_up_a_share_rolls_back_only_the_new_one_runs() {
+    let (lab, share) = lab_with_share();
+    let manager = lab.host(1);
+    let service = |node: &str, shell: &str, mounts: &str| {
+        format!(
+            r#"{{image: "{MACHINE_IMAGE}", entrypoint: [{shell}, -c, "{}"],
+                volumes: ["/usr:/usr:ro"{mounts}],
+                deploy: {{placement: {{constraints: [node.hostname=={node}]}},
+                    update_config: {{failure_action: rollback, monitor: 1s}}}}}}"#,
+            WRITER.replace('$', "$$")
+        )
+    };
+    let deploy = |services: String| {
+        let file = lab.folder().join("stack.yml");
+        fs::write(&file, format!("services: {{{services}}}")).unwrap();
+        let words = "stack deploy --resolve-image never -c";
+        manager.attempt(&format!("{words} {} shop", file.display())).unwrap()
+    };
+    let mount = r#", "./share:/data""#;
+    deploy(format!("db: {}", service("h1", "/bin/bash", mount))).ok().unwrap();
+    await_writer(&share, 1);
+
+    let broken = service("h1", "/bin/false", "");
+    let moved = deploy(format!("db: {broken}, pg: {}", service("h2", "/bin/bash", mount)));
+    assert!(moved.code != 0 && moved.err.contains("held by task shop_pg.1"), "{moved:?}");
+    await_writer(&share, 2);
+    assert!(manager.attempt("status").unwrap().out.contains("held by task shop_pg.1"));
+
+    manager.run("service rm shop_pg").unwrap();
+    await_writer(&share, 3);
+}
