@@ -113,6 +113,15 @@ pub struct ContainerObservation {
     pub state: ContainerState,
 }
 
+/// What a task's container records about its task, in case the node loses the task's own record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskDescription {
+    pub service: types::ServiceId,
+    pub service_name: String,
+    /// `None` if release 0.5 created the container.
+    pub stop_grace: Option<Millis>,
+}
+
 /// An image that this node has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageRecord {
@@ -411,6 +420,11 @@ pub trait ContainerBackend: Send + Sync + 'static {
 
     /// The exit code and output of the container's last health check, if there has been one.
     fn last_health_check(&self, _id: &str) -> Option<(i32, String)> {
+        None
+    }
+
+    /// Returns `None` if there is no such container, or it doesn't name a service.
+    fn describe_task(&self, _id: &str) -> Option<TaskDescription> {
         None
     }
 

@@ -103,6 +103,7 @@ pub(crate) fn new_record(
             labels: config.labels.clone(),
             runs_once: config.runs_once,
             task_volumes: Vec::new(),
+            stop_grace_ms: Some(config.spec.stop_grace().0),
         },
         volumes: mounts.named.clone(),
         own_volumes: mounts.anonymous.clone(),

@@ -27,6 +27,8 @@ pub(crate) struct DisplayInfo {
     pub(crate) runs_once: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) task_volumes: Vec<TaskVolume>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stop_grace_ms: Option<u64>,
 }
 
 /// A volume of a task's container, as events describe it.

@@ -145,6 +145,16 @@ impl ContainerBackend for ContainerRuntime {
         self.container(id).ok()?.checks().pop().map(|check| (check.code, check.output))
     }
 
+    fn describe_task(&self, id: &str) -> Option<interfaces::runtime::TaskDescription> {
+        let container = self.container(id).ok()?;
+        let shown = &container.record.shown;
+        Some(interfaces::runtime::TaskDescription {
+            service: shown.labels.get("com.docker.swarm.service.id")?.parse().ok()?,
+            service_name: shown.labels.get("com.docker.swarm.service.name")?.clone(),
+            stop_grace: shown.stop_grace_ms.map(base::Millis),
+        })
+    }
+
     fn may_hide_sockets(&self, spec: &ContainerSpec) -> bool {
         let sandbox = self.inner.sandbox_of(spec);
         // With more capabilities, it could forward connections or run its own TCP stack.

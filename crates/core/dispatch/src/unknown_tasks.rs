@@ -1,5 +1,5 @@
-//! Decides which tasks to adopt after a restore, when nodes run tasks that the backup doesn't
-//! contain.
+//! Decides which tasks to adopt after a restore or a forced cluster, when nodes run tasks that the
+//! managers don't know.
 //!
 //! Adoption never displaces a task that is known to run, and never undoes a user's change. A
 //! template that the managers don't know is only accepted by an administrator.
@@ -10,61 +10,68 @@ use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
 use types::{Labels, Slot, Task, TaskSpec, TaskState, limits};
 
-/// A task that the backup doesn't contain, as its node has stored it.
+/// A task that the managers don't know, as its node has stored it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UnknownTask {
     pub task: Task,
     pub service_name: Arc<str>,
     pub service_labels: Arc<Labels>,
-    pub spec: Arc<TaskSpec>,
+    /// `None` if the node has only the container. Such a task can be removed, but not adopted.
+    pub spec: Option<Arc<TaskSpec>>,
 }
 
 impl UnknownTask {
     #[must_use]
-    pub fn adoption(&self) -> Change {
-        let mut task = Box::new(self.task.clone());
-        // The cluster's format level may lack this, and the node's next report brings it back.
-        task.status.file_binds = None;
-        Change::AdoptTask { task, spec: Arc::clone(&self.spec) }
+    pub fn adoption(&self) -> Option<Change> {
+        let spec = Arc::clone(self.spec.as_ref()?);
+        Some(Change::AdoptTask { task: Box::new(self.task.clone()), spec })
     }
 
     fn has_template(&self, known: &TaskSpec) -> bool {
+        let Some(spec) = &self.spec else { return false };
         // Nodes do not store logins.
         let mut known = known.clone();
-        known.container.registry_auth.clone_from(&self.spec.container.registry_auth);
-        known == *self.spec
+        known.container.registry_auth.clone_from(&spec.container.registry_auth);
+        known == **spec
     }
 
     /// Adopts the task in `view`, a working copy, or explains why it stays unknown.
     pub fn try_adopt(&self, view: &mut Snapshot, now: Timestamp) -> Result<(), String> {
-        let restored = view.restore_info().ok_or("the swarm was not restored")?;
-        let service = view.service(self.task.service).ok_or("its service is not in the backup")?;
+        if view.has_removed(&self.task) {
+            return Err("it has been removed, and is being stopped".into());
+        }
+        let adoption = self.adoption().ok_or("its node has lost its record too")?;
+        let fork = view.last_fork().ok_or("the managers have no record of it")?;
+        let is_restore = view.restore_info().is_some_and(|restored| restored.index == fork.index);
+        let source = if is_restore { "the backup" } else { "the forced cluster" };
+        let service = view.service(self.task.service);
+        let service = service.ok_or_else(|| format!("its service is not in {source}"))?;
         if service.spec.mode.is_job() {
             return Err("it belongs to a later run of its job".into());
         }
         if service.spec.mode.is_global() != (self.task.slot == Slot::Node)
-            || self.task.revision >= restored.index
+            || self.task.revision >= fork.index
         {
             return Err("it does not match its service".into());
         }
-        if service.meta.spec_version >= restored.index {
-            return Err("its service has been changed since the restore".into());
+        if service.meta.spec_version >= fork.index {
+            return Err("its service has been changed since the recovery".into());
         }
         let revision = view.revision(service.id, self.task.revision);
         let revision = revision.filter(|revision| self.has_template(&revision.spec));
-        let revision =
-            revision.ok_or("it runs a version of its service that is not in the backup")?;
+        let revision = revision
+            .ok_or_else(|| format!("it runs a version of its service that is not in {source}"))?;
         if !view.node_of(&self.task).is_some_and(|node| revision.allows(node)) {
             return Err("its service is not allowed to run on this node".into());
         }
-        if !restored.is_recent(now) {
+        if !fork.is_recent(now) {
             let hours = limits::RESTORE_WINDOW.0 / 3_600_000;
-            return Err(format!("the restore was more than {hours} hours ago"));
+            return Err(format!("the recovery was more than {hours} hours ago"));
         }
         let is_rival = |other: &Arc<Task>| {
-            let is_heard = view
-                .node_of(other)
-                .is_some_and(|node| !node.is_lost() && !restored.awaited.contains(&node.id));
+            let is_heard = view.node_of(other).is_some_and(|node| {
+                !node.is_lost() && view.unsettled_nodes().all(|id| id != node.id)
+            });
             other.slot_key() == self.task.slot_key()
                 && other.is_active()
                 && other.status.state == TaskState::Running
@@ -75,7 +82,7 @@ impl UnknownTask {
             return Err("another task has replaced it".into());
         }
         let stamp = EntryStamp { index: view.index() + 1, time: view.time() };
-        let atom = ChangeSet::one(ChangeAuthor::Dispatch, self.adoption());
+        let atom = ChangeSet::one(ChangeAuthor::Dispatch, adoption);
         view.apply(stamp, &atom, &mut Vec::new()).map_err(|rejection| rejection.to_string())
     }
 }
@@ -86,6 +93,32 @@ mod tests {
     use types::{TaskId, TaskStatus};
 
     use super::*;
+
+    #[test]
+    fn a_forced_cluster_adopts_a_replica_unless_it_was_removed_or_has_no_template() {
+        let file = fixture("node a ready\nservice web replicas=1\ntask web.1 @a orphaned");
+        let mut view = file.view.forced(node_id("a"), file.view.index(), file.now);
+        let orphaned = (**view.tasks().next().unwrap()).clone();
+        let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
+        let returned = UnknownTask {
+            spec: Some(Arc::clone(
+                &view.revision(orphaned.service, orphaned.revision).unwrap().spec,
+            )),
+            task: Task { status, desired: TaskState::Running, ..orphaned },
+            service_name: "web".into(),
+            service_labels: Arc::default(),
+        };
+        let mut newer = returned.clone();
+        newer.task.id = TaskId::MAX;
+        let removal = Change::RemoveTasks(vec![returned.task.id]);
+        testkit::apply(&mut view, ChangeAuthor::Orchestrator, removal);
+
+        assert_eq!(newer.try_adopt(&mut view.clone(), file.now), Ok(()));
+        let bare = UnknownTask { spec: None, ..newer.clone() };
+        assert!(bare.try_adopt(&mut view.clone(), file.now).is_err());
+        assert!(view.has_removed(&returned.task) && !view.has_removed(&newer.task));
+        assert!(returned.try_adopt(&mut view.clone(), file.now).is_err());
+    }
 
     #[test]
     fn only_a_task_that_the_managers_could_have_made_is_adopted_without_a_user() {
@@ -99,7 +132,7 @@ mod tests {
         let known = (**view.tasks().next().unwrap()).clone();
         let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
         let honest = UnknownTask {
-            spec: Arc::clone(&view.revision(known.service, known.revision).unwrap().spec),
+            spec: Some(Arc::clone(&view.revision(known.service, known.revision).unwrap().spec)),
             task: Task { id: TaskId::MAX, slot: Slot::Replica(2), status, ..known },
             service_name: "web".into(),
             service_labels: Arc::default(),
@@ -107,7 +140,7 @@ mod tests {
         assert_eq!(honest.try_adopt(&mut view.clone(), file.now), Ok(()));
 
         let mut other_image = honest.clone();
-        Arc::make_mut(&mut other_image.spec).container.image = "other".into();
+        Arc::make_mut(other_image.spec.as_mut().unwrap()).container.image = "other".into();
         let mut newer = other_image.clone();
         newer.task.revision += 1;
         let mut misplaced = honest.clone();

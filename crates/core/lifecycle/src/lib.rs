@@ -11,6 +11,7 @@ pub mod plugin_mount;
 mod reporting;
 pub mod shutdown;
 pub mod standalone;
+pub mod unlisted;
 pub mod volume_data;
 pub mod volume_dir;
 pub mod volume_options;

@@ -7,18 +7,74 @@
 use std::sync::Arc;
 
 use base::Timestamp;
-use types::{ManagerStatus, Node, NodeId, NodeRole, NodeState, RaftGroupId, RestoreInfo, limits};
+use types::{
+    Feature, ForcedInfo, ManagerStatus, Node, NodeId, NodeRole, NodeState, RaftGroupId,
+    RestoreInfo, limits,
+};
 
 use crate::Snapshot;
 
+/// A restore or a forced cluster: a point at which the managers may have lost changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fork {
+    pub at: Timestamp,
+    /// Every revision and version from before the fork is lower, including the lost ones.
+    pub index: u64,
+}
+
+impl Fork {
+    /// `true` while the managers adopt tasks that they don't know.
+    #[must_use]
+    pub fn is_recent(&self, now: Timestamp) -> bool {
+        now < self.at + limits::RESTORE_WINDOW
+    }
+}
+
 impl Snapshot {
+    /// The state that `manager` forces a new cluster from. `index` is the end of its log.
+    #[must_use]
+    pub fn forced(&self, manager: NodeId, index: u64, now: Timestamp) -> Self {
+        let mut state = self.clone();
+        state.index = index_after_fork(index, now);
+        if !self.supports(Feature::Removals) {
+            return state;
+        }
+
+        // The other managers are presumed lost, and a node of release 0.5 sends no report.
+        let will_report = |node: &&Arc<Node>| {
+            (node.role == NodeRole::Worker || node.id == manager)
+                && node.status.state == NodeState::Ready
+                && Feature::Removals.is_in(node.description.format_level)
+        };
+        let awaited = self.nodes().filter(will_report).map(|node| node.id).collect();
+        let forced = ForcedInfo { at: now, index: state.index, awaited };
+        if let Some(cluster) = state.cluster.as_mut().map(Arc::make_mut) {
+            cluster.forced = Some(forced);
+        }
+        state
+    }
+
+    #[must_use]
+    pub fn last_fork(&self) -> Option<Fork> {
+        let forced = self.forced_info().map(|it| Fork { at: it.at, index: it.index });
+        forced.or_else(|| self.restore_info().map(|it| Fork { at: it.at, index: it.index }))
+    }
+
+    fn forced_info(&self) -> Option<&ForcedInfo> {
+        self.cluster.as_ref()?.forced.as_ref()
+    }
+
+    /// The nodes that have not yet reported which tasks they ran at a fork.
+    pub fn unsettled_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let forced = self.forced_info().into_iter().flat_map(|forced| &forced.awaited);
+        self.awaited_workers().iter().chain(forced).copied()
+    }
+
     /// The state that a restore starts from, before its only manager is chosen.
     #[must_use]
     pub fn restored(&self, incarnation: u64, now: Timestamp) -> Self {
         let mut state = self.clone();
-        // Revisions and versions are indexes, and nodes have some that the file does not know:
-        // those of the lost managers, and those of an earlier restore of the same file.
-        state.index = (self.index + (1 << 32)).max(now.0.saturating_mul(10));
+        state.index = index_after_fork(self.index, now);
         state.time = self.time.max(now);
 
         let workers = self.nodes().filter(|node| {
@@ -31,6 +87,7 @@ impl Snapshot {
         let index = state.index;
         if let Some(cluster) = state.cluster.as_mut().map(Arc::make_mut) {
             cluster.format_level = limits::FORMAT_LEVEL;
+            cluster.forced = None;
             cluster.restored = Some(RestoreInfo {
                 incarnation,
                 at: now,
@@ -131,9 +188,11 @@ impl Snapshot {
     /// `true` while no task may be made or ended, because workers may run newer ones.
     #[must_use]
     pub fn is_settling(&self, now: Timestamp) -> bool {
-        self.restore_info().is_some_and(|restored| {
-            !restored.awaited.is_empty() && now < restored.at + limits::RESTORE_SETTLE_TIME
-        })
+        let waits = |at: Timestamp, awaited: &[NodeId]| {
+            !awaited.is_empty() && now < at + limits::RESTORE_SETTLE_TIME
+        };
+        self.restore_info().is_some_and(|it| waits(it.at, &it.awaited))
+            || self.forced_info().is_some_and(|it| waits(it.at, &it.awaited))
     }
 
     /// Skips ahead to an epoch that this node has followed, so that the next one is later still.
@@ -185,4 +244,10 @@ impl Snapshot {
         }
         state
     }
+}
+
+/// Revisions and versions are indexes, and nodes have some that this state doesn't know: those of
+/// the lost managers, and those of an earlier fork of the same state.
+fn index_after_fork(index: u64, now: Timestamp) -> u64 {
+    (index + (1 << 32)).max(now.0.saturating_mul(10))
 }

@@ -1,7 +1,7 @@
 //! The cluster record: its settings, CA and join tokens. Its secrets are never printed, not even by
 //! `Debug`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Debug, Formatter};
 
 use base::{Millis, Timestamp};
@@ -105,6 +105,9 @@ pub struct Cluster {
     pub next_ports: BTreeMap<PortProtocol, u16>,
     /// The last restore from a file.
     pub restored: Option<RestoreInfo>,
+    /// The last forced new cluster, unless a restore has followed it.
+    pub forced: Option<ForcedInfo>,
+    pub removals: std::sync::Arc<Removals>,
     /// Password of the volumes' backups; empty until one is needed.
     pub backup_key: crate::RedactedString,
     /// The scheduled cluster backup.
@@ -139,6 +142,28 @@ pub struct RestoreInfo {
     pub lineage: Vec<u64>,
     /// The cluster is a test copy, which must not act in place of the real one.
     pub is_rehearsal: bool,
+}
+
+/// A `swarm init --force-new-cluster`. As after a restore, nodes may run tasks that the managers
+/// don't know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForcedInfo {
+    pub at: Timestamp,
+    /// The first index of the new cluster, above all that the lost managers gave out.
+    pub index: u64,
+    /// Nodes that have not yet reported which tasks they run.
+    pub awaited: Vec<NodeId>,
+}
+
+/// Deleted objects whose containers may still be running, oldest first. They tell an order that a
+/// node has missed from a record that the managers have lost.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Removals {
+    /// Tasks that were deleted although their node had not reported their end.
+    pub tasks: VecDeque<crate::TaskId>,
+    /// Services that were removed after a restore or a forced cluster, and so may have had unknown
+    /// tasks.
+    pub services: VecDeque<crate::ServiceId>,
 }
 
 impl RestoreInfo {

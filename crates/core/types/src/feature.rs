@@ -10,6 +10,9 @@
 pub enum Feature {
     /// The cluster may have [`crate::limits::WEB_ROUTES_MAX`] routes.
     ManyRoutes,
+    /// The managers remember forced clusters and [`crate::Removals`], so a node stops no task just
+    /// because its assignments omit it.
+    Removals,
     /// Specs record who shares their data, and tasks which of their bind mounts are files.
     DataSharing,
 }
@@ -19,7 +22,7 @@ impl Feature {
     #[must_use]
     pub const fn is_in(self, level: u32) -> bool {
         match self {
-            Self::ManyRoutes | Self::DataSharing => level >= 8,
+            Self::ManyRoutes | Self::Removals | Self::DataSharing => level >= 8,
         }
     }
 }

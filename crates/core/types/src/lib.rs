@@ -88,7 +88,7 @@ pub use bind_source::{BindSource, BindSources};
 pub use caller::{AccessRole, Caller, CallerTransport, Permission};
 pub use capability::{CAPABILITIES, Capability};
 pub use cause::{FaultCause, RetainCause, TaskCause, UpdateCause};
-pub use cluster::{Cluster, ClusterSpec, RaftGroupId, RestoreInfo};
+pub use cluster::{Cluster, ClusterSpec, ForcedInfo, RaftGroupId, Removals, RestoreInfo};
 pub use cluster_backup::ClusterBackup;
 pub use cluster_ca::{CaPhase, CaRotation, ExternalCa, OutgoingCa};
 pub use constraint::{

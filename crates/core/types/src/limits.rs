@@ -131,7 +131,8 @@ pub const REPORTED_VOLUMES_MAX: usize = 10_000;
 /// Volumes of one node that get replication or backups while no service mounts them. Each is a
 /// record in Raft that the node alone asks for.
 pub const UNUSED_VOLUMES_PER_NODE_MAX: usize = 1_000;
-/// After a restore, no task is created or stopped for this long, unless all workers have reported.
+/// After a restore or a forced cluster, no task is created or stopped for this long, unless all
+/// workers have reported.
 pub const RESTORE_SETTLE_TIME: Millis = Millis::from_secs(60);
 /// After a restore, a worker counts as down only after this long, since someone may have to give it
 /// the new address.
@@ -139,7 +140,12 @@ pub const REJOIN_GRACE: Millis = Millis::from_secs(600);
 /// How long after a restore the managers believe nodes that know more than the backup file: they
 /// admit nodes that joined later, adopt their tasks, and follow volumes that have moved.
 pub const RESTORE_WINDOW: Millis = Millis::from_secs(6 * 3_600);
-/// Tasks that one node may report as unknown after a restore.
+/// Deleted tasks that the managers remember for nodes that are down. If an older one is still
+/// running when its node returns, it becomes an unknown task.
+pub const REMOVED_TASKS_MAX: usize = 20_000;
+/// Removed services whose unknown tasks are stopped when their nodes return.
+pub const REMOVED_SERVICES_MAX: usize = 1_000;
+/// Tasks that one node may report as unknown.
 pub const UNKNOWN_TASKS_PER_NODE_MAX: usize = 10_000;
 /// Devices with a name that a node reports.
 pub const REPORTED_DEVICES_MAX: usize = 1_000;

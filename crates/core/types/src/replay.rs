@@ -95,6 +95,8 @@ gates! {
         DecidedRollouts,
         /// An unhealthy task isn't ready, although it is reported as running until it has exited.
         UnhealthyTasks,
+        /// The cluster remembers deleted tasks and services whose containers may still be running.
+        Removals,
     }
 }
 

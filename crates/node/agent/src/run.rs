@@ -16,16 +16,16 @@ mod network_check;
 mod network_map;
 mod obedience;
 mod options;
-mod orphans;
 mod reports;
 mod standby_images;
 mod survivors;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod unclaimed;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Id, IdGenerator, Millis};
@@ -132,8 +132,7 @@ pub struct Agent<R, N, C, D> {
     orders: watch::Sender<NodeDirectives>,
     updates: mpsc::Receiver<TaskUpdate>,
     tasks: BTreeMap<TaskId, LocalTask>,
-    /// Stopped containers that had no stored task when the agent started.
-    orphans: BTreeSet<String>,
+    unclaimed: BTreeMap<TaskId, unclaimed::Unclaimed>,
     loops: JoinSet<()>,
     revisions: BTreeMap<(Vec<u8>, u64), v1::AssignedRevision>,
     stored: StoredNode,
@@ -235,7 +234,7 @@ where
             orders,
             updates,
             tasks: BTreeMap::new(),
-            orphans: BTreeSet::new(),
+            unclaimed: BTreeMap::new(),
             loops,
             revisions: BTreeMap::new(),
             managers: ManagerChoice::new(stored.managers.clone())
@@ -380,7 +379,7 @@ where
             }
             Err(error) => {
                 if let DialError::Refused { cause: types::FaultCause::NodeRemoved, .. } = error {
-                    self.orders.send_modify(|orders| orders.removed = true);
+                    self.stop_after_removal();
                     self.dialer.keep_connected(&[]);
                     self.slices.clear();
                 }
@@ -411,6 +410,7 @@ where
         for (id, task) in &self.tasks {
             self.unreported.push(*id, task.status.clone(), Millis::ZERO);
         }
+        self.queue_unclaimed();
     }
 
     fn send_description(&mut self) {
@@ -536,6 +536,8 @@ where
                     }
                     self.queue_report(id);
                 }
+                TaskUpdate::Exited(id) => self.note_unclaimed_exit(id),
+                TaskUpdate::Discarded(id) => self.forget_unclaimed(id),
                 TaskUpdate::Sync(reply) => waiters.push(reply),
                 TaskUpdate::Programmed { epoch, index } => self.programmed(epoch, index),
                 TaskUpdate::Forgotten(id) => {

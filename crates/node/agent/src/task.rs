@@ -36,7 +36,7 @@ use crate::readiness::PortReadiness;
 use crate::secrets::{self, SecretsAndConfigs};
 
 /// Initial and maximum retry delay for steps that must eventually succeed (stop and remove).
-const RETRY: Backoff = Backoff::from_millis(Millis(200), Millis::from_secs(30));
+pub(crate) const RETRY: Backoff = Backoff::from_millis(Millis(200), Millis::from_secs(30));
 /// How long a task waits for its networks to appear in the network map.
 const MAP_WAIT_MAX: Millis = Millis::from_secs(60);
 
@@ -48,6 +48,10 @@ pub(crate) enum TaskUpdate {
     Sync(oneshot::Sender<bool>),
     /// Nothing of the task is left on this node.
     Forgotten(TaskId),
+    /// A container that was found without its task has exited.
+    Exited(TaskId),
+    /// Such a container has been removed.
+    Discarded(TaskId),
     /// The network map has been applied up to this index.
     Programmed {
         epoch: u64,
@@ -141,6 +145,12 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
 
     async fn perform_steps(&mut self) {
         let mut failures = 0;
+        if self.status.state == TaskState::Assigned
+            && matches!(self.observed, TaskObservation::Running { .. })
+        {
+            // The container has waited for its assignment since it was observed.
+            self.observe().await;
+        }
         self.recover_connections().await;
         self.recover_ports().await;
         self.recover_file_binds().await;

@@ -16,8 +16,10 @@ use types::{LossGuard, NodeId, ServiceId, Volume, loss_bound};
 pub(crate) struct VolumeStatuses {
     /// A node can be the standby of several volumes with one name, and the primary of another.
     pub volumes: BTreeMap<String, Vec<VolumeStatus>>,
-    /// Volumes used by tasks that the restored managers do not know.
+    /// Volumes used by tasks that the managers do not know.
     pub of_survivors: BTreeSet<String>,
+    /// `false` while `volumes` is what an earlier daemon stored, which may have been lost.
+    pub is_from_managers: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -93,12 +95,15 @@ impl TaskVolumes {
             }
             _ => Lease::Unlimited,
         };
+        // A missing record must not lift the lease that a running container has.
+        let is_missing = |name: &String| !standings.volumes.contains_key(name);
+        let is_unknown = !standings.is_from_managers && self.followed.iter().any(is_missing);
         self.mounted
             .iter()
             .filter_map(|name| standings.volumes.get(name))
             .flatten()
             .map(item)
-            .fold(Lease::Unlimited, Lease::stricter)
+            .fold(if is_unknown { Lease::Unanswered } else { Lease::Unlimited }, Lease::stricter)
     }
 
     /// Decides for the volumes with one name whether the node's directory is ready for the task.
@@ -135,5 +140,29 @@ impl TaskVolumes {
             }
         }
         (!is_leased).then(|| "waiting for the lease on its volume".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::{node_id, service_id};
+
+    use super::*;
+
+    #[test]
+    fn lost_orders_do_not_lift_a_lease() {
+        let (statuses, receiver) = watch::channel(VolumeStatuses::default());
+        let volumes = TaskVolumes {
+            node: node_id("a"),
+            service: service_id("db"),
+            mounted: vec!["data".into()],
+            followed: vec!["data".into()],
+            statuses: receiver,
+            given: None,
+        };
+        assert_eq!(volumes.lease(), Lease::Unanswered);
+
+        statuses.send_modify(|it| it.is_from_managers = true);
+        assert_eq!(volumes.lease(), Lease::Unlimited);
     }
 }

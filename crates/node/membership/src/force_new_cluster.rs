@@ -179,6 +179,8 @@ impl Membership {
 
         let followed = TaskDb::open(&self.dir.tasks()).and_then(|db| db.epoch());
         let view = view.skipping_to_epoch(followed.map_err(|error| internal(&error.into()))?);
+        let view = view.forced(NodeId(tls.identity().node), index, self.clock.now());
+        let index = view.index();
         let raft_id = store::new_raft_id(self.parts.ids.generate().as_u128() as u64);
         let parts = self.manager_parts(settings, tls, raft_id);
         wiring::reform(parts, view, index).await.map_err(|error| internal(&error))?;

@@ -72,6 +72,8 @@ impl InitPlan {
             restored: None,
             plugins: Vec::new(),
             floating_ips: Vec::new(),
+            forced: None,
+            removals: Default::default(),
             backup_key: types::RedactedString(manager::new_unlock_key()?),
             backup: None,
             format_level: types::limits::FORMAT_LEVEL,

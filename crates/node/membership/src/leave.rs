@@ -117,7 +117,12 @@ impl Membership {
     pub(super) async fn remove_tasks(&self, graces: &BTreeMap<String, Millis>) {
         let containers = self.parts.runtime.observe().await.unwrap_or_default();
         let remove = |id: String| async move {
-            let grace = graces.get(&id).copied().unwrap_or(types::limits::STOP_GRACE_DEFAULT);
+            let recorded = || self.parts.runtime.describe_task(&id)?.stop_grace;
+            let grace = graces
+                .get(&id)
+                .copied()
+                .or_else(recorded)
+                .unwrap_or(types::limits::STOP_GRACE_DEFAULT);
             let _ = self.parts.runtime.stop(&id, grace).await;
             if let Err(error) = self.parts.runtime.remove(&id).await {
                 tracing::warn!(container.id = id, %error, "cannot remove a container");

@@ -69,7 +69,8 @@ impl Membership {
         let has_graces = !running.is_empty() && self.status.member_now().is_none();
         let graces = if has_graces { self.stop_graces() } else { Default::default() };
         let stops = running.iter().map(|container| {
-            let grace = graces.get(&container.id).copied();
+            let recorded = || runtime.describe_task(&container.id)?.stop_grace;
+            let grace = graces.get(&container.id).copied().or_else(recorded);
             runtime.stop(&container.id, grace.unwrap_or(limits::STOP_GRACE_DEFAULT))
         });
         let results = futures::future::join_all(stops).await;

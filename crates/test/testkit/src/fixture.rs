@@ -338,6 +338,8 @@ fn cluster(spec: ClusterSpec) -> Cluster {
         restored: None,
         plugins: Vec::new(),
         floating_ips: Vec::new(),
+        forced: None,
+        removals: Default::default(),
         backup_key: types::RedactedString::default(),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,

@@ -26,7 +26,7 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
 
     restart_with_damaged(&["swarm/tasks.db"]);
     eventually("the task", LONG, || {
-        Ok(host.running_tasks("web")?.len() == 1 && containers(host)?.len() == 1)
+        Ok(host.running_tasks("web")?.len() == 1 && containers(host)? == before)
     })
     .unwrap();
 

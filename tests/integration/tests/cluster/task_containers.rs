@@ -156,6 +156,44 @@ fn secrets_reach_their_tasks_and_are_not_on_disk_in_cleartext() {
 }
 
 #[test]
+fn an_unhealthy_task_leaves_dns_at_once_and_fails_when_it_has_exited() {
+    let lab = joined(1, 1).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    manager.run("network create -d overlay back").unwrap();
+    // The process ignores this signal, so it uses its whole grace period.
+    let options = "--network back --endpoint-mode dnsrr --restart-condition none \
+                   --stop-signal SIGWINCH --stop-grace-period 1h --health-interval 200ms \
+                   --health-retries 1 --mount type=tmpfs,target=/data --health-cmd";
+    let options = Vec::from_iter(options.split_whitespace().chain(["test ! -e /data/ill"]));
+    create(manager, "db", &options);
+    create(manager, "client", &["--network", "back"]);
+    let task = manager.wait_for_running("db", 1, LONG).unwrap().remove(0);
+    let client = manager.wait_for_running("client", 1, LONG).unwrap().remove(0);
+    let is_listed = || worker.resolve(&client.id, "a", "db").is_ok_and(|all| !all.is_empty());
+    eventually("its address", SHORT, || Ok(is_listed())).unwrap();
+
+    inside(manager, "db.1", &["touch", "/data/ill"]);
+    eventually("its address to go", SHORT, || Ok(!is_listed())).unwrap();
+    let shown = manager.tasks("db").unwrap().remove(0);
+    assert!(shown.state == "Running" && shown.error.contains("unhealthy"), "{shown:?}");
+    assert_eq!(manager.run("service ls -f name=db --format {{.Replicas}}").unwrap().trim(), "0/1");
+
+    // Neither a new daemon nor a check that passes saves it.
+    let name = format!("db.1.{}", task.id);
+    inside(worker, &name, &["rm", "/data/ill"]);
+    worker.kill().unwrap();
+    worker.start().unwrap();
+    assert!(integration::containers(worker).unwrap().contains(&task.id));
+    assert_eq!(manager.tasks("db").unwrap()[0].state, "Running");
+    worker.run(&format!("kill --signal TERM {name}")).unwrap();
+    eventually("the task to fail", SHORT, || {
+        let shown = manager.tasks("db")?.remove(0);
+        Ok(shown.state == "Failed" && shown.error.contains("unhealthy"))
+    })
+    .unwrap();
+}
+
+#[test]
 fn a_task_runs_once_it_is_healthy_and_is_replaced_when_it_is_not() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);

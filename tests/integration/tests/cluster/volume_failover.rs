@@ -223,6 +223,25 @@ fn a_host_that_shuts_down_hands_its_volume_to_the_standby() {
 }
 
 #[test]
+fn a_primary_that_has_lost_its_task_database_keeps_its_task() {
+    if !integration::steps::sites::is_long_run() {
+        return;
+    }
+    let lab = replicated(&[]);
+    let primary = lab.host(2);
+    let before = integration::containers(primary).unwrap();
+
+    primary.stop().unwrap();
+    fs::remove_file(primary.data_dir().join("swarm/tasks.db")).unwrap();
+    primary.start().unwrap();
+
+    // Only the claimed task's loop can renew its lease.
+    sleep(types::volume_policy::LEASE.as_duration() + Duration::from_secs(3));
+    assert_eq!(integration::containers(primary).unwrap(), before);
+    assert!(is_writing(primary));
+}
+
+#[test]
 fn a_primary_and_its_standby_reconnect_without_a_manager() {
     let lab = replicated(&["shoal.max-loss=6s"]);
     let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));

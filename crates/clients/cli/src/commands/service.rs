@@ -65,7 +65,7 @@ pub(crate) enum Command {
     Restart(Switch),
     /// Spread the tasks of services evenly across the nodes
     Rebalance(Switch),
-    /// After a restore, recreate a service from running tasks that are newer than the backup
+    /// Recreate a service from its unknown tasks, after a restore or a forced cluster
     Adopt(super::swarm::backup::Adopt),
     /// Remove services
     #[command(visible_alias = "remove")]

@@ -77,7 +77,7 @@ pub(crate) enum Command {
     /// Run this if you know that they are lost. Tasks with --isolation-stop still wait for their
     /// timeout. This also ends an upgrade's wait for lost nodes that ran an old release.
     ReplaceTasks,
-    /// List running tasks that have no service because they are newer than the restored backup
+    /// List running tasks that the managers don't know, after a restore or a forced cluster
     Unknown {
         /// Stop and remove the unknown tasks of this service
         #[arg(long, value_name = "SERVICE", conflicts_with = "format")]
@@ -299,6 +299,12 @@ async fn init(daemon: &mut Daemon, args: Init) -> Result<(), CliError> {
          instructions.\n",
         join_text(Role::Worker, &swarm.join_tokens.unwrap_or_default().worker, &swarm.join_address),
     ))?;
+    if args.force_new_cluster {
+        eprintln!(
+            "Tasks that this manager doesn't know keep running. To list them once the nodes have \
+             reconnected, run `shoal swarm unknown`."
+        );
+    }
     if args.force_new_cluster && !args.settings.is_empty() {
         let changed = change(daemon, &[], "", |spec| args.settings.apply(spec)).await;
         changed.map_err(|error| {

@@ -81,6 +81,12 @@ impl From<&Cluster> for v1::Cluster {
                 rehearsal: restored.is_rehearsal,
                 awaited: restored.awaited.iter().map(|node| crate::id_bytes(node.0)).collect(),
             }),
+            forced: cluster.forced.as_ref().map(|forced| v1::ForcedCluster {
+                at: forced.at.0,
+                index: forced.index,
+                awaited: forced.awaited.iter().map(|node| crate::id_bytes(node.0)).collect(),
+            }),
+            removals: removals_to_wire(&cluster.removals),
             backup_key: cluster.backup_key.0.clone(),
             backup: cluster.backup.as_deref().map(Into::into),
             plugins: cluster.plugins.iter().map(Into::into).collect(),
@@ -104,6 +110,8 @@ impl TryFrom<v1::Cluster> for Cluster {
             unlock_key: cluster.unlock_key,
             trust: cluster.trust,
             restored: cluster.restored.map(restore_info).transpose()?,
+            forced: cluster.forced.map(forced_info).transpose()?,
+            removals: removals(&cluster.removals.unwrap_or_default())?.into(),
             backup_key: types::RedactedString(cluster.backup_key),
             backup: cluster.backup.map(|backup| Box::new(backup.into())),
             plugins: cluster.plugins.into_iter().map(Into::into).collect(),
@@ -199,6 +207,26 @@ fn next_port((protocol, port): (u32, u32)) -> Result<(PortProtocol, u16), Fault>
     known
         .zip(u16::try_from(port).ok())
         .ok_or_else(|| malformed("cluster.next_ports", "is not known to this version"))
+}
+
+fn forced_info(form: v1::ForcedCluster) -> Result<types::ForcedInfo, Fault> {
+    let awaited = super::ids(&form.awaited, "cluster.forced.awaited")?;
+    Ok(types::ForcedInfo { at: base::Timestamp(form.at), index: form.index, awaited })
+}
+
+/// Returns `None` if there are none, because release 0.5 refuses even an empty unknown field.
+fn removals_to_wire(removals: &types::Removals) -> Option<v1::Removals> {
+    (*removals != types::Removals::default()).then(|| v1::Removals {
+        tasks: removals.tasks.iter().map(|task| crate::id_bytes(task.0)).collect(),
+        services: removals.services.iter().map(|service| crate::id_bytes(service.0)).collect(),
+    })
+}
+
+fn removals(form: &v1::Removals) -> Result<types::Removals, Fault> {
+    Ok(types::Removals {
+        tasks: super::ids(&form.tasks, "cluster.removals.tasks")?.into(),
+        services: super::ids(&form.services, "cluster.removals.services")?.into(),
+    })
 }
 
 fn restore_info(form: v1::Restoration) -> Result<types::RestoreInfo, Fault> {

@@ -1782,6 +1782,30 @@ pub struct Cluster {
     /// level 5
     #[prost(message, repeated, tag = "26")]
     pub floating_ips: ::prost::alloc::vec::Vec<FloatingIp>,
+    /// level 8
+    #[prost(message, optional, tag = "30")]
+    pub forced: ::core::option::Option<ForcedCluster>,
+    /// level 8
+    #[prost(message, optional, tag = "31")]
+    pub removals: ::core::option::Option<Removals>,
+}
+/// The last `swarm init --force-new-cluster`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForcedCluster {
+    #[prost(uint64, tag = "1")]
+    pub at: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub awaited: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// Deleted objects whose containers may still be running, oldest first.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Removals {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FloatingIp {
@@ -3505,6 +3529,9 @@ pub struct Welcome {
     /// unset from managers before release 0.5
     #[prost(message, optional, tag = "5")]
     pub stamp: ::core::option::Option<OrderStamp>,
+    /// send `Survivors`, even if there are none
+    #[prost(bool, tag = "9")]
+    pub awaits_survivors: bool,
 }
 /// How far the leader's log is. Within an epoch, none of these numbers ever decreases, so a node
 /// that has seen a higher one ignores the leader's orders.
@@ -3597,6 +3624,10 @@ pub struct Assignments {
     pub tasks: ::prost::alloc::vec::Vec<TaskAssignment>,
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub removed: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// A task that a full set omits keeps running as a survivor, until the leader dismisses it. Unset
+    /// below format level 8, where the omission is the order to remove it.
+    #[prost(bool, tag = "11")]
+    pub dismisses: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignedRevision {
@@ -3825,6 +3856,9 @@ pub struct Survivor {
     pub assignment: ::core::option::Option<TaskAssignment>,
     #[prost(message, optional, tag = "2")]
     pub status: ::core::option::Option<TaskStatus>,
+    /// Set if the node has only the container. The assignment then has only the IDs, and no revision.
+    #[prost(string, optional, tag = "6")]
+    pub service_name: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Survivors that are to be stopped and removed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -30,6 +30,8 @@ fn a_cluster_round_trips() {
         }),
         plugins: Vec::new(),
         floating_ips: Vec::new(),
+        forced: None,
+        removals: Default::default(),
         backup_key: types::RedactedString("b".into()),
         backup: Some(Box::new(super::log::cluster_backup())),
         ca_rotation: Some(Box::new(CaRotation {

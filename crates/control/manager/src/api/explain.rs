@@ -96,7 +96,7 @@ impl ClusterRequest {
         }));
         if self.view.is_settling(self.api.now()) {
             lines.push(
-                "tasks will not change until the workers have reconnected to the restored swarm \
+                "tasks will not change until the workers have reconnected to the recovered swarm \
                  (60 s at most)"
                     .into(),
             );

@@ -1,4 +1,4 @@
-//! Lists, adopts and removes the tasks that nodes run but a restored backup doesn't contain.
+//! Lists, adopts and removes the tasks that nodes run but the managers don't know.
 //!
 //! Such a task is never stopped unless a user asks for it.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use dispatch::UnknownTask;
 use sha2::{Digest, Sha256};
 use state::Change;
-use types::{ErrorCode, Fault, ServiceId, ServiceMode, ServiceSpec, Slot};
+use types::{ErrorCode, Fault, ServiceId, ServiceMode, ServiceSpec, Slot, limits};
 
 use super::ClusterRequest;
 
@@ -60,6 +60,20 @@ impl ClusterRequest {
         (!tasks.is_empty()).then_some(tasks).ok_or_else(none)
     }
 
+    /// Like [`Self::unknown_tasks_of`], but only the tasks that can be adopted.
+    ///
+    /// # Errors
+    /// When there are none.
+    pub fn adoptable_tasks_of(&self, service: &str) -> Result<Vec<UnknownTask>, Fault> {
+        let mut tasks = self.unknown_tasks_of(service)?;
+        tasks.retain(|item| item.spec.is_some() && !self.view.has_removed(&item.task));
+        let none = || {
+            let message = format!("the unknown tasks of {service} can't be adopted");
+            Fault::new(ErrorCode::FailedPrecondition, message).hint(redeploy_hint(service))
+        };
+        (!tasks.is_empty()).then_some(tasks).ok_or_else(none)
+    }
+
     /// Takes the unknown tasks of that name into their service, which is made from the newest of
     /// them if there is none. `reviewed` is the [`fingerprint`] of the tasks that a user has seen.
     pub async fn adopt_service(
@@ -67,7 +81,7 @@ impl ClusterRequest {
         name: &str,
         reviewed: Option<&str>,
     ) -> Result<ServiceId, Fault> {
-        let tasks = self.unknown_tasks_of(name)?;
+        let tasks = self.adoptable_tasks_of(name)?;
         if reviewed.is_some_and(|reviewed| reviewed != fingerprint(&tasks)) {
             let message = format!("the unknown tasks of {name} have changed since they were shown");
             return Err(Fault::new(ErrorCode::Conflict, message).hint("run the command again"));
@@ -85,16 +99,16 @@ impl ClusterRequest {
             let spec = ServiceSpec {
                 name: name.to_owned(),
                 labels: (*newest.service_labels).clone(),
-                task: (*newest.spec).clone(),
+                task: newest.spec.as_deref().cloned().unwrap_or_default(),
                 mode,
                 ..ServiceSpec::default()
             };
             changes.push(Change::CreateService { id, spec: Arc::new(spec) });
         }
-        changes
-            .extend(tasks.iter().filter(|item| item.task.service == id).map(UnknownTask::adoption));
-        let hint = format!("deploy it again, then run `shoal swarm unknown --remove {name}`");
-        self.write(changes).await.map(|_| id).map_err(|fault| fault.hint(hint))
+        changes.extend(
+            tasks.iter().filter(|item| item.task.service == id).filter_map(UnknownTask::adoption),
+        );
+        self.write(changes).await.map(|_| id).map_err(|fault| fault.hint(redeploy_hint(name)))
     }
 
     /// Stops and removes the unknown tasks of that name.
@@ -107,7 +121,8 @@ impl ClusterRequest {
         let mut reported = dispatcher.unknown_tasks.subscribe();
         let is_dismissed = |item: &UnknownTask| tasks.iter().any(|own| own.task.id == item.task.id);
         let gone = reported.wait_for(|known| !known.values().flatten().any(is_dismissed));
-        let limit = tasks[0].spec.container.stop_grace().as_duration() + REMOVAL_MAX;
+        let graces = tasks.iter().filter_map(|it| Some(it.spec.as_ref()?.container.stop_grace()));
+        let limit = graces.max().unwrap_or(limits::STOP_GRACE_DEFAULT).as_duration() + REMOVAL_MAX;
         match tokio::time::timeout(limit, gone).await.is_ok() && self.api.is_leader() {
             true => Ok(()),
             false => Err(Fault::new(
@@ -116,4 +131,8 @@ impl ClusterRequest {
             )),
         }
     }
+}
+
+fn redeploy_hint(service: &str) -> String {
+    format!("deploy it again, then run `shoal swarm unknown --remove {service}`")
 }

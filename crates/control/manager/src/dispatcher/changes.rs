@@ -45,6 +45,10 @@ impl Dispatcher {
                     });
                 }
                 self.resend_changed_ports();
+                // The removal of a service also stops its unknown tasks.
+                if has_service && !self.handle.unknown_tasks.borrow().is_empty() {
+                    self.flush_soon();
+                }
             }
             ChangeBatch::Resync | ChangeBatch::Closed => {
                 self.rescan();

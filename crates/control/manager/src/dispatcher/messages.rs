@@ -107,10 +107,12 @@ pub(crate) fn assignments(
         left_out.extend(added.is_none().then_some(*id));
     }
 
-    // The node would remove the containers of tasks that a full set doesn't list.
+    // The node would give up the tasks that a full set doesn't list.
     let full = full && left_out.is_empty();
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);
-    let head = Assignments { epoch, index: view.index(), full, ..Assignments::default() };
+    let dismisses = view.supports(types::Feature::Removals);
+    let head =
+        Assignments { epoch, index: view.index(), full, dismisses, ..Assignments::default() };
     let mut filled = MessageList::new(head.clone(), head);
     filled.push_all(revisions, |to| &mut to.revisions);
     for id in &difference.removed {
@@ -375,6 +377,7 @@ mod tests {
             revisions: view.services().map(|service| (service.id, service.revision)).collect(),
             tasks: view.tasks().map(|task| task.id).collect(),
             removed: vec![TaskId::MAX],
+            leaving: Default::default(),
         };
         let (messages, _) = assignments(&view, &difference, true);
         let bytes: Vec<usize> = messages.iter().map(Message::encoded_len).collect();

@@ -51,8 +51,10 @@ pub(crate) struct Session {
     pub heartbeat_period: Millis,
     pub sent_messages: u64,
     pub inventory: Inventory,
-    /// It has reported unknown tasks after a restore, and that is not stored yet.
+    /// It has reported unknown tasks, and that is not stored yet.
     pub is_unsettled: bool,
+    /// The unknown tasks that it was told to remove.
+    pub dismissed: BTreeSet<TaskId>,
     pub sent_volumes: Option<wire::v1::VolumeOrders>,
     /// Faults that the node reports about itself; `None` before its first heartbeat.
     pub conditions: Option<Vec<NodeCondition>>,
@@ -90,6 +92,7 @@ impl Session {
             sent_messages: 0,
             inventory: Inventory::Awaited,
             is_unsettled: false,
+            dismissed: BTreeSet::new(),
             sent_volumes: None,
             conditions: None,
             bad_paths: Vec::new(),

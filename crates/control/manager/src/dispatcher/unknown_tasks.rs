@@ -1,7 +1,7 @@
-//! Handles nodes that reconnect after a restore with tasks that the backup doesn't contain.
+//! Handles the tasks that nodes run but the managers don't know, for example after a restore.
 //!
 //! A node's adoptions are stored before or with the end of the wait for it. Only its first report
-//! to a leader may add tasks; later ones can only update or drop them.
+//! to a leader may add tasks that can be adopted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use interfaces::Clock;
 use state::{Change, ChangeSet, Proposal, Snapshot};
 use types::{
     Fault, Labels, NodeId, ObjectMeta, RaftGroupId, ServiceId, Slot, Task, TaskId, TaskSpec,
-    TaskState, TaskStatus, limits,
+    TaskState, limits,
 };
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
@@ -36,11 +36,7 @@ impl Dispatcher {
     }
 
     pub(super) fn handle_unknown_tasks(&mut self, node: NodeId, message: v1::Survivors) {
-        let Some(session) =
-            self.sessions.get_mut(&node).filter(|_| self.view.restore_info().is_some())
-        else {
-            return;
-        };
+        let Some(session) = self.sessions.get_mut(&node) else { return };
         let is_first = self.reported_unknown_tasks.insert(node);
         session.is_unsettled = true;
         let tasks = message.tasks.into_iter().take(limits::UNKNOWN_TASKS_PER_NODE_MAX);
@@ -64,9 +60,25 @@ impl Dispatcher {
         self.send(node, Out::Dismiss(v1::Dismiss { tasks: vec![wire::id_bytes(task.0)] }));
     }
 
+    /// Passes on the orders that nodes have missed, once per session.
+    fn dismiss_removed_tasks(&mut self, view: &Snapshot) {
+        let mut orders = Vec::new();
+        for (node, tasks) in self.handle.unknown_tasks.borrow().iter() {
+            let Some(session) = self.sessions.get_mut(node) else { continue };
+            let removed = tasks.iter().filter(|item| view.has_removed(&item.task));
+            let unsent = removed.filter(|item| session.dismissed.insert(item.task.id));
+            let tasks: Vec<_> = unsent.map(|item| wire::id_bytes(item.task.id.0)).collect();
+            orders.extend((!tasks.is_empty()).then_some((*node, v1::Dismiss { tasks })));
+        }
+        for (node, order) in orders {
+            self.send(node, Out::Dismiss(order));
+        }
+    }
+
     /// Appends adoptions to the change sets, whose reports may free slots for them.
     pub(super) fn adopt_unknown_tasks(&mut self, view: &Snapshot, atoms: &mut Vec<ChangeSet>) {
-        if view.awaited_workers().is_empty() && self.handle.unknown_tasks.borrow().is_empty() {
+        if view.unsettled_nodes().next().is_none() && self.handle.unknown_tasks.borrow().is_empty()
+        {
             return;
         }
         self.handle.unknown_tasks.send_modify(|known| {
@@ -75,6 +87,8 @@ impl Dispatcher {
                 !list.is_empty() && view.node(*node).is_some()
             })
         });
+        self.dismiss_removed_tasks(view);
+
         // Update the volume's location first, or the task would be stopped for being on the wrong
         // node.
         let facts = self.handle.volumes.clone();
@@ -89,7 +103,7 @@ impl Dispatcher {
             &mut Vec::new(),
         );
         let now = self.clock.now();
-        let is_recent = view.restore_info().is_some_and(|restored| restored.is_recent(now));
+        let is_recent = view.last_fork().is_some_and(|fork| fork.is_recent(now));
         let room = atoms.len() + CHANGE_SETS_PER_PROPOSAL_MAX;
         for (node, item) in
             known.iter().flat_map(|(node, list)| list.iter().map(move |item| (*node, item)))
@@ -99,7 +113,7 @@ impl Dispatcher {
             if is_of_job && item.task.status.state.is_terminal() {
                 self.remove_unknown_task(node, item.task.id);
             } else if item.try_adopt(&mut copy, now).is_ok() {
-                atoms.push(dispatch_change_set(item.adoption()));
+                atoms.extend(item.adoption().map(dispatch_change_set));
             }
             if atoms.len() >= room {
                 return self.flush_soon();
@@ -118,29 +132,32 @@ impl Dispatcher {
                 .filter(|item| copy.task(item.task.id).is_none());
             let held = unknown.filter(|_| is_recent).flat_map(|item| item.task.held_network());
             let in_use: Vec<_> = held.copied().collect();
-            if !in_use.is_empty() || view.awaited_workers().contains(id) {
+            if !in_use.is_empty() || view.unsettled_nodes().any(|it| it == *id) {
                 atoms.push(dispatch_change_set(Change::SettleNode { id: *id, in_use }));
             }
         }
-        let given_up = view
-            .awaited_workers()
-            .iter()
-            .filter(|id| copy.node(**id).is_none_or(|node| node.is_lost()));
+        let given_up =
+            view.unsettled_nodes().filter(|id| copy.node(*id).is_none_or(|node| node.is_lost()));
         atoms.extend(
-            given_up
-                .map(|id| dispatch_change_set(Change::SettleNode { id: *id, in_use: Vec::new() })),
+            given_up.map(|id| dispatch_change_set(Change::SettleNode { id, in_use: Vec::new() })),
         );
     }
 }
 
 /// Keeps the tasks that are still reported, with their new status. Everything else stays as an
-/// administrator may already have seen it.
+/// administrator may already have seen it, so further tasks are only listed for removal.
 fn update_statuses(known: &mut Vec<UnknownTask>, reported: Vec<UnknownTask>) {
-    let mut statuses: BTreeMap<TaskId, TaskStatus> =
-        reported.into_iter().map(|item| (item.task.id, item.task.status)).collect();
+    let mut reported: BTreeMap<TaskId, UnknownTask> =
+        reported.into_iter().map(|item| (item.task.id, item)).collect();
     known.retain_mut(|item| {
-        statuses.remove(&item.task.id).map(|status| item.task.status = status).is_some()
+        reported.remove(&item.task.id).map(|new| item.task.status = new.task.status).is_some()
     });
+
+    for mut item in reported.into_values() {
+        item.spec = None;
+        item.task.network = None;
+        known.push(item);
+    }
 }
 
 /// The templates of one report. All tasks of a revision share one, so that the leader's memory
@@ -151,7 +168,7 @@ struct Templates(BTreeMap<(ServiceId, u64), Template>);
 struct Template {
     service_name: Arc<str>,
     service_labels: Arc<Labels>,
-    spec: Arc<TaskSpec>,
+    spec: Option<Arc<TaskSpec>>,
 }
 
 impl Templates {
@@ -160,7 +177,7 @@ impl Templates {
             let template = Template {
                 service_name: form.service_name.into(),
                 service_labels: Arc::new(form.service_labels),
-                spec: Arc::new(form.spec?.try_into().ok()?),
+                spec: Some(Arc::new(form.spec?.try_into().ok()?)),
             };
             Some(((ServiceId::from_bytes(&form.service)?, form.revision), template))
         };
@@ -175,7 +192,12 @@ fn unknown_task(
 ) -> Result<UnknownTask, Fault> {
     let given = form.assignment.unwrap_or_default();
     let service: ServiceId = wire::id(&given.service, "service")?;
-    let template = templates.0.get(&(service, given.revision)).cloned();
+    let template = match form.service_name {
+        Some(name) => {
+            Some(Template { service_name: name.into(), service_labels: Arc::default(), spec: None })
+        }
+        None => templates.0.get(&(service, given.revision)).cloned(),
+    };
     let Template { service_name, service_labels, spec } =
         template.ok_or_else(|| Fault::invalid("revision", "is missing or invalid"))?;
     let network =

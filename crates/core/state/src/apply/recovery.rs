@@ -157,6 +157,7 @@ impl Snapshot {
                 .restored
                 .iter_mut()
                 .for_each(|restored| restored.awaited.retain(|node| *node != id));
+            cluster.forced.iter_mut().for_each(|forced| forced.awaited.retain(|node| *node != id));
         })
     }
 }

@@ -385,6 +385,7 @@ impl Snapshot {
         self.release_unused_revisions(id);
         self.remove_history(id);
         self.remember_removed_stack(stamp.time, &service.spec);
+        self.remember_removed_service(id);
         events.push(StateEvent::Service(id));
         Ok(())
     }

@@ -47,3 +47,29 @@ fn a_state_from_before_the_node_has_joined_gets_it_as_its_manager() {
     let forced = view.including(node("b")).with_one_manager(index, node_id("b"), &status);
     assert_eq!(forced.manager_addresses(), ["x:1"]);
 }
+
+#[test]
+fn only_what_may_still_run_is_remembered_after_its_removal() {
+    use state::{Change, ChangeAuthor};
+
+    let file = fixture(
+        "node a down
+         service web replicas=3
+         task web.1 @a orphaned desired=shutdown
+         task web.2 @a failed desired=shutdown
+         task web.3 @gone orphaned desired=shutdown",
+    );
+    let mut view = file.view.forced(node_id("a"), file.view.index(), file.now);
+    assert!(view.last_fork().unwrap().index > file.view.index() + 1_000_000);
+    let mut tasks = Vec::from_iter(view.tasks().cloned());
+    tasks.sort_by_key(|task| task.slot);
+    let removed =
+        |view: &state::Snapshot| Vec::from_iter(tasks.iter().map(|it| view.has_removed(it)));
+
+    let ids = tasks.iter().map(|task| task.id).collect();
+    testkit::apply(&mut view, ChangeAuthor::Orchestrator, Change::RemoveTasks(ids));
+    assert_eq!(removed(&view), [true, false, false]);
+
+    testkit::apply(&mut view, ChangeAuthor::Api, Change::RemoveService(tasks[0].service));
+    assert_eq!(removed(&view), [true, true, true]);
+}

@@ -6,6 +6,7 @@ use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use lifecycle::DesiredTask;
+use lifecycle::unlisted::Omission;
 use recovery::Stamp;
 use types::TaskId;
 use wire::agent_v1::StoredTask;
@@ -40,6 +41,7 @@ where
         let epoch = last.epoch;
         let index = last.index;
         let full = last.full;
+        let omission = if last.dismisses { Omission::NoRecord } else { Omission::Deletion };
         // A leader before release 0.5 doesn't say how far it is when the session starts.
         if (epoch, index) < (self.stored.epoch, self.stored.index) {
             tracing::warn!(raft.index = index, "rejected outdated assignments");
@@ -74,18 +76,26 @@ where
             self.close_session("received an assignment without its template");
             return Ok(());
         }
+        let mut has_unknown = false;
         if full {
             named.sort();
-            let gone = |id: &&TaskId| named.binary_search(id).is_err() && !self.is_survivor(**id);
-            removed.extend(self.tasks.keys().filter(gone));
+            has_unknown = self.settle_unlisted(&named, omission, &mut removed);
         }
         self.confirm_survivors(&named, &mut batch);
         self.db.write(&batch)?;
+        let had_unclaimed = !self.unclaimed.is_empty();
         self.apply_staged(&batch, &removed);
-        if full {
-            self.remove_orphans();
+        if full && had_unclaimed {
+            has_unknown |= self.settle_unclaimed(omission);
+        }
+        if has_unknown {
+            self.report_survivors();
         }
         self.configure_heartbeats(|settings| settings.has_assignments = true);
+        // The leases of claimed containers have been running out since the last daemon.
+        if full && had_unclaimed {
+            self.send_heartbeat();
+        }
         Ok(())
     }
 
@@ -137,7 +147,7 @@ where
                     });
                 }
                 None => {
-                    let observed = self.claim_orphan(*id);
+                    let observed = self.claim(*id);
                     self.start_task(*id, stored.clone(), observed);
                 }
             }

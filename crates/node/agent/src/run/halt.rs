@@ -1,7 +1,7 @@
-//! Stops the node's tasks in order when its host shuts down.
+//! Stops all of the node's tasks, when its host shuts down or the node has been removed.
 //!
-//! It needs no manager, because the whole cluster may be shutting down. The managers see tasks that
-//! have stopped without being asked to, and replace them.
+//! A shutdown needs no manager, because the whole cluster may be shutting down. The managers see
+//! tasks that have stopped without being asked to, and replace them.
 
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
@@ -22,6 +22,20 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
+    /// The managers replace a removed node's tasks, and can send it no other order. The containers
+    /// stay, with their logs and anonymous volumes, until the node leaves.
+    pub(super) fn stop_after_removal(&mut self) {
+        if !self.orders.send_if_modified(|it| !std::mem::replace(&mut it.removed, true)) {
+            return;
+        }
+
+        tracing::warn!("stopping all tasks, because this node was removed from the cluster");
+        for task in self.tasks.values().filter(|task| is_wanted(*task.wanted.borrow())) {
+            task.wanted.send_replace(DesiredTask::Desired(TaskState::Shutdown));
+        }
+        self.stop_unclaimed();
+    }
+
     /// Stops the tasks whose turn has come, if the host is shutting down.
     pub(super) fn advance_halt(&mut self) {
         if !*self.halt.borrow_and_update() {

@@ -42,8 +42,8 @@ where
     }
 
     fn obey(&mut self, welcome: v1::Welcome, leader: &LeaderPosition) -> Result<(), DbError> {
-        if welcome.incarnation != self.stored.incarnation {
-            self.enter_restore(leader)?;
+        if (welcome.epoch, welcome.incarnation) != (self.stored.epoch, self.stored.incarnation) {
+            self.enter_fork(leader)?;
         }
         if let Some(stamp) = welcome.stamp {
             self.set_ahead(false);
@@ -55,7 +55,7 @@ where
         self.search.stop();
         self.leader_check.abort_all();
         self.apply_welcome(welcome);
-        if welcome.incarnation != 0 {
+        if welcome.incarnation != 0 || welcome.awaits_survivors || self.has_survivors() {
             self.report_survivors();
         }
         self.learn_advertised_address();

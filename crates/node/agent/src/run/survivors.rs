@@ -1,6 +1,6 @@
-//! Reports the tasks that restored managers may not know about.
+//! Reports the tasks that the managers may not know about, for example after a restore.
 //!
-//! A task from before a restore keeps running until the managers adopt it or dismiss it.
+//! Such a task keeps running until the managers assign it, adopt it or dismiss it.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use lifecycle::DesiredTask;
+use lifecycle::unlisted::{Omission, UnlistedStep, decide_unlisted};
 use recovery::LeaderPosition;
 use types::{TaskId, TaskState};
 use wire::v1::node_message::Message as Out;
@@ -24,14 +25,39 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Starts to follow a restored cluster, which may not know the running tasks.
-    pub(super) fn enter_restore(&mut self, leader: &LeaderPosition) -> Result<(), DbError> {
+    /// Starts to follow a restored or forced cluster, which may not know the running tasks.
+    pub(super) fn enter_fork(&mut self, leader: &LeaderPosition) -> Result<(), DbError> {
         let runs = DesiredTask::Desired(TaskState::Running);
         let wanted = self.tasks.iter().filter(|(_, task)| *task.wanted.borrow() == runs);
         self.stored.survivors = wanted.map(|(id, _)| wire::id_bytes(id.0)).collect();
 
         self.set_seen(self.seen().entering(leader));
         self.save_node()
+    }
+
+    /// Sorts the tasks that a full set doesn't name into survivors and `removed`. Returns `true` if
+    /// there are new survivors.
+    pub(super) fn settle_unlisted(
+        &mut self,
+        sorted_names: &[TaskId],
+        omission: Omission,
+        removed: &mut Vec<TaskId>,
+    ) -> bool {
+        let before = self.stored.survivors.len();
+        for (id, task) in &self.tasks {
+            if sorted_names.binary_search(id).is_ok() || self.is_survivor(*id) {
+                continue;
+            }
+            match decide_unlisted(omission, *task.wanted.borrow(), &task.status) {
+                UnlistedStep::Keep => self.stored.survivors.push(wire::id_bytes(id.0)),
+                UnlistedStep::Remove => removed.push(*id),
+            }
+        }
+        self.stored.survivors.len() > before
+    }
+
+    pub(super) fn has_survivors(&self) -> bool {
+        self.survivors().next().is_some() || self.unknown_containers().next().is_some()
     }
 
     pub(super) fn survivors(&self) -> impl Iterator<Item = TaskId> {
@@ -44,7 +70,7 @@ where
 
     pub(super) fn report_survivors(&mut self) {
         let mut revisions = BTreeMap::new();
-        let mut tasks = Vec::new();
+        let mut tasks = Vec::from_iter(self.unknown_containers());
         for task in self.survivors().filter_map(|id| self.tasks.get(&id)) {
             revisions.extend(
                 task.stored.revision.iter().map(|item| ((&item.service, item.revision), item)),
@@ -52,6 +78,7 @@ where
             tasks.push(v1::Survivor {
                 assignment: task.stored.assignment.clone(),
                 status: Some((&task.status).into()),
+                service_name: None,
             });
         }
         let revisions = revisions.into_values().cloned().collect();
@@ -81,10 +108,14 @@ where
         batch.node = Some(self.stored.clone());
     }
 
-    pub(super) fn dismiss(&self, dismissed: &v1::Dismiss) {
+    pub(super) fn dismiss(&mut self, dismissed: &v1::Dismiss) {
         let ids = self.survivors().filter(|id| dismissed.tasks.contains(&wire::id_bytes(id.0)));
-        for task in ids.filter_map(|id| self.tasks.get(&id)) {
+        for (id, task) in ids.filter_map(|id| self.tasks.get_key_value(&id)) {
+            self.node.runtime.mark_leaving(&id.to_string());
             task.wanted.send_replace(DesiredTask::Deleted);
+        }
+        for id in dismissed.tasks.iter().filter_map(|id| TaskId::from_bytes(id)) {
+            self.remove_unclaimed(id);
         }
     }
 }

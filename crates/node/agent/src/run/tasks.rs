@@ -43,7 +43,7 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
-    /// Resumes the stored tasks with their containers, and stops containers without a task.
+    /// Resumes the stored tasks with their containers, and keeps containers without a task.
     pub(super) async fn adopt(
         &mut self,
         shutdown: &mut watch::Receiver<bool>,
@@ -73,8 +73,8 @@ where
             let observed = found.remove(&id.to_string()).unwrap_or(TaskObservation::Absent);
             self.start_task(id, task, observed);
         }
-        for id in found.into_keys() {
-            self.keep_orphan(id).await;
+        for (id, observed) in found {
+            self.keep_unclaimed(id, observed);
         }
         self.detach_unknown().await;
         Ok(())
@@ -83,7 +83,9 @@ where
     async fn detach_unknown(&mut self) {
         let attached = self.node.network.list_attached().await.unwrap_or_default();
         for id in attached {
-            let known = id.parse().is_ok_and(|id: TaskId| self.tasks.contains_key(&id));
+            let known = id.parse().is_ok_and(|id: TaskId| {
+                self.tasks.contains_key(&id) || self.unclaimed.contains_key(&id)
+            });
             if !known && let Err(error) = self.node.network.detach(&id).await {
                 tracing::warn!(task.id = id, %error, "cannot remove an orphaned task network");
             }

@@ -276,3 +276,70 @@ async fn a_task_that_runs_once_starts_only_after_that_is_on_disk() {
     assert!(error.contains("cannot record the start"), "{error}");
     assert!(host.running().is_empty());
 }
+
+fn full_set(tasks: Vec<v1::TaskAssignment>, dismisses: bool) -> In {
+    let revisions = vec![v1::AssignedRevision {
+        service: wire::id_bytes(service_id("db").0),
+        spec: Some((&TaskSpec::default()).into()),
+        ..Default::default()
+    }];
+    In::Assignments(v1::Assignments {
+        full: true,
+        dismisses,
+        revisions,
+        tasks,
+        ..Default::default()
+    })
+}
+
+/// A node that runs the task's container. Its database has the task unless it was lost.
+async fn with_running_container(is_db_lost: bool) -> (FakeHost, Manager) {
+    let (host, db) = with_unreadable_task(TaskState::Running).await;
+    host.start(&TASK.to_string()).await.unwrap();
+    let db = if is_db_lost { Arc::new(TaskDb::in_memory().unwrap()) } else { db };
+    let mut manager = Manager::with_agent(&host, db);
+    assert_eq!(manager.next_statuses().await.len(), 1, "the inventory must list the container");
+    (host, manager)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_without_a_record_is_claimed_from_the_assignments() {
+    let (host, mut manager) = with_running_container(true).await;
+    manager.send(full_set(vec![assignment(TaskState::Running)], true));
+
+    let status = manager.next_statuses().await.remove(0);
+    assert_eq!((status.state, status.pid), (TaskState::Running, 1));
+    assert_eq!(host.running().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_the_managers_omit_runs_until_they_dismiss_it() {
+    for is_db_lost in [false, true] {
+        let (host, mut manager) = with_running_container(is_db_lost).await;
+        let count = |message| match message {
+            Out::Survivors(report) => Some(report.tasks.len()),
+            _ => None,
+        };
+        manager.send(full_set(Vec::new(), true));
+        assert_eq!(manager.receive(count).await, 1);
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert_eq!(host.running().len(), 1);
+
+        manager.send(In::Dismiss(v1::Dismiss { tasks: vec![wire::id_bytes(TASK.0)] }));
+        while manager.receive(count).await > 0 {}
+        assert_eq!(host.leftovers(), Vec::<String>::new());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn below_level_8_an_omission_is_an_order_unless_the_cluster_was_forced() {
+    for (is_db_lost, epoch, stays) in [(false, 0, false), (true, 0, false), (false, 1, true)] {
+        let (host, manager) = with_running_container(is_db_lost).await;
+        manager.send(In::Welcome(v1::Welcome { epoch, ..Default::default() }));
+        let In::Assignments(set) = full_set(Vec::new(), false) else { unreachable!() };
+        manager.send(In::Assignments(v1::Assignments { epoch, ..set }));
+
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(host.running().len(), usize::from(stays), "{is_db_lost} {epoch}");
+    }
+}

@@ -290,7 +290,9 @@ where
             .filter(|task| task.status.state == types::TaskState::Running)
             .flat_map(|task| task.mounted.clone())
             .collect();
-        let new = VolumeStatuses { volumes: self.volumes.standings(), of_survivors };
+        let is_from_managers = self.volumes.has_received_orders;
+        let new =
+            VolumeStatuses { volumes: self.volumes.standings(), of_survivors, is_from_managers };
         if *self.volumes.standings.borrow() != new {
             self.volumes.standings.send_replace(new);
         }

@@ -92,6 +92,8 @@ pub(super) fn cluster() -> Cluster {
         restored: None,
         plugins: Vec::new(),
         floating_ips: Vec::new(),
+        forced: None,
+        removals: Default::default(),
         backup_key: types::RedactedString("not drawn".into()),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,

@@ -1,4 +1,4 @@
-//! `/shoal/swarm/unknown`: the running tasks that a restored cluster backup doesn't contain.
+//! `/shoal/swarm/unknown`: the running tasks that the managers don't know.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,17 +24,17 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
 
 /// The templates that `adopt` would take from nodes, beside the one that the service has now.
 pub(crate) async fn templates(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let tasks = cluster.unknown_tasks_of(&request.parameter)?;
+    let tasks = cluster.adoptable_tasks_of(&request.parameter)?;
     let service = cluster.view.service(tasks[0].task.service);
     let mut current = service.map(|service| service.spec.task.clone()).unwrap_or_default();
     // Nodes do not store logins, and an adoption keeps the service's.
     current.container.registry_auth = types::RedactedString::default();
     let mut reported: Vec<(&Arc<TaskSpec>, BTreeSet<String>)> = Vec::new();
-    for item in &tasks {
+    for (item, own) in tasks.iter().filter_map(|item| Some((item, item.spec.as_ref()?))) {
         let node = item.task.node.map(|node| cluster.view.node_name(node));
-        match reported.iter_mut().find(|(spec, _)| **spec == item.spec) {
+        match reported.iter_mut().find(|(spec, _)| *spec == own) {
             Some((_, nodes)) => nodes.extend(node),
-            None => reported.push((&item.spec, node.into_iter().collect())),
+            None => reported.push((own, node.into_iter().collect())),
         }
     }
 
