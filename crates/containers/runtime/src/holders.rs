@@ -16,12 +16,12 @@ use std::time::Duration;
 use interfaces::runtime::{DataHolder, RuntimeError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use types::writable_data::{Claim, Conflict};
+use types::writable_data::{Claim, Conflict, ProjectData};
 
 use self::data_mounts::{DataId, DataMount};
 use self::labelled_claim::labelled_claim;
-use crate::Inner;
 use crate::container::{Container, Phase};
+use crate::{ContainerRuntime, Inner};
 
 /// How long a user's container waits for a holder that is leaving. A task waits without a limit.
 const LEAVING_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -33,6 +33,8 @@ pub(crate) struct DataHolders {
     table: Mutex<Table>,
     /// Signals a new claim, a holder that starts to leave, or a start that was given up.
     changes: watch::Sender<()>,
+    /// Signals that a container of a Compose project has got its data, or has exited.
+    project_changes: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -133,6 +135,13 @@ impl DataHolders {
         table.assigned.remove(id);
     }
 
+    /// Call this when a container's phase has changed.
+    pub(crate) fn note_phase(&self, container: &Container) {
+        if container.record.shown.labels.contains_key(types::labels::COMPOSE_PROJECT) {
+            self.project_changes.send_replace(());
+        }
+    }
+
     /// Records that the container has been told to stop, also for the next daemon.
     pub(crate) fn mark_leaving(&self, container: &Container) {
         if container.is_leaving.swap(true, Ordering::Relaxed) {
@@ -227,5 +236,32 @@ impl Inner {
             }
         };
         futures::future::join_all(found.iter().filter(|it| it.phase().is_alive()).map(adopt)).await;
+    }
+}
+
+impl ContainerRuntime {
+    /// The data that running containers of Compose projects have to themselves.
+    #[must_use]
+    pub fn project_data(&self) -> Vec<ProjectData> {
+        let table = self.inner.holders.table.lock();
+        let mut all = Vec::new();
+        for entry in table.entries.values() {
+            let Some(holder) = entry.container.upgrade() else { continue };
+            for mount in entry.mounts.iter().filter(|_| holder.phase().is_alive()) {
+                let Some(project) = entry.labelled.owning_project(&mount.source) else { continue };
+                all.extend(mount.names().map(|data| ProjectData {
+                    data: data.clone(),
+                    project: project.to_owned(),
+                    container: holder.name(),
+                }));
+            }
+        }
+        all
+    }
+
+    /// Signals when [`Self::project_data`] may have changed.
+    #[must_use]
+    pub fn watch_project_data(&self) -> watch::Receiver<()> {
+        self.inner.holders.project_changes.subscribe()
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! The leader does this before it proposes the spec, so the result is stored and replayed as it is.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::writable_data::{Audience, DataName, DataSharing, Sharing, SharingOrigin, Writer};
 use types::{Mount, Service, ServiceSpec};
 
-use crate::{ServiceClass, Snapshot};
+use crate::Snapshot;
 
 impl Snapshot {
     /// Leaves one entry for each writable mount, except for data from before format level 8.
@@ -54,14 +55,16 @@ impl Snapshot {
 
     fn with_present_sharers(&self, known: &Service, mount: &Mount, new: &Sharing) -> Sharing {
         let old = known.spec.sharing_of(mount);
+        let names = names_of(&known.spec, mount);
+        let mounting =
+            || BTreeSet::from_iter(names.iter().flat_map(|it| self.services_mounting(it)));
         let candidates: Vec<&Arc<Service>> = match (new.audience, known.spec.stack()) {
             (Audience::Outsiders, Some(stack)) => self.services_of_stack(stack).collect(),
-            _ => self.services_in(ServiceClass::HasMounts).collect(),
+            _ => mounting().into_iter().filter_map(|id| self.service(id)).collect(),
         };
 
         // Removing the label is meant to end the sharing that only it allowed.
         let writer = |spec: &ServiceSpec| Writer { shares_all: false, ..Writer::of_service(spec) };
-        let names = names_of(&known.spec, mount);
         let is_sharer = |other: &&Arc<Service>| {
             let mut mounts = names.iter().filter_map(|name| other.spec.mount_writing_to(name));
             mounts.any(|theirs| {

@@ -46,7 +46,7 @@ pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<S
     let mut warnings = Vec::new();
     for service in edit.services.iter().filter_map(|name| decided.service_by_name(name)) {
         let old = edit.before.service(service.id);
-        warnings.extend(others.check(&decided, old.map(|old| &**old), service)?);
+        warnings.extend(others.check(after, old.map(|old| &**old), service)?);
         let new = ServiceData::of(after, service);
         if service.spec.mode.is_job() {
             warnings.extend(job_warnings(after, &new));

@@ -57,7 +57,12 @@ fn wait_for_unknown(manager: &Host, expected: &[&str]) {
 fn a_node_that_has_lost_its_records_claims_its_containers_and_obeys_missed_orders() {
     let lab = joined(1, 1).unwrap();
     let [manager, worker] = [1, 2].map(|number| lab.host(number));
-    run(manager, &format!("service create -q --update-monitor 1ms --name web -p 8080:80 --mode global {IMAGE}"));
+    run(
+        manager,
+        &format!(
+            "service create -q --update-monitor 1ms --name web -p 8080:80 --mode global {IMAGE}"
+        ),
+    );
     let kept = create_noting(&lab, "kept", "--restart-condition none --isolation-stop 15s");
     let before = containers(worker).unwrap();
     let removed = create_noting(&lab, "removed", "");

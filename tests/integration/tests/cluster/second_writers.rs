@@ -115,23 +115,25 @@ fn a_container_waits_for_a_task_that_is_leaving_and_a_task_for_a_container() {
 
 #[test]
 fn a_compose_project_keeps_its_data_from_a_stack_and_from_its_own_renamed_service() {
-    let lab = joined(1, 0).unwrap();
+    let lab = joined(1, 1).unwrap();
     let site = site(&lab);
+    let worker = Project { host: lab.host(2), dir: site.dir.clone() };
     let services = json!({ "db": writer("data"), "files": writer("./files") });
-    for tool in [Tool::Shoal, Tool::Plugin] {
+    for (tool, project) in [(Tool::Shoal, &worker), (Tool::Plugin, &site)] {
         write_file(&site, &services);
-        site.compose(tool, "-p dev up -d");
+        project.compose(tool, "-p dev up -d");
         for source in ["data", "./files"] {
             let refusal = deploy(&site, "prod", &json!({ "db": writer(source) }));
             assert_names(refusal, &["of the Compose project dev", "nothing was changed"]);
         }
 
         write_file(&site, &json!({ "postgres": writer("data") }));
-        let renamed = site.run(Tool::Shoal, "compose -p dev up -d").failure().ok();
+        let renamed = project.run(Tool::Shoal, "compose -p dev up -d").failure().ok();
         assert_names(renamed, &["volume pgdata is held by container dev-db-1"]);
-        site.compose(Tool::Shoal, "-p dev down -t 0 --remove-orphans");
+        project.compose(Tool::Shoal, "-p dev down -t 0 --remove-orphans");
     }
 
+    site.shoal("node update --availability pause h2");
     assert_eq!(deploy(&site, "prod", &json!({ "files": writer("./files") })), None);
     for tool in [Tool::Shoal, Tool::Plugin] {
         let beside = site.run(tool, "compose -p dev up -d").failure().ok();

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use types::Fault;
 use types::writable_data::{
-    Audience, Claim, DataSharing, OwnTasks, Sharing, SharingOrigin, Writer, WriterGroup,
+    Audience, Claim, DataName, DataSharing, OwnTasks, ProjectData, Sharing, SharingOrigin, Writer,
+    WriterGroup,
 };
 
-use super::unknown;
+use super::{required, unknown};
 use crate::v1;
+use crate::v1::project_data::Data;
 
 pub(super) fn sharing_to_wire(all: &DataSharing) -> BTreeMap<String, v1::Sharing> {
     let form = |sharing: &Sharing| v1::Sharing {
@@ -79,5 +81,29 @@ impl TryFrom<v1::DataClaim> for Claim {
             sharing: sharing_from_wire(form.sharing)?,
             is_leaving: false,
         })
+    }
+}
+
+impl From<ProjectData> for v1::ProjectData {
+    fn from(ProjectData { data, project, container }: ProjectData) -> Self {
+        let data = match data {
+            DataName::Volume(name) => Data::Volume(name),
+            DataName::Directory(path) => Data::Directory(path),
+            DataName::Share(location) => Data::Share(location),
+        };
+        Self { data: Some(data), project, container }
+    }
+}
+
+impl TryFrom<v1::ProjectData> for ProjectData {
+    type Error = Fault;
+
+    fn try_from(form: v1::ProjectData) -> Result<Self, Fault> {
+        let data = match required(form.data, "project_data.data")? {
+            Data::Volume(name) => DataName::Volume(name),
+            Data::Directory(path) => DataName::Directory(path),
+            Data::Share(location) => DataName::Share(location),
+        };
+        Ok(Self { data, project: form.project, container: form.container })
     }
 }

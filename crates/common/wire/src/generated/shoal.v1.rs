@@ -2573,6 +2573,30 @@ pub struct NodeVolumes {
     pub removed: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bool, tag = "7")]
     pub runs_group_jobs: bool,
+    #[prost(message, repeated, tag = "8")]
+    pub project_data: ::prost::alloc::vec::Vec<ProjectData>,
+}
+/// Data that a running container of a Compose project has to itself.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectData {
+    #[prost(string, tag = "4")]
+    pub project: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub container: ::prost::alloc::string::String,
+    #[prost(oneof = "project_data::Data", tags = "1, 2, 3")]
+    pub data: ::core::option::Option<project_data::Data>,
+}
+/// Nested message and enum types in `ProjectData`.
+pub mod project_data {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Data {
+        #[prost(string, tag = "1")]
+        Volume(::prost::alloc::string::String),
+        #[prost(string, tag = "2")]
+        Directory(::prost::alloc::string::String),
+        #[prost(string, tag = "3")]
+        Share(::prost::alloc::string::String),
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocalVolume {

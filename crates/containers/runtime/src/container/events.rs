@@ -49,6 +49,9 @@ impl Container {
             }
             std::mem::replace(&mut *phase, next.clone())
         };
+        if let Some(runtime) = self.runtime.upgrade().filter(|_| self.exec_parent.is_none()) {
+            runtime.holders.note_phase(self);
+        }
         match (&self.exec_parent, &next) {
             (Some(container), Phase::Exited(exit)) => {
                 let exec = self.record.id.clone();

@@ -46,6 +46,15 @@ pub(super) struct DataMount {
     directory: Option<PathBuf>,
 }
 
+impl DataMount {
+    pub(super) fn names(&self) -> impl Iterator<Item = &DataName> {
+        self.ids.iter().filter_map(|id| match id {
+            DataId::Name(name) => Some(name),
+            DataId::Inode { .. } => None,
+        })
+    }
+}
+
 #[derive(Deserialize)]
 struct OciMounts {
     #[serde(default)]

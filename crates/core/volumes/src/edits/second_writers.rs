@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use state::{ServiceClass, Snapshot};
+use state::Snapshot;
 use types::labels::SHARED_DATA;
-use types::writable_data::{DataName, SharingOrigin, WritableData, Writer};
+use types::writable_data::{Audience, DataName, ProjectData, SharingOrigin, WritableData, Writer};
 use types::{ErrorCode, Fault, Mount, Service, ServiceMode, Volume};
 
 use super::ServiceEdit;
+use crate::VolumeInput;
 use crate::records::{allowed_nodes, allows};
 
 /// The services outside an edit that write to any of its data.
@@ -42,7 +43,8 @@ impl<'a> OtherWriters<'a> {
         let names = uses.flat_map(|service| service.spec.all_writable_data());
         let mut by_data = BTreeMap::from_iter(names.map(|data| (data.name, Vec::new())));
 
-        let all = view.services_in(ServiceClass::HasMounts);
+        let all = BTreeSet::from_iter(by_data.keys().flat_map(|it| view.services_mounting(it)));
+        let all = all.into_iter().filter_map(|id| view.service(id));
         // A job holds its data only during a run.
         let lasting = all.filter(|it| !it.spec.mode.is_job() && has_tasks(it));
         for service in lasting.filter(|it| !edited.contains(&it.spec.name)) {
@@ -58,10 +60,11 @@ impl<'a> OtherWriters<'a> {
     /// Checks the data that the service didn't write to before, and returns warnings.
     pub(super) fn check(
         &self,
-        view: &Snapshot,
+        input: VolumeInput<'_>,
         old: Option<&Service>,
         service: &Service,
     ) -> Result<Vec<String>, Fault> {
+        let view = input.view;
         let had = old.filter(|old| has_tasks(old)).map(|old| old.spec.all_writable_data());
         let had = BTreeSet::from_iter(had.into_iter().flatten().map(|data| data.name));
         let all = service.spec.all_writable_data().into_iter().filter(|_| has_tasks(service));
@@ -69,6 +72,7 @@ impl<'a> OtherWriters<'a> {
         let mut warnings = Vec::new();
         for data in all.filter(|data| !had.contains(&data.name)) {
             let own = DataUse { service, data };
+            own.check_projects(input)?;
             let others = self.by_data.get(&own.data.name).into_iter().flatten();
             let mut named = None;
             for other in others.filter(|other| own.may_meet(view, other)) {
@@ -105,6 +109,25 @@ impl DataUse<'_> {
         let is_shared_storage = self.data.may_span_nodes && other.data.may_span_nodes;
         !other.is_file(view)
             && (is_shared_storage || nodes.any(|node| allows(view, other.service, node)))
+    }
+
+    /// Fails if a Compose project has the data to itself on a node that this service can meet it on.
+    fn check_projects(&self, input: VolumeInput<'_>) -> Result<(), Fault> {
+        let spec = &self.service.spec;
+        if spec.sharing_of(self.mount()).audience == Audience::Outsiders
+            || Writer::has_label(&spec.labels)
+        {
+            return Ok(());
+        }
+
+        for (node, report) in input.facts.reports.iter().filter(|(_, it)| it.is_current) {
+            let may_meet = self.data.may_span_nodes || allows(input.view, self.service, *node);
+            let mut all = report.volumes.project_data.iter().filter(|_| may_meet);
+            if let Some(held) = all.find(|held| held.data == self.data.name) {
+                return Err(of_project(&spec.name, held, &input.view.node_name(*node)));
+            }
+        }
+        Ok(())
     }
 
     fn is_file(&self, view: &Snapshot) -> bool {
@@ -172,6 +195,19 @@ fn undeclared(own: &DataUse<'_>, other: &DataUse<'_>) -> Fault {
     };
     let message = format!("service {name} would write to {data} beside {holder}, which {whose}");
     let hint = format!("{way_out}; to run both, add {SHARED_DATA}=true to its deploy.labels");
+    Fault::new(ErrorCode::Conflict, message).hint(hint)
+}
+
+fn of_project(name: &str, held: &ProjectData, node: &str) -> Fault {
+    let ProjectData { data, project, container } = held;
+    let message = format!(
+        "service {name} would write to {data} beside container {container} of the Compose project \
+         {project} on {node}"
+    );
+    let hint = format!(
+        "run `shoal compose -p {project} down` there first; to run both, add {SHARED_DATA}=true to \
+         the service's deploy.labels"
+    );
     Fault::new(ErrorCode::Conflict, message).hint(hint)
 }
 

@@ -186,7 +186,6 @@ impl DeployPlan {
             }
         }
         super::sharing::add_differences(&mut plan.services);
-        super::sharing::check_projects(daemon, &plan.services).await?;
         super::data_order::create_services_before_their_jobs(&mut plan.services);
         Ok(plan)
     }
