@@ -3,10 +3,10 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use base::Timestamp;
+use base::{Millis, Timestamp};
 use docker_api::object::ServiceProgress;
 use docker_api::percent_encode;
-use types::delivery::{ProgressState, WaitIntent};
+use types::delivery::{Patience, ProgressState, WaitIntent, WaitResult};
 
 use crate::client::Daemon;
 use crate::commands::now;
@@ -14,8 +14,6 @@ use crate::error::CliError;
 use crate::polling::Poller;
 
 pub(crate) const NOT_LISTENING: &str = "not-listening";
-/// An obstacle that lasts this long without progress won't go away by itself.
-const STUCK_AFTER: Duration = Duration::from_secs(20);
 const TERMINAL_TRIAL_PERIOD: Duration = Duration::from_secs(1);
 /// Without a terminal, each change of the request counts prints another line.
 const LOG_TRIAL_PERIOD: Duration = Duration::from_secs(10);
@@ -35,8 +33,8 @@ pub(crate) struct ServiceWatch {
     since: Timestamp,
     /// The version that the command has deployed.
     version: Option<u64>,
-    blocked_since: Option<Instant>,
-    most_ready: u64,
+    began: Instant,
+    patience: Patience,
     quotes_logs: bool,
     trial: Option<Trial>,
 }
@@ -52,8 +50,8 @@ impl ServiceWatch {
             intent,
             since,
             version: None,
-            blocked_since: None,
-            most_ready: 0,
+            began: Instant::now(),
+            patience: Patience::default(),
             quotes_logs: true,
             trial: None,
         }
@@ -76,28 +74,21 @@ impl ServiceWatch {
 
     /// Discounts the time so far, which the service has spent waiting for others.
     pub(crate) fn reset_stuck_timer(&mut self) {
-        self.blocked_since = None;
+        self.patience.renew();
     }
 
     pub(crate) fn judge(&mut self, progress: &ServiceProgress, now: Instant) -> Outcome {
         self.version = self.version.or(progress.version);
-        if progress.state != ProgressState::Blocked || progress.ready > self.most_ready {
-            self.blocked_since = None;
-        }
-        self.most_ready = self.most_ready.max(progress.ready);
+        let waited = now.duration_since(self.began).as_millis();
+        let waited = Millis(u64::try_from(waited).unwrap_or(u64::MAX));
+        let has_next_step = progress.state == ProgressState::AwaitingPromotion
+            || progress.is_held && progress.note.is_some();
 
-        match progress.state {
-            ProgressState::Working => Outcome::Wait,
-            ProgressState::Blocked
-                if now < *self.blocked_since.get_or_insert(now) + STUCK_AFTER =>
-            {
-                Outcome::Wait
-            }
-            ProgressState::Blocked | ProgressState::Failed => Outcome::Failed,
-            ProgressState::Done if !progress.is_held || progress.note.is_none() => {
-                Outcome::Converged
-            }
-            ProgressState::Done | ProgressState::AwaitingPromotion => Outcome::Held,
+        match self.patience.judge(progress.state, progress.ready, waited) {
+            WaitResult::Wait => Outcome::Wait,
+            WaitResult::Failed => Outcome::Failed,
+            WaitResult::Succeeded if has_next_step => Outcome::Held,
+            WaitResult::Succeeded => Outcome::Converged,
         }
     }
 
@@ -126,27 +117,5 @@ impl ServiceWatch {
             progress.message = format!("{}: {}", progress.message, trial.text);
         }
         progress
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wait_gives_up_once_it_has_been_blocked_without_progress() {
-        let start = Instant::now();
-        let mut watch = ServiceWatch::new(Timestamp::ZERO, WaitIntent::Update);
-        let mut judge = |second, state, ready| {
-            let progress = ServiceProgress { state, ready, ..ServiceProgress::default() };
-            watch.judge(&progress, start + Duration::from_secs(second))
-        };
-
-        assert_eq!(judge(0, ProgressState::Blocked, 0), Outcome::Wait);
-        assert_eq!(judge(19, ProgressState::Working, 0), Outcome::Wait);
-        assert_eq!(judge(30, ProgressState::Blocked, 0), Outcome::Wait);
-        assert_eq!(judge(50, ProgressState::Blocked, 1), Outcome::Wait);
-        assert_eq!(judge(69, ProgressState::Blocked, 1), Outcome::Wait);
-        assert_eq!(judge(70, ProgressState::Blocked, 1), Outcome::Failed);
     }
 }
