@@ -6,6 +6,7 @@
 //! task's process has exited, because the managers may then give its data to another task.
 
 pub mod csi_mount;
+pub mod host_ports;
 pub mod lease;
 pub mod plugin_mount;
 mod reporting;
