@@ -5,6 +5,8 @@
 //! unless its first argument is `exit N`, which exits at once with that code, or `exit N after MS`,
 //! which exits after that many milliseconds.
 
+mod claims;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,15 +18,17 @@ use interfaces::Clock as _;
 use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::{
     BoxStream, ContainerBackend, ContainerConfig, ContainerExit, ContainerObservation,
-    ContainerState, HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions,
+    ContainerState, DataHolder, HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions,
     MountedSecretOrConfig, PullItem, RegistryAuth, RuntimeError,
 };
 use interfaces::volumes::VolumeLease;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep};
+use types::writable_data::Claim;
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate};
 
+use self::claims::Claims;
 use super::{SimClock, SuspendGate};
 
 struct Inner {
@@ -35,6 +39,7 @@ struct Inner {
     leases: BTreeMap<String, (Millis, Millis)>,
     /// Times at which containers are paused and killed, for their volumes.
     kills: BTreeMap<String, VolumeLease>,
+    claims: Claims,
     networks: BTreeMap<String, ()>,
     /// Networks that each container was connected to.
     connections: BTreeMap<String, Vec<types::NetworkId>>,
@@ -81,6 +86,7 @@ impl FakeHost {
             exits: BTreeMap::new(),
             leases: BTreeMap::new(),
             kills: BTreeMap::new(),
+            claims: Claims::default(),
             networks: BTreeMap::new(),
             connections: BTreeMap::new(),
             random,
@@ -195,6 +201,10 @@ impl FakeHost {
 }
 
 impl Inner {
+    fn blocker(&self, id: &str) -> Option<DataHolder> {
+        self.claims.blocker(id, &self.running())
+    }
+
     fn running(&self) -> Vec<String> {
         let runs = |state: &ContainerState| matches!(state, ContainerState::Running { .. });
         self.containers.iter().filter(|(_, state)| runs(state)).map(|(id, _)| id.clone()).collect()
@@ -261,6 +271,7 @@ impl ContainerBackend for FakeHost {
             return Err(RuntimeError::ImageMissing { reference, detail });
         }
         inner.containers.insert(config.id.clone(), ContainerState::Created);
+        inner.claims.add_container(&config.id, &config.spec);
         let exit = config.spec.args.first().and_then(|arg| arg.strip_prefix("exit "));
         let exit = exit.map(|exit| exit.split_once(" after ").unwrap_or((exit, "0")));
         if let Some((Ok(code), Ok(after))) = exit.map(|(code, ms)| (code.parse(), ms.parse())) {
@@ -295,6 +306,9 @@ impl ContainerBackend for FakeHost {
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
         self.work(60).await;
         let mut inner = self.lock();
+        if let Some(holder) = inner.blocker(id) {
+            return Err(RuntimeError::DataHeld(Box::new(holder)));
+        }
         inner.started += 1;
         let pid = u32::try_from(inner.started).unwrap_or(u32::MAX);
         let exit = inner.exits.get(id).copied();
@@ -331,6 +345,25 @@ impl ContainerBackend for FakeHost {
         Ok(())
     }
 
+    fn set_claim(&self, id: &str, claim: Claim) {
+        self.lock().claims.assign(id, claim);
+        self.touch();
+    }
+
+    fn mark_leaving(&self, id: &str) {
+        self.lock().claims.mark_leaving(id);
+        self.touch();
+    }
+
+    async fn wait_for_holder(&self, id: &str, holder: &DataHolder) {
+        let mut changed = self.changed.subscribe();
+        while self.lock().blocker(id).as_ref() == Some(holder) {
+            // This can't fail, because the host owns the sender.
+            let _ = changed.changed().await;
+        }
+        self.gate.wait_until_resumed().await;
+    }
+
     async fn set_volume_lease(&self, id: &str, lease: Option<VolumeLease>) {
         self.gate.wait_until_resumed().await;
         self.lock().kills.remove(id);
@@ -357,6 +390,7 @@ impl ContainerBackend for FakeHost {
     }
 
     async fn stop(&self, id: &str, grace: Millis) -> Result<(), RuntimeError> {
+        self.mark_leaving(id);
         // Some processes exit immediately, and others have to be killed.
         self.work(grace.0.clamp(1, 2_000)).await;
         let mut inner = self.lock();
@@ -404,6 +438,7 @@ impl ContainerBackend for FakeHost {
         self.work(10).await;
         let mut inner = self.lock();
         inner.containers.remove(id);
+        inner.claims.forget(id);
         inner.exits.remove(id);
         inner.leases.remove(id);
         inner.kills.remove(id);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base::Millis;
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
+use types::writable_data::{Sharing, SharingOrigin};
 use types::{Mount, ReplicatedJob, ServiceId, ServiceMode, ServiceSpec, VolumeOptions};
 
 use super::Session;
@@ -77,7 +78,26 @@ impl StackFile {
         job.mode =
             ServiceMode::ReplicatedJob(ReplicatedJob { max_concurrent: 1, total_completions: 1 });
         job.task.container.mounts = vec![data];
-        [database].into_iter().chain(self.has_job.then_some(job)).collect()
+
+        let mut specs = Vec::from_iter([database].into_iter().chain(self.has_job.then_some(job)));
+        declare_sharing(&mut specs);
+        specs
+    }
+}
+
+/// The services of one file share the volumes that they both mount.
+fn declare_sharing(specs: &mut [ServiceSpec]) {
+    let all = specs.to_vec();
+    for spec in specs {
+        for Mount { source, .. } in &spec.task.container.mounts {
+            let is_peer = |other: &&ServiceSpec| {
+                let mut mounts = other.task.container.mounts.iter();
+                other.name != spec.name && mounts.any(|mount| mount.source == *source)
+            };
+            let peers = all.iter().filter(is_peer).map(|peer| peer.name.clone()).collect();
+            let sharing = Sharing { origin: SharingOrigin::Files, peers, ..Sharing::default() };
+            spec.data_sharing.insert(source.clone(), sharing);
+        }
     }
 }
 
@@ -143,11 +163,18 @@ fn next_change(view: &Snapshot, file: &StackFile, prunes: bool, id: ServiceId) -
         return Some(Change::RemoveService(orphan.id));
     }
 
-    specs.into_iter().map(Arc::new).find_map(|spec| match view.service_by_name(&spec.name) {
-        None => Some(Change::CreateService { id, spec }),
-        Some(old) if old.spec == spec => None,
-        Some(old) => {
-            Some(Change::UpdateService { id: old.id, expect: old.meta.spec_version, spec })
+    specs.into_iter().find_map(|mut spec| {
+        // The CLI doesn't update a service just because its peers have changed.
+        let old = view.service_by_name(&spec.name);
+        if old.is_some_and(|old| (&old.spec.task, &old.spec.mode) == (&spec.task, &spec.mode)) {
+            return None;
         }
+
+        view.declare_sharing(&mut spec);
+        let spec = Arc::new(spec);
+        Some(match old {
+            None => Change::CreateService { id, spec },
+            Some(old) => Change::UpdateService { id: old.id, expect: old.meta.spec_version, spec },
+        })
     })
 }
