@@ -1,33 +1,19 @@
 //! Searches for histories that break Shoal's guarantees about tasks, updates and jobs.
 //!
-//! The deciders, the store's `apply`, the verdict, the problems, the assignments and the node's
-//! `lifecycle` are real. Processes, images, clocks and links are modelled. After a history's last
-//! event its outages end, and everything must settle.
+//! The deciders, the store's `apply`, the verdict, the problems, the assignments, the node's
+//! `lifecycle` and its rule for writable data are real. Processes, images, clocks and links are
+//! modelled. After a history's last event its outages end, and everything must settle.
 //!
 //! `SHOAL_LONG_TESTS=1` selects the larger bounds, and `SHOAL_SEEDS=FIRST..END` other seeds.
-//!
-//! The checker can't generate these situations:
-//!
-//! - Several services, dependencies, held updates, autoscaling, secrets, reservations, constraints
-//!   and isolation timeouts.
-//! - Protected or CSI volumes, invalid mounts, and the drain of a node that has a single replica's
-//!   volume.
-//! - Older nodes or format levels, removed nodes, lost disks, and a daemon that restarts while its
-//!   containers run.
-//! - Delayed messages, clock skew, and a decider that works from an outdated snapshot.
-//! - A process that outlives its grace period, and a version that behaves differently from one
-//!   start to the next.
-//! - Requests, names, addresses and logs.
-//! - A command that changes nothing, such as scaling to the current number.
-//!
-//! It has no rule for the slots of a paused rollback, or for a rollback after `failure_action:
-//! continue`.
+//! `docs/contributing/testing.md` lists the situations that the checker can't generate.
 
 mod cluster;
 mod command;
+mod company;
 mod event;
 mod host;
 mod observer;
+mod scenes;
 mod search;
 mod setup;
 mod world;
@@ -36,8 +22,8 @@ mod worlds;
 use testkit::is_long_run;
 
 use self::search::Search;
-use self::search::Timing::{self, Every, Key, Settled};
-use self::setup::{Behavior, Mode, Setup};
+use self::search::Timing::{self, AtOnce, Every, Key, Settled};
+use self::setup::{Behavior, Data, Mode, Setup, Vocabulary};
 use crate::generate::chosen_seeds;
 
 /// Histories of several events only deploy these, since each further behavior multiplies them.
@@ -79,6 +65,24 @@ fn every_short_history_of_a_service_keeps_the_guarantees() {
 }
 
 #[test]
+fn every_short_history_of_shared_data_keeps_the_guarantees() {
+    let world = |data| vec![worlds::database_with_company(data)];
+    explore(match is_long_run() {
+        false => vec![
+            Bound::new(world(Data::Volume), &[Settled, Key]),
+            Bound::new(vec![worlds::database_without_outages()], &[Settled, AtOnce, AtOnce]),
+            Bound::new(world(Data::NfsVolume), &[Settled, AtOnce]),
+            Bound::new(world(Data::SharedDirectory), &[Settled]),
+        ],
+        true => vec![
+            Bound::new(world(Data::Volume), &[Settled, Key, Key]),
+            Bound::new(world(Data::NfsVolume), &[Settled, Every]),
+            Bound::new(world(Data::SharedDirectory), &[Settled, Every]),
+        ],
+    });
+}
+
+#[test]
 fn every_short_history_of_a_job_keeps_the_guarantees() {
     let all = Setup { mode: Mode::Job, ..Setup::DEFAULT }.behaviors();
     let runs = &[Behavior::Runs];
@@ -100,7 +104,10 @@ fn every_short_history_of_a_job_keeps_the_guarantees() {
 fn seeded_long_histories_keep_the_guarantees() {
     let seeds = chosen_seeds().unwrap_or(1..if is_long_run() { 2_001 } else { 21 });
     let mut search = Search::default();
-    seeds.clone().for_each(|seed| search.play_seed(seed));
+    for seed in seeds.clone() {
+        search.play_seed(seed, Vocabulary::OneService);
+        search.play_seed(seed, Vocabulary::Everything);
+    }
 
     println!("seeds {seeds:?}: {} histories, {} states", search.histories, search.states);
     conclude(search);
@@ -124,7 +131,7 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     ];
 
     let mut search = Search::default();
-    seeds.into_iter().for_each(|seed| search.play_seed(seed));
+    seeds.into_iter().for_each(|seed| search.play_seed(seed, Vocabulary::OneService));
     conclude(search);
 }
 

@@ -5,9 +5,7 @@
 
 mod checker;
 mod costs;
-mod deploys;
 mod generate;
-mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! A sample of bad versions and rejected deploys, with real daemons. The simulation in
-//! `test/sim/tests/fixpoint/deploys.rs` covers their combinations.
+//! The checker's scenes in `test/sim` cover their combinations.
 
 use integration::steps::delivery::service_field;
 use integration::steps::web::lab_with_client;

@@ -1,23 +1,26 @@
 //! The managers and the nodes, and the messages between them. This stands in for the dispatcher's
 //! sessions and heartbeats.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{Millis, Timestamp};
+use base::{IdGenerator, Millis, Timestamp};
 use dispatch::SentAssignments;
 use lifecycle::DesiredTask;
+use lifecycle::unlisted::{Omission, UnlistedStep, decide_unlisted};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
-use testkit::{fixture, service_id};
+use testkit::{fixture, node_id, service_id};
 use types::limits::DOWN_GRACE_DEFAULT;
 use types::{
-    ConditionCode, NodeCondition, NodeState, NodeStatus, Service, ServiceMode, SlotKey, Task,
-    TaskState, UpdateState, Volume, VolumeId,
+    ConditionCode, NodeCondition, NodeState, NodeStatus, PublishMode, Service, ServiceId,
+    ServiceMode, SlotKey, Task, TaskId, TaskState, UpdateState, Volume, VolumeId,
 };
 
-use super::host::{Assignment, Host, LocalTask, Power};
-use super::setup::{NODES, Port, SERVICE, Setup, VOLUME, Version};
+use super::host::{Assignment, Container, Host, LocalTask, Power, Record};
+use super::setup::{IDLE_PORT, NODES, Origin, SERVICE, Setup, VOLUME, Version};
 use crate::Board;
 
+const LAG_MAX: Millis = Millis::from_secs(2);
 const ELECTION_TIME: Millis = Millis::from_secs(3);
 
 /// The managers are separate from the hosts, so that those can fail freely.
@@ -27,6 +30,18 @@ pub(super) struct Cluster {
     pub board: Board,
     pub hosts: Vec<Host>,
     pub election_ends: Option<Timestamp>,
+    /// The service that the user's updates are for. It may have been removed.
+    pub main: ServiceId,
+    /// It has no origin if it is the former main service, which has left the stack's files.
+    pub second: Option<(ServiceId, Option<Origin>)>,
+    /// The state before the second service was added.
+    pub before_second: Option<Snapshot>,
+    /// The second service, once a forced cluster has lost it.
+    pub forgotten: Option<ServiceId>,
+    /// Also has the names of removed services.
+    pub names: BTreeMap<ServiceId, String>,
+    /// Draws each task's lag, if tasks have one.
+    lags: Option<IdGenerator>,
 }
 
 impl Cluster {
@@ -36,7 +51,41 @@ impl Cluster {
         board.recorded = Some(Vec::new());
         board.mark_all();
         let hosts = NODES[..setup.nodes].iter().copied().map(Host::new).collect();
-        Self { setup, board, hosts, election_ends: None }
+        let main = service_id(SERVICE);
+        let names = [(main, SERVICE.to_owned())].into();
+        Self {
+            setup,
+            board,
+            hosts,
+            election_ends: None,
+            main,
+            second: None,
+            before_second: None,
+            forgotten: None,
+            names,
+            lags: None,
+        }
+    }
+
+    /// The cluster of a scene. It has no main service, and its running tasks have their processes.
+    pub(super) fn of_scene(text: &str, seed: u128) -> Self {
+        let found = fixture(text);
+        let mut board = Board::new(found.view, found.now);
+        board.mark_all();
+        let hosts = NODES[..board.view.nodes().count()].iter().copied().map(Host::new).collect();
+        let names = board.view.services().map(|it| (it.id, it.spec.name.clone())).collect();
+        let lags = Some(IdGenerator::new(seed));
+        let main = service_id("none");
+        let mut cluster = Self { board, hosts, names, lags, main, ..Self::new(Setup::DEFAULT) };
+
+        cluster.assign();
+        for (id, local) in cluster.hosts.iter_mut().flat_map(|host| &mut host.tasks) {
+            local.status = cluster.board.view.task(*id).unwrap().status.clone();
+            if local.status.state == TaskState::Running {
+                local.container = Container::Running { since: found.now };
+            }
+        }
+        cluster
     }
 
     pub(super) fn now(&self) -> Timestamp {
@@ -48,7 +97,20 @@ impl Cluster {
     }
 
     pub(super) fn service(&self) -> &Arc<Service> {
-        self.view().service(service_id(SERVICE)).unwrap()
+        self.view().service(self.main).unwrap()
+    }
+
+    pub(super) fn has_service(&self) -> bool {
+        self.view().service(self.main).is_some()
+    }
+
+    pub(super) fn name(&self, service: ServiceId) -> &str {
+        &self.names[&service]
+    }
+
+    /// The tasks that `service ps` shows for the main service.
+    pub(super) fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> + Clone {
+        Vec::from_iter(self.view().tasks_of_service(self.main)).into_iter()
     }
 
     /// The version that `service inspect` shows.
@@ -61,7 +123,7 @@ impl Cluster {
     }
 
     pub(super) fn update_state(&self) -> Option<UpdateState> {
-        self.service().update.as_ref().map(|update| update.state)
+        self.view().service(self.main)?.update.as_ref().map(|update| update.state)
     }
 
     /// Identifies a job's latest run.
@@ -90,14 +152,28 @@ impl Cluster {
         self.hosts.iter().filter(|host| host.is_well() && !self.is_drained(host))
     }
 
+    /// The processes of the main service.
     pub(super) fn processes(&self) -> impl Iterator<Item = (&Host, &LocalTask)> {
+        self.all_processes().filter(|(_, task)| task.assignment.service == self.main)
+    }
+
+    pub(super) fn all_processes(&self) -> impl Iterator<Item = (&Host, &LocalTask)> {
         self.hosts.iter().flat_map(|host| host.processes().map(move |task| (host, task)))
     }
 
     pub(super) fn slot_name(&self, slot: SlotKey) -> String {
+        self.name_of(self.main, slot)
+    }
+
+    pub(super) fn task_name(&self, task: Assignment) -> String {
+        self.name_of(task.service, task.slot)
+    }
+
+    fn name_of(&self, service: ServiceId, slot: SlotKey) -> String {
+        let name = self.name(service);
         match slot {
-            SlotKey::Replica(number) => format!("{SERVICE}.{number}"),
-            SlotKey::Node(id) => format!("{SERVICE}.{}", self.view().node_name(id)),
+            SlotKey::Replica(number) => format!("{name}.{number}"),
+            SlotKey::Node(id) => format!("{name}.{}", self.view().node_name(id)),
         }
     }
 
@@ -106,6 +182,25 @@ impl Cluster {
         self.board.forget();
         // The next leader gives every node a full grace period.
         self.hosts.iter_mut().for_each(|host| host.silent_since = None);
+        self.hosts.iter_mut().for_each(|host| host.has_new_session = true);
+    }
+
+    /// The state of a manager that lacks the second service, and nothing else that a user can see.
+    pub(super) fn outdated_manager(&self) -> Option<&Snapshot> {
+        let (second, _) = self.second.filter(|(_, origin)| origin.is_some())?;
+        let now = self.view();
+        self.before_second.as_ref().filter(|old| {
+            old.nodes().eq(now.nodes())
+                && old.services().eq(now.services().filter(|it| it.id != second))
+                && old.tasks().eq(now.tasks().filter(|it| it.service != second))
+        })
+    }
+
+    pub(super) fn force_from_outdated_manager(&mut self) {
+        let old = self.outdated_manager().unwrap();
+        self.board.view = old.forced(node_id("manager"), old.index(), self.now());
+        self.forgotten = self.second.take().map(|(id, _)| id);
+        self.lose_leader();
     }
 
     /// Ends the outages whose time is up, and returns the names of their hosts.
@@ -113,11 +208,15 @@ impl Cluster {
         let now = self.now();
         self.election_ends.take_if(|at| *at <= now);
 
-        let condition = self.service().spec.task.restart.condition;
         let mut returned = Vec::new();
         for index in 0..self.hosts.len() {
             let is_drained = self.is_drained(&self.hosts[index]);
+            let is_down =
+                self.view().node(self.hosts[index].id).unwrap().status.state == NodeState::Down;
             let host = &mut self.hosts[index];
+            if is_down {
+                host.last_down = now;
+            }
             if is_drained {
                 host.last_drained = now;
             }
@@ -126,10 +225,11 @@ impl Cluster {
             }
             if !host.is_reachable() {
                 host.last_unreachable = now;
+                host.has_new_session = true;
             }
             if host.returns_at.take_if(|at| *at <= now).is_some() {
                 if std::mem::replace(&mut host.power, Power::On) == Power::Off {
-                    host.boot(condition, now);
+                    host.boot(now);
                 }
                 host.is_cut_off = false;
                 returned.push(host.name);
@@ -152,6 +252,7 @@ impl Cluster {
                     Vec::from_iter((host.power == Power::ShuttingDown).then(leaving));
             } else if now >= *host.silent_since.get_or_insert(now) + DOWN_GRACE_DEFAULT {
                 status.state = NodeState::Down;
+                host.last_down = now;
             } else {
                 status.state = known.state;
             }
@@ -160,6 +261,11 @@ impl Cluster {
             }
 
             let is_reachable = host.is_reachable();
+            let is_unsettled = self.board.view.unsettled_nodes().any(|id| id == host.id);
+            if is_unsettled && (is_reachable || known.state == NodeState::Down) {
+                changes.push(Change::SettleNode { id: host.id, in_use: Vec::new() });
+            }
+
             let mut reports = Vec::new();
             for (id, task) in
                 host.tasks.iter_mut().filter(|(_, it)| is_reachable && !it.is_reported)
@@ -182,14 +288,14 @@ impl Cluster {
         if !self.setup.has_pinned_volume() {
             return None;
         }
-        let service = self.service();
-        let Some(known) = self.view().volume_for(&service.spec, VOLUME) else {
-            let volume = Volume::new(VolumeId(service.id.0), VOLUME.to_owned(), self.now());
-            return Some(Volume { services: vec![service.id], ..volume });
+        let services = Vec::from_iter(self.view().services().map(|service| service.id));
+        let Some(known) = self.view().volumes_named(VOLUME).next() else {
+            let volume = Volume::new(VolumeId(self.main.0), VOLUME.to_owned(), self.now());
+            return Some(Volume { services, ..volume });
         };
-        let mut tasks = self.view().tasks().filter(|_| known.primary.is_none());
-        let node = tasks.find_map(|task| task.node)?;
-        Some(Volume { primary: Some(node), ..Volume::clone(known) })
+        let primary = known.primary.or_else(|| self.view().tasks().find_map(|task| task.node));
+        let is_news = primary != known.primary || services != known.services;
+        is_news.then(|| Volume { primary, services, ..Volume::clone(known) })
     }
 
     /// Turns off the hosts whose shutdown has stopped all processes.
@@ -214,6 +320,28 @@ impl Cluster {
         is_news
     }
 
+    fn assignment(&self, task: &Task, lag: Millis) -> Assignment {
+        let view = self.view();
+        let template = &view.revision(task.service, task.revision).unwrap().spec;
+        let spec = view.service(task.service).map(|service| &service.spec);
+        let is_job = spec.is_some_and(|spec| spec.mode.is_job()) || view.is_pre_deploy(task);
+        let mut ports = spec.iter().flat_map(|spec| &spec.endpoint).flat_map(|it| &it.ports);
+        let routes = spec.and_then(|spec| spec.labels.get(types::web::HTTP));
+        Assignment {
+            id: task.id,
+            service: task.service,
+            restart: template.restart.condition,
+            slot: task.slot_key().unwrap(),
+            version: Version::of(template),
+            run: is_job.then_some(task.revision),
+            has_host_port: ports.any(|port| port.mode == PublishMode::Host),
+            has_idle_port: !is_job
+                && routes.is_some_and(|it| it.ends_with(&format!(":{IDLE_PORT}"))),
+            lag,
+            received: self.now(),
+        }
+    }
+
     fn assign_to(&mut self, index: usize) -> bool {
         let now = self.now();
         let node = self.hosts[index].id;
@@ -222,21 +350,22 @@ impl Cluster {
         for id in sent.iter().copied() {
             let task = self.board.view.task(id).unwrap();
             if !self.hosts[index].tasks.contains_key(&id) {
-                let assignment = Assignment {
-                    id,
-                    slot: task.slot_key().unwrap(),
-                    version: self.version_of(task),
-                    run: self.setup.is_job().then_some(task.revision),
-                    has_host_port: self.setup.port == Port::Host,
-                    received: now,
-                };
-                self.hosts[index].tasks.insert(id, LocalTask::new(assignment, task.desired));
+                let lag = self.lags.as_mut().map_or(0, |draw| draw.random_below(LAG_MAX.0));
+                let assignment = self.assignment(task, Millis(lag));
+                self.hosts[index].tasks.insert(id, LocalTask::new(assignment, task));
                 is_news = true;
             }
 
             // A host that shuts down stops its tasks, whatever the managers want.
             let is_halting = self.hosts[index].power == Power::ShuttingDown;
             let local = self.hosts[index].tasks.get_mut(&id).unwrap();
+            is_news |= local.record != Record::Assigned;
+            local.reclaim(now);
+            // Like the dispatcher, this leaves the last claim in place once there is none to send.
+            if let Some(claim) = self.board.view.claim_of(task) {
+                is_news |= local.claim.as_ref() != Some(&claim);
+                local.claim = Some(claim);
+            }
             let wanted = DesiredTask::Desired(task.desired);
             if !is_halting {
                 is_news |= std::mem::replace(&mut local.wanted, wanted) != wanted;
@@ -246,9 +375,29 @@ impl Cluster {
             }
         }
 
-        for (_, task) in self.hosts[index].tasks.iter_mut().filter(|(id, _)| !sent.contains(id)) {
-            task.wanted = DesiredTask::Deleted;
-            is_news = true;
+        is_news | self.settle_unlisted(index, &sent)
+    }
+
+    /// Handles the node's tasks that the managers don't have. Returns `true` if one has to go.
+    fn settle_unlisted(&mut self, index: usize, listed: &[TaskId]) -> bool {
+        let is_full_set = std::mem::take(&mut self.hosts[index].has_new_session);
+        let mut is_news = false;
+        for (id, task) in self.hosts[index].tasks.iter_mut() {
+            if listed.contains(id) || task.wanted == DesiredTask::Deleted {
+                continue;
+            }
+
+            // Within a session, the leader names each task that it deletes.
+            let is_deleted = !is_full_set && task.record == Record::Assigned;
+            let step = decide_unlisted(Omission::NoRecord, task.wanted, &task.status);
+            let is_dismissed = self.board.view.has_removed(&task.task);
+            if is_deleted || is_dismissed || step == UnlistedStep::Remove {
+                task.wanted = DesiredTask::Deleted;
+                task.record = Record::Assigned;
+                is_news = true;
+            } else if task.record == Record::Assigned {
+                task.record = Record::Unknown;
+            }
         }
         is_news
     }

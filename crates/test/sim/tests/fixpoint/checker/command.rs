@@ -1,15 +1,13 @@
-//! A command that waits for the service. It polls the real verdict, and turns it into an exit
-//! status by the rules of the CLI's `ServiceWatch`.
+//! A command that waits for the service. It polls the real verdict, and the CLI's own rule turns
+//! that into an exit status.
 
 use base::{Millis, Timestamp};
 use rollout::{Progress, Wait};
-use types::delivery::ProgressState;
+use types::delivery::{Patience, WaitResult};
 
 use super::cluster::Cluster;
 use super::event::Request;
 
-/// The CLI gives up on an obstacle that lasts this long.
-const STUCK_AFTER: Millis = Millis::from_secs(20);
 /// It also polls after every change, so this only matters for verdicts that change with time.
 const POLL_PERIOD: Millis = Millis::from_secs(10);
 
@@ -22,8 +20,7 @@ pub(super) struct Command {
     pub run: Option<u64>,
     pub next_poll: Timestamp,
     wait: Wait,
-    blocked_since: Option<Timestamp>,
-    most_ready: u64,
+    patience: Patience,
 }
 
 pub(super) struct Exit {
@@ -42,8 +39,7 @@ impl Command {
             run: cluster.run().filter(|_| runs_job),
             next_poll: now,
             wait: Wait { intent: request.intent(), since: now, version: None },
-            blocked_since: None,
-            most_ready: 0,
+            patience: Patience::default(),
         }
     }
 
@@ -55,24 +51,14 @@ impl Command {
         let now = cluster.now();
         let progress = self.progress(cluster);
         self.wait.version = self.wait.version.or(progress.version);
-        if progress.state != ProgressState::Blocked || progress.ready > self.most_ready {
-            self.blocked_since = None;
-        }
-        self.most_ready = self.most_ready.max(progress.ready);
-        self.next_poll = now + progress.verifying.unwrap_or(POLL_PERIOD);
+        let result = self.patience.judge(progress.state, progress.ready, Millis(now.0));
 
-        let is_success = match progress.state {
-            ProgressState::Working => return None,
-            ProgressState::Blocked => {
-                let limit = *self.blocked_since.get_or_insert(now) + STUCK_AFTER;
-                if now < limit {
-                    self.next_poll = self.next_poll.min(limit);
-                    return None;
-                }
-                false
-            }
-            ProgressState::Failed => false,
-            ProgressState::Done | ProgressState::AwaitingPromotion => true,
+        let next = now + progress.verifying.unwrap_or(POLL_PERIOD);
+        self.next_poll = self.patience.ends_at().map_or(next, |at| next.min(Timestamp(at.0)));
+        let is_success = match result {
+            WaitResult::Wait => return None,
+            WaitResult::Succeeded => true,
+            WaitResult::Failed => false,
         };
         Some(Exit { is_success, message: progress.message })
     }

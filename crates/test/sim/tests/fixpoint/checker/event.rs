@@ -12,8 +12,9 @@ use types::{
 };
 
 use super::cluster::Cluster;
+use super::company::Company;
 use super::host::Power;
-use super::setup::{Behavior, Mode, NODES, SERVICE, STACK, Version};
+use super::setup::{Behavior, Data, Mode, NODES, STACK, Version, Vocabulary};
 
 const REPLICAS_MAX: u64 = 3;
 /// The managers don't notice the first, and replace the node's tasks during the second.
@@ -24,6 +25,10 @@ const LONG_OUTAGE: Millis = Millis::from_secs(45);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
     Request(Request),
+    Company(Company),
+    /// The main service's processes on a node turn unhealthy, and are slow to exit.
+    Hang(usize),
+    LoseRecords(usize),
     Drain(usize),
     Activate(usize),
     Outage {
@@ -60,9 +65,18 @@ impl Event {
     pub(super) fn possible(cluster: &Cluster) -> Vec<Self> {
         let has_leader = cluster.election_ends.is_none();
         let mut events = Vec::new();
+        if cluster.setup.vocabulary == Vocabulary::Company {
+            return Self::of_company(cluster);
+        }
         if has_leader {
-            events.extend(Request::possible(cluster).into_iter().map(Self::Request));
+            let requests = cluster.has_service().then(|| Request::possible(cluster));
+            events.extend(requests.into_iter().flatten().map(Self::Request));
             events.push(Self::LeaderChange);
+        }
+        if cluster.setup.vocabulary == Vocabulary::Everything {
+            events.extend(Self::of_company(cluster));
+            let running = cluster.hosts.iter().enumerate().filter(|(_, it)| it.power == Power::On);
+            events.extend(running.map(|(node, _)| Self::LoseRecords(node)));
         }
 
         // A drain would move a pinned volume, which isn't modelled.
@@ -87,10 +101,23 @@ impl Event {
         events
     }
 
+    fn of_company(cluster: &Cluster) -> Vec<Self> {
+        let working = cluster.processes().filter(|(_, task)| task.is_working(cluster.now()));
+        let working = Vec::from_iter(working.map(|(host, _)| host.name));
+        let hangs = (0..NODES.len()).filter(|node| working.contains(&NODES[*node])).map(Self::Hang);
+        Company::possible(cluster).into_iter().map(Self::Company).chain(hangs).collect()
+    }
+
     /// `number` is the tag that an update would deploy.
-    pub(super) fn describe(self, number: u32) -> String {
+    pub(super) fn describe(self, cluster: &Cluster, number: u32) -> String {
+        let name = cluster.name(cluster.main);
         match self {
-            Self::Request(request) => request.describe(number),
+            Self::Request(request) => request.describe(name, number),
+            Self::Company(company) => company.describe(cluster, number),
+            Self::Hang(node) => format!("make {name} hang on node {}", NODES[node]),
+            Self::LoseRecords(node) => {
+                format!("restart the daemon of node {} without its task database", NODES[node])
+            }
             Self::Drain(node) => format!("shoal node update --availability drain {}", NODES[node]),
             Self::Activate(node) => {
                 format!("shoal node update --availability active {}", NODES[node])
@@ -124,17 +151,20 @@ impl Request {
         if cluster.service().previous.is_some() {
             requests.push(Self::Rollback);
         }
-        if cluster.view().history(cluster.service()).versions.len() > 1 {
+        // With company, that would also roll back other services.
+        let is_alone = setup.vocabulary == Vocabulary::OneService;
+        if is_alone && cluster.view().history(cluster.service()).versions.len() > 1 {
             requests.push(Self::StackRollback);
         }
         if setup.mode == Mode::Replicated {
             let others = (0..=REPLICAS_MAX).filter(|count| Some(*count) != cluster.replicas());
-            let would_pin = |count| count == 1 && setup.has_volume && !setup.has_pinned_volume();
+            let would_pin =
+                |count| count == 1 && setup.data == Data::Volume && !setup.has_pinned_volume();
             requests.extend(others.filter(|count| !would_pin(*count)).map(Self::Scale));
         }
 
         // The API refuses to run a job that is stopped or already running.
-        let mut tasks = cluster.view().tasks();
+        let mut tasks = cluster.tasks();
         let is_running = tasks.any(|it| it.is_active() && it.desired == TaskState::Running);
         if setup.is_job() && !cluster.is_stopped() && !is_running {
             requests.push(Self::Run);
@@ -142,15 +172,15 @@ impl Request {
         requests
     }
 
-    fn describe(self, number: u32) -> String {
+    fn describe(self, name: &str, number: u32) -> String {
         let command = match self {
             Self::Create => "create".to_owned(),
             Self::Update(behavior) => format!("update --image {}", Version { number, behavior }),
-            Self::Scale(count) => return format!("shoal service scale {SERVICE}={count}"),
+            Self::Scale(count) => return format!("shoal service scale {name}={count}"),
             Self::StackRollback => return format!("shoal stack rollback {STACK}"),
             Self::Rollback | Self::Stop | Self::Start | Self::Run => self.name().to_owned(),
         };
-        format!("shoal service {command} {SERVICE}")
+        format!("shoal service {command} {name}")
     }
 
     pub(super) const fn name(self) -> &'static str {
@@ -178,9 +208,13 @@ impl Request {
 
     /// Proposes the change as the managers' API does. An error is a refusal that the user sees.
     pub(super) fn submit(self, cluster: &mut Cluster, number: u32) -> Result<(), String> {
-        let id = testkit::service_id(SERVICE);
+        let id = cluster.main;
         let change = match self {
-            Self::Create => Change::CreateService { id, spec: Arc::new(cluster.setup.spec()) },
+            Self::Create => {
+                let mut spec = cluster.setup.spec(cluster.setup.origin);
+                cluster.view().declare_sharing(&mut spec);
+                Change::CreateService { id, spec: Arc::new(spec) }
+            }
             Self::Update(behavior) => edit(cluster, |spec| {
                 spec.task.container.image = Version { number, behavior }.to_string();
             }),
@@ -204,6 +238,7 @@ fn edit(cluster: &Cluster, change: impl FnOnce(&mut ServiceSpec)) -> Change {
     let service = cluster.service();
     let mut spec = ServiceSpec::clone(&service.spec);
     change(&mut spec);
+    cluster.view().declare_sharing(&mut spec);
     Change::UpdateService { id: service.id, expect: service.meta.spec_version, spec: spec.into() }
 }
 

@@ -1,9 +1,11 @@
 //! The guarantees, in terms of what a user can see: processes, exit statuses, `service inspect`,
 //! `service ps` and `status`. It must not use the product's own judgement of a task or a slot.
 //!
-//! This module watches processes and updates. `outcomes` judges exit statuses and final states.
+//! This module watches processes and updates. `outcomes` judges exit statuses and final states,
+//! and `writers` compares the processes of all services and containers.
 
 mod outcomes;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -12,10 +14,11 @@ use base::{Millis, Timestamp};
 use problems::{LiveFacts, Problem, find_problems};
 use types::{SlotKey, Task, TaskState, UpdateState};
 
+use self::writers::Declarations;
 use super::cluster::Cluster;
 use super::event::Request;
 use super::host::{Assignment, Happening, Host, LocalTask};
-use super::setup::{Port, SERVICE, Version};
+use super::setup::{Data, Mode, Port, Version};
 
 /// A replacement that takes longer may have missed the update's deadline, and then makes way.
 const REPLACEMENT_TIME_MAX: Millis = Millis::from_secs(45);
@@ -39,6 +42,7 @@ pub(super) struct Violation {
 pub(super) struct Observer {
     pub violations: Vec<Violation>,
     pub story_length: usize,
+    declarations: Declarations,
     /// The service's version at the last look.
     version: Version,
     is_paused: bool,
@@ -60,7 +64,7 @@ pub(super) struct Observer {
     run: Option<u64>,
     calm_runs: u32,
     last_stopped: Timestamp,
-    /// Some version so far had a flaw.
+    /// Some version so far had a flaw, or the service couldn't run as it was told to.
     has_seen_flaw: bool,
 }
 
@@ -83,6 +87,7 @@ impl Observer {
         Self {
             violations: Vec::new(),
             story_length: 0,
+            declarations: Declarations::default(),
             version,
             is_paused: false,
             has_paused_rollback: false,
@@ -99,6 +104,14 @@ impl Observer {
         }
     }
 
+    /// Forgets what only concerns the previous main service.
+    pub(super) fn see_new_service(&mut self, cluster: &Cluster) {
+        let old = std::mem::replace(self, Self::new(cluster.version()));
+        self.violations = old.violations;
+        self.story_length = old.story_length;
+        self.declarations = old.declarations;
+    }
+
     pub(super) fn report(
         &mut self,
         cluster: &Cluster,
@@ -106,16 +119,17 @@ impl Observer {
         summary: &str,
         detail: String,
     ) {
-        let subject = match (cluster.setup.is_job(), cluster.replicas()) {
-            (false, _) => "service",
-            (true, Some(_)) => "job",
-            (true, None) => "global job",
+        let subject = match cluster.setup.mode {
+            Mode::Replicated | Mode::Global => "service",
+            Mode::Job => "job",
+            Mode::GlobalJob => "global job",
         };
         let kind = Kind { guarantee, summary: format!("{subject}: {summary}") };
         self.violations.push(Violation { kind, detail, story_length: self.story_length });
     }
 
-    pub(super) fn hash_memory(&self, hasher: &mut impl Hasher) {
+    pub(super) fn hash_memory(&self, cluster: &Cluster, hasher: &mut impl Hasher) {
+        self.declarations.hash(cluster, hasher);
         (&self.failed, &self.proven, self.replacements.len(), self.has_seen_flaw).hash(hasher);
         self.slots_of_run(self.run).for_each(|(_, slot)| slot.hash(hasher));
     }
@@ -132,6 +146,7 @@ impl Observer {
             self.last_stopped = cluster.now();
         }
 
+        self.see_replicas(cluster);
         self.run = cluster.run();
         self.version = cluster.version();
         let behavior = self.version.behavior;
@@ -141,6 +156,10 @@ impl Observer {
 
     /// Looks at the service after the managers have made their decisions.
     pub(super) fn see_service(&mut self, cluster: &Cluster) {
+        if !cluster.has_service() {
+            return;
+        }
+        self.has_seen_flaw |= self.has_rival(cluster, cluster.main) || !outcomes::fits(cluster);
         if cluster.is_stopped() {
             self.last_stopped = cluster.now();
         }
@@ -160,7 +179,7 @@ impl Observer {
 
         let state = cluster.update_state();
         let was_paused = std::mem::replace(&mut self.is_paused, state == Some(UpdateState::Paused));
-        for task in cluster.view().tasks() {
+        for task in cluster.tasks() {
             let slot = task.slot_key().unwrap();
             if cluster.setup.is_job() {
                 self.job_slots.entry((task.revision, slot)).or_default();
@@ -217,7 +236,7 @@ impl Observer {
     /// rollback, that needs a task of the version in `service ps`.
     fn can_fall_back(&self, cluster: &Cluster) -> bool {
         let good = self.proven.difference(&self.failed).max();
-        let mut listed = cluster.view().tasks().map(|task| cluster.version_of(task));
+        let mut listed = cluster.tasks().map(|task| cluster.version_of(task));
         good.is_some_and(|good| !self.has_paused_rollback || listed.any(|it| it == *good))
     }
 
@@ -232,7 +251,7 @@ impl Observer {
         let previous = cluster.service().previous.as_ref().map(|spec| Version::of(&spec.task));
         let Some(previous) = previous.filter(|it| self.failed.contains(it)) else { return };
 
-        let command = format!("`shoal service rollback {SERVICE}`");
+        let command = format!("`shoal service rollback {}`", cluster.name(cluster.main));
         if let Some(problem) = status(cluster).iter().find(|it| it.hint.contains(&command)) {
             let detail = format!("it would return to {previous}: {}", problem.hint);
             self.report(cluster, 6, "`status` suggests a rollback to a failed version", detail);
@@ -247,6 +266,17 @@ impl Observer {
         happening: Happening,
     ) {
         match happening {
+            Happening::Started => self.check_writers(cluster, host, task),
+            Happening::Signalled { was_unhealthy: false, .. } | Happening::Killed => {
+                self.check_order(cluster, host, task);
+            }
+            _ => {}
+        }
+        if task.service != cluster.main || !cluster.has_service() {
+            return;
+        }
+
+        match happening {
             Happening::Started => {
                 // A node that returns may start a task before it learns that this was replaced.
                 if cluster.view().task(task.id).is_some_and(|it| it.desired <= TaskState::Running) {
@@ -258,7 +288,7 @@ impl Observer {
                     None => self.see_replica_start(cluster, host, task),
                 }
             }
-            Happening::Signalled { was_working: true } if task.run.is_none() => {
+            Happening::Signalled { was_working: true, .. } if task.run.is_none() => {
                 self.see_working_replica_stop(cluster, host, task);
             }
             Happening::Exited(0) => {
@@ -270,8 +300,10 @@ impl Observer {
             _ => {}
         }
 
-        let is_result =
-            !matches!(happening, Happening::Started | Happening::Signalled { was_working: true });
+        let is_result = !matches!(
+            happening,
+            Happening::Started | Happening::Signalled { was_working: true, .. }
+        );
         for replacement in self.replacements.iter_mut().filter(|it| it.slot == task.slot) {
             replacement.has_result |= is_result && task.version == self.version;
         }
@@ -301,28 +333,23 @@ impl Observer {
             let is_moving = other_host.last_drained >= since
                 || other_host.last_unreachable >= since
                 || host.last_drained >= task.received;
-            let may_move_first = is_moving && setup.order.is_none() && !setup.is_job();
-            // Only its own node knows that an unhealthy task hasn't exited yet.
-            let is_unhealthy_elsewhere = other.status.has_failed() && other_host.id != host.id;
-            if was_unreachable || may_move_first || is_unhealthy_elsewhere {
+            // Such tasks are replaced start-first. If that gives their data a second writer,
+            // `check_writers` reports it.
+            let is_unhealthy = other.is_unhealthy(cluster.now());
+            let may_start_first = !setup.is_job()
+                && (is_moving && setup.order.is_none() || is_unhealthy && setup.data == Data::None);
+            if was_unreachable || may_start_first {
                 continue;
             }
 
             let predecessor = match other.is_exiting() {
-                true if other.status.has_failed() => "an unhealthy one that is exiting",
+                true if is_unhealthy => "an unhealthy one that is exiting",
                 true => "one that is exiting",
                 false => "one that is running",
             };
             let slot = cluster.slot_name(task.slot);
             let detail = format!("{slot} runs on {} and on {}", other_host.name, host.name);
-            match setup.has_volume && other_host.id == host.id {
-                true => {
-                    self.report(cluster, 9, &format!("a task writes beside {predecessor}"), detail)
-                }
-                false => {
-                    self.report(cluster, 3, &format!("a task starts beside {predecessor}"), detail)
-                }
-            }
+            self.report(cluster, 3, &format!("a task starts beside {predecessor}"), detail);
         }
     }
 
@@ -388,7 +415,10 @@ impl Observer {
 
     fn begin_replacement(&mut self, cluster: &Cluster, slot: SlotKey, began: Timestamp) {
         // A replacement that has lost its node no longer tells how far the update is.
-        let disturbances = cluster.hosts.iter().map(|host| host.last_away.max(host.last_drained));
+        let disturbances = cluster
+            .hosts
+            .iter()
+            .map(|host| host.last_away.max(host.last_drained).max(host.last_fault));
         let disturbed = disturbances.max().unwrap_or_default();
         for stale in self.replacements.iter_mut().filter(|it| it.began <= disturbed) {
             *stale = Replacement { began: Timestamp::ZERO, has_result: true, ..*stale };
@@ -422,7 +452,7 @@ impl Observer {
 /// latter is no excuse.
 fn has_taken_over(cluster: &Cluster, task: &Task, is_paused: bool) -> bool {
     let is_wanted = |task: &Task| task.desired <= TaskState::Running;
-    let mut others = cluster.view().tasks().filter(|it| it.slot_key() == task.slot_key());
+    let mut others = cluster.tasks().filter(|it| it.slot_key() == task.slot_key());
     let is_alone = !others.any(|it| it.id != task.id && is_wanted(it));
     is_wanted(task) && (task.status.state == TaskState::Running || is_alone && !is_paused)
 }
@@ -439,6 +469,6 @@ fn others_in_slot(
 /// The problems that `shoal status` reports about the service.
 fn status(cluster: &Cluster) -> Vec<Problem> {
     let mut problems = find_problems(cluster.view(), &LiveFacts::default(), cluster.now());
-    problems.retain(|problem| problem.subject.name == SERVICE);
+    problems.retain(|problem| problem.subject.name == cluster.name(cluster.main));
     problems
 }

@@ -6,9 +6,10 @@ use std::fmt::Write as _;
 
 use base::{IdGenerator, Millis};
 
+use super::company::Company;
 use super::event::{Event, Request};
 use super::observer::Kind;
-use super::setup::Setup;
+use super::setup::{Setup, Vocabulary};
 use super::world::{Step, World};
 use super::worlds;
 use crate::generate::Generator;
@@ -24,6 +25,8 @@ pub(super) enum Timing {
     Settled,
     /// Also at the first change of a process, and when the last waiting command returns.
     Key,
+    /// Only before the previous event has had any effect that takes time.
+    AtOnce,
     /// At once, and after every timer that changes the state.
     Every,
 }
@@ -73,7 +76,7 @@ impl Search {
     ) -> Vec<World> {
         let processes = |world: &World| {
             Vec::from_iter(
-                world.cluster.processes().map(|(_, it)| (it.assignment.id, it.is_exiting())),
+                world.cluster.all_processes().map(|(_, it)| (it.assignment.id, it.is_exiting())),
             )
         };
         let mut unchanged = Some(processes(&world));
@@ -86,6 +89,7 @@ impl Search {
             let has_returned = std::mem::replace(&mut was_waiting, is_waiting) && !is_waiting;
             let is_chosen = match timing {
                 Some(Timing::Every) => is_new,
+                Some(Timing::AtOnce) => own.len() == 1 && moments.is_empty(),
                 Some(Timing::Key) => {
                     unchanged.take_if(|it| *it != processes(&world)).is_some() || has_returned
                 }
@@ -102,15 +106,15 @@ impl Search {
         seen.append(&mut own);
         self.record(&world, None);
         // Of two moments with the same fingerprint, the search only continues the first.
-        moments.splice(..0, timing.map(|_| world));
+        moments.splice(..0, timing.filter(|it| **it != Timing::AtOnce).map(|_| world));
         moments.iter_mut().for_each(|world| world.observer.violations.clear());
         moments
     }
 
     /// Plays one long history in a random world.
-    pub(super) fn play_seed(&mut self, seed: u128) {
+    pub(super) fn play_seed(&mut self, seed: u128, vocabulary: Vocabulary) {
         let mut draw = Generator(IdGenerator::new(seed));
-        let mut world = World::new(worlds::random(&mut draw), None);
+        let mut world = World::new(worlds::random(&mut draw, vocabulary), None);
         let mut seen = BTreeSet::new();
         for _ in 0..SEEDED_EVENTS {
             let longest = draw.one(&[1, 2_000, 10_000, 10_000, 40_000, 90_000]);
@@ -228,6 +232,11 @@ fn random_event(world: &World, draw: &mut Generator) -> Option<Event> {
         Event::Request(_) => 5,
         Event::Drain(_) | Event::Activate(_) | Event::Return(_) => 6,
         Event::Outage { .. } => 7,
+        Event::Hang(_) | Event::LoseRecords(_) => 8,
+        Event::Company(Company::Remove | Company::Rename(_)) => 9,
+        Event::Company(Company::Recreate) => 10,
+        Event::Company(Company::Add(_) | Company::RemoveSecond | Company::ForgetSecond) => 11,
+        Event::Company(Company::StartContainer(..) | Company::StopContainer(_)) => 12,
     };
     let mut events = world.possible_events();
     let groups: BTreeSet<u8> = events.iter().map(group).collect();

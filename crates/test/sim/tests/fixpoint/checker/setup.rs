@@ -4,13 +4,19 @@ use std::fmt::{self, Display, Write as _};
 
 use base::Millis;
 use testkit::{fixture, service_id};
-use types::{ServiceSpec, labels};
+use types::writable_data::{Audience, Sharing, SharingOrigin};
+use types::{Mount, MountKind, ServiceSpec, VolumeDriver, VolumeOptions, labels};
 
 pub(super) const SERVICE: &str = "web";
+pub(super) const SECOND: &str = "cron";
 pub(super) const STACK: &str = "shop";
+pub(super) const OTHER_STACK: &str = "blog";
 pub(super) const VOLUME: &str = "data";
-pub(super) const NODES: [&str; 3] = ["a", "b", "c"];
+const SHARE: &str = "/mnt/share";
+pub(super) const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 pub(super) const PORT: u16 = 80;
+/// A route may lead to this port, but no version listens on it.
+pub(super) const IDLE_PORT: u16 = 9_000;
 
 /// The deadlines are shorter than their defaults, so that reaching them takes fewer steps.
 const UPDATE_DEADLINE: &str = "60s";
@@ -33,6 +39,91 @@ pub(super) enum Port {
     Host,
 }
 
+/// What the services and containers mount for writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Data {
+    None,
+    /// Each node has its own directory.
+    Volume,
+    NfsVolume,
+    /// A host directory that is the same on all nodes, named by its absolute path.
+    SharedDirectory,
+}
+
+impl Data {
+    pub(super) fn is_share(self) -> bool {
+        matches!(self, Self::NfsVolume | Self::SharedDirectory)
+    }
+
+    /// `stack` is the one whose files define the volume.
+    pub(super) fn mount(self, stack: Option<&str>) -> Option<Mount> {
+        let nfs = [("type", "nfs"), ("device", ":/data"), ("o", "addr=nas")];
+        let options = nfs.map(|(key, value)| (key.into(), value.into())).into();
+        let driver =
+            (self == Self::NfsVolume).then(|| VolumeDriver { name: "local".into(), options });
+        let labels = stack.iter().map(|stack| (labels::STACK.into(), (*stack).into())).collect();
+        let volume = Some(VolumeOptions { labels, driver, ..VolumeOptions::default() });
+
+        let mount = Mount { target: "/data".into(), ..Mount::default() };
+        match self {
+            Self::None => None,
+            Self::Volume | Self::NfsVolume => {
+                Some(Mount { source: VOLUME.into(), volume, ..mount })
+            }
+            Self::SharedDirectory => {
+                Some(Mount { kind: MountKind::Bind, source: SHARE.into(), ..mount })
+            }
+        }
+    }
+
+    pub(super) fn option(self) -> String {
+        match self {
+            Self::None => String::new(),
+            Self::Volume => format!("--mount src={VOLUME},dst=/data"),
+            Self::NfsVolume => format!("--mount src={VOLUME},dst=/data,volume-opt=type=nfs,…"),
+            Self::SharedDirectory => format!("--mount type=bind,src={SHARE},dst=/data"),
+        }
+    }
+}
+
+/// How a service was created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Origin {
+    /// By a deploy of the main stack.
+    Files,
+    Command,
+    OtherStack,
+    OtherStackAsExternal,
+}
+
+impl Origin {
+    /// A command is a deploy with Docker's CLI, so its service is in the stack too.
+    const fn stack(self) -> &'static str {
+        match self {
+            Self::Files | Self::Command => STACK,
+            Self::OtherStack | Self::OtherStackAsExternal => OTHER_STACK,
+        }
+    }
+
+    /// What Shoal's CLI reads from the files, apart from the service's peers.
+    fn declaration(self, data: Data) -> Option<Sharing> {
+        let is_open = self == Self::OtherStackAsExternal || data == Data::SharedDirectory;
+        let audience = if is_open { Audience::Outsiders } else { Audience::Peers };
+        let sharing = Sharing { origin: SharingOrigin::Files, audience, ..Sharing::default() };
+        (self != Self::Command).then_some(sharing)
+    }
+}
+
+/// The events that a world has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Vocabulary {
+    /// The commands that change one service, drains and outages.
+    OneService,
+    /// Removal, renaming, other services, containers, and processes that hang.
+    Company,
+    Everything,
+}
+
 /// The names of conditions, orders and actions are those of the command line.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setup {
@@ -50,7 +141,9 @@ pub(super) struct Setup {
     pub parallelism: u64,
     pub delay_secs: u64,
     pub port: Port,
-    pub has_volume: bool,
+    pub data: Data,
+    pub origin: Origin,
+    pub vocabulary: Vocabulary,
     pub first: Behavior,
     /// The behaviors that an update can deploy.
     pub updates: &'static [Behavior],
@@ -69,7 +162,9 @@ impl Setup {
         parallelism: 1,
         delay_secs: 0,
         port: Port::None,
-        has_volume: false,
+        data: Data::None,
+        origin: Origin::Command,
+        vocabulary: Vocabulary::OneService,
         first: Behavior::Runs,
         updates: &Behavior::ALL,
     };
@@ -84,7 +179,9 @@ impl Setup {
 
     /// `true` if the managers keep the task on the node that has its volume.
     pub(super) fn has_pinned_volume(&self) -> bool {
-        self.has_volume && self.replicas == 1 && matches!(self.mode, Mode::Replicated | Mode::Job)
+        self.data == Data::Volume
+            && self.replicas == 1
+            && matches!(self.mode, Mode::Replicated | Mode::Job)
     }
 
     /// The behaviors that differ from each other in this world.
@@ -106,7 +203,8 @@ impl Setup {
         text
     }
 
-    pub(super) fn spec(&self) -> ServiceSpec {
+    /// The spec as a client sends it.
+    pub(super) fn spec(&self, origin: Origin) -> ServiceSpec {
         let Self { replicas, parallelism, restart, attempts, .. } = self;
         let mode = match self.mode {
             Mode::Replicated => format!("replicas={replicas}"),
@@ -116,7 +214,7 @@ impl Setup {
         };
         let image = Version::first(self);
         let mut text = format!("service {SERVICE} {mode} image={image} restart={restart}");
-        let _ = write!(text, " attempts={attempts} label.{}={STACK}", labels::STACK);
+        let _ = write!(text, " attempts={attempts} label.{}={}", labels::STACK, origin.stack());
         for (key, value) in self.update_settings() {
             let _ = write!(text, " update.{key}={value}");
             if key != "action" {
@@ -129,15 +227,18 @@ impl Setup {
         if self.port != Port::None {
             let _ = write!(text, " port={PORT}");
         }
-        if self.has_volume {
-            let _ = write!(text, " mount={VOLUME}");
-        }
 
         let view = fixture(&text).view;
         let mut spec = ServiceSpec::clone(&view.service(service_id(SERVICE)).unwrap().spec);
         spec.task.container.stop_grace = Some(STOP_GRACE);
         if let Some(config) = spec.update.as_mut().filter(|_| self.order.is_none()) {
             config.order = types::UpdateOrder::Auto;
+        }
+        let defines_volume = matches!(origin, Origin::Files | Origin::OtherStack);
+        if let Some(mount) = self.data.mount(defines_volume.then(|| origin.stack())) {
+            let declared = origin.declaration(self.data);
+            spec.data_sharing.extend(declared.map(|sharing| (mount.source.clone(), sharing)));
+            spec.task.container.mounts.push(mount);
         }
         if self.is_scheduled {
             spec.labels.insert(labels::SCHEDULE.into(), SCHEDULE.into());
@@ -182,13 +283,16 @@ impl Setup {
         }
 
         words.extend(self.is_scheduled.then(|| format!("--schedule '{SCHEDULE}'")));
-        words.extend(self.has_volume.then(|| format!("--mount src={VOLUME},dst=/data")));
+        words.extend((self.data != Data::None).then(|| self.data.option()));
         words.extend(match self.port {
             Port::None => None,
             Port::Mesh => Some(format!("-p {PORT}:{PORT}")),
             Port::Host => Some(format!("-p published={PORT},target={PORT},mode=host")),
         });
         words.push(Version::first(self).to_string());
+        if self.origin == Origin::Files {
+            words[0] = format!("shoal stack deploy {STACK}  # has {SERVICE}, as with {mode}");
+        }
         words.join(" ")
     }
 
@@ -219,9 +323,14 @@ pub(super) enum Behavior {
     TurnsUnhealthy,
     NeverListens,
     ImageMissing,
+    /// Only its clients can tell that something is wrong.
+    AnswersWithErrors,
+    /// Only its pre-deploy command fails.
+    FailsMigration,
 }
 
 impl Behavior {
+    /// The behaviors that the drivers deploy.
     const ALL: [Self; 12] = [
         Self::Runs,
         Self::StartsSlowly,
@@ -251,6 +360,8 @@ impl Behavior {
             Self::TurnsUnhealthy => "turns-unhealthy",
             Self::NeverListens => "never-listens",
             Self::ImageMissing => "missing",
+            Self::AnswersWithErrors => "answers-with-errors",
+            Self::FailsMigration => "fails-migration",
         }
     }
 
@@ -278,8 +389,14 @@ impl Version {
     }
 
     pub(super) fn of(task: &types::TaskSpec) -> Self {
-        let (name, number) = task.container.image.split_once(':').unwrap();
-        let behavior = Behavior::ALL.into_iter().find(|it| it.name() == name).unwrap();
+        Self::parse(&task.container.image)
+    }
+
+    pub(super) fn parse(image: &str) -> Self {
+        let (name, number) = image.split_once(':').unwrap();
+        let of_scenes = [Behavior::AnswersWithErrors, Behavior::FailsMigration];
+        let behavior =
+            Behavior::ALL.into_iter().chain(of_scenes).find(|it| it.name() == name).unwrap();
         Self { number: number.parse().unwrap(), behavior }
     }
 }

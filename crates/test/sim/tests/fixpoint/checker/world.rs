@@ -10,6 +10,7 @@ use types::{Availability, NetworkId, NetworkSpec, TaskState};
 
 use super::cluster::Cluster;
 use super::command::Command;
+use super::company::{Arrival, Company};
 use super::event::{Event, Outage, Request, set_availability};
 use super::host::{Happening, Happenings, Power};
 use super::observer::Observer;
@@ -61,10 +62,26 @@ impl World {
             cluster.board.submit(ChangeAuthor::Api, change).unwrap();
         }
 
+        let mut world = Self::around(cluster, story);
+        world.tell(|_| format!("$ {}", setup.create_command()));
+        world.guarded(|world| {
+            world.request(Request::Create);
+            world.observer.see_arrival(&world.cluster, &Arrival::Main);
+        });
+        world
+    }
+
+    pub(super) fn of_scene(text: &str, seed: u128) -> Self {
+        let mut world = Self::around(Cluster::of_scene(text, seed), None);
+        world.guarded(|_| {});
+        world
+    }
+
+    fn around(cluster: Cluster, story: Option<Vec<String>>) -> Self {
         let now = cluster.now();
-        let mut world = Self {
+        Self {
+            observer: Observer::new(Version::first(&cluster.setup)),
             cluster,
-            observer: Observer::new(Version::first(&setup)),
             history: Vec::new(),
             story,
             commands: Vec::new(),
@@ -73,10 +90,13 @@ impl World {
             last_event: now,
             last_busy: now,
             is_broken: false,
-        };
-        world.tell(|_| format!("$ {}", setup.create_command()));
-        world.guarded(|world| world.request(Request::Create));
-        world
+        }
+    }
+
+    /// The first violation that the observer has seen.
+    pub(super) fn verdict(&self) -> Result<(), String> {
+        let first = self.observer.violations.first();
+        first.map_or(Ok(()), |it| Err(format!("{}: {}", it.kind.summary, it.detail)))
     }
 
     pub(super) fn possible_events(&self) -> Vec<Event> {
@@ -97,10 +117,13 @@ impl World {
         self.last_event = now;
         self.last_busy = now;
         self.observer.see_event();
-        self.tell(|world| format!("$ {}", event.describe(world.deploys + 1)));
+        self.tell(|world| format!("$ {}", event.describe(&world.cluster, world.deploys + 1)));
 
         self.guarded(|world| match event {
             Event::Request(request) => world.request(request),
+            Event::Company(company) => world.change_company(company),
+            Event::Hang(node) => world.cluster.hosts[node].hang(world.cluster.main, now),
+            Event::LoseRecords(node) => world.cluster.hosts[node].lose_records(now),
             Event::Drain(node) => set_availability(&mut world.cluster, node, Availability::Drain),
             Event::Activate(node) => {
                 set_availability(&mut world.cluster, node, Availability::Active);
@@ -119,6 +142,31 @@ impl World {
             return self.tell(|_| format!("nothing changes: {refusal}"));
         }
 
+        self.await_request(request);
+    }
+
+    fn change_company(&mut self, company: Company) {
+        self.deploys += 1;
+        let arrival = match company.perform(&mut self.cluster, self.deploys) {
+            Ok(arrival) => arrival,
+            Err(refusal) => {
+                self.observer.see_refusal(&self.cluster, company, &refusal);
+                return self.tell(|_| format!("nothing changes: {refusal}"));
+            }
+        };
+
+        self.observer.see_arrival(&self.cluster, &arrival);
+        let is_replaced = matches!(arrival, Arrival::Main);
+        if is_replaced || !self.cluster.has_service() {
+            self.commands.clear();
+        }
+        if is_replaced {
+            self.observer.see_new_service(&self.cluster);
+            self.await_request(Request::Create);
+        }
+    }
+
+    fn await_request(&mut self, request: Request) {
         self.observer.see_request(&self.cluster, request);
         self.commands.iter_mut().for_each(|command| command.is_superseded = true);
         self.commands.push(Command::new(request, &self.cluster));
@@ -183,7 +231,7 @@ impl World {
         self.guarded(|_| {});
     }
 
-    fn next_timer(&self) -> Option<Timestamp> {
+    pub(super) fn next_timer(&self) -> Option<Timestamp> {
         let has_leader = self.cluster.election_ends.is_none();
         let polls = self.commands.iter().map(|command| command.next_poll).filter(|_| has_leader);
         polls.chain(self.cluster.next_timer()).min()
@@ -210,7 +258,7 @@ impl World {
     }
 
     /// Makes a change, and lets everything react. A failed assertion of the product is a finding.
-    fn guarded(&mut self, change: impl FnOnce(&mut Self)) {
+    pub(super) fn guarded(&mut self, change: impl FnOnce(&mut Self)) {
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             change(self);
             self.react()
@@ -239,13 +287,14 @@ impl World {
 
         for _ in 0..ROUNDS_MAX {
             for node in 0..self.cluster.hosts.len() {
+                self.step_standalone(node);
                 let happenings = self.cluster.hosts[node].work(now);
                 self.observe(node, happenings);
             }
             if self.cluster.election_ends.is_some() || !self.exchange()? {
                 self.cluster.finish_shutdowns();
                 self.poll_commands();
-                self.cluster.board.recorded = Some(Vec::new());
+                self.cluster.board.recorded.iter_mut().for_each(Vec::clear);
                 return Ok(());
             }
         }
@@ -267,22 +316,28 @@ impl World {
         Ok(self.cluster.assign())
     }
 
+    fn step_standalone(&mut self, node: usize) {
+        let now = self.cluster.now();
+        let Some((number, happening)) = self.cluster.hosts[node].step_standalone(now) else {
+            return;
+        };
+
+        let host = &self.cluster.hosts[node];
+        self.observer.see_container(&self.cluster, host, number, happening);
+        let name = host.name;
+        self.tell(|_| format!("the container on {name} {happening}"));
+    }
+
     fn observe(&mut self, node: usize, happenings: Happenings) {
         for (task, happening) in happenings {
             self.observer.see_process(&self.cluster, &self.cluster.hosts[node], task, happening);
 
-            let verb = match happening {
-                _ if self.story.is_none() => continue,
-                Happening::CameUp => continue,
-                Happening::Rejected(error) => format!("is rejected: {error}"),
-                Happening::Started => "starts".to_owned(),
-                Happening::Signalled { .. } => "gets SIGTERM".to_owned(),
-                Happening::Exited(code) => format!("exits with {code}"),
-                Happening::Killed => "is killed".to_owned(),
-            };
-            let slot = self.cluster.slot_name(task.slot);
+            if self.story.is_none() || happening == Happening::CameUp {
+                continue;
+            }
+            let slot = self.cluster.task_name(task);
             let host = self.cluster.hosts[node].name;
-            self.tell(|_| format!("{slot} ({}) on {host} {verb}", task.version));
+            self.tell(|_| format!("{slot} ({}) on {host} {happening}", task.version));
         }
     }
 
@@ -317,25 +372,31 @@ impl World {
     /// Identifies the state, apart from its clocks, its IDs and the tasks that are only history.
     pub(super) fn fingerprint(&self) -> u64 {
         let cluster = &self.cluster;
-        let service = cluster.service();
+        let service = cluster.view().service(cluster.main);
         let mut hasher = DefaultHasher::new();
-        for spec in [Some(&service.spec), service.previous.as_ref()].into_iter().flatten() {
+        let specs = service.into_iter().flat_map(|it| [Some(&it.spec), it.previous.as_ref()]);
+        for spec in specs.flatten() {
             let settings = format!("{:?} {}", spec.mode, spec.is_stopped());
             (Version::of(&spec.task), settings).hash(&mut hasher);
         }
-        let has_run_ended = service.run.as_ref().map(|run| run.has_ended());
+        let has_run_ended = service.and_then(|it| it.run.as_ref()).map(|run| run.has_ended());
         (cluster.update_state().map(|it| it.name()), has_run_ended).hash(&mut hasher);
-        (cluster.election_ends.is_some(), self.deploys).hash(&mut hasher);
+        (cluster.election_ends.is_some(), cluster.forgotten.is_some(), self.deploys)
+            .hash(&mut hasher);
 
         for host in &cluster.hosts {
             let is_down = cluster.view().node(host.id).unwrap().is_lost();
             (host.power, host.is_cut_off, is_down, cluster.is_drained(host)).hash(&mut hasher);
+            host.standalone
+                .as_ref()
+                .map(|it| (it.kind, it.is_live(), it.is_exiting()))
+                .hash(&mut hasher);
         }
         self.task_descriptions().hash(&mut hasher);
         for command in &self.commands {
             (command.request, command.is_superseded).hash(&mut hasher);
         }
-        self.observer.hash_memory(&mut hasher);
+        self.observer.hash_memory(cluster, &mut hasher);
         hasher.finish()
     }
 
@@ -345,13 +406,15 @@ impl World {
         for task in cluster.view().tasks() {
             let node = cluster.hosts.iter().position(|host| Some(host.id) == task.node);
             let local = node.and_then(|node| cluster.hosts[node].tasks.get(&task.id));
-            let local = local.map(|it| (it.status.state as u16, it.is_live(), it.is_exiting()));
+            let local = local.map(|it| {
+                (it.status.state as u16, it.is_live(), (it.is_exiting(), it.is_hung, it.record))
+            });
 
             let is_history = task.desired > TaskState::Running && task.status.state.is_terminal();
             if !is_history || local.is_some_and(|(_, is_live, _)| is_live) {
                 let states = (task.desired as u16, task.status.state as u16);
                 descriptions.push((
-                    task.slot.number(),
+                    (task.service == cluster.main, task.slot.number()),
                     node,
                     cluster.version_of(task),
                     states,

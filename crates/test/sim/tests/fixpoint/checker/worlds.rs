@@ -1,6 +1,6 @@
 //! Chooses the worlds to explore.
 
-use super::setup::{Behavior, Mode, Port, Setup};
+use super::setup::{Behavior, Data, Mode, Origin, Port, Setup, Vocabulary};
 use crate::generate::Generator;
 
 const RESTARTS: [&str; 3] = ["any", "on-failure", "none"];
@@ -15,10 +15,26 @@ pub(super) fn database() -> Setup {
     Setup {
         nodes: 1,
         replicas: 1,
-        has_volume: true,
+        data: Data::Volume,
         first: Behavior::StopsSlowly,
         ..Setup::DEFAULT
     }
+}
+
+/// A stack's database with the default settings, which other services and containers may join.
+pub(super) fn database_with_company(data: Data) -> Setup {
+    Setup {
+        nodes: if data.is_share() { 2 } else { 1 },
+        data,
+        origin: Origin::Files,
+        vocabulary: Vocabulary::Everything,
+        updates: &[Behavior::Runs],
+        ..database()
+    }
+}
+
+pub(super) fn database_without_outages() -> Setup {
+    Setup { vocabulary: Vocabulary::Company, ..database_with_company(Data::Volume) }
 }
 
 /// Two replicas on two nodes, with the default settings.
@@ -60,7 +76,7 @@ fn service(mode: Mode, delay_secs: u64, [restart, order, action]: [usize; 3]) ->
         action: ACTIONS[action],
         delay_secs,
         port: [Port::None, Port::Mesh, Port::Host][(turn + order) % 3],
-        has_volume: turn % 2 == 1,
+        data: if turn % 2 == 1 { Data::Volume } else { Data::None },
         first: if turn % 2 == 1 { Behavior::StopsSlowly } else { Behavior::Runs },
         ..Setup::DEFAULT
     }
@@ -85,7 +101,25 @@ pub(super) fn jobs(behaviors: &[Behavior], is_scheduled: bool) -> Vec<Setup> {
     worlds
 }
 
-pub(super) fn random(draw: &mut Generator) -> Setup {
+pub(super) fn random(draw: &mut Generator, vocabulary: Vocabulary) -> Setup {
+    let setup = random_service(draw);
+    if vocabulary == Vocabulary::OneService {
+        return setup;
+    }
+
+    // One replica is the shape that has its data to itself.
+    let replicas = draw.one(&[1, setup.replicas]);
+    Setup {
+        vocabulary,
+        replicas,
+        parallelism: setup.parallelism.min(replicas),
+        data: draw.one(&[Data::Volume, Data::NfsVolume, Data::SharedDirectory]),
+        origin: draw.one(&[Origin::Files, Origin::Files, Origin::Command]),
+        ..setup
+    }
+}
+
+fn random_service(draw: &mut Generator) -> Setup {
     let modes = [Mode::Replicated, Mode::Replicated, Mode::Global, Mode::Job, Mode::GlobalJob];
     let mut setup = Setup {
         nodes: draw.one(&[1, 2, 3, 3]),
@@ -93,7 +127,7 @@ pub(super) fn random(draw: &mut Generator) -> Setup {
         replicas: draw.one(&[1, 2, 3]),
         restart: draw.one(&["any", "any", "on-failure", "none"]),
         parallelism: draw.one(&[1, 1, 2]),
-        has_volume: draw.one(&[false, true]),
+        data: draw.one(&[Data::None, Data::Volume]),
         ..Setup::DEFAULT
     };
 

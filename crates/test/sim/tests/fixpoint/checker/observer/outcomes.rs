@@ -61,8 +61,9 @@ impl Observer {
 
     /// Without this check, a product that fails every command would pass.
     fn check_failure(&mut self, cluster: &Cluster, command: &Command, exit: &Exit) {
-        let is_undisturbed =
-            |host: &Host| host.last_away == Timestamp::ZERO && host.last_drained == Timestamp::ZERO;
+        let is_undisturbed = |host: &Host| {
+            host.last_away.max(host.last_drained).max(host.last_fault) == Timestamp::ZERO
+        };
         if !self.has_seen_flaw && cluster.hosts.iter().all(is_undisturbed) && fits(cluster) {
             let detail = format!("`{}` says: {}", command.request.name(), exit.message);
             self.report(cluster, 1, "a command fails although nothing went wrong", detail);
@@ -123,7 +124,7 @@ impl Observer {
     pub(crate) fn restarts_for_ever(&self, cluster: &Cluster) -> bool {
         let setup = &cluster.setup;
         let is_unlimited = setup.restart != "none" && setup.attempts == 0 && !setup.is_job();
-        let mut wanted = cluster.view().tasks().filter(|it| it.desired <= TaskState::Running);
+        let mut wanted = cluster.tasks().filter(|it| it.desired <= TaskState::Running);
         is_unlimited
             && wanted.any(|task| {
                 let behavior = cluster.version_of(task).behavior;
@@ -133,14 +134,14 @@ impl Observer {
 
     /// `true` until a scheduled job has begun and finished a run after the last disturbance.
     pub(crate) fn awaits_scheduled_run(&self, cluster: &Cluster) -> bool {
+        if !cluster.has_service() || self.has_rival(cluster, cluster.main) {
+            return false;
+        }
         let is_retrying =
             cluster.board.next_wake().is_some_and(|at| at <= cluster.now() + RETRY_DELAY);
         let is_running = is_retrying
             || cluster.processes().next().is_some()
-            || cluster
-                .view()
-                .tasks()
-                .any(|task| task.node.is_some() && !task.status.state.is_terminal());
+            || cluster.tasks().any(|task| task.node.is_some() && !task.status.state.is_terminal());
         // Runs that take longer than their period follow each other without a gap.
         let is_awaited = self.calm_runs == 0 && !cluster.is_stopped();
         cluster.setup.is_scheduled && (is_awaited || is_running && self.calm_runs < 2)
@@ -168,6 +169,11 @@ impl Observer {
             return self.report(cluster, 1, "it never settles", detail);
         }
 
+        self.check_company(cluster);
+        // A rival keeps the service waiting for the user.
+        if !cluster.has_service() || self.has_rival(cluster, cluster.main) {
+            return;
+        }
         // The next run has only just begun, and the end of the last one was checked then.
         if self.calm_runs > 1 {
             return;
@@ -243,9 +249,9 @@ pub(super) fn finishes(cluster: &Cluster, behavior: Behavior) -> bool {
     behavior == Behavior::ExitsZero && cluster.setup.restart != "any"
 }
 
-/// No command waits for an unreachable node, or for an unhealthy task that is being stopped.
+/// No command waits for an unreachable node.
 fn awaited_processes(cluster: &Cluster) -> impl Iterator<Item = (&Host, &LocalTask)> {
-    cluster.processes().filter(|(host, task)| host.is_reachable() && !task.status.has_failed())
+    cluster.processes().filter(|(host, _)| host.is_reachable())
 }
 
 /// `true` if the slot's task is going down with its node, but `service ps` shows it as running.
@@ -253,7 +259,8 @@ pub(super) fn is_loss_unnoticed(cluster: &Cluster, slot: SlotKey) -> bool {
     let off = cluster.hosts.iter().filter(|host| host.power != Power::On);
     let mut tasks = off.flat_map(|host| cluster.view().tasks_on_node(host.id));
     tasks.any(|task| {
-        task.slot_key() == Some(slot)
+        task.service == cluster.main
+            && task.slot_key() == Some(slot)
             && task.desired == TaskState::Running
             && task.status.state == TaskState::Running
     })
@@ -270,6 +277,6 @@ fn wanted_slots(cluster: &Cluster) -> usize {
 }
 
 /// `true` if the nodes have room for all replicas.
-fn fits(cluster: &Cluster) -> bool {
+pub(super) fn fits(cluster: &Cluster) -> bool {
     cluster.setup.port != Port::Host || wanted_slots(cluster) <= cluster.active_hosts().count()
 }

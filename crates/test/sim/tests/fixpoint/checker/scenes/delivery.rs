@@ -1,6 +1,6 @@
 //! Combines each kind of update, sleep, autoscaling, a migration and Git with each kind of bad
-//! version, and with an interruption. The deciders and the load monitor are real, and the nodes and
-//! clients are simulated. `SHOAL_SEEDS=FIRST..END` chooses other seeds.
+//! version, and with an interruption. The load monitor is real, and the clients are
+//! simulated. `SHOAL_SEEDS=FIRST..END` chooses other seeds.
 
 mod git;
 
@@ -10,23 +10,25 @@ use base::{IdGenerator, Millis};
 use dispatch::LoadMonitor;
 use rollout::Wait;
 use state::{Change, ChangeAuthor, ChangeSet, RollbackTarget};
-use testkit::{fixture, service_id};
+use testkit::service_id;
 use types::delivery::{
     BLUE_GREEN, CANARY, LoadReport, PRE_DEPLOY, ProgressState, RequestCounts, SCALE, SLEEP_AFTER,
     WaitIntent,
 };
 use types::web::{HTTP, HTTP_ALLOW};
 use types::{
-    NetworkId, NetworkSpec, Service, ServiceSpec, Task, TaskCause, TaskState, TaskStatus,
-    UpdateCause, UpdateState, UpdateStatus, limits,
+    NetworkId, NetworkSpec, Service, ServiceSpec, Task, TaskState, UpdateCause, UpdateState,
+    UpdateStatus, limits,
 };
 
-use crate::Board;
+use crate::checker::setup::{Behavior, IDLE_PORT, Version};
+use crate::checker::world::World;
 use crate::generate::{Generator, chosen_seeds};
 
 const TICK: Millis = Millis::from_secs(2);
 /// Longer than two updates take, including their deadlines.
 const TICKS: u64 = 1_000;
+const FIRST_IMAGE: &str = "runs:1";
 const LATER_CLIENTS: &str = "10.0.0.0/8";
 
 #[test]
@@ -40,20 +42,17 @@ fn a_deploy_works_or_changes_nothing() {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// An image's name starts with its behavior: `good`, `crashes`, `silent`, `errs` or `unmigratable`.
 struct Scene {
-    board: Board,
+    world: World,
     monitor: LoadMonitor,
     draw: Generator,
     story: String,
-    labels: Vec<(&'static str, &'static str)>,
+    labels: Vec<(String, String)>,
     /// The behaviors that this kind of update must not let through.
-    bad: Vec<&'static str>,
+    bad: Vec<Behavior>,
     /// Old tasks only stop once new ones work.
     is_seamless: bool,
     has_traffic: bool,
-    /// The port of a second route, which no version listens on.
-    idle_port: Option<u16>,
     /// The command that is waiting for its image.
     waiting: Option<(Wait, String)>,
     is_restricted: bool,
@@ -74,39 +73,39 @@ impl Scene {
 
         // Before the upgrade, nothing waits for a port or protects a sleeping service.
         let level = if draw.0.random_below(6) == 0 { 5 } else { limits::FORMAT_LEVEL };
-        let idle_port = (level > 5 && draw.0.random_below(4) == 0).then_some(9000);
-        let routes = idle_port.map_or("app.test:80", |_| "app.test:80,debug.test:9000");
+        let routes = match level > 5 && draw.0.random_below(4) == 0 {
+            true => format!("app.test:80,debug.test:{IDLE_PORT}"),
+            false => "app.test:80".to_owned(),
+        };
 
-        let mut labels = vec![(HTTP, routes), (HTTP_ALLOW, "192.168.0.0/16")];
-        let mut bad = vec!["crashes", "silent"];
+        let mut labels = vec![(HTTP, routes.as_str()), (HTTP_ALLOW, "192.168.0.0/16")];
+        let mut bad = vec![Behavior::NeverHealthy, Behavior::NeverListens];
         labels.extend((kind == "canary").then_some((CANARY, "1 for 40s")));
         labels.extend((kind == "blue-green").then_some((BLUE_GREEN, "keep 1m")));
-        bad.extend((labels.len() > 2).then_some("errs"));
+        bad.extend((labels.len() > 2).then_some(Behavior::AnswersWithErrors));
         labels.extend((level > 5 && draw.0.random_below(3) == 0).then_some((SLEEP_AFTER, "1m")));
         labels.extend((draw.0.random_below(3) == 0).then_some((SCALE, "2-4 requests=5")));
         if draw.0.random_below(3) == 0 {
             labels.push((PRE_DEPLOY, "migrate"));
-            bad.push("unmigratable");
+            bad.push(Behavior::FailsMigration);
         }
 
-        bad.retain(|behavior| level > 5 || *behavior != "silent");
+        bad.retain(|behavior| level > 5 || *behavior != Behavior::NeverListens);
         let sync = (draw.0.random_below(3) == 0).then(git::Sync::default);
 
         let text = format!(
             "level {level}\nnode a ready\nnode b ready\nnode c ready\nservice web \
-             replicas={replicas} update.order={order} update.action={action}"
+             replicas={replicas} image={FIRST_IMAGE} update.order={order} update.action={action}"
         );
-        let found = fixture(&text);
         Self {
-            board: Board::new(found.view, found.now),
+            world: World::of_scene(&text, seed),
             monitor: LoadMonitor::default(),
             draw,
             story: format!("{text}\n{labels:?}, from Git: {}", sync.is_some()),
-            labels,
+            labels: labels.iter().map(|it| (it.0.into(), it.1.into())).collect(),
             bad,
             is_seamless: kind != "stop-first",
             has_traffic: true,
-            idle_port,
             waiting: None,
             is_restricted: false,
             withdrawn: None,
@@ -115,21 +114,17 @@ impl Scene {
     }
 
     fn play(&mut self) -> Result<(), String> {
-        self.board.mark_all();
         let name = "ingress".into();
         let spec = NetworkSpec { name, ingress: true, ipv4: true, ..NetworkSpec::default() }.into();
-        self.board.submit(
+        self.world.cluster.board.submit(
             ChangeAuthor::Api,
             Change::CreateNetwork { id: NetworkId(self.draw.0.generate()), spec },
         )?;
 
         let labels = self.labels.clone();
-        self.edit(|spec| {
-            spec.labels.insert(types::labels::STACK.into(), git::STACK.into());
-            spec.task.container.image = "good".into();
-        })?;
+        self.edit(|spec| _ = spec.labels.insert(types::labels::STACK.into(), git::STACK.into()))?;
         self.pass(20)?;
-        self.edit(|spec| spec.labels.extend(labels.iter().map(|it| (it.0.into(), it.1.into()))))?;
+        self.edit(|spec| spec.labels.extend(labels))?;
         self.pass(20)?;
 
         // Without traffic, the service is asleep by the time of the deploy, if it can be.
@@ -162,22 +157,26 @@ impl Scene {
 
     fn deploy(&mut self) -> Result<(), String> {
         // Only clients can tell that a version answers with errors.
-        let behavior = self.draw.one(&[&self.bad[..], &["good"]].concat());
-        self.has_traffic |= behavior == "errs";
-        let image = format!("{behavior}:{}", self.board.view.index());
+        let behavior = self.draw.one(&[&self.bad[..], &[Behavior::Runs]].concat());
+        self.has_traffic |= behavior == Behavior::AnswersWithErrors;
+        let image =
+            Version { number: self.world.cluster.view().index() as u32, behavior }.to_string();
         self.note(&format!("deploy {image}, with traffic: {}", self.has_traffic));
 
-        let id = self.sync.as_mut().map(|sync| sync.begin(&image, self.board.now));
+        let id = self.sync.as_mut().map(|sync| sync.begin(&image, self.world.cluster.now()));
         self.edit_in(&id.unwrap_or_default(), |spec| spec.task.container.image.clone_from(&image))?;
-        let wait = Wait { intent: WaitIntent::Update, since: self.board.now, version: None };
+        let wait =
+            Wait { intent: WaitIntent::Update, since: self.world.cluster.now(), version: None };
         self.waiting = Some((wait, image));
         Ok(())
     }
 
     fn interrupt(&mut self) -> Result<(), String> {
-        if self.board.view.format_level() < limits::FORMAT_LEVEL {
+        if self.world.cluster.view().format_level() < limits::FORMAT_LEVEL {
             self.note("upgrade");
-            self.board
+            self.world
+                .cluster
+                .board
                 .submit(ChangeAuthor::Cluster, Change::RaiseFormatLevel(limits::FORMAT_LEVEL))?;
             return self.change_leader();
         }
@@ -202,25 +201,26 @@ impl Scene {
 
     fn change_leader(&mut self) -> Result<(), String> {
         self.monitor = LoadMonitor::default();
-        self.board.mark_all();
+        self.world.cluster.board.forget();
         self.resume_sync()
     }
 
     fn roll_back(&mut self) -> Result<(), String> {
         let web = self.web();
         let image = &web.spec.task.container.image;
-        if image == "good"
-            || self.board.view.resolve_rollback(&web, RollbackTarget::Previous).is_err()
+        if image == FIRST_IMAGE
+            || self.world.cluster.view().resolve_rollback(&web, RollbackTarget::Previous).is_err()
         {
             return Ok(());
         }
 
         let state = UpdateState::RollbackStarted;
-        let status = UpdateStatus::new(state, self.board.now, UpdateCause::Other, "by hand");
+        let status =
+            UpdateStatus::new(state, self.world.cluster.now(), UpdateCause::Other, "by hand");
         let expect = web.meta.spec_version;
         self.withdrawn = Some(image.clone());
         let change = Change::RollBack { id: web.id, expect, status, forget: false };
-        self.board.submit(ChangeAuthor::Api, change)
+        self.world.cluster.board.submit(ChangeAuthor::Api, change)
     }
 
     fn pass(&mut self, ticks: u64) -> Result<(), String> {
@@ -228,77 +228,45 @@ impl Scene {
             self.poll()?;
             self.check_sync()?;
             let served = self.good_images();
-            self.board.go_to(self.board.now + TICK);
-            self.board.settle()?;
-            self.play_nodes()?;
+            self.world.pass(TICK);
             self.play_clients()?;
-            self.board.settle()?;
+            self.world.verdict()?;
             self.check(&served)?;
         }
         Ok(())
     }
 
-    fn play_nodes(&mut self) -> Result<(), String> {
-        let view = self.board.view.clone();
-        for task in view.tasks().filter(|it| it.holds_resources() && it.node.is_some()) {
-            let is_command = view.is_pre_deploy(task);
-            let state = match (task.status.state, task.desired) {
-                _ if self.draw.0.random_below(4) == 0 => continue,
-                (TaskState::Running, TaskState::Running | TaskState::Complete) if is_command => {
-                    let fails = self.image(task).starts_with("unmigratable");
-                    if fails { TaskState::Failed } else { TaskState::Complete }
-                }
-                (state, desired) if state >= desired => continue,
-                (_, TaskState::Running) if self.image(task).starts_with("crashes") => {
-                    TaskState::Failed
-                }
-                (_, TaskState::Complete) => TaskState::Running,
-                (_, desired) => desired.min(TaskState::Shutdown),
-            };
-
-            let mut status = TaskStatus { state, at: self.board.now, ..TaskStatus::default() };
-            let silent = self.image(task).starts_with("silent").then_some(80);
-            let silent = Vec::from_iter(silent.into_iter().chain(self.idle_port));
-            if state == TaskState::Running && !is_command && !silent.is_empty() {
-                status.stated_cause = Some(TaskCause::NotListening);
-                status.message = Some("did not listen".into());
-                status.silent_ports = Some(silent.into());
-            }
-            let change = Change::ReportTasks(vec![(task.id, status)]);
-            self.board.submit(ChangeAuthor::Dispatch, change)?;
-        }
-        Ok(())
-    }
-
     fn play_clients(&mut self) -> Result<(), String> {
-        let view = self.board.view.clone();
+        let view = self.world.cluster.view().clone();
         let web = self.web();
         if !LoadMonitor::is_needed_for(&view, &web) {
             self.monitor.forget_service(web.id);
             return Ok(());
         }
 
-        let now = Millis(self.board.now.0);
+        let now = Millis(self.world.cluster.now().0);
         for node in view.nodes() {
             let mut report = LoadReport::default();
             for task in self.serving().iter().filter(|_| self.has_traffic) {
-                let errors = if self.image(task).starts_with("good") { 0 } else { 5 };
+                let errors = if is_good(&self.image(task)) { 0 } else { 5 };
                 report.requests.insert(task.id, RequestCounts { attempts: 5, errors });
             }
             report.in_progress_milli.insert(web.id, if self.has_traffic { 6_000 } else { 0 });
             self.monitor.record_load(&view, node.id, report, now);
             self.monitor.record_use(&view, node.id, [(web.id, self.has_traffic)].into(), now);
         }
-        match self.monitor.decide(&view, &web, now, self.board.now) {
-            Some(change) => self.board.submit(ChangeAuthor::Orchestrator, change),
-            None => Ok(()),
+        match self.monitor.decide(&view, &web, now, self.world.cluster.now()) {
+            Some(change) => self.world.cluster.board.submit(ChangeAuthor::Orchestrator, change)?,
+            None => return Ok(()),
         }
+        self.world.guarded(|_| {});
+        Ok(())
     }
 
     /// The dashboard's shortcut must not change the verdict.
     fn check_census_verdict(&self) {
-        let view = &self.board.view;
-        let now = self.board.now;
+        let view = self.world.cluster.view();
+        let now = self.world.cluster.now();
         let by_census =
             rollout::progress_by_census(&state::Census::new(view), &self.web(), &[], now);
         assert_eq!(by_census, rollout::progress(view, &self.web(), &[], <_>::default(), now));
@@ -307,7 +275,13 @@ impl Scene {
     /// Plays the command that waits for the last deploy.
     fn poll(&mut self) -> Result<(), String> {
         let Some((mut wait, image)) = self.waiting.take() else { return Ok(()) };
-        let progress = rollout::progress(&self.board.view, &self.web(), &[], wait, self.board.now);
+        let progress = rollout::progress(
+            self.world.cluster.view(),
+            &self.web(),
+            &[],
+            wait,
+            self.world.cluster.now(),
+        );
         self.check_census_verdict();
         wait.version = wait.version.or(progress.version);
         if matches!(progress.state, ProgressState::Working | ProgressState::Blocked) {
@@ -318,7 +292,7 @@ impl Scene {
         self.note(&format!("the command ends: {:?}: {}", progress.state, progress.message));
         self.finish_sync(&progress);
         let is_serving = self.serving().iter().all(|task| self.image(task) == image);
-        match (progress.state == ProgressState::Done, image.starts_with("good")) {
+        match (progress.state == ProgressState::Done, is_good(&image)) {
             (true, false) => Err(format!("the deploy of {image} has succeeded")),
             (true, true) if !is_serving => Err(format!("{image} is done, but not serving")),
             (false, true) if self.withdrawn.is_none() => Err(format!("{image} has failed")),
@@ -351,7 +325,7 @@ impl Scene {
 
     /// The running tasks of the sets that get traffic.
     fn serving(&self) -> Vec<Arc<Task>> {
-        let view = &self.board.view;
+        let view = self.world.cluster.view();
         let web = self.web();
         let is_on_trial = web.hold().is_some_and(|hold| hold.phase.serves_new_tasks());
         let tasks = view.tasks().filter(|task| {
@@ -368,9 +342,9 @@ impl Scene {
 
     /// A kept set counts, since a failed blue-green update switches back to it.
     fn good_images(&self) -> Vec<String> {
-        let view = &self.board.view;
+        let view = self.world.cluster.view();
         let tasks = view.tasks().filter(|it| Self::is_running(it) && !view.is_pre_deploy(it));
-        tasks.map(|task| self.image(task)).filter(|image| image.starts_with("good")).collect()
+        tasks.map(|task| self.image(task)).filter(|image| is_good(image)).collect()
     }
 
     fn is_running(task: &Task) -> bool {
@@ -378,15 +352,30 @@ impl Scene {
     }
 
     fn image(&self, task: &Task) -> String {
-        self.board.view.revision(task.service, task.revision).unwrap().spec.container.image.clone()
+        self.world
+            .cluster
+            .view()
+            .revision(task.service, task.revision)
+            .unwrap()
+            .spec
+            .container
+            .image
+            .clone()
     }
 
     fn web(&self) -> Arc<Service> {
-        Arc::clone(self.board.view.service(service_id("web")).unwrap())
+        Arc::clone(self.world.cluster.view().service(service_id("web")).unwrap())
     }
 
     fn verdict(&self, wait: Wait) -> ProgressState {
-        rollout::progress(&self.board.view, &self.web(), &[], wait, self.board.now).state
+        rollout::progress(
+            self.world.cluster.view(),
+            &self.web(),
+            &[],
+            wait,
+            self.world.cluster.now(),
+        )
+        .state
     }
 
     fn edit(&mut self, change: impl FnOnce(&mut ServiceSpec)) -> Result<(), String> {
@@ -405,10 +394,14 @@ impl Scene {
 
         let expect = web.meta.spec_version;
         let change = Change::UpdateService { id: web.id, expect, spec: spec.into() };
-        self.board.submit_in(deploy, ChangeSet::one(ChangeAuthor::Api, change))
+        self.world.cluster.board.submit_in(deploy, ChangeSet::one(ChangeAuthor::Api, change))
     }
 
     fn note(&mut self, event: &str) {
-        self.story += &format!("\n{}: {event}", self.board.now);
+        self.story += &format!("\n{}: {event}", self.world.cluster.now());
     }
+}
+
+fn is_good(image: &str) -> bool {
+    Version::parse(image).behavior.is_sound()
 }

@@ -1,32 +1,34 @@
 //! Takes generated services through updates, while their tasks start and stop at random moments.
 //! An updated service must be spread as well as a new one, and have as many restart attempts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use base::{IdGenerator, Millis};
+use base::IdGenerator;
 use state::{Change, ChangeAuthor};
-use testkit::{fixture, service_id};
+use testkit::service_id;
 use types::delivery::{BLUE_GREEN, CANARY, HoldCause, HoldStep, Verdict};
-use types::{Node, Service, ServiceMode, ServiceSpec, Task, TaskState, TaskStatus, UpdateState};
+use types::{Node, Service, ServiceMode, ServiceSpec, Task, TaskId, UpdateState};
 
-use crate::Board;
+use crate::checker::host::Container;
+use crate::checker::setup::NODES;
+use crate::checker::world::World;
 use crate::generate::Generator;
 
 const SEEDS: u128 = 40;
-const STEPS_MAX: usize = 500;
+const STEPS_MAX: usize = 1_000;
 
 #[test]
 fn an_update_spreads_an_uneven_service_and_replaces_each_task_once() {
     for seed in 1..=SEEDS {
         let mut scene = Scene::generate(seed, &[""]);
         for _ in 0..2 {
-            scene.started = 0;
+            let earlier = scene.started.len();
             scene.force_update();
 
             scene.assert_even();
-            assert_eq!(scene.started, scene.active().len(), "{}", scene.text);
+            assert_eq!(scene.started.len() - earlier, scene.active().len(), "{}", scene.text);
         }
     }
 }
@@ -46,8 +48,8 @@ fn a_rollback_leaves_the_service_even() {
         let mut scene = Scene::generate(seed, &["", "", "max=2"]);
         scene.force_update();
 
-        scene.failing_start = Some(scene.started + seed as usize % scene.active().len());
-        scene.edit(|spec| spec.task.container.image = "v2".into());
+        scene.failing_start = Some(scene.started.len() + seed as usize % scene.active().len());
+        scene.edit(|spec| spec.task.container.image = "runs:2".into());
         assert_eq!(scene.update_state(), Some(UpdateState::RollbackCompleted));
         scene.assert_even();
     }
@@ -61,7 +63,7 @@ fn a_held_update_ends_evenly() {
             if seed % 2 == 0 { (CANARY, "1 manual") } else { (BLUE_GREEN, "manual keep 10m") };
         scene.edit(|spec| drop(spec.labels.insert(key.into(), value.into())));
 
-        scene.edit(|spec| spec.task.container.image = "v2".into());
+        scene.edit(|spec| spec.task.container.image = "runs:2".into());
         assert!(scene.web().delivery.was_ever_held());
         assert_eq!(scene.update_state(), Some(UpdateState::Completed), "{}", scene.text);
         scene.assert_even();
@@ -89,7 +91,10 @@ fn an_updated_service_has_the_restart_attempts_of_a_new_one() {
     for mode in ["replicas=1", "global"] {
         for change in changes {
             for failures in 0..=2 {
-                let mut scene = Scene::new(format!("node a ready\nservice web {mode} attempts=1"));
+                let mut scene = Scene::new(
+                    format!("node a ready\nservice web {mode} image=runs:1 attempts=1"),
+                    1,
+                );
                 (0..failures).for_each(|_| scene.kill_task());
                 scene.edit(change);
 
@@ -104,20 +109,17 @@ fn an_updated_service_has_the_restart_attempts_of_a_new_one() {
 
 /// A cluster with one service, `web`.
 struct Scene {
-    board: Board,
+    world: World,
     text: String,
-    /// The number of tasks that have tried to start.
-    started: usize,
+    started: BTreeSet<TaskId>,
     /// The task that comes after this many starts fails.
     failing_start: Option<usize>,
 }
 
 impl Scene {
-    fn new(text: String) -> Self {
-        let found = fixture(&text);
-        let board = Board::new(found.view, found.now);
-        let mut scene = Self { board, text, started: 0, failing_start: None };
-        scene.board.mark_all();
+    fn new(text: String, seed: u128) -> Self {
+        let world = World::of_scene(&text, seed);
+        let mut scene = Self { world, text, started: BTreeSet::new(), failing_start: None };
         scene.run();
         scene
     }
@@ -129,23 +131,26 @@ impl Scene {
         let history = draw.one(&["1", "5", "5"]);
         let mut text = format!("# seed {seed}\nnow 12:00:00\nlimit {history}\n");
 
-        let mut places = Vec::new();
-        for node in 0..3 + draw.0.random_below(3) {
+        let mut places: Vec<&str> = Vec::new();
+        for node in &NODES[..3 + draw.0.random_below(3) as usize] {
             let cpu = 1 + draw.0.random_below(3);
             let zone = draw.one(&["x", "y"]);
             let rack = draw.one(&["1", "2"]);
             let _ =
-                writeln!(text, "node n{node} ready cpu={cpu} label.zone={zone} label.rack={rack}");
+                writeln!(text, "node {node} ready cpu={cpu} label.zone={zone} label.rack={rack}");
             let room = match limit {
                 "max=1" | "port=80" => 1,
                 "max=2" => 2,
                 _ => cpu,
             };
-            places.extend((0..room).map(|_| node));
+            places.extend((0..room).map(|_| *node));
         }
 
         let replicas = 2 + draw.0.random_below(places.len() as u64 - 2);
-        let _ = write!(text, "service web replicas={replicas} {limit} update.action=rollback");
+        let _ = write!(
+            text,
+            "service web replicas={replicas} {limit} image=runs:1 update.action=rollback"
+        );
         for label in ["zone", "rack"].iter().take(draw.0.random_below(3) as usize) {
             let _ = write!(text, " spread=node.labels.{label}");
         }
@@ -157,13 +162,13 @@ impl Scene {
 
         for slot in 1..=replicas {
             let node = places.swap_remove(draw.0.random_below(places.len() as u64) as usize);
-            let _ = write!(text, "\ntask web.{slot} @n{node} running");
+            let _ = write!(text, "\ntask web.{slot} @{node} running");
         }
-        Self::new(text)
+        Self::new(text, seed)
     }
 
     fn web(&self) -> Arc<Service> {
-        Arc::clone(self.board.view.service(service_id("web")).unwrap())
+        Arc::clone(self.world.cluster.board.view.service(service_id("web")).unwrap())
     }
 
     fn update_state(&self) -> Option<UpdateState> {
@@ -171,7 +176,7 @@ impl Scene {
     }
 
     fn active(&self) -> Vec<Arc<Task>> {
-        self.board.view.tasks().filter(|task| task.is_active()).cloned().collect()
+        self.world.cluster.board.view.tasks().filter(|task| task.is_active()).cloned().collect()
     }
 
     fn force_update(&mut self) {
@@ -193,38 +198,37 @@ impl Scene {
     }
 
     fn kill_task(&mut self) {
-        self.report(&self.active()[0], TaskState::Failed);
+        self.crash(self.active()[0].id);
         self.run();
     }
 
-    /// Plays the nodes and the administrator until nothing is left to do.
+    fn crash(&mut self, task: TaskId) {
+        self.world.guarded(|world| {
+            let mut hosts = world.cluster.hosts.iter_mut();
+            let local = hosts.find_map(|host| host.tasks.get_mut(&task)).unwrap();
+            local.container = Container::Exited(1);
+        });
+    }
+
+    /// Lets time pass, and plays the administrator, until nothing is left to do.
     fn run(&mut self) {
         for _ in 0..STEPS_MAX {
-            self.board.settle().unwrap_or_else(|problem| panic!("{problem}\n{}", self.text));
+            let processes = self.world.cluster.all_processes();
+            for task in Vec::from_iter(processes.map(|(_, task)| task.assignment.id)) {
+                let is_doomed = self.failing_start == Some(self.started.len());
+                if self.started.insert(task) && is_doomed {
+                    self.crash(task);
+                }
+            }
+            self.world.verdict().unwrap_or_else(|problem| panic!("{problem}\n{}", self.text));
 
-            let view = self.board.view.clone();
-            let is_behind = |it: &&Arc<Task>| it.holds_resources() && it.status.state < it.desired;
-            let behind: Vec<_> = view.tasks().filter(is_behind).collect();
-            if !behind.is_empty() {
-                let at = self.board.ids.random_below(behind.len() as u64);
-                self.advance(behind[at as usize]);
-                self.board.go_to(self.board.now + Millis(300));
-            } else if !self.board.wait() && !self.promote() {
-                return;
+            match self.world.next_timer() {
+                Some(at) => self.world.pass(at.since(self.world.cluster.now())),
+                None if self.promote() => {}
+                None => return,
             }
         }
         panic!("the service doesn't settle\n{}", self.text);
-    }
-
-    fn advance(&mut self, task: &Task) {
-        let mut state = task.desired.min(TaskState::Shutdown);
-        if state == TaskState::Running {
-            if self.failing_start == Some(self.started) {
-                state = TaskState::Failed;
-            }
-            self.started += 1;
-        }
-        self.report(task, state);
     }
 
     /// Takes a held update to its next phase. Returns `false` if there is none.
@@ -236,20 +240,15 @@ impl Scene {
         true
     }
 
-    fn report(&mut self, task: &Task, state: TaskState) {
-        let status = TaskStatus { state, at: self.board.now, ..TaskStatus::default() };
-        self.apply(ChangeAuthor::Dispatch, Change::ReportTasks(vec![(task.id, status)]));
-    }
-
     fn apply(&mut self, author: ChangeAuthor, change: Change) {
-        self.board.submit(author, change).unwrap();
+        self.world.guarded(|world| world.cluster.board.submit(author, change).unwrap());
     }
 
     fn assert_even(&self) {
         let web = self.web();
         assert_eq!(Some(self.active().len() as u64), web.wanted_replicas(), "{}", self.text);
 
-        let nodes: Vec<&Node> = self.board.view.nodes().map(|node| &**node).collect();
+        let nodes: Vec<&Node> = self.world.cluster.board.view.nodes().map(|node| &**node).collect();
         self.assert_even_among(&nodes, &web.spec.task.placement.spread);
     }
 
@@ -275,11 +274,11 @@ impl Scene {
     }
 
     fn tasks_on(&self, node: &Node) -> usize {
-        self.board.view.tasks_on_node(node.id).filter(|task| task.is_active()).count()
+        self.world.cluster.board.view.tasks_on_node(node.id).filter(|task| task.is_active()).count()
     }
 
     fn has_room(&self, node: &Node) -> bool {
-        let view = &self.board.view;
+        let view = &self.world.cluster.board.view;
         let revision = view.revision(service_id("web"), self.web().revision).unwrap();
         scheduler::check_fit(view, node, &[revision], &[]).is_ok()
     }

@@ -6,7 +6,7 @@ use rollout::git::{has_recovered, late_failure, overridden, pending_steps};
 use types::delivery::ProgressState;
 use types::git_follow::{GitDeploy, GitFollow, SyncedService};
 
-use super::Scene;
+use super::{Scene, is_good};
 
 pub(super) const STACK: &str = "shop";
 
@@ -32,7 +32,7 @@ impl Scene {
         let Some(Sync(follow)) = &self.sync else { return Ok(()) };
         if !follow.deploy.is_running
             || self.web().spec.task.container.image == follow.commit
-            || !overridden(&self.board.view, follow).is_empty()
+            || !overridden(self.world.cluster.view(), follow).is_empty()
         {
             return Ok(());
         }
@@ -56,15 +56,16 @@ impl Scene {
     /// A stack that is synced and waits for nothing serves its commit, unless a user stepped in.
     pub(super) fn check_sync(&self) -> Result<(), String> {
         let Some(Sync(follow)) = &self.sync else { return Ok(()) };
-        let view = &self.board.view;
-        let now = self.board.now;
+        let view = self.world.cluster.view();
+        let now = self.world.cluster.now();
         let is_synced = !follow.services.is_empty()
             && !follow.deploy.is_running
             && (follow.deploy.error.is_empty() || has_recovered(view, follow, now))
             && late_failure(view, follow).is_none()
             && pending_steps(view, follow, now).is_empty();
 
-        let is_serving = follow.commit.starts_with("good")
+        let is_serving = is_synced
+            && is_good(&follow.commit)
             && self.serving().iter().all(|task| self.image(task) == follow.commit);
         if is_synced && !is_serving && self.withdrawn.is_none() {
             return Err(format!("{} is synced, but not serving", follow.commit));
