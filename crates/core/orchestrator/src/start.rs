@@ -6,7 +6,7 @@
 use base::Timestamp;
 use rollout::SlotView;
 use state::TaskPhase;
-use types::{NodeId, Revision, SlotKey, Task, TaskState};
+use types::{NodeId, Revision, SlotKey, Task, TaskState, UpdateOrder};
 
 use crate::decision::ServiceDecision;
 use crate::wait::Wait;
@@ -148,8 +148,9 @@ fn preparation_wait<'a>(
 
 /// A slot has one live task, so a task waits for its predecessors to exit.
 ///
-/// Without shared data, it waits at most a minute after the grace period, and only a job waits for
-/// an unhealthy one. A task that must never run twice always waits.
+/// Without shared data, it waits at most a minute after the grace period, and it waits for an
+/// unhealthy one only in a job, or if the order is stop-first.
+/// A task that must never run twice always waits.
 fn exit_wait<'a>(decision: &ServiceDecision<'a>, candidate: Candidate<'a, '_>) -> Option<Wait<'a>> {
     if candidate.may_overlap {
         return None;
@@ -163,11 +164,11 @@ fn exit_wait<'a>(decision: &ServiceDecision<'a>, candidate: Candidate<'a, '_>) -
     let others = view.tasks_of_service(service.id).take_while(|_| is_single);
     let others = others.filter(|task| !task.is_active() && view.is_replica(service, task));
     let own = candidate.slot.into_iter().flat_map(|slot| slot.tasks.iter().copied());
+    let order = service.spec.update.as_ref().map(|config| config.order);
+    let awaits_unhealthy =
+        is_fenced || service.spec.mode.is_job() || order == Some(UpdateOrder::StopFirst);
     let is_awaited = |task: &Task| {
-        is_fenced
-            || service.spec.mode.is_job()
-            || !task.status.is_unhealthy()
-            || !view.writable_data(task).is_empty()
+        awaits_unhealthy || !task.status.is_unhealthy() || !view.writable_data(task).is_empty()
     };
     let predecessors = own.chain(others).filter(|task| {
         candidate.task.is_none_or(|it| it.id != task.id)

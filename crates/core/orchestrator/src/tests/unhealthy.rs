@@ -19,12 +19,13 @@ fn it_is_replaced_at_once_under_the_restart_policy() {
 }
 
 #[test]
-fn its_replacement_waits_for_the_exit_only_if_it_has_writable_data() {
+fn its_replacement_waits_for_the_exit_only_with_writable_data_or_stop_first() {
     let replaced =
         format!("{UNHEALTHY} desired=shutdown\ntask web.1 @b ready desired=ready age=1s");
     for (options, waits) in [
         ("", false),
         ("mount=data:ro", false),
+        ("update.order=stop-first", true),
         ("bind=/mnt/db", true),
         ("bind=/mnt/db update.order=start-first", true),
     ] {
