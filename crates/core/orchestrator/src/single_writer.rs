@@ -17,7 +17,7 @@ use base::Timestamp;
 use rollout::{DataIntent, SlotOutcome, SlotRules, data_intent};
 use state::Snapshot;
 use types::writable_data::{DataName, WritableData};
-use types::{Mount, ServiceId, ServiceSpec, Slot, SlotKey, Task, TaskState};
+use types::{Mount, ServiceId, ServiceSpec, SlotKey, Task, TaskState};
 
 use crate::decision::ServiceDecision;
 use crate::fence;
@@ -167,10 +167,8 @@ fn wait_for<'a>(
     data: &WritableData,
     Writer { task, is_leaving, may_span_nodes }: Writer<'a>,
 ) -> Option<Wait<'a>> {
-    // Global services keep one directory on each node.
-    let are_global = task.slot == Slot::Node && matches!(candidate.key, SlotKey::Node(_));
     let is_live = decision.is_live(task);
-    if !data.may_span_nodes || !may_span_nodes || are_global {
+    if !data.may_span_nodes || !may_span_nodes {
         let node = task.node.filter(|_| !task.status.state.is_terminal() || !is_leaving)?;
         match candidate.node() {
             Some(own) if own != node => return None,

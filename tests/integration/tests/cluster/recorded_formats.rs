@@ -110,6 +110,19 @@ fn record(archive: &Path) {
     tar(host, "--create", archive);
 }
 
+/// Format 7 showed the order `auto` as a `stop-first` that wasn't given.
+fn with_auto_order(recorded: &Value) -> Value {
+    let mut service = recorded.clone();
+    if service.as_object_mut().unwrap().remove("UpdateOrderGiven") == Some(Value::Bool(false)) {
+        for spec in ["Spec", "PreviousSpec"] {
+            if let Some(order) = service.pointer_mut(&format!("/{spec}/UpdateConfig/Order")) {
+                *order = "auto".into();
+            }
+        }
+    }
+    service
+}
+
 /// Later releases may add fields.
 fn assert_contains(found: &Value, expected: &Value, path: &str) {
     let Value::Object(fields) = expected else { return assert_eq!(found, expected, "{path}") };
@@ -145,6 +158,6 @@ fn assert_holds_open_whole(archive: &Path) {
     for (service, expected) in HELD.iter().zip(&recorded) {
         let name = service.phase;
         eventually("the hold", LONG, || check_phase(host, name, name.into())).unwrap();
-        assert_contains(&inspect(host, name).unwrap(), expected, name);
+        assert_contains(&inspect(host, name).unwrap(), &with_auto_order(expected), name);
     }
 }

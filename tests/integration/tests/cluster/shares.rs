@@ -49,7 +49,7 @@ fn a_drained_unhealthy_or_removed_task_exits_before_the_next_one_starts_elsewher
         manager.shoal(&words.split(' ').chain(rest).collect::<Vec<_>>()).unwrap().ok().unwrap();
     };
     let set = |node: &str, availability: &str| {
-        manager.run(&format!("node update -d --availability {availability} {node}")).unwrap();
+        manager.run(&format!("node update --availability {availability} {node}")).unwrap();
     };
     set("h1", "pause");
     create("db");

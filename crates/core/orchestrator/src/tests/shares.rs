@@ -93,6 +93,13 @@ fn no_timeout_starts_a_task_beside_a_writer_on_a_live_node() {
 }
 
 #[test]
+fn a_global_service_waits_for_a_removed_one_on_every_node() {
+    let old = "service old global SHARE\ntask old.a @a running desired=remove\ngone old";
+    let plan = decided(&cluster(&format!("service web global SHARE\n{old}")));
+    assert!(plan.contains("waits-for-writer") && !plan.contains("running"), "{plan}");
+}
+
+#[test]
 fn replicas_and_declared_services_do_not_queue_behind_each_other() {
     let others = "service cron SHARE
          task cron.1 @a running desired=shutdown
