@@ -58,7 +58,7 @@ pub(crate) fn other_services_wait<'a>(
 }
 
 /// A task waits for those that are leaving its slot. If it is the only replica, or the volume is
-/// replicated or backed up, it waits for those of all slots. Such a volume allows no overlap at all.
+/// replicated or backed up, it waits for those of all slots. Such a volume allows no overlap.
 pub(crate) fn own_tasks_wait<'a>(
     decision: &ServiceDecision<'a>,
     candidate: Candidate<'a, '_>,

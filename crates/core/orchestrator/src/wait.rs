@@ -87,7 +87,7 @@ impl Wait<'_> {
         }
     }
 
-    /// The reason to store. `None` for the steps of every replacement, which the tasks' states show.
+    /// The reason to store. `None` for the usual steps, which the tasks' states show.
     pub(crate) fn reason(&self, view: &Snapshot, now: Timestamp) -> Option<(ReasonCode, String)> {
         Some(match self {
             Self::NextPlan

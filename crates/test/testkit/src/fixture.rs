@@ -31,11 +31,11 @@ use base::{Id, Millis, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, SnapshotBuilder};
 use types::{
     Availability, Cluster, ClusterId, ClusterSpec, ContainerSpec, DeviceRequest, FailureAction,
-    JobRun, Labels, Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState, NodeStatus,
-    ObjectMeta, Placement, Platform, PortSpec, PublishMode, Rebalance, ReplicatedJob, Resources,
-    RestartCondition, RestartHistory, Revision, Service, ServiceId, ServiceMode, ServiceReason,
-    ServiceSpec, Slot, SlotKey, Task, TaskId, TaskSpec, TaskState, TaskStatus, UpdateConfig,
-    UpdateOrder, UpdateState, UpdateStatus,
+    JobRun, Labels, MountKind, Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState,
+    NodeStatus, ObjectMeta, Placement, Platform, PortSpec, PublishMode, Rebalance, ReplicatedJob,
+    Resources, RestartCondition, RestartHistory, Revision, Service, ServiceId, ServiceMode,
+    ServiceReason, ServiceSpec, Slot, SlotKey, Task, TaskId, TaskSpec, TaskState, TaskStatus,
+    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
 };
 
 /// A snapshot, the time of the decision, and names for what is in it.
@@ -509,16 +509,10 @@ fn set_task(task: &mut TaskSpec, key: &str, value: &str) -> Option<()> {
             .push(DeviceRequest { device_ids: vec![value.to_owned()], ..DeviceRequest::default() }),
         "mount" if value.is_empty() => task.container.mounts.clear(),
         "mount" => task.container.mounts.push(types::Mount {
-            kind: types::MountKind::Volume,
+            kind: if value.starts_with('/') { MountKind::Bind } else { MountKind::Volume },
             source: value.trim_end_matches(":ro").to_owned(),
             target: "/data".to_owned(),
             read_only: value.ends_with(":ro"),
-            ..types::Mount::default()
-        }),
-        "bind" => task.container.mounts.push(types::Mount {
-            kind: types::MountKind::Bind,
-            source: value.to_owned(),
-            target: "/host".to_owned(),
             ..types::Mount::default()
         }),
         "image" => value.clone_into(&mut task.container.image),

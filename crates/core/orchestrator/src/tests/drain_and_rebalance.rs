@@ -98,8 +98,12 @@ fn a_fenced_task_waits_for_whatever_was_in_its_slot() {
          task web.1 @gone orphaned desired=shutdown age=20s
          task web.1 @b ready desired=ready age=20s"
     );
-    check(&removed, "reason web waits-for-exit x1 waiting for the isolation timeout of task web.1 on a removed node
-         wake 12:00:53");
+    check(
+        &removed,
+        "reason web waits-for-exit x1 waiting for the isolation timeout of task web.1 on a \
+         removed node
+         wake 12:00:53",
+    );
     // On a reachable node, it waits however long the stop takes.
     let slow = format!(
         "{text}
@@ -108,8 +112,8 @@ fn a_fenced_task_waits_for_whatever_was_in_its_slot() {
     );
     check(
         &slow,
-        "reason web exit-overdue x1 waiting for task web.1 on node b to exit: its grace period is \
-         over, so reboot that node or switch it off",
+        "reason web exit-overdue x1 waiting for task web.1 on node b to exit: its grace \
+         period is over, so reboot that node or switch it off",
     );
     check(&slow.replace(" isolation-stop=60s", ""), "running web.1");
 }

@@ -9,7 +9,7 @@ use testkit::{fixture, print_plan, service_id};
 use super::decided;
 use crate::Orchestrator;
 
-const SHARE: &str = "bind=/mnt/db";
+const SHARE: &str = "mount=/mnt/db";
 const WAITING: &str = "task web.1 @b ready desired=ready age=1s";
 
 fn cluster(lines: &str) -> String {
@@ -55,10 +55,10 @@ fn a_drain_stops_a_task_first_if_it_has_data_to_itself() {
     for (options, stops_first) in [
         ("SHARE", true),
         ("SHARE update.order=auto", true),
-        ("replicas=2 bind=/mnt/db-{{.Task.Slot}}", true),
+        ("replicas=2 mount=/mnt/db-{{.Task.Slot}}", true),
         ("SHARE update.order=start-first", false),
         ("SHARE replicas=2", false),
-        ("bind=/var/run/docker.sock", false),
+        ("mount=/var/run/docker.sock", false),
         ("mount=data:ro", false),
     ] {
         let second = if options.contains("replicas") { "task web.2 @b running" } else { "" };

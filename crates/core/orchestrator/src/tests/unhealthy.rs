@@ -26,8 +26,8 @@ fn its_replacement_waits_for_the_exit_only_with_writable_data_or_stop_first() {
         ("", false),
         ("mount=data:ro", false),
         ("update.order=stop-first", true),
-        ("bind=/mnt/db", true),
-        ("bind=/mnt/db update.order=start-first", true),
+        ("mount=/mnt/db", true),
+        ("mount=/mnt/db update.order=start-first", true),
     ] {
         let created = plan(&format!("delay=0s {options}"), UNHEALTHY);
         assert_eq!(created.contains("create web.1 ready"), waits, "{options}: {created}");
