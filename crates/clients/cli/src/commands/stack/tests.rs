@@ -31,7 +31,9 @@ fn by_swarm_rules(text: &str) -> Project {
 }
 
 fn assert_same_as_docker(options: &LoadOptions) {
-    let lines = include_str!("recorded/specs.jsonl").lines();
+    // The files name no order. Docker's daemon has filled one in, where Shoal stores `auto`.
+    let text = include_str!("recorded/specs.jsonl").replace(r#", "Order": "stop-first""#, "");
+    let lines = text.lines();
     let recorded: Vec<ServiceSpec> = lines.map(|it| serde_json::from_str(it).unwrap()).collect();
 
     let project = compose::load(options, &read).unwrap();
