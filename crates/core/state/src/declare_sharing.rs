@@ -2,11 +2,10 @@
 //!
 //! The leader does this before it proposes the spec, so the result is stored and replayed as it is.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use types::writable_data::{Audience, DataName, DataSharing, Sharing, SharingOrigin, Writer};
-use types::{Mount, Service, ServiceSpec};
+use types::writable_data::{Audience, DataSharing, Sharing, SharingOrigin, Writer};
+use types::{Mount, ServiceSpec};
 
 use crate::Snapshot;
 
@@ -30,7 +29,7 @@ impl Snapshot {
 
             let sharing = match (had, in_files) {
                 (Some(known), Some(new)) if stored != Some(new) => {
-                    Some(self.with_present_sharers(known, mount, new))
+                    Some(self.with_present_sharers(&known.spec, mount, new))
                 }
                 (Some(_), _) => stored.cloned(),
                 (None, Some(new)) => Some(new.clone()),
@@ -43,55 +42,55 @@ impl Snapshot {
 
     /// A command shares the data with everyone, so it names those whom the audience leaves out.
     fn declared_by_command(&self, spec: &ServiceSpec, mount: &Mount) -> Sharing {
-        let names = names_of(spec, mount);
-        let stack = spec.stack().into_iter().flat_map(|stack| self.services_of_stack(stack));
-        let writers = stack.filter(|it| it.spec.name != spec.name && writes_to(it, &names));
+        let writers = self.unnamed_writers(spec, mount, Audience::Outsiders);
         Sharing {
             origin: SharingOrigin::Command,
             audience: Audience::Outsiders,
-            peers: writers.map(|it| it.spec.name.clone()).collect(),
+            peers: writers.map(|(other, _)| other.name.clone()).collect(),
         }
     }
 
-    fn with_present_sharers(&self, known: &Service, mount: &Mount, new: &Sharing) -> Sharing {
-        let old = known.spec.sharing_of(mount);
-        let names = names_of(&known.spec, mount);
-        let mounting =
-            || BTreeSet::from_iter(names.iter().flat_map(|it| self.services_mounting(it)));
-        let candidates: Vec<&Arc<Service>> = match (new.audience, known.spec.stack()) {
-            (Audience::Outsiders, Some(stack)) => self.services_of_stack(stack).collect(),
-            _ => mounting().into_iter().filter_map(|id| self.service(id)).collect(),
-        };
-
+    fn with_present_sharers(&self, known: &ServiceSpec, mount: &Mount, new: &Sharing) -> Sharing {
         // Removing the label is meant to end the sharing that only it allowed.
         let writer = |spec: &ServiceSpec| Writer { shares_all: false, ..Writer::of_service(spec) };
-        let is_sharer = |other: &&Arc<Service>| {
-            let mut mounts = names.iter().filter_map(|name| other.spec.mount_writing_to(name));
-            mounts.any(|theirs| {
-                let theirs = other.spec.sharing_of(theirs);
-                writer(&known.spec).may_share(&old, &writer(&other.spec), &theirs)
-            })
-        };
-        let others = candidates.into_iter().filter(|it| it.id != known.id && !it.spec.is_one_off());
+        let old = known.sharing_of(mount);
+        let sharers = self.unnamed_writers(known, mount, new.audience).filter(|(other, theirs)| {
+            writer(known).may_share(&old, &writer(other), &other.sharing_of(theirs))
+        });
 
         let mut sharing = new.clone();
-        sharing.peers.extend(others.filter(is_sharer).map(|it| it.spec.name.clone()));
+        sharing.peers.extend(sharers.map(|(other, _)| other.name.clone()));
         sharing
+    }
+
+    /// The other services that have the mount's data and are outside `audience`, with their mounts.
+    fn unnamed_writers(
+        &self,
+        spec: &ServiceSpec,
+        mount: &Mount,
+        audience: Audience,
+    ) -> impl Iterator<Item = (&ServiceSpec, &Mount)> {
+        let is_outside = move |other: &ServiceSpec| match audience {
+            Audience::Peers => true,
+            Audience::Outsiders => spec.stack().is_some() && other.stack() == spec.stack(),
+        };
+
+        let mut found = BTreeMap::new();
+        for name in spec.data_names(mount) {
+            for service in self.services_mounting(&name).iter().filter_map(|id| self.service(*id)) {
+                let other = &*service.spec;
+                if other.name != spec.name && !other.is_one_off() && is_outside(other) {
+                    let theirs = || Some((other, other.mount_writing_to(&name)?));
+                    let entry = found.entry(service.id).or_insert(None);
+                    *entry = entry.or_else(theirs);
+                }
+            }
+        }
+        found.into_values().flatten()
     }
 }
 
 fn writes_to_source(spec: &ServiceSpec, mount: &Mount) -> bool {
     let mut mounts = spec.task.container.mounts.iter();
     mounts.any(|it| it.source == mount.source && it.may_be_writable_data())
-}
-
-fn names_of(spec: &ServiceSpec, mount: &Mount) -> Vec<DataName> {
-    let mounts = &spec.task.container.mounts;
-    let all = spec.all_writable_data().into_iter();
-    all.filter(|it| mounts[it.mount as usize].source == mount.source).map(|it| it.name).collect()
-}
-
-fn writes_to(service: &Service, names: &[DataName]) -> bool {
-    !service.spec.is_one_off()
-        && service.spec.all_writable_data().iter().any(|data| names.contains(&data.name))
 }

@@ -24,7 +24,7 @@ impl ClusterRequest {
         &self,
         spec: ServiceSpec,
     ) -> Result<(ServiceId, Vec<String>), Fault> {
-        let spec = Arc::new(validated(&self.view, self.with_sharing(spec), None)?);
+        let spec = Arc::new(self.with_sharing(validated(&self.view, spec, None)?));
         spec.validate_delivery(None)?;
         let id = self.api.new_id();
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
@@ -42,8 +42,8 @@ impl ClusterRequest {
         spec: ServiceSpec,
     ) -> Result<(), Fault> {
         let known = self.view.service(id);
-        let spec = self.with_sharing(spec);
-        let mut spec = validated(&self.view, spec, known.map(|known| &*known.spec))?;
+        let spec = validated(&self.view, spec, known.map(|known| &*known.spec))?;
+        let mut spec = self.with_sharing(spec);
 
         spec.validate_delivery(known.map(|known| &*known.spec))?;
         known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;

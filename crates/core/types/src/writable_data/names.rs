@@ -106,7 +106,7 @@ impl Mount {
     }
 
     /// The names of the mount's data for one slot of a service.
-    fn data_names(&self, service: &str, slot: u32) -> Vec<DataName> {
+    pub(super) fn data_names(&self, service: &str, slot: u32) -> Vec<DataName> {
         let source = expand_source(&self.source, service, slot).or_else(|| {
             let has = |placeholder| self.source.contains(placeholder);
             let owner = if has(".Service.") { service } else { "" };
@@ -121,7 +121,7 @@ impl Mount {
     }
 
     /// A volume that the mount doesn't define may have been created with any options.
-    fn may_span_nodes(&self) -> bool {
+    pub(super) fn may_span_nodes(&self) -> bool {
         let is_plain = self.plugin().is_none() && self.driver_options().is_empty();
         let is_local = is_plain && self.is_stacks_own_volume() || self.asks_for_protection();
         !is_local && !self.source.contains(".Node.")

@@ -62,22 +62,31 @@ impl ServiceSpec {
     /// The data of all of the service's slots, each name once for each mount.
     #[must_use]
     pub fn all_writable_data(&self) -> Vec<WritableData> {
-        let container = &self.task.container;
-        let has_slots = container.mounts.iter().any(|mount| mount.source.contains(".Task.Slot"));
+        let mut all = Vec::new();
+        for (index, mount) in (0_u32..).zip(&self.task.container.mounts) {
+            let may_span_nodes = mount.may_span_nodes();
+            let names = self.data_names(mount).into_iter();
+            all.extend(names.map(|name| WritableData { name, mount: index, may_span_nodes }));
+        }
+        all
+    }
+
+    /// The names of the mount's writable data, for all of the service's slots.
+    #[must_use]
+    pub fn data_names(&self, mount: &Mount) -> BTreeSet<DataName> {
         let slots = match self.mode {
-            ServiceMode::Replicated(count) if has_slots => count.clamp(1, SLOTS_COMPARED_MAX),
+            _ if !mount.may_be_writable_data() => 0,
+            ServiceMode::Replicated(count) if mount.source.contains(".Task.Slot") => {
+                count.clamp(1, SLOTS_COMPARED_MAX) as u32
+            }
             _ => 1,
         };
-
-        let mut seen = BTreeSet::new();
-        let all = (1..=slots as u32).flat_map(|slot| container.writable_data(&self.name, slot));
-        all.filter(|data| seen.insert((data.mount, data.name.clone()))).collect()
+        (1..=slots).flat_map(|slot| mount.data_names(&self.name, slot)).collect()
     }
 
     /// The mount through which a slot of the service writes to the data.
     #[must_use]
     pub fn mount_writing_to(&self, name: &DataName) -> Option<&Mount> {
-        let data = self.all_writable_data().into_iter().find(|data| data.name == *name)?;
-        self.task.container.mounts.get(data.mount as usize)
+        self.task.container.mounts.iter().find(|mount| self.data_names(mount).contains(name))
     }
 }

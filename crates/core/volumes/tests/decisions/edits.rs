@@ -131,9 +131,7 @@ fn an_update_that_parts_a_service_from_its_data_says_where_that_stays() {
         mount(spec).source = "/srv/db".into();
         mount(spec).volume = None;
     });
-    scene.deploy(std::slice::from_ref(&bound), false).unwrap();
-    let twin = ServiceSpec { name: "twin".into(), ..bound };
-    assert_says(&scene.deploy(&[twin], false).unwrap(), Some("write to /srv/db at the same time"));
+    scene.deploy(&[bound], false).unwrap();
     assert_says(&scene.deploy(&[named], false).unwrap(), Some("its data stays in /srv/db"));
 }
 

@@ -65,6 +65,13 @@ fn for_client(
         hide_auto_order(&mut shown.spec);
         shown.previous_spec.iter_mut().for_each(hide_auto_order);
     }
+    // Other clients compare a spec with the one that they have sent.
+    if !request.is_from_own_cli() {
+        let specs = [&mut shown.spec].into_iter().chain(&mut shown.previous_spec);
+        for spec in specs.filter(|spec| !spec.data_sharing.is_empty()) {
+            Arc::make_mut(spec).data_sharing.clear();
+        }
+    }
     shown
 }
 
