@@ -12,7 +12,8 @@ fn create_noting(lab: &Lab, name: &str, options: &str) -> PathBuf {
     let notes = lab.folder().join(name);
     fs::create_dir(&notes).unwrap();
     let options = format!(
-        "service create -q --update-monitor 1ms --name {name} {options} --constraint node.hostname==h2 \
+        "service create -q --update-monitor 1ms --name {name} {options} \
+         --constraint node.hostname==h2 \
          --entrypoint /bin/busybox --mount type=bind,src=/bin/busybox,dst=/bin/busybox,ro \
          --mount type=bind,src={},dst=/notes {IMAGE} sh -c",
         notes.display()
