@@ -170,9 +170,11 @@ impl Observer {
         }
 
         self.check_company(cluster);
-        // A rival keeps the service waiting for the user.
-        if !cluster.has_service() || self.has_rival(cluster, cluster.main) {
+        if !cluster.has_service() {
             return;
+        }
+        if self.has_rival(cluster, cluster.main) {
+            return self.check_wait_for_user(cluster);
         }
         // The next run has only just begun, and the end of the last one was checked then.
         if self.calm_runs > 1 {
@@ -189,6 +191,18 @@ impl Observer {
         }
         if cluster.setup.is_job() && !cluster.is_stopped() {
             self.check_job_status(cluster);
+        }
+    }
+
+    /// A service may wait for ever for data that it can't share, but `status` has to say so.
+    fn check_wait_for_user(&mut self, cluster: &Cluster) {
+        let is_waiting = cluster.processes().next().is_none()
+            && cluster.tasks().any(|task| task.is_active())
+            && self.version.behavior.is_sound()
+            && !cluster.setup.is_scheduled;
+        if is_waiting && status(cluster).is_empty() {
+            let detail = format!("{} has no process", cluster.name(cluster.main));
+            self.report(cluster, 1, "`status` is silent about a wait for data", detail);
         }
     }
 
