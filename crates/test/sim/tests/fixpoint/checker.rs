@@ -116,6 +116,7 @@ fn seeded_long_histories_keep_the_guarantees() {
 #[test]
 fn seeds_with_rare_races_keep_the_guarantees() {
     let seeds = [
+        1_241,  // The node of a replacement that is never restarted shuts down before its start.
         5_079,  // A global job is stopped while its node shuts down.
         5_459,  // An update arrives while a withdrawn task still holds a port.
         20_059, // A node returns before its task's replacement is placed.
@@ -132,6 +133,8 @@ fn seeds_with_rare_races_keep_the_guarantees() {
 
     let mut search = Search::default();
     seeds.into_iter().for_each(|seed| search.play_seed(seed, Vocabulary::OneService));
+    // A global service on a share is renamed.
+    search.play_seed(514, Vocabulary::Everything);
     conclude(search);
 }
 

@@ -184,6 +184,14 @@ impl Company {
     }
 }
 
+/// A service of another stack never has the name of one in the main stack.
+fn second_name(origin: Origin) -> String {
+    match origin {
+        Origin::Files | Origin::Command => SECOND.to_owned(),
+        Origin::OtherStack | Origin::OtherStackAsExternal => format!("{OTHER_STACK}_{SECOND}"),
+    }
+}
+
 fn remove(cluster: &mut Cluster, id: ServiceId) {
     cluster.board.submit(ChangeAuthor::Api, Change::RemoveService(id)).unwrap();
 }
@@ -211,7 +219,7 @@ impl Deploy {
     }
 
     fn of_second(cluster: &Cluster, origin: Origin, number: u32) -> Self {
-        let mut deploy = Self::new(cluster, SECOND.to_owned(), number, origin);
+        let mut deploy = Self::new(cluster, second_name(origin), number, origin);
         deploy.peer = Some(cluster.main).filter(|_| origin == Origin::Files);
 
         let spec = &mut deploy.spec;

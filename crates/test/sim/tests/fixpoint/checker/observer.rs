@@ -333,11 +333,12 @@ impl Observer {
             let is_moving = other_host.last_drained >= since
                 || other_host.last_unreachable >= since
                 || host.last_drained >= task.received;
-            // Such tasks are replaced start-first. If that gives their data a second writer,
+            // The order `auto` replaces such tasks start-first. If that gives their data a second writer,
             // `check_writers` reports it.
             let is_unhealthy = other.is_unhealthy(cluster.now());
             let may_start_first = !setup.is_job()
-                && (is_moving && setup.order.is_none() || is_unhealthy && setup.data == Data::None);
+                && setup.order.is_none()
+                && (is_moving || is_unhealthy && setup.data == Data::None);
             if was_unreachable || may_start_first {
                 continue;
             }
