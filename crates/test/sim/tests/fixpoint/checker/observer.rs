@@ -333,8 +333,8 @@ impl Observer {
             let is_moving = other_host.last_drained >= since
                 || other_host.last_unreachable >= since
                 || host.last_drained >= task.received;
-            // The order `auto` replaces such tasks start-first. If that gives their data a second writer,
-            // `check_writers` reports it.
+            // The order `auto` replaces such tasks start-first. If that gives their data a second
+            // writer, `check_writers` reports it.
             let is_unhealthy = other.is_unhealthy(cluster.now());
             let may_start_first = !setup.is_job()
                 && setup.order.is_none()

@@ -245,6 +245,7 @@ impl World {
             || cluster.hosts.iter().any(|host| !host.is_well())
             || cluster.update_state().is_some_and(|state| state.is_in_progress())
             || self.observer.awaits_scheduled_run(cluster)
+            || self.observer.awaits_second(cluster)
     }
 
     fn check_end(&mut self, is_changing: bool) {

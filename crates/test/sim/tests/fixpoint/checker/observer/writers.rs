@@ -220,12 +220,17 @@ impl Observer {
             self.report(cluster, 1, "a removed service keeps its process", detail);
         }
 
-        let Some((second, Some(_))) = cluster.second else { return };
-        let mut running = cluster.all_processes().map(|(_, task)| task.assignment.service);
-        if !running.any(|service| service == second) && !self.has_rival(cluster, second) {
-            let detail = format!("{} has no process", cluster.name(second));
+        if self.awaits_second(cluster) {
+            let detail = "the second service has no process".to_owned();
             self.report(cluster, 1, "a service that may share the data never starts", detail);
         }
+    }
+
+    /// `true` if the second service has no process, although nothing keeps it from starting.
+    pub(crate) fn awaits_second(&self, cluster: &Cluster) -> bool {
+        let Some((second, Some(_))) = cluster.second else { return false };
+        let mut running = cluster.all_processes().map(|(_, task)| task.assignment.service);
+        !running.any(|service| service == second) && !self.has_rival(cluster, second)
     }
 }
 
