@@ -226,6 +226,13 @@ fn run(status: &TaskStatus, observed: &TaskObservation, now: Timestamp) -> TaskS
                 ..at(status.state.max(TaskState::Starting), now, "unhealthy")
             })
         }
+        // A container that was claimed again has no record of its start, and would be started once
+        // more after a power cut.
+        TaskObservation::Running { health: Health::Starting, .. }
+            if status.state < TaskState::Starting =>
+        {
+            TaskStep::Report(at(TaskState::Starting, now, "starting"))
+        }
         TaskObservation::Running { health: Health::Starting, .. } => TaskStep::Wait,
         TaskObservation::Running { pid, .. } if status.state < TaskState::Running => {
             TaskStep::Report(TaskStatus { pid: *pid, ..at(TaskState::Running, now, "started") })

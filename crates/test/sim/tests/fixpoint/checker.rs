@@ -135,6 +135,8 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     seeds.into_iter().for_each(|seed| search.play_seed(seed, Vocabulary::OneService));
     // A global service on a share is renamed.
     search.play_seed(514, Vocabulary::Everything);
+    // A node loses its task database, and then its power, before a job's task is healthy.
+    search.play_seed(200_076, Vocabulary::Everything);
     conclude(search);
 }
 
