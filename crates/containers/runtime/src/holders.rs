@@ -164,6 +164,7 @@ impl DataHolders {
             let blocker = self.table.lock().blocker(id);
             let Some((_, holder)) = blocker.filter(|(now, _)| now == seen) else { return };
             tokio::select! {
+                biased;
                 _ = changes.changed() => {}
                 // A run that has failed to start keeps its permit for a moment longer.
                 _ = holder.wait_for(Phase::has_ended) => tokio::task::yield_now().await,

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
-use types::{Labels, Slot, Task, TaskSpec, TaskState, limits};
+use types::writable_data::{UnknownWriter, Writer};
+use types::{Labels, ServiceSpec, Slot, Task, TaskSpec, TaskState, limits};
 
 /// A task that the managers don't know, as its node has stored it.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,6 +26,24 @@ impl UnknownTask {
     pub fn adoption(&self) -> Option<Change> {
         let spec = Arc::clone(self.spec.as_ref()?);
         Some(Change::AdoptTask { task: Box::new(self.task.clone()), spec })
+    }
+
+    /// The data that it writes to, as far as its node still has its template.
+    #[must_use]
+    pub fn writers(&self) -> Vec<UnknownWriter> {
+        let status = &self.task.status;
+        let Some(spec) = self.spec.as_ref().filter(|_| !status.state.is_terminal()) else {
+            return Vec::new();
+        };
+        let writer = Writer::of_service(&ServiceSpec {
+            name: self.service_name.to_string(),
+            labels: Labels::clone(&self.service_labels),
+            ..ServiceSpec::default()
+        });
+
+        let all = spec.container.writable_data(&self.service_name, self.task.slot.number());
+        let all = all.filter(|data| !status.file_binds.iter().any(|it| it.contains(&data.mount)));
+        all.map(|data| UnknownWriter { writer: writer.clone(), data: data.name }).collect()
     }
 
     fn has_template(&self, known: &TaskSpec) -> bool {

@@ -28,6 +28,7 @@ mod single_writer;
 pub mod stack_history;
 mod stack_rollback;
 mod start;
+mod unknown_writers;
 mod update;
 mod volumes;
 mod wait;

@@ -133,7 +133,10 @@ pub(crate) fn is_protected(view: &Snapshot, spec: &ServiceSpec, mount: &Mount, s
             || record().is_some_and(|record| record.policy().protection().is_some()))
 }
 
-fn data_of(decision: &ServiceDecision<'_>, candidate: Candidate<'_, '_>) -> Vec<WritableData> {
+pub(crate) fn data_of(
+    decision: &ServiceDecision<'_>,
+    candidate: Candidate<'_, '_>,
+) -> Vec<WritableData> {
     let view = decision.view;
     let service = decision.service;
     let container = &candidate.template.spec.container;

@@ -9,6 +9,7 @@ use state::TaskPhase;
 use types::{NodeId, Revision, SlotKey, Task, TaskState, UpdateOrder};
 
 use crate::decision::ServiceDecision;
+use crate::unknown_writers::unknown_writer_wait;
 use crate::wait::Wait;
 use crate::{fence, hold, lost_nodes, preparation, single_writer};
 
@@ -68,6 +69,10 @@ pub(crate) fn start_blocker<'a>(
     if matches!(other_writer, Some(Wait::Holder { .. })) {
         return other_writer;
     }
+    let other_writer = match unknown_writer_wait(decision, candidate) {
+        Some(wait @ Wait::UnknownWriter { .. }) => return Some(wait),
+        other => other_writer.or(other),
+    };
     if let Some(command) = candidate.task.filter(|task| decision.view.is_pre_deploy(task)) {
         let must_wait = || hold::command::awaits_replicas(decision, command);
         return other_writer.or_else(|| must_wait().then_some(Wait::Replicas));

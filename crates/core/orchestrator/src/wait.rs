@@ -2,8 +2,8 @@
 
 use base::Timestamp;
 use state::Snapshot;
-use types::writable_data::DataName;
-use types::{ReasonCode, ServiceId, Slot, Task, labels};
+use types::writable_data::{DataName, UnknownWriter};
+use types::{NodeId, ReasonCode, ServiceId, Slot, Task, labels};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Wait<'a> {
@@ -32,6 +32,11 @@ pub(crate) enum Wait<'a> {
     Holder {
         task: &'a Task,
         data: DataName,
+    },
+    /// A task that the managers have no record of writes to the data.
+    UnknownWriter {
+        node: NodeId,
+        writer: &'a UnknownWriter,
     },
     /// A pre-deploy command needs the replicas to stop first.
     Replicas,
@@ -65,7 +70,7 @@ impl Wait<'_> {
                 due if due > now && !is_on_old_node(view, task) => WaitEnd::At(due),
                 _ => WaitEnd::ByUser,
             },
-            Self::Holder { .. } => WaitEnd::ByUser,
+            Self::Holder { .. } | Self::UnknownWriter { .. } => WaitEnd::ByUser,
             Self::NextPlan
             | Self::Placement
             | Self::Preparation
@@ -110,6 +115,15 @@ impl Wait<'_> {
                      label {}=true",
                     describe(view, task),
                     labels::SHARED_DATA
+                ),
+            ),
+            Self::UnknownWriter { node, writer: UnknownWriter { writer, data } } => (
+                ReasonCode::DataHeld,
+                format!(
+                    "{data} is held by an unknown task of {} on node {}: adopt or remove it with \
+                     `shoal swarm unknown`",
+                    writer.name,
+                    view.node_name(*node)
                 ),
             ),
             Self::RemovedService(_) => (

@@ -234,10 +234,12 @@ pub enum Change {
         task: Box<types::Task>,
         spec: Arc<types::TaskSpec>,
     },
-    /// A restore stops waiting for this node. The addresses of its unknown tasks are quarantined.
+    /// A restore stops waiting for this node. The addresses of its unknown tasks are quarantined,
+    /// and their data is recorded in place of the last list.
     SettleNode {
         id: NodeId,
         in_use: Vec<types::Attachment>,
+        writers: Vec<types::writable_data::UnknownWriter>,
     },
     /// Undoes `ConnectTask`.
     DisconnectTask {

@@ -1,7 +1,9 @@
 //! Answers which data a task writes to, and whom its service may share that data with.
 
-use types::writable_data::{Claim, DataName, OwnTasks, Sharing, WritableData, Writer};
-use types::{Mount, Service, ServiceId, Task, TaskState};
+use types::writable_data::{
+    Claim, DataName, OwnTasks, Sharing, UnknownWriter, WritableData, Writer,
+};
+use types::{Mount, NodeId, Service, ServiceId, Task, TaskState};
 
 use crate::Snapshot;
 
@@ -52,6 +54,12 @@ impl Snapshot {
             sharing: mounts.map(|it| (it.source.clone(), sharing_of(service, it))).collect(),
             is_leaving: task.desired > TaskState::Running,
         })
+    }
+
+    /// The data that the node's unknown tasks write to.
+    #[must_use]
+    pub fn unknown_writers(&self, node: NodeId) -> &[UnknownWriter] {
+        self.cluster().and_then(|it| it.unknown_writers.get(&node)).map_or(&[], Vec::as_slice)
     }
 
     /// A one-off command counts as a task of its service.

@@ -108,6 +108,8 @@ pub struct Cluster {
     /// The last forced new cluster, unless a restore has followed it.
     pub forced: Option<ForcedInfo>,
     pub removals: std::sync::Arc<Removals>,
+    /// The data of each node's unknown tasks. It is stored so that a new leader guards it at once.
+    pub unknown_writers: BTreeMap<crate::NodeId, Vec<crate::writable_data::UnknownWriter>>,
     /// Password of the volumes' backups; empty until one is needed.
     pub backup_key: crate::RedactedString,
     /// The scheduled cluster backup.

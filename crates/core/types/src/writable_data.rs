@@ -9,7 +9,7 @@ mod compose;
 mod names;
 mod sharing;
 
-pub use self::claim::{Claim, Conflict, OwnTasks, Writer, WriterGroup};
+pub use self::claim::{Claim, Conflict, OwnTasks, UnknownWriter, Writer, WriterGroup};
 pub use self::compose::ProjectData;
 pub use self::names::{DataName, WritableData};
 pub use self::sharing::{Audience, DataSharing, Sharing, SharingOrigin};

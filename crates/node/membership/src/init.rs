@@ -74,6 +74,7 @@ impl InitPlan {
             floating_ips: Vec::new(),
             forced: None,
             removals: Default::default(),
+            unknown_writers: Default::default(),
             backup_key: types::RedactedString(manager::new_unlock_key()?),
             backup: None,
             format_level: types::limits::FORMAT_LEVEL,

@@ -340,6 +340,7 @@ fn cluster(spec: ClusterSpec) -> Cluster {
         floating_ips: Vec::new(),
         forced: None,
         removals: Default::default(),
+        unknown_writers: Default::default(),
         backup_key: types::RedactedString::default(),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,

@@ -87,6 +87,9 @@ impl From<&Cluster> for v1::Cluster {
                 awaited: forced.awaited.iter().map(|node| crate::id_bytes(node.0)).collect(),
             }),
             removals: removals_to_wire(&cluster.removals),
+            unknown_writers: super::writable_data::unknown_writers_to_wire(
+                &cluster.unknown_writers,
+            ),
             backup_key: cluster.backup_key.0.clone(),
             backup: cluster.backup.as_deref().map(Into::into),
             plugins: cluster.plugins.iter().map(Into::into).collect(),
@@ -112,6 +115,7 @@ impl TryFrom<v1::Cluster> for Cluster {
             restored: cluster.restored.map(restore_info).transpose()?,
             forced: cluster.forced.map(forced_info).transpose()?,
             removals: removals(&cluster.removals.unwrap_or_default())?.into(),
+            unknown_writers: super::writable_data::unknown_writers(cluster.unknown_writers)?,
             backup_key: types::RedactedString(cluster.backup_key),
             backup: cluster.backup.map(|backup| Box::new(backup.into())),
             plugins: cluster.plugins.into_iter().map(Into::into).collect(),

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use types::Fault;
 use types::writable_data::{
-    Audience, Claim, DataName, DataSharing, OwnTasks, ProjectData, Sharing, SharingOrigin, Writer,
-    WriterGroup,
+    Audience, Claim, DataName, DataSharing, OwnTasks, ProjectData, Sharing, SharingOrigin,
+    UnknownWriter, Writer, WriterGroup,
 };
+use types::{Fault, NodeId};
 
-use super::{required, unknown};
+use super::{all, required, unknown};
 use crate::v1;
-use crate::v1::project_data::Data;
+use crate::v1::data_name::Name;
+
+type UnknownWriters = BTreeMap<NodeId, Vec<UnknownWriter>>;
 
 pub(super) fn sharing_to_wire(all: &DataSharing) -> BTreeMap<String, v1::Sharing> {
     let form = |sharing: &Sharing| v1::Sharing {
@@ -46,14 +48,10 @@ impl TryFrom<v1::Sharing> for Sharing {
 
 impl From<&Claim> for v1::DataClaim {
     fn from(claim: &Claim) -> Self {
-        let stack = match &claim.writer.group {
-            Some(WriterGroup::Stack(name)) => name.clone(),
-            Some(WriterGroup::Project(_)) | None => String::new(),
-        };
         Self {
             owner: claim.owner.clone(),
             name: claim.writer.name.clone(),
-            stack,
+            stack: stack_of(&claim.writer),
             shares_all: claim.writer.shares_all,
             slot: claim.slot,
             own_tasks: claim.own_tasks as u32,
@@ -72,10 +70,9 @@ impl TryFrom<v1::DataClaim> for Claim {
             2 => OwnTasks::Overlapping,
             other => return Err(unknown("data_claim.own_tasks", other as i32)),
         };
-        let group = (!form.stack.is_empty()).then_some(WriterGroup::Stack(form.stack));
         Ok(Self {
             owner: form.owner,
-            writer: Writer { name: form.name, group, shares_all: form.shares_all },
+            writer: service_writer(form.name, form.stack, form.shares_all),
             slot: form.slot,
             own_tasks,
             sharing: sharing_from_wire(form.sharing)?,
@@ -84,14 +81,28 @@ impl TryFrom<v1::DataClaim> for Claim {
     }
 }
 
+impl From<DataName> for v1::DataName {
+    fn from(data: DataName) -> Self {
+        let name = match data {
+            DataName::Volume(name) => Name::Volume(name),
+            DataName::Directory(path) => Name::Directory(path),
+            DataName::Share(location) => Name::Share(location),
+        };
+        Self { name: Some(name) }
+    }
+}
+
+fn data_name(form: Option<v1::DataName>) -> Result<DataName, Fault> {
+    Ok(match required(form.and_then(|it| it.name), "data")? {
+        Name::Volume(name) => DataName::Volume(name),
+        Name::Directory(path) => DataName::Directory(path),
+        Name::Share(location) => DataName::Share(location),
+    })
+}
+
 impl From<ProjectData> for v1::ProjectData {
     fn from(ProjectData { data, project, container }: ProjectData) -> Self {
-        let data = match data {
-            DataName::Volume(name) => Data::Volume(name),
-            DataName::Directory(path) => Data::Directory(path),
-            DataName::Share(location) => Data::Share(location),
-        };
-        Self { data: Some(data), project, container }
+        Self { data: Some(data.into()), project, container }
     }
 }
 
@@ -99,11 +110,50 @@ impl TryFrom<v1::ProjectData> for ProjectData {
     type Error = Fault;
 
     fn try_from(form: v1::ProjectData) -> Result<Self, Fault> {
-        let data = match required(form.data, "project_data.data")? {
-            Data::Volume(name) => DataName::Volume(name),
-            Data::Directory(path) => DataName::Directory(path),
-            Data::Share(location) => DataName::Share(location),
-        };
-        Ok(Self { data, project: form.project, container: form.container })
+        Ok(Self { data: data_name(form.data)?, project: form.project, container: form.container })
     }
+}
+
+impl From<&UnknownWriter> for v1::UnknownWriter {
+    fn from(UnknownWriter { writer, data }: &UnknownWriter) -> Self {
+        Self {
+            data: Some(data.clone().into()),
+            service: writer.name.clone(),
+            stack: stack_of(writer),
+            shares_all: writer.shares_all,
+        }
+    }
+}
+
+impl TryFrom<v1::UnknownWriter> for UnknownWriter {
+    type Error = Fault;
+
+    fn try_from(form: v1::UnknownWriter) -> Result<Self, Fault> {
+        let writer = service_writer(form.service, form.stack, form.shares_all);
+        Ok(Self { writer, data: data_name(form.data)? })
+    }
+}
+
+pub(super) fn unknown_writers_to_wire(all: &UnknownWriters) -> Vec<v1::UnknownWriters> {
+    let form = |(node, writers): (&NodeId, &Vec<UnknownWriter>)| v1::UnknownWriters {
+        node: crate::id_bytes(node.0),
+        writers: writers.iter().map(Into::into).collect(),
+    };
+    all.iter().map(form).collect()
+}
+
+pub(super) fn unknown_writers(forms: Vec<v1::UnknownWriters>) -> Result<UnknownWriters, Fault> {
+    let read = |form: v1::UnknownWriters| Ok((crate::id(&form.node, "node")?, all(form.writers)?));
+    forms.into_iter().map(read).collect()
+}
+
+fn stack_of(writer: &Writer) -> String {
+    match &writer.group {
+        Some(WriterGroup::Stack(name)) => name.clone(),
+        Some(WriterGroup::Project(_)) | None => String::new(),
+    }
+}
+
+fn service_writer(name: String, stack: String, shares_all: bool) -> Writer {
+    Writer { name, group: (!stack.is_empty()).then_some(WriterGroup::Stack(stack)), shares_all }
 }

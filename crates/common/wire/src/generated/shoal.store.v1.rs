@@ -463,6 +463,9 @@ pub struct SettleNode {
     pub id: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "2")]
     pub in_use: ::prost::alloc::vec::Vec<super::super::v1::Attachment>,
+    /// level 8
+    #[prost(message, repeated, tag = "3")]
+    pub writers: ::prost::alloc::vec::Vec<super::super::v1::UnknownWriter>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveVolume {

@@ -1788,6 +1788,45 @@ pub struct Cluster {
     /// level 8
     #[prost(message, optional, tag = "31")]
     pub removals: ::core::option::Option<Removals>,
+    /// level 8
+    #[prost(message, repeated, tag = "32")]
+    pub unknown_writers: ::prost::alloc::vec::Vec<UnknownWriters>,
+}
+/// The data that one node's unknown tasks write to.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UnknownWriters {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub writers: ::prost::alloc::vec::Vec<UnknownWriter>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnknownWriter {
+    #[prost(message, optional, tag = "1")]
+    pub data: ::core::option::Option<DataName>,
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub shares_all: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataName {
+    #[prost(oneof = "data_name::Name", tags = "1, 2, 3")]
+    pub name: ::core::option::Option<data_name::Name>,
+}
+/// Nested message and enum types in `DataName`.
+pub mod data_name {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Name {
+        #[prost(string, tag = "1")]
+        Volume(::prost::alloc::string::String),
+        #[prost(string, tag = "2")]
+        Directory(::prost::alloc::string::String),
+        #[prost(string, tag = "3")]
+        Share(::prost::alloc::string::String),
+    }
 }
 /// The last `swarm init --force-new-cluster`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2579,24 +2618,12 @@ pub struct NodeVolumes {
 /// Data that a running container of a Compose project has to itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectData {
-    #[prost(string, tag = "4")]
+    #[prost(message, optional, tag = "1")]
+    pub data: ::core::option::Option<DataName>,
+    #[prost(string, tag = "2")]
     pub project: ::prost::alloc::string::String,
-    #[prost(string, tag = "5")]
+    #[prost(string, tag = "3")]
     pub container: ::prost::alloc::string::String,
-    #[prost(oneof = "project_data::Data", tags = "1, 2, 3")]
-    pub data: ::core::option::Option<project_data::Data>,
-}
-/// Nested message and enum types in `ProjectData`.
-pub mod project_data {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Data {
-        #[prost(string, tag = "1")]
-        Volume(::prost::alloc::string::String),
-        #[prost(string, tag = "2")]
-        Directory(::prost::alloc::string::String),
-        #[prost(string, tag = "3")]
-        Share(::prost::alloc::string::String),
-    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocalVolume {

@@ -16,7 +16,8 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             task: Some(task.as_ref().into()),
             spec: Some(spec.as_ref().into()),
         }),
-        Change::SettleNode { id, in_use } => Form::SettleNode(form::SettleNode {
+        Change::SettleNode { id, in_use, writers } => Form::SettleNode(form::SettleNode {
+            writers: writers.iter().map(Into::into).collect(),
             id: id_bytes(id.0),
             in_use: in_use.iter().map(Into::into).collect(),
         }),
@@ -65,6 +66,7 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             spec: Arc::new(needed(f.spec, "spec")?),
         },
         Form::SettleNode(f) => Change::SettleNode {
+            writers: f.writers.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             id: id(&f.id, "id")?,
             in_use: f.in_use.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         },

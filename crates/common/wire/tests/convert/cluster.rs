@@ -32,6 +32,7 @@ fn a_cluster_round_trips() {
         floating_ips: Vec::new(),
         forced: None,
         removals: Default::default(),
+        unknown_writers: Default::default(),
         backup_key: types::RedactedString("b".into()),
         backup: Some(Box::new(super::log::cluster_backup())),
         ca_rotation: Some(Box::new(CaRotation {

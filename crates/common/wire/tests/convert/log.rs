@@ -148,6 +148,7 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         },
         set_cluster_plugin(),
         Change::SettleNode {
+            writers: Vec::new(),
             id: types::NodeId::MAX,
             in_use: vec![types::Attachment {
                 network: types::NetworkId::MAX,

@@ -68,7 +68,8 @@ pub(super) async fn find(
     if container.record.is_plugin() {
         return Ok(Vec::new());
     }
-    let (owner, dir) = (Arc::clone(inner), container.dir.clone());
+    let owner = Arc::clone(inner);
+    let dir = container.dir.clone();
     let named = blocking(STEP, move || read(&owner, &dir)).await?;
     let found = futures::future::join_all(named.into_iter().map(identify)).await;
     Ok(found.into_iter().flatten().collect())

@@ -411,7 +411,8 @@ impl Dispatcher {
         // Orders come from this view, which may be older than the dispatcher's own. After a newer
         // stamp, the node would reject them.
         let stamp = Some(super::messages::stamp(&self.networks.view, node, term));
-        let awaits_survivors = self.view.unsettled_nodes().any(|id| id == node);
+        let awaits_survivors = self.view.unsettled_nodes().any(|id| id == node)
+            || !self.view.unknown_writers(node).is_empty();
         let welcome =
             v1::Welcome { protocol, heartbeat_ms, epoch, incarnation, stamp, awaits_survivors };
         self.send(node, Out::Welcome(welcome));

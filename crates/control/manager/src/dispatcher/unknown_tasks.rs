@@ -9,15 +9,19 @@ use std::sync::Arc;
 use dispatch::UnknownTask;
 use interfaces::Clock;
 use state::{Change, ChangeSet, Proposal, Snapshot};
+use types::writable_data::UnknownWriter;
 use types::{
-    Fault, Labels, NodeId, ObjectMeta, RaftGroupId, ServiceId, Slot, Task, TaskId, TaskSpec,
-    TaskState, limits,
+    Fault, Feature, Labels, NodeId, ObjectMeta, RaftGroupId, ServiceId, Slot, Task, TaskId,
+    TaskSpec, TaskState, limits,
 };
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
+
+/// Keeps one node's record of its unknown tasks' data well within a proposal.
+const WRITERS_PER_NODE_MAX: usize = 500;
 
 impl Dispatcher {
     /// `true` if the node belongs to a later epoch, or to another restore of the same file.
@@ -77,7 +81,9 @@ impl Dispatcher {
 
     /// Appends adoptions to the change sets, whose reports may free slots for them.
     pub(super) fn adopt_unknown_tasks(&mut self, view: &Snapshot, atoms: &mut Vec<ChangeSet>) {
-        if view.unsettled_nodes().next().is_none() && self.handle.unknown_tasks.borrow().is_empty()
+        if view.unsettled_nodes().next().is_none()
+            && self.handle.unknown_tasks.borrow().is_empty()
+            && view.cluster().is_none_or(|cluster| cluster.unknown_writers.is_empty())
         {
             return;
         }
@@ -103,7 +109,6 @@ impl Dispatcher {
             &mut Vec::new(),
         );
         let now = self.clock.now();
-        let is_recent = view.last_fork().is_some_and(|fork| fork.is_recent(now));
         let room = atoms.len() + CHANGE_SETS_PER_PROPOSAL_MAX;
         for (node, item) in
             known.iter().flat_map(|(node, list)| list.iter().map(move |item| (*node, item)))
@@ -119,29 +124,55 @@ impl Dispatcher {
                 return self.flush_soon();
             }
         }
-        for (id, session) in self
-            .sessions
-            .iter_mut()
-            .filter(|(id, session)| session.is_unsettled && has_reported(id))
-        {
-            session.is_unsettled = false;
-            let unknown = known
-                .get(id)
-                .into_iter()
-                .flatten()
-                .filter(|item| copy.task(item.task.id).is_none());
-            let held = unknown.filter(|_| is_recent).flat_map(|item| item.task.held_network());
-            let in_use: Vec<_> = held.copied().collect();
-            if !in_use.is_empty() || view.unsettled_nodes().any(|it| it == *id) {
-                atoms.push(dispatch_change_set(Change::SettleNode { id: *id, in_use }));
+        self.settle_nodes(view, &copy, &known, atoms);
+    }
+
+    /// Records the addresses and data of the tasks that are still unknown in `copy`, the state with
+    /// the adoptions. `known` lacks the nodes that haven't reported their volumes yet.
+    fn settle_nodes(
+        &mut self,
+        view: &Snapshot,
+        copy: &Snapshot,
+        known: &BTreeMap<NodeId, Vec<UnknownTask>>,
+        atoms: &mut Vec<ChangeSet>,
+    ) {
+        let is_recent = view.last_fork().is_some_and(|fork| fork.is_recent(self.clock.now()));
+        let facts = self.handle.volumes.borrow();
+        for (&id, session) in &mut self.sessions {
+            if !self.reported_unknown_tasks.contains(&id) && !session.is_unsettled
+                || !facts.reports.contains_key(&id)
+            {
+                continue;
+            }
+            let is_due = std::mem::take(&mut session.is_unsettled);
+            let unknown = known.get(&id).into_iter().flatten();
+            let unknown = unknown.filter(|item| copy.task(item.task.id).is_none());
+
+            let held = unknown.clone().filter(|_| is_recent && is_due);
+            let in_use = Vec::from_iter(held.flat_map(|item| item.task.held_network()).copied());
+            let writers = unknown.filter(|_| view.supports(Feature::DataSharing));
+            let writers = writers.flat_map(UnknownTask::writers);
+            let mut writers =
+                Vec::from_iter(writers.filter(is_storable).take(WRITERS_PER_NODE_MAX));
+            writers.dedup();
+            if !in_use.is_empty()
+                || writers != view.unknown_writers(id)
+                || is_due && view.unsettled_nodes().any(|it| it == id)
+            {
+                atoms.push(dispatch_change_set(Change::SettleNode { id, in_use, writers }));
             }
         }
-        let given_up =
-            view.unsettled_nodes().filter(|id| copy.node(*id).is_none_or(|node| node.is_lost()));
-        atoms.extend(
-            given_up.map(|id| dispatch_change_set(Change::SettleNode { id, in_use: Vec::new() })),
-        );
+
+        for id in view.unsettled_nodes().filter(|id| copy.node(*id).is_none_or(|it| it.is_lost())) {
+            let change = Change::SettleNode { id, in_use: Vec::new(), writers: Vec::new() };
+            atoms.push(dispatch_change_set(change));
+        }
     }
+}
+
+/// A node's report is not validated like a spec, and must not fill a proposal.
+fn is_storable(writer: &UnknownWriter) -> bool {
+    prost::Message::encoded_len(&v1::UnknownWriter::from(writer)) <= limits::STATUS_TEXT_BYTES_MAX
 }
 
 /// Keeps the tasks that are still reported, with their new status. Everything else stays as an

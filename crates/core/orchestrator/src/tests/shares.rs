@@ -166,3 +166,29 @@ fn only_a_waiting_service_is_decided_again_for_the_task_of_another() {
     let name = types::writable_data::DataName::Directory("/mnt/db".into());
     assert_eq!(view.services_mounting(&name), BTreeSet::from(["web", "cron"].map(service_id)));
 }
+
+#[test]
+fn a_task_waits_until_an_unknown_task_has_left_its_share() {
+    use types::writable_data::{DataName, UnknownWriter, Writer};
+
+    let settle = |view: &mut state::Snapshot, names: &[&str]| {
+        let writer = |name: &&str| UnknownWriter {
+            writer: Writer { name: (*name).to_owned(), ..Writer::default() },
+            data: DataName::Directory("/mnt/db".into()),
+        };
+        let writers = names.iter().map(writer).collect();
+        let id = testkit::node_id("a");
+        let change = state::Change::SettleNode { id, in_use: Vec::new(), writers };
+        testkit::apply(view, state::ChangeAuthor::Dispatch, change);
+    };
+    let mut view = fixture(&cluster(&format!("service web replicas=1 SHARE\n{WAITING}"))).view;
+    let released = plan_of(&view, "web");
+
+    settle(&mut view, &["web"]);
+    let held = plan_of(&view, "web");
+    assert!(held.contains("held by an unknown task of web on node a"), "{held}");
+    assert!(released.contains("running") && !held.contains("running"), "{released}\n{held}");
+
+    settle(&mut view, &[]);
+    assert_eq!(plan_of(&view, "web"), released);
+}

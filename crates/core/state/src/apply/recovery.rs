@@ -29,7 +29,9 @@ impl Snapshot {
             }
             Change::RemoveImage(key) => self.remove_image(key, events),
             Change::AdoptTask { task, spec } => self.adopt_task(stamp, task, spec, events),
-            Change::SettleNode { id, in_use } => self.settle_node(stamp, *id, in_use, events),
+            Change::SettleNode { id, in_use, writers } => {
+                self.settle_node(stamp, *id, in_use, writers, events)
+            }
             Change::SetVolume(volume) => self.set_volume(volume, events),
             Change::RemoveVolume { key, version } => {
                 self.take_volume(key, *version, events).map(drop)
@@ -142,6 +144,7 @@ impl Snapshot {
         stamp: EntryStamp,
         id: NodeId,
         in_use: &[Attachment],
+        writers: &[types::writable_data::UnknownWriter],
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         for held in in_use {
@@ -158,6 +161,8 @@ impl Snapshot {
                 .iter_mut()
                 .for_each(|restored| restored.awaited.retain(|node| *node != id));
             cluster.forced.iter_mut().for_each(|forced| forced.awaited.retain(|node| *node != id));
+            cluster.unknown_writers.remove(&id);
+            cluster.unknown_writers.extend((!writers.is_empty()).then(|| (id, writers.to_vec())));
         })
     }
 }

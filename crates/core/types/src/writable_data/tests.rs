@@ -12,7 +12,10 @@ fn names(mount: &serde_json::Value) -> Vec<String> {
 
 #[test]
 fn only_named_volumes_shares_and_host_directories_are_writable_data() {
-    let with_options = |options| json!({ "Source": "v", "VolumeOptions": { "DriverConfig": { "Options": options } } });
+    let with_options = |options| {
+        let driver = json!({ "Options": options });
+        json!({ "Source": "v", "VolumeOptions": { "DriverConfig": driver } })
+    };
     let cases = [
         (json!({ "Source": "v" }), vec!["volume v"]),
         (json!({ "Source": "v", "ReadOnly": true }), vec![]),
@@ -72,7 +75,8 @@ fn claim(text: &str) -> Claim {
 
 #[test]
 fn a_container_starts_beside_a_holder_only_if_that_is_declared_and_the_holder_stays() {
-    let (leaving, undeclared) = (Some(Conflict::Leaving), Some(Conflict::Undeclared));
+    let leaving = Some(Conflict::Leaving);
+    let undeclared = Some(Conflict::Undeclared);
     let cases = [
         ("a_pg", "a_db", undeclared),
         ("b_db", "a_db", undeclared),

@@ -111,7 +111,7 @@ impl DataUse<'_> {
             && (is_shared_storage || nodes.any(|node| allows(view, other.service, node)))
     }
 
-    /// Fails if a Compose project has the data to itself on a node that this service can meet it on.
+    /// Fails if a Compose project has the data to itself where this service may get it too.
     fn check_projects(&self, input: VolumeInput<'_>) -> Result<(), Fault> {
         let spec = &self.service.spec;
         if spec.sharing_of(self.mount()).audience == Audience::Outsiders

@@ -94,6 +94,7 @@ pub(super) fn cluster() -> Cluster {
         floating_ips: Vec::new(),
         forced: None,
         removals: Default::default(),
+        unknown_writers: Default::default(),
         backup_key: types::RedactedString("not drawn".into()),
         backup: None,
         format_level: types::limits::FORMAT_LEVEL,

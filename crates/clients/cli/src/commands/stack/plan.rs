@@ -185,9 +185,13 @@ impl DeployPlan {
                 plan.relabelled.push(id);
             }
         }
-        super::sharing::add_differences(&mut plan.services);
-        super::data_order::create_services_before_their_jobs(&mut plan.services);
-        Ok(plan)
+        Ok(plan.with_data_rules())
+    }
+
+    fn with_data_rules(mut self) -> Self {
+        super::sharing::add_differences(&mut self.services);
+        super::data_order::create_services_before_their_jobs(&mut self.services);
+        self
     }
 
     /// The plan in the form that the leader can try on a copy of its state.

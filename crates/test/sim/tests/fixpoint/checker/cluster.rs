@@ -263,7 +263,11 @@ impl Cluster {
             let is_reachable = host.is_reachable();
             let is_unsettled = self.board.view.unsettled_nodes().any(|id| id == host.id);
             if is_unsettled && (is_reachable || known.state == NodeState::Down) {
-                changes.push(Change::SettleNode { id: host.id, in_use: Vec::new() });
+                changes.push(Change::SettleNode {
+                    id: host.id,
+                    in_use: Vec::new(),
+                    writers: Vec::new(),
+                });
             }
 
             let mut reports = Vec::new();
