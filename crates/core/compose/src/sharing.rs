@@ -48,6 +48,16 @@ impl Project {
         declared
     }
 
+    /// The writable data that the project's containers share with nothing outside it.
+    pub fn unshared_data(&self) -> impl Iterator<Item = DataName> {
+        let is_shared = |service: &YamlNode| {
+            types::parse_switch(service["labels"][types::labels::SHARED_DATA].text()) == Some(true)
+        };
+        let services = self.services().filter(move |(_, service)| !is_shared(service));
+        let mounts = services.flat_map(|(_, service)| self.data_mounts(service));
+        mounts.filter(|mount| mount.audience == Audience::Peers).map(|mount| mount.name)
+    }
+
     fn data_mounts<'a>(&'a self, service: &'a YamlNode) -> Vec<DataMount<'a>> {
         let mut all = Vec::new();
         // `volumes_from` gives a container the mounts of other services, and of theirs in turn.
@@ -78,11 +88,10 @@ impl Project {
                 let options = volume["driver_opts"].entries();
                 let options: Labels = options.map(|(k, v)| (k.into(), v.text().into())).collect();
                 let behind = DataName::behind_volume(&options, "");
-                let is_host_path = matches!(behind, Some(DataName::Directory(_)));
                 Some(DataMount {
                     source,
                     name: behind.unwrap_or_else(|| DataName::of_volume(source, "")),
-                    audience: audience(volume["external"].is_set() || is_host_path),
+                    audience: audience(volume["external"].is_set()),
                 })
             }
             _ => None,

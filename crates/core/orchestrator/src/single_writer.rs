@@ -73,7 +73,7 @@ pub(crate) fn own_tasks_wait<'a>(
             continue;
         }
 
-        let tasks = match is_protected || service.wanted_replicas() == Some(1) {
+        let tasks = match is_protected || is_only_replica(decision, candidate) {
             true => Vec::from_iter(view.tasks_of_service(service.id)),
             false => {
                 let of_slot = candidate.slot.into_iter().flat_map(|slot| &slot.tasks);
@@ -90,6 +90,21 @@ pub(crate) fn own_tasks_wait<'a>(
         }
     }
     most_lasting(waits)
+}
+
+/// A global service may have one task too, for example if a constraint pins it to a node.
+fn is_only_replica(decision: &ServiceDecision<'_>, candidate: Candidate<'_, '_>) -> bool {
+    let service = decision.service;
+    let stays_elsewhere = |task: &Task| {
+        task.is_active()
+            && task.slot_key() != Some(candidate.key)
+            && decision.view.node_of(task).is_some_and(|node| candidate.template.allows(node))
+            && !decision.is_stopped_now(task.id)
+    };
+    match service.spec.mode.is_global() {
+        true => !decision.view.tasks_of_service(service.id).any(|task| stays_elsewhere(task)),
+        false => service.wanted_replicas() == Some(1),
+    }
 }
 
 /// `true` if the task has to stop before its replacement starts, whatever the update order.

@@ -135,10 +135,15 @@ fn a_compose_project_keeps_its_data_from_a_stack_and_from_its_own_renamed_servic
 
     site.shoal("node update --availability pause h2");
     assert_eq!(deploy(&site, "prod", &json!({ "files": writer("./files") })), None);
-    for tool in [Tool::Shoal, Tool::Plugin] {
-        let beside = site.run(tool, "compose -p dev up -d").failure().ok();
-        assert_names(beside, &["is held by container prod_files.1"]);
-    }
+    let beside = |tool| site.run(tool, "compose -p dev up -d").failure().ok();
+    assert_names(beside(Tool::Shoal), &["belongs to the deployed stack prod"]);
+    assert_names(beside(Tool::Plugin), &["is held by container prod_files.1"]);
+
+    site.shoal("volume rm pgdata");
+    assert_eq!(deploy(&site, "shop", &json!({ "db": writer("data") })), None);
+    site.write("own.yml", "networks: {default: {name: own}}");
+    let same_name = site.run(Tool::Plugin, "compose -p shop -f compose.yml -f own.yml up -d");
+    assert_names(same_name.failure().ok(), &["volume pgdata is held by container shop_db.1"]);
 }
 
 #[test]

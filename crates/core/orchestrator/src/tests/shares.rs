@@ -192,3 +192,15 @@ fn a_task_waits_until_an_unknown_task_has_left_its_share() {
     settle(&mut view, &[]);
     assert_eq!(plan_of(&view, "web"), released);
 }
+
+#[test]
+fn a_global_service_that_moves_to_another_node_waits_for_its_old_task() {
+    let service = "service web global SHARE constraint=node.hostname==b";
+    let plan = |old: &str| plan_of(&fixture(&cluster(&format!("{service}\n{old}"))).view, "web");
+    let waits = "still writes to directory /mnt/db";
+
+    assert!(!plan("").contains(waits));
+    for old in ["task web.a @a running", "task web.a @a running desired=shutdown"] {
+        assert!(plan(old).contains(waits), "{old}: {}", plan(old));
+    }
+}

@@ -6,6 +6,7 @@ use super::{Audience, Claim, DataName, DataSharing, Sharing, Writer, WriterGroup
 use crate::Labels;
 use crate::labels::{
     COMPOSE_DIR, COMPOSE_HASH, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, DATA_SHARING,
+    STACK,
 };
 
 /// Data that a running container of a Compose project shares with nobody outside that project.
@@ -29,7 +30,8 @@ impl Claim {
     /// Returns `None` if the container belongs to no project.
     ///
     /// Docker Compose declares nothing. But it labels the volumes that it creates, and resolves
-    /// relative paths against the project's directory, so these count as the project's own.
+    /// relative paths against the project's directory, so these count as the project's own. So do
+    /// the volumes of a stack with the project's name, which come from the same file.
     #[must_use]
     pub fn of_compose_container<'a>(
         labels: &Labels,
@@ -46,7 +48,9 @@ impl Claim {
                 DataName::Directory(path) => {
                     labels.get(COMPOSE_DIR).is_some_and(|dir| Path::new(path).starts_with(dir))
                 }
-                _ => volume_labels.get(COMPOSE_PROJECT) == Some(project),
+                _ => [COMPOSE_PROJECT, STACK]
+                    .iter()
+                    .any(|key| volume_labels.get(*key) == Some(project)),
             };
             let audience = if is_own { Audience::Peers } else { Audience::Outsiders };
             sharing.entry(source.to_owned()).or_insert(Sharing { audience, ..Sharing::default() });

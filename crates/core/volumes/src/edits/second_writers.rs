@@ -186,7 +186,9 @@ fn undeclared(own: &DataUse<'_>, other: &DataUse<'_>) -> Fault {
     let (whose, way_out) = match other.service.spec.stack() {
         stack if stack == own.service.spec.stack() => (
             "is not in this version of the stack".to_owned(),
-            format!("if it was renamed, deploy with --prune or run `shoal service rm {holder}`"),
+            format!(
+                "run `shoal service rm {holder}`, or deploy with --prune if it has left the files"
+            ),
         ),
         stack => (
             format!("belongs to the stack {}", stack.unwrap_or_default()),

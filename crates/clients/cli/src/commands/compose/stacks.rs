@@ -12,7 +12,8 @@ use docker_api::object::{ContainerSummary, FollowedVolume, Service};
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 use types::MountKind;
-use types::labels::STACK;
+use types::labels::{SHARED_DATA, STACK};
+use types::writable_data::{Audience, DataName, SharingOrigin, Writer};
 
 use super::context::ComposeContext;
 use crate::client::ListFilters;
@@ -26,6 +27,9 @@ pub(super) struct DeployedStacks {
     names: BTreeSet<String>,
     /// The stacks that mount each volume.
     mounts: BTreeMap<String, BTreeMap<String, Declaration>>,
+    /// The stack that has each host directory or share to itself. On another node it may be the
+    /// same data, which this node's runtime can't know.
+    own_data: BTreeMap<DataName, String>,
     /// For each network, a stack whose task on this node is attached to it.
     task_networks: BTreeMap<String, String>,
     /// On a worker, the volumes that a service follows, even if it has no task here. A standby has
@@ -71,6 +75,16 @@ impl DeployedStacks {
     fn add_service(&mut self, service: &Service) {
         let Some(stack) = service.spec.stack() else { return };
         self.names.insert(stack.to_owned());
+        let spec = &service.spec;
+        for data in spec.all_writable_data().into_iter().filter(|it| it.may_span_nodes) {
+            let sharing = spec.sharing_of(&spec.task.container.mounts[data.mount as usize]);
+            let is_own =
+                sharing.origin == SharingOrigin::Files && sharing.audience == Audience::Peers;
+            if is_own && !Writer::has_label(&spec.labels) && !spec.is_stopped() {
+                self.own_data.insert(data.name, stack.to_owned());
+            }
+        }
+
         let mounts = service.spec.task.container.mounts.iter();
         for mount in mounts.filter(|it| it.kind == MountKind::Volume) {
             let stacks = self.mounts.entry(mount.source.clone()).or_default();
@@ -198,6 +212,20 @@ impl ComposeContext<'_> {
                 let name = node["name"].text();
                 let found = &self.find_resource(kind, name).await?.unwrap_or_default();
                 stacks.check(&project.name, &Resource { kind, name, found })?;
+            }
+        }
+
+        let is_file = |data: &DataName| {
+            let DataName::Directory(path) = data else { return false };
+            std::fs::metadata(path).is_ok_and(|found| !found.is_dir())
+        };
+        for data in project.unshared_data().filter(|data| !is_file(data)) {
+            if let Some(stack) = stacks.own_data.get(&data) {
+                let message = format!("{data} belongs to the deployed stack {stack}");
+                return Err(CliError::failed(message).hint(format!(
+                    "to update the stack, run `shoal stack deploy`; to run both, add the label \
+                     {SHARED_DATA}=true to the service"
+                )));
             }
         }
         Ok(())
