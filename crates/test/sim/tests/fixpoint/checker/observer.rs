@@ -151,7 +151,12 @@ impl Observer {
         self.version = cluster.version();
         let behavior = self.version.behavior;
         self.has_seen_flaw |= !behavior.is_sound() && !outcomes::finishes(cluster, behavior);
-        self.replacements.clear();
+
+        // After scaling, a restart in a slot that the update has reached is still no replacement.
+        self.replacements.retain(|_| matches!(request, Request::Scale(_)));
+        for earlier in &mut self.replacements {
+            *earlier = Replacement { began: Timestamp::ZERO, has_result: true, ..*earlier };
+        }
     }
 
     /// Looks at the service after the managers have made their decisions.
