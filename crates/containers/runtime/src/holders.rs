@@ -180,12 +180,18 @@ impl Inner {
         self: &Arc<Self>,
         container: &Arc<Container>,
     ) -> Result<Option<Arc<StartPermit>>, RuntimeError> {
+        let id = &container.record.id;
+        let is_this_run = |entry: &&Entry| entry.container.as_ptr() == Arc::as_ptr(container);
+        let permit_of = |table: &Table| table.entries.get(id).filter(is_this_run)?.start.upgrade();
+        let held = permit_of(&self.holders.table.lock());
+        if held.is_some() {
+            return Ok(held);
+        }
         let mounts = data_mounts::find(self, container).await?;
         if mounts.is_empty() {
             return Ok(None);
         }
 
-        let id = &container.record.id;
         let mut table = self.holders.table.lock();
         // A removal in the meantime has forgotten it already.
         self.existing(id)?;

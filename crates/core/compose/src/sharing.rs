@@ -79,7 +79,7 @@ impl Project {
         match mount["type"].text() {
             "bind" => Some(DataMount {
                 source: key,
-                name: DataName::Directory(key.to_owned()),
+                name: DataName::Directory(crate::path::clean(key)),
                 audience: audience(mount["source"].origin != Origin::RelativePath),
             }),
             "volume" => {

@@ -63,8 +63,12 @@ impl Wait<'_> {
                 WaitEnd::At(until)
             }
             // It has yet to be told to stop.
-            Self::Exit { task, .. } if task.is_active() && !task.status.is_unhealthy() => {
-                WaitEnd::WithStep
+            Self::Exit { task, ref data } if is_wanted(task) => {
+                match data.as_ref().and_then(|data| handover_deadline(view, task, data)) {
+                    Some(due) if due > now => WaitEnd::At(due),
+                    Some(_) => WaitEnd::ByUser,
+                    None => WaitEnd::WithStep,
+                }
             }
             Self::Exit { task, .. } => match rollout::exit_deadline(view, task) {
                 due if due > now && !is_on_old_node(view, task) => WaitEnd::At(due),
@@ -151,10 +155,27 @@ fn exit_reason(
     };
     let remedy = match end {
         WaitEnd::At(_) | WaitEnd::WithStep => return (code, waiting),
+        WaitEnd::ByUser if is_wanted(task) => {
+            let remedy = "its update hasn't replaced it, so roll that back or make it stop-first";
+            return (ReasonCode::DataHeld, format!("{waiting}: {remedy}"));
+        }
         WaitEnd::ByUser if is_on_old_node(view, task) => "upgrade that node, which takes no orders",
         WaitEnd::ByUser => "its grace period is over, so reboot that node or switch it off",
     };
     (ReasonCode::ExitOverdue, format!("{waiting}: {remedy}"))
+}
+
+fn is_wanted(task: &Task) -> bool {
+    task.is_active() && !task.status.is_unhealthy()
+}
+
+/// When an update that gives up the data should have replaced its writer. Two start-first services
+/// that swap their volumes would otherwise wait for each other for ever.
+fn handover_deadline(view: &Snapshot, writer: &Task, data: &DataName) -> Option<Timestamp> {
+    let service = view.service(writer.service)?;
+    let update = service.update.as_ref().filter(|update| update.state.is_in_progress())?;
+    let gives_up = rollout::data_intent(view, writer, data) == rollout::DataIntent::GivesUp;
+    Some(update.started + service.spec.update_deadline().filter(|_| gives_up)?)
 }
 
 fn is_on_old_node(view: &Snapshot, task: &Task) -> bool {

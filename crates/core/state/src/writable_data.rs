@@ -33,15 +33,14 @@ impl Snapshot {
         a == b || one.may_share(&own.unwrap_or_default(), &other, &theirs.unwrap_or_default())
     }
 
-    /// The claim that the task's node enforces. `None` if the task has no writable data, or its
-    /// service has been removed.
+    /// The claim that the task's node enforces. `None` if the task has no writable data.
     #[must_use]
     pub fn claim_of(&self, task: &Task) -> Option<Claim> {
         let template = &self.revision(task.service, task.revision)?.spec;
         let mounts = template.container.mounts.iter().filter(|it| it.may_be_writable_data());
         mounts.clone().next()?;
 
-        let service = self.service(task.service)?;
+        let Some(service) = self.service(task.service) else { return Some(Claim::abandoned()) };
         let own_tasks = match template.is_pre_deploy() {
             true => OwnTasks::Overlapping,
             false => OwnTasks::of_service(&service.spec),

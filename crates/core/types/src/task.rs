@@ -155,6 +155,18 @@ pub struct TaskStatus {
 }
 
 impl TaskStatus {
+    /// Leaves out what a manager at this format level would reject, or store differently.
+    #[must_use]
+    pub fn storable_at(mut self, level: u32) -> Self {
+        if !crate::Feature::DataSharing.is_in(level) {
+            self.file_binds = None;
+            if matches!(self.stated_cause, Some(TaskCause::AwaitsWriter | TaskCause::DataHeld)) {
+                self.stated_cause = Some(TaskCause::Other);
+            }
+        }
+        self
+    }
+
     /// `true` if the task failed by itself, rather than being stopped or losing its node.
     #[must_use]
     pub fn has_failed(&self) -> bool {

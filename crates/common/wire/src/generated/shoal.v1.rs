@@ -3725,7 +3725,7 @@ pub struct TaskAssignment {
     /// another node may still add to `required_binds`
     #[prost(bool, tag = "10")]
     pub awaits_bind_reports: bool,
-    /// absent without writable data, or without a service
+    /// absent without writable data
     #[prost(message, optional, tag = "11")]
     pub data_claim: ::core::option::Option<DataClaim>,
     /// its stop is only held back for connection draining

@@ -82,7 +82,10 @@ async fn identify(mut mount: DataMount) -> Option<DataMount> {
     match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
         Ok(Ok(Ok(found))) if !found.is_dir() => return None,
         Ok(Ok(Ok(it))) => mount.ids.push(DataId::Inode { device: it.dev(), inode: it.ino() }),
-        Ok(Ok(Err(error))) if error.kind() == std::io::ErrorKind::NotFound => return None,
+        Ok(Ok(Err(error))) if error.kind() == std::io::ErrorKind::NotFound => {
+            // The shim may still create a volume's subpath, when it fills the volume.
+            return matches!(mount.name, DataName::Volume(_)).then_some(mount);
+        }
         _ => tracing::warn!(data = %mount.name, "cannot look up a container's directory"),
     }
     Some(mount)

@@ -9,9 +9,7 @@ use dispatch::{ClockReading, ClockVerdict, lost_tasks};
 use interfaces::Clock;
 use interfaces::network::CONDITION_BYTES_MAX;
 use types::limits::{BEHIND_AFTER, CONDITION_PORTS_MAX};
-use types::{
-    ConditionCode, Feature, NodeCondition, NodeId, NodeState, NodeStatus, TaskId, TaskStatus,
-};
+use types::{ConditionCode, NodeCondition, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
 use wire::v1;
 
 use super::event_loop::Dispatcher;
@@ -123,8 +121,8 @@ impl Dispatcher {
                 (Ok(id), Ok(status)) => {
                     named.insert(id);
                     self.follow_secret_wait(node, id, status.awaits_secrets());
-                    let mut status = self.with_leader_time(node, id, status);
-                    status.file_binds.take_if(|_| !self.view.supports(Feature::DataSharing));
+                    let status = self.with_leader_time(node, id, status);
+                    let status = status.storable_at(self.view.format_level());
                     if !self.has_ended(id) && !self.is_stored(id, &status) {
                         self.batch.report(id, status);
                     }

@@ -52,7 +52,10 @@ impl Dispatcher {
                 )
                 .ok()
         });
-        let read: Vec<UnknownTask> = read.collect();
+        let mut read: Vec<UnknownTask> = read.collect();
+        for UnknownTask { task, .. } in &mut read {
+            task.status = std::mem::take(&mut task.status).storable_at(self.view.format_level());
+        }
         self.handle.unknown_tasks.send_modify(|known| match is_first {
             true => drop(known.insert(node, read)),
             false => update_statuses(known.entry(node).or_default(), read),
@@ -163,7 +166,9 @@ impl Dispatcher {
             }
         }
 
-        for id in view.unsettled_nodes().filter(|id| copy.node(*id).is_none_or(|it| it.is_lost())) {
+        let lost = view.unsettled_nodes().filter(|id| copy.node(*id).is_none_or(|it| it.is_lost()));
+        let recorded = view.cluster().into_iter().flat_map(|it| it.unknown_writers.keys().copied());
+        for id in lost.chain(recorded.filter(|id| copy.node(*id).is_none())) {
             let change = Change::SettleNode { id, in_use: Vec::new(), writers: Vec::new() };
             atoms.push(dispatch_change_set(change));
         }

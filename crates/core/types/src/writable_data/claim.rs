@@ -122,6 +122,13 @@ impl OwnTasks {
 }
 
 impl Claim {
+    /// The claim of a task that has been deleted, or whose service has. Everyone waits for it,
+    /// because its name may belong to another service by now.
+    #[must_use]
+    pub fn abandoned() -> Self {
+        Self { is_leaving: true, ..Self::default() }
+    }
+
     /// Compares two claims to one directory. Each side has it through the mount with this source.
     ///
     /// A container waits for a holder that is leaving, unless the two are meant to run side by
@@ -155,7 +162,7 @@ impl Claim {
             OwnTasks::Replicas => holder.is_leaving && holder.slot == self.slot,
             OwnTasks::Overlapping => holder.is_leaving,
             // The managers stop the other task, even if this node hasn't heard so yet.
-            OwnTasks::One => holder.is_leaving || holder.own_tasks == OwnTasks::One,
+            OwnTasks::One => holder.is_leaving || holder.own_tasks != OwnTasks::Overlapping,
         }
     }
 }

@@ -101,6 +101,7 @@ fn a_container_starts_beside_a_holder_only_if_that_is_declared_and_the_holder_st
         ("a_app +a_cron", "a_cron leaving", None),
         // A service's own tasks.
         ("a_db", "a_db", leaving),
+        ("a_db", "a_db replicas", leaving),
         ("a_db", "a_db overlapping", None),
         ("a_db overlapping", "a_db", None),
         ("a_db overlapping", "a_db leaving", leaving),
@@ -113,4 +114,22 @@ fn a_container_starts_beside_a_holder_only_if_that_is_declared_and_the_holder_st
         let conflict = claim(new).conflict_with("data", &claim(holder), "data");
         assert_eq!(conflict, expected, "{new} beside {holder}");
     }
+}
+
+#[test]
+fn a_peer_waits_for_the_task_of_a_removed_service() {
+    let conflict = claim("a_cron +a_web").conflict_with("data", &Claim::abandoned(), "data");
+    assert_eq!(conflict, Some(Conflict::Leaving));
+}
+
+#[test]
+fn a_status_below_level_8_has_nothing_about_writers() {
+    let held = crate::TaskStatus {
+        stated_cause: Some(crate::TaskCause::DataHeld),
+        file_binds: Some(vec![0].into()),
+        ..Default::default()
+    };
+    assert_eq!(held.clone().storable_at(8), held);
+    let old = held.storable_at(7);
+    assert_eq!((old.stated_cause, old.file_binds), (Some(crate::TaskCause::Other), None));
 }

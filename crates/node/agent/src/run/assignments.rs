@@ -119,7 +119,7 @@ where
     }
 
     fn apply_staged(&mut self, batch: &Batch, removed: &[TaskId]) {
-        removed.iter().for_each(|id| self.node.runtime.mark_leaving(&id.to_string()));
+        removed.iter().for_each(|id| self.abandon_claim(*id));
         batch.put.iter().for_each(|(id, stored)| self.update_claim(*id, stored));
         for (id, stored) in &batch.put {
             let desired = stored.assignment.as_ref().map_or(0, |assignment| assignment.desired);

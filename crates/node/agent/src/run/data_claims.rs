@@ -3,6 +3,7 @@
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
+use lifecycle::DesiredTask;
 use types::TaskId;
 use types::writable_data::Claim;
 use wire::agent_v1::StoredTask;
@@ -36,6 +37,15 @@ where
                 self.node.runtime.set_claim(&container, claim);
             }
             Some(Err(fault)) => tracing::error!(task.id = %id, %fault, "cannot read a data claim"),
+        }
+    }
+
+    /// Call this before the task's loop learns of its deletion, and removes the container.
+    pub(super) fn abandon_claim(&self, id: TaskId) {
+        let container = id.to_string();
+        self.node.runtime.mark_leaving(&container);
+        if self.tasks.get(&id).is_some_and(|task| *task.wanted.borrow() != DesiredTask::Deleted) {
+            self.node.runtime.set_claim(&container, Claim::abandoned());
         }
     }
 

@@ -111,7 +111,7 @@ where
     pub(super) fn dismiss(&mut self, dismissed: &v1::Dismiss) {
         let ids = self.survivors().filter(|id| dismissed.tasks.contains(&wire::id_bytes(id.0)));
         for (id, task) in ids.filter_map(|id| self.tasks.get_key_value(&id)) {
-            self.node.runtime.mark_leaving(&id.to_string());
+            self.abandon_claim(*id);
             task.wanted.send_replace(DesiredTask::Deleted);
         }
         for id in dismissed.tasks.iter().filter_map(|id| TaskId::from_bytes(id)) {

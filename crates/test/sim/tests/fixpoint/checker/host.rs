@@ -304,7 +304,14 @@ impl Host {
     /// Compares a claim with those of all processes, which mount the same directory.
     fn conflict(&self, claim: &Claim) -> Option<Conflict> {
         let source = claim.sharing.keys().next()?;
-        let tasks = self.processes().filter_map(|it| Some((it.claim.as_ref()?, it.is_leaving())));
+        let abandoned = Claim::abandoned();
+        let tasks = self.processes().filter_map(|it| {
+            let claim = it.claim.as_ref()?;
+            Some((
+                if it.wanted == DesiredTask::Deleted { &abandoned } else { claim },
+                it.is_leaving(),
+            ))
+        });
         let container = self.standalone.iter().filter(|it| it.is_live());
         let holders = tasks.chain(container.map(|it| (&it.claim, it.is_exiting())));
         let holders = holders.map(|(holder, is_leaving)| Claim { is_leaving, ..holder.clone() });
