@@ -197,7 +197,11 @@ async fn survivors(scene: &mut Scene) {
             ..v1::TaskAssignment::default()
         };
         let status = scene.task_report(TaskState::Running).status;
-        report.tasks.push(v1::Survivor { assignment: Some(assignment), status });
+        report.tasks.push(v1::Survivor {
+            service_name: None,
+            assignment: Some(assignment),
+            status,
+        });
     }
     scene.attacker.send(FromNode::Survivors(report)).await;
 }
