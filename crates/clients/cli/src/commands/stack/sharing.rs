@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use compose::Project;
-use types::writable_data::{SharingOrigin, Writer};
+use types::writable_data::Writer;
 use types::{Mount, ServiceSpec};
 
 use super::plan::ServiceChange;
@@ -19,6 +19,8 @@ pub(super) fn declare(project: &Project, specs: &mut [(&str, ServiceSpec)]) {
 
 /// Updates a service whose files newly share data that it has already. A peer that gets the data
 /// in this deploy declares that itself, which spares the others an update.
+///
+/// How a path is written is no difference, because `stack config` makes every path absolute.
 pub(super) fn add_differences(changes: &mut [ServiceChange]) {
     let stored = changes.iter().filter_map(|change| change.old.as_ref());
     let stored = BTreeMap::from_iter(stored.map(|old| (old.spec.name.clone(), old.spec.clone())));
@@ -28,10 +30,6 @@ pub(super) fn add_differences(changes: &mut [ServiceChange]) {
             let source = &mount.source;
             let had = old.sharing_of(mount);
             let Some(new) = spec.data_sharing.get(source) else { continue };
-            if had.origin == SharingOrigin::Files && had.audience != new.audience {
-                differences.push(format!("DataSharing: {source}: other stacks"));
-            }
-
             let is_kept_apart = |peer: &&String| {
                 let Some(peer) = stored.get(*peer) else { return false };
                 let [writer, other] = [old, peer].map(|spec| Writer::of_service(spec));
