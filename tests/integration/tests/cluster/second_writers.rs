@@ -140,6 +140,7 @@ fn a_compose_project_keeps_its_data_from_a_stack_and_from_its_own_renamed_servic
     assert_names(beside(Tool::Plugin), &["is held by container prod_files.1"]);
 
     site.shoal("volume rm pgdata");
+    worker.shoal("volume rm pgdata");
     assert_eq!(deploy(&site, "shop", &json!({ "db": writer("data") })), None);
     site.write("own.yml", "networks: {default: {name: own}}");
     let same_name = site.run(Tool::Plugin, "compose -p shop -f compose.yml -f own.yml up -d");
