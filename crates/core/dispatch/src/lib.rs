@@ -23,6 +23,7 @@ mod lost;
 mod network_check;
 mod orphans;
 mod reachability;
+mod reports;
 mod secrets;
 mod unknown_tasks;
 
@@ -47,5 +48,6 @@ pub use network_check::{
 };
 pub use orphans::OrphanDecider;
 pub use reachability::ReachabilityProblems;
+pub use reports::interpret_report;
 pub use secrets::{SecretChanges, SentSecrets, secrets_to_fetch, secrets_to_try};
 pub use unknown_tasks::UnknownTask;

@@ -121,6 +121,7 @@ impl Dispatcher {
                 (Ok(id), Ok(status)) => {
                     named.insert(id);
                     self.follow_secret_wait(node, id, status.awaits_secrets());
+                    let status = dispatch::interpret_report(&self.view, id, status);
                     let status = self.with_leader_time(node, id, status);
                     let status = status.storable_at(self.view.format_level());
                     if !self.has_ended(id) && !self.is_stored(id, &status) {

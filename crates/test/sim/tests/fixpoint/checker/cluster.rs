@@ -277,6 +277,9 @@ impl Cluster {
                 task.is_reported = true;
                 reports.push((*id, task.status.clone()));
             }
+            let interpret =
+                |(id, status)| (id, dispatch::interpret_report(&self.board.view, id, status));
+            let reports = Vec::from_iter(reports.into_iter().map(interpret));
             changes.extend((!reports.is_empty()).then_some(Change::ReportTasks(reports)));
         }
 

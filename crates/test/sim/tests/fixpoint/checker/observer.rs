@@ -18,7 +18,7 @@ use self::writers::Declarations;
 use super::cluster::Cluster;
 use super::event::Request;
 use super::host::{Assignment, Happening, Host, LocalTask};
-use super::setup::{Data, Mode, Port, Version};
+use super::setup::{Data, Mode, Port, VOLUME, Version};
 
 /// A replacement that takes longer may have missed the update's deadline, and then makes way.
 const REPLACEMENT_TIME_MAX: Millis = Millis::from_secs(45);
@@ -416,7 +416,10 @@ impl Observer {
         let last_reason = host.last_away.max(host.last_drained).max(self.last_stopped);
         let is_scaled_away =
             cluster.view().task(task.id).is_none_or(|task| task.desired == TaskState::Remove);
-        task.version != self.version && last_reason < task.received && !is_scaled_away
+        task.version != self.version
+            && last_reason < task.received
+            && !is_scaled_away
+            && !is_away_from_data(cluster, host)
     }
 
     fn begin_replacement(&mut self, cluster: &Cluster, slot: SlotKey, began: Timestamp) {
@@ -452,6 +455,13 @@ impl Observer {
         }
         self.replacements.push(Replacement { slot, began, has_result: false });
     }
+}
+
+/// `true` if the service has one replica, and `volume ls --cluster` shows its data on another node.
+/// A task that a scale-down has left here has other data, so guarantee 10 makes it stop.
+fn is_away_from_data(cluster: &Cluster, host: &Host) -> bool {
+    let mut nodes = cluster.view().volumes_named(VOLUME).filter_map(|volume| volume.primary);
+    cluster.replicas() == Some(1) && nodes.next().is_some_and(|node| node != host.id)
 }
 
 /// `true` if the task has been running, or is all that its slot has left. During a pause, the

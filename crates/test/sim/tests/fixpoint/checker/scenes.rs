@@ -4,4 +4,5 @@
 //! checks to those of the observer. Its tasks take a random time to start and to stop.
 
 mod delivery;
+mod races;
 mod spread;
