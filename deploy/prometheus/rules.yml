@@ -162,6 +162,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backups of {{ $labels.object }} are on the same disk as its data"
+      - alert: ShoalTiedToNode
+        expr: max by (job, object) (shoal_problem{kind="tied-to-node"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "A host directory keeps {{ $labels.object }} from failing over"
       - alert: ShoalRehearsal
         expr: max by (job, object) (shoal_problem{kind="rehearsal"}) > 0
         for: 30s

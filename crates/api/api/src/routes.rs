@@ -116,6 +116,7 @@ fn cluster_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/services/{}", Read, View, services::get)
         .on(POST, "/services/{}/update", Write, Deploy, services::update)
         .on(DELETE, "/services/{}", Write, Deploy, services::remove)
+        .on(POST, "/shoal/services/{}/accept-data", Write, Admin, services::accept_data)
         .on(POST, "/shoal/services/{}/rebalance", Write, Deploy, services::rebalance)
         .on(GET, "/tasks", Read, View, tasks::list)
         .on(GET, "/tasks/{}/logs", Leader, View, logs::task_logs)

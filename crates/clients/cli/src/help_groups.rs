@@ -49,7 +49,7 @@ const COMMANDS: &[(&str, &[Group])] = &[
         &[
             ("Look at services", "ls ps logs inspect stats history"),
             ("Deploy", "create update scale rollback promote rm"),
-            ("Operate", "restart stop start run rebalance adopt"),
+            ("Operate", "restart stop start run rebalance accept-data adopt"),
         ],
     ),
     (

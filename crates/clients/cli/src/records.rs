@@ -143,6 +143,7 @@ pub(crate) fn task(shown: object::Task) -> Result<(Task, Arc<TaskSpec>), CliErro
         ran_since: Timestamp::ZERO,
         missing_binds: None,
         file_binds: None,
+        written: None,
         has_closed_connections: false,
         silent_ports: None,
     };

@@ -10,7 +10,7 @@ const PAGE_SIZE = 5;
 /** Problems that leave everything running. */
 const WARNINGS = new Set([
   'manager-behind',
-  'update-rolled-back', 'disk-nearly-full', 'node-unhealthy', 'standby-stale', 'backup-overdue', 'backup-at-risk', 'certificate-expiring', 'alert-undelivered',
+  'update-rolled-back', 'disk-nearly-full', 'node-unhealthy', 'standby-stale', 'backup-overdue', 'backup-at-risk', 'tied-to-node', 'certificate-expiring', 'alert-undelivered',
   'tag-check-failed', 'token-expiring', 'expiry-overdue', 'sync-failed',
   'import-unfinished', 'maintenance-unfinished', 'secret-unavailable',
 ]);

@@ -13,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use futures::Stream;
 pub use lifecycle::Health;
+use types::slot_data::DirectoryId;
 use types::writable_data::{Claim, Conflict, DataName};
 use types::{ContainerSpec, Labels, LogDriver, SensitiveBytes, TaskResources};
 
@@ -331,6 +332,15 @@ impl std::fmt::Display for ImageRemoval {
     }
 }
 
+/// What a container has done with a host directory that it mounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DirectoryUse {
+    /// See [`ContainerBackend::identify_directory`].
+    NoData,
+    Unchanged,
+    Written(DirectoryId),
+}
+
 /// A boxed stream, for streamed results.
 pub type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
 
@@ -376,6 +386,26 @@ pub trait ContainerBackend: Send + Sync + 'static {
     /// `true` if the path exists, and is a file or a socket rather than a directory.
     fn is_file_source(&self, _source: &str) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
+    }
+
+    /// `None` if the path is no directory that could be a slot's data: it is missing, a file, on a
+    /// share, or one of Shoal's or Docker's own.
+    fn identify_directory(
+        &self,
+        _path: &str,
+    ) -> impl Future<Output = Result<Option<DirectoryId>, RuntimeError>> + Send {
+        std::future::ready(Ok(None))
+    }
+
+    /// Looks for writes to a host directory by a container that has run. `mount_points` are those
+    /// of its other mounts, relative to the directory.
+    fn examine_directory(
+        &self,
+        _id: &str,
+        _path: &str,
+        _mount_points: Vec<PathBuf>,
+    ) -> impl Future<Output = Result<DirectoryUse, RuntimeError>> + Send {
+        std::future::ready(Ok(DirectoryUse::NoData))
     }
 
     /// Sets a task's claim to its writable data, until its container is removed. The container

@@ -1,22 +1,24 @@
 //! Implements [`ContainerBackend`], the interface through which the agent runs tasks.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::TryStreamExt;
 use interfaces::runtime::{
     BoxStream, ContainerBackend, ContainerConfig, ContainerObservation, ContainerState,
-    HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions, MountedSecretOrConfig, PullItem,
-    RegistryAuth, RuntimeError, StepCause,
+    DirectoryUse, HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions,
+    MountedSecretOrConfig, PullItem, RegistryAuth, RuntimeError, StepCause,
 };
 use interfaces::runtime_errors::{blocking, io_failed};
 use shim::preflight::StartProblem;
 use shim::proto::ShimRequest;
 use types::ContainerSpec;
 use types::sandbox::Sandbox;
+use types::slot_data::DirectoryId;
 
 use crate::container::{Container, Phase};
-use crate::{ContainerRuntime, create, lifecycle, listening_ports};
+use crate::{ContainerRuntime, create, host_directories, lifecycle, listening_ports};
 
 impl ContainerBackend for ContainerRuntime {
     async fn find_image(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
@@ -39,6 +41,19 @@ impl ContainerBackend for ContainerRuntime {
         let source = source.to_owned();
         let found = tokio::task::spawn_blocking(move || std::fs::metadata(source));
         matches!(found.await, Ok(Ok(found)) if !found.is_dir())
+    }
+
+    async fn identify_directory(&self, path: &str) -> Result<Option<DirectoryId>, RuntimeError> {
+        host_directories::identify(&self.inner, path).await
+    }
+
+    async fn examine_directory(
+        &self,
+        id: &str,
+        path: &str,
+        mount_points: Vec<PathBuf>,
+    ) -> Result<DirectoryUse, RuntimeError> {
+        host_directories::examine(&self.inner, id, path, mount_points).await
     }
 
     fn set_claim(&self, id: &str, claim: types::writable_data::Claim) {

@@ -27,6 +27,7 @@ mod filesystem;
 pub mod fuzzing;
 mod holders;
 pub mod host;
+mod host_directories;
 mod host_features;
 mod image_labels;
 mod inspect;

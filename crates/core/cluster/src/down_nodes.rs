@@ -51,6 +51,9 @@ pub fn why_node_is_kept(view: &Snapshot, node: &Node) -> Option<String> {
 #[must_use]
 pub fn sole_copies(view: &Snapshot, node: &Node) -> Option<String> {
     let mut names = sole_volumes(view, node);
+    let bindings = view.slot_records().flat_map(|record| &record.bindings);
+    let fixed = bindings.filter(|it| it.data.fixed_node() == Some(node.id));
+    names.extend(BTreeSet::from_iter(fixed.map(|binding| binding.data.to_string())));
     names.extend(sole_images(view, node));
     (!names.is_empty()).then(|| format!("it has the only copy of {}", names.join(", ")))
 }

@@ -56,6 +56,7 @@ impl<'a> DrainProgress<'a> {
         for image in view.images() {
             progress.check_image(view, node, image);
         }
+        progress.check_anchors(view, node);
         progress.check_csi_volumes(view, node);
         progress.check_services(view, node);
         progress.check_floating_ips(view, node);
@@ -79,6 +80,21 @@ impl<'a> DrainProgress<'a> {
         self.tasks.is_empty() && self.waiting.is_empty() && self.blocked.is_empty()
     }
 
+    fn check_anchors(&mut self, view: &Snapshot, node: &Node) {
+        for task in self.tasks.iter().filter(|task| task.is_active()) {
+            let service = view.service(task.service).filter(|it| !it.spec.mode.is_job());
+            let anchor = view.anchor_of(task).filter(|anchor| anchor.node == node.id);
+            let Some((service, anchor)) = service.zip(anchor) else { continue };
+
+            let name = &service.spec.name;
+            self.blocked.push(format!(
+                "service {name} stays, because its {} can't move: {}",
+                anchor.data,
+                anchor.way_to_move(&service.spec)
+            ));
+        }
+    }
+
     fn check_csi_volumes(&mut self, view: &Snapshot, node: &Node) {
         for volume in view.csi_volumes().filter(|it| it.attachments.contains_key(&node.id)) {
             let status = view.csi_node_status(volume, node.id);
@@ -96,7 +112,7 @@ impl<'a> DrainProgress<'a> {
         volume: &Volume,
         set_aside: &SetAsideReasons<'_>,
     ) {
-        if !view.moves_with_tasks(volume) {
+        if !view.moves_with_tasks(volume) || view.anchor_of_volume(volume).is_some() {
             return;
         }
 

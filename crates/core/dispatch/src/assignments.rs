@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
+use types::slot_data::Binding;
 use types::{NetworkConnection, NodeId, ServiceId, Task, TaskId, TaskState};
 
 /// Assignments that one session was sent.
@@ -21,8 +22,17 @@ pub struct SentAssignments {
     outdated: BTreeSet<TaskId>,
     /// Tasks that were told to wait for other nodes' reports on their bind sources.
     awaiting_binds: BTreeSet<TaskId>,
-    /// For each task with writable data, the version of the spec that its claim was made from.
-    claim_versions: BTreeMap<TaskId, u64>,
+    data_versions: BTreeMap<TaskId, DataVersion>,
+}
+
+/// What the parts of an assignment that concern writable data were made from. They change without
+/// the task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct DataVersion {
+    spec_version: u64,
+    format_level: u32,
+    replicas: Option<u64>,
+    bindings: Vec<Binding>,
 }
 
 /// The assignment changes that a session must be sent now.
@@ -99,15 +109,15 @@ impl SentAssignments {
                 |task: &&Task| task.node == Some(node) && task.status.state >= TaskState::Assigned;
             let Some(task) = view.task(id).map(|task| &**task).filter(is_assigned) else {
                 self.connected.remove(&id);
-                self.claim_versions.remove(&id);
+                self.data_versions.remove(&id);
                 difference.removed.extend(self.tasks.remove(&id).map(|_| id));
                 continue;
             };
             let reported = self.tasks.get(&id).copied();
-            let claim_version = claim_version(view, task);
+            let data_version = data_version(view, task);
             let is_current = reported == Some(task.desired)
                 && !outdated.contains(&id)
-                && claim_version.is_none_or(|it| self.claim_versions.get(&id) == Some(&it));
+                && data_version.as_ref().is_none_or(|it| self.data_versions.get(&id) == Some(it));
             if is_current && !self.update_connections(task) {
                 continue;
             }
@@ -124,7 +134,7 @@ impl SentAssignments {
             }
             self.update_connections(task);
             self.tasks.insert(id, task.desired);
-            self.claim_versions.extend(claim_version.map(|version| (id, version)));
+            self.data_versions.extend(data_version.map(|version| (id, version)));
             self.awaiting_binds.extend(view.awaits_bind_reports(task).then_some(id));
             let key = (task.service, task.revision);
             if view.revision(key.0, key.1).is_some() && self.revisions.insert(key) {
@@ -150,11 +160,15 @@ impl SentAssignments {
     }
 }
 
-/// A claim follows the service's spec, also where that changes without new tasks.
-fn claim_version(view: &Snapshot, task: &Task) -> Option<u64> {
+fn data_version(view: &Snapshot, task: &Task) -> Option<DataVersion> {
     let mounts = &view.revision(task.service, task.revision)?.spec.container.mounts;
     let has_data = task.is_active() && mounts.iter().any(types::Mount::may_be_writable_data);
-    view.service(task.service).filter(|_| has_data).map(|service| service.meta.spec_version)
+    view.service(task.service).filter(|_| has_data).map(|service| DataVersion {
+        spec_version: service.meta.spec_version,
+        format_level: view.format_level(),
+        replicas: service.delivery.scale.and_then(|scale| scale.replicas),
+        bindings: view.bindings_of(task).into_iter().cloned().collect(),
+    })
 }
 
 #[cfg(test)]

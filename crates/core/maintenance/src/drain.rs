@@ -92,12 +92,18 @@ pub(crate) fn strands_floating_ip(view: &Snapshot, off: &[&Node]) -> bool {
 /// Returns the services on these nodes that no other node can run.
 pub(crate) fn stranded(view: &Snapshot, off: &[&Node]) -> BTreeSet<ServiceId> {
     let tasks = off.iter().flat_map(|node| view.tasks_on_node(node.id));
-    let mut services: BTreeSet<ServiceId> =
-        tasks.filter(|task| task.is_active()).map(|task| task.service).collect();
+    let tasks = Vec::from_iter(tasks.filter(|task| task.is_active()));
+    let mut services: BTreeSet<ServiceId> = tasks.iter().map(|task| task.service).collect();
     services.retain(|service| {
         let mut others = view.nodes().filter(|node| off.iter().all(|it| it.id != node.id));
         !others.any(|node| accepts(view, node, *service))
     });
+
+    let is_single = |task: &Task| {
+        view.service(task.service).is_some_and(|service| service.wanted_replicas() == Some(1))
+    };
+    let anchored = tasks.iter().filter(|task| is_single(task) && view.is_anchored(task));
+    services.extend(anchored.map(|task| task.service));
     services
 }
 
@@ -106,7 +112,9 @@ fn stays(view: &Snapshot, task: &Task) -> bool {
     let fits_nowhere = view.service(task.service).is_some_and(|service| {
         service.reasons.iter().any(|reason| reason.code == ReasonCode::NoSuitableNode)
     });
-    task.is_active() && (fits_nowhere || view.volumes_of(task).any(|it| it.primary == task.node))
+    let has_data =
+        view.is_anchored(task) || view.volumes_of(task).any(|it| it.primary == task.node);
+    task.is_active() && (fits_nowhere || has_data)
 }
 
 /// A task's volumes only move together, so each of them needs a standby.
@@ -119,6 +127,7 @@ fn can_move(view: &Snapshot, volume: &Volume) -> bool {
     !volume.services.is_empty()
         && standby.is_schedulable()
         && view.volume_allows(volume, standby)
+        && view.anchor_of_volume(volume).is_none()
         && group.all(|other| other.is_leased())
 }
 

@@ -1,6 +1,7 @@
 //! Moves healthy tasks: off drained nodes, and onto nodes that have joined or returned.
 //!
-//! Both always finish. A drain has a deadline, and a rebalance has a fixed number of moves.
+//! Both always finish. A drain has a deadline, and a rebalance has a fixed number of moves. Neither
+//! moves a task away from data that can't follow it.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ pub(crate) fn decide_drains(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
     let mut leaving: Vec<&&SlotView<'_>> = Vec::new();
     for slot in kept {
         let due = slot.current().and_then(|task| drain_deadline(decision.view, task.node?));
-        let Some(due) = due else { continue };
+        let is_anchored = || slot.current().is_some_and(|task| decision.view.is_anchored(task));
+        let Some(due) = due.filter(|_| !is_anchored()) else { continue };
         match (slot.current(), due > decision.now) {
             (Some(_), true) => {
                 decision.plan.wake(due);
@@ -111,7 +113,14 @@ pub(crate) fn decide_rebalance(decision: &mut ServiceDecision<'_>, kept: &KeptSl
         let Some((&node, _)) = crowds.iter().max_by_key(|(id, slots)| (slots.len(), **id)) else {
             break;
         };
-        let Some(slot) = crowds.get_mut(&node).and_then(Vec::pop) else { break };
+        let Some(crowd) = crowds.get_mut(&node) else { break };
+        let is_free =
+            |slot: &&SlotView<'_>| slot.current().is_none_or(|it| !decision.view.is_anchored(it));
+        let Some(slot) = crowd.iter().rposition(is_free).map(|at| crowd.remove(at)) else {
+            // No later turn could move them either.
+            left = 0;
+            break;
+        };
         // Rebalancing moves its volume, which takes the task along.
         let follows =
             slot.current().is_some_and(|task| decision.view.volumes_of(task).next().is_some());

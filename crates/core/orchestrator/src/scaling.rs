@@ -79,10 +79,14 @@ fn scale_down<'a>(
 ) -> KeptSlots<'a> {
     let had = live.len();
     let mut order = order_by_crowding(decision, live);
-    let has_data = decision.view.node_with_data_of(decision.service).and_then(|node| {
+    let has_data = node_with_first_data(decision).and_then(|node| {
         // During an update, the slot's current task may have no node yet.
         let is_there = |task: &Task| task.desired <= TaskState::Running && task.node == Some(node);
-        order.iter().position(|slot| slot.tasks.iter().any(|task| is_there(task)))
+        let has_task = |slot: &&SlotView<'_>| slot.tasks.iter().any(|task| is_there(task));
+        let first = order.iter().position(|slot| slot.key == SlotKey::Replica(1));
+        // The first slot stays even without a task there, because it is bound to that node.
+        let is_bound = decision.view.first_anchor(decision.service).is_some();
+        first.filter(|at| is_bound || has_task(&order[*at])).or(order.iter().position(has_task))
     });
     if let Some(at) = has_data {
         order[..=at].rotate_right(1);
@@ -97,6 +101,14 @@ fn scale_down<'a>(
     let name = &decision.service.spec.name;
     decision.note("scaled-down", format!("{name} {had} -> {wanted}"));
     order
+}
+
+/// The node with the data that the service has when it is down to one replica.
+fn node_with_first_data(decision: &ServiceDecision<'_>) -> Option<NodeId> {
+    let ServiceDecision { view, service, .. } = *decision;
+    let mut names = service.spec.unslotted_volumes();
+    let followed = || names.find_map(|name| view.volume_for(&service.spec, &name)?.primary);
+    view.first_anchor(service).map(|anchor| anchor.node).or_else(followed)
 }
 
 /// Orders the slots so that they stay evenly spread, however many are removed from the end.

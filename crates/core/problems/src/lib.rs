@@ -21,6 +21,7 @@ mod schedules;
 mod secret_drivers;
 mod services;
 mod set_aside;
+mod slot_data;
 mod stacks;
 mod tokens;
 mod volume_health;
@@ -76,6 +77,7 @@ pub enum ProblemKind {
     BackupFailed,
     BackupOverdue,
     BackupAtRisk,
+    TiedToNode,
     CertificateExpiring,
     CertificateFailed,
     TagCheckFailed,
@@ -88,7 +90,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::ReplacementDelayed,
@@ -118,6 +120,7 @@ impl ProblemKind {
         Self::BackupFailed,
         Self::BackupOverdue,
         Self::BackupAtRisk,
+        Self::TiedToNode,
         Self::CertificateExpiring,
         Self::CertificateFailed,
         Self::TagCheckFailed,
@@ -162,6 +165,7 @@ impl ProblemKind {
             Self::BackupFailed => "backup-failed",
             Self::BackupOverdue => "backup-overdue",
             Self::BackupAtRisk => "backup-at-risk",
+            Self::TiedToNode => "tied-to-node",
             Self::CertificateExpiring => "certificate-expiring",
             Self::CertificateFailed => "certificate-failed",
             Self::TagCheckFailed => "tag-check-failed",
@@ -238,7 +242,7 @@ impl Problem {
     #[must_use]
     pub fn is_volume_setup(&self) -> bool {
         let topics = [volumes::LATE_PROTECTION_TOPIC, volumes::SETUP_TOPIC];
-        self.kind == ProblemKind::BackupAtRisk
+        matches!(self.kind, ProblemKind::BackupAtRisk | ProblemKind::TiedToNode)
             || self.subject.kind == "volume" && self.kind == ProblemKind::DrainBlocked
             || topics.iter().any(|topic| self.own_cause.ends_with(topic))
     }
@@ -312,6 +316,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         found.extend(volumes::find(view, facts, now));
         volume_health::add(view, facts, now, found);
     });
+    add("data-problems", &|found| found.extend(slot_data::find(view, now)));
     add("csi-problems", &|found| csi::add(view, found));
     add("floating-ip-problems", &|found| found.extend(floating_ips::find(facts)));
     add("certificate-problems", &|found| found.extend(certificates::find(view, facts)));

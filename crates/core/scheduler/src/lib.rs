@@ -185,19 +185,14 @@ fn place_group(
     if group.service.spec.mode.is_global() && !group.revision.spec.is_pre_deploy() {
         return place::confirm_global(view, group, nodes, allowed, taken, pairs);
     }
-    if group.service.spec.follows_volumes() {
-        return volumes::place(view, group, nodes, filters, allowed, taken, pairs);
+    if view.is_kept_volume_moving(group.service) {
+        return None;
     }
-    if let Some(anchor) = view.node_with_data_of(group.service) {
-        if view.is_data_changing_nodes(group.service) {
-            return None;
-        }
-        let scarce = (&mut *taken.0, &mut *taken.1);
-        let narrowed = volumes::without_namesakes(view, group, nodes, allowed);
-        let allowed = (narrowed.as_ref().unwrap_or(allowed), anchor);
-        let rest = volumes::place_first(view, group, nodes, filters, allowed, scarce, pairs);
-        let rest = TaskGroup { tasks: &rest, ..*group };
-        return place::spread(view, &rest, nodes, filters, allowed.0, taken, pairs);
+
+    let narrowed = volumes::without_namesakes(view, group, nodes, allowed);
+    let allowed = narrowed.as_ref().unwrap_or(allowed);
+    if group.service.spec.follows_volumes() || volumes::has_anchored_task(view, group) {
+        return volumes::place(view, group, nodes, filters, allowed, taken, pairs);
     }
     place::spread(view, group, nodes, filters, allowed, taken, pairs)
 }

@@ -1,4 +1,4 @@
-//! Places tasks on the nodes that have their volumes.
+//! Places tasks on the nodes that have their data.
 //!
 //! A task is only placed once each of its volumes has a record that lists its service.
 
@@ -15,7 +15,7 @@ use crate::{ScarceResources, TaskGroup, place};
 enum VolumePlacement {
     /// On any node but these, where one of the task's volumes can't be created.
     AnywhereExcept(Vec<NodeId>),
-    /// On the primary of the named volume.
+    /// On the node with this data, such as `volume data`.
     Primary(NodeId, String),
     /// Not yet: the volume is being recorded or moved.
     Later,
@@ -37,12 +37,16 @@ pub(crate) fn place(
         return None;
     }
 
+    // An anchored task goes first, before the others take its node's resources.
+    let mut tasks = Vec::from_iter(group.tasks.iter().filter_map(|id| view.task(*id)));
+    tasks.sort_by_cached_key(|task| view.anchor_of(task).is_none());
+
     let mut unplaced = Vec::new();
-    for task in group.tasks.iter().filter_map(|id| view.task(*id)) {
+    for task in tasks {
         let narrowed = match place_of(view, group, task, pairs) {
             VolumePlacement::AnywhereExcept(taken) => without(nodes, allowed, &taken),
-            VolumePlacement::Primary(primary, name) => {
-                Some(only(view, nodes, allowed, primary, &name))
+            VolumePlacement::Primary(primary, data) => {
+                Some(only(view, nodes, allowed, primary, &data))
             }
             VolumePlacement::Later => continue,
             VolumePlacement::Nowhere(reason) => {
@@ -66,26 +70,10 @@ pub(crate) fn place(
     Some((unplaced.len(), unplaced.into_iter().next()?))
 }
 
-/// Places replica 1 on `anchor` if it fits there, and returns the tasks that are left.
-pub(crate) fn place_first(
-    view: &Snapshot,
-    group: &TaskGroup<'_>,
-    nodes: &mut NodeTable<'_>,
-    filters: &mut FilterCache,
-    (allowed, anchor): (&AllowedNodes, NodeId),
-    taken: ScarceResources<'_>,
-    pairs: &mut Vec<(TaskId, NodeId)>,
-) -> Vec<TaskId> {
-    let mut rest = group.tasks.to_vec();
-    let is_first = |id: &TaskId| view.task(*id).is_some_and(|task| task.slot == Slot::Replica(1));
-    if let Some(at) = rest.iter().position(is_first) {
-        let first = TaskGroup { tasks: &[rest[at]], ..*group };
-        let narrowed = only(view, nodes, allowed, anchor, "");
-        if place::spread(view, &first, nodes, filters, &narrowed, taken, pairs).is_none() {
-            rest.remove(at);
-        }
-    }
-    rest
+pub(crate) fn has_anchored_task(view: &Snapshot, group: &TaskGroup<'_>) -> bool {
+    let mut tasks = group.tasks.iter().filter_map(|id| view.task(*id));
+    !group.revision.spec.container.mounts.is_empty()
+        && tasks.any(|task| view.anchor_of(task).is_some())
 }
 
 /// Keeps the further replicas of a service that has its own data off the nodes where that name is
@@ -96,10 +84,7 @@ pub(crate) fn without_namesakes(
     nodes: &NodeTable<'_>,
     allowed: &AllowedNodes,
 ) -> Option<AllowedNodes> {
-    let spec = &group.service.spec;
-    let own = spec.unslotted_volumes().filter_map(|name| view.volume_for(spec, &name));
-    let own = own.filter(|volume| volume.owners.contains(&spec.name) && volume.policy().follows);
-    let others = own.flat_map(|volume| view.namesakes_of(volume));
+    let others = view.kept_volumes(group.service).flat_map(|(it, _)| view.namesakes_of(it));
     let taken = others.filter(|other| !other.owners.is_empty()).filter_map(|other| other.primary);
     without(nodes, allowed, &Vec::from_iter(taken))
 }
@@ -110,7 +95,10 @@ fn place_of(
     task: &Task,
     pairs: &[(TaskId, NodeId)],
 ) -> VolumePlacement {
-    let mut place = VolumePlacement::AnywhereExcept(Vec::new());
+    let mut place = match view.anchor_of(task) {
+        Some(anchor) => VolumePlacement::Primary(anchor.node, anchor.data.to_string()),
+        None => VolumePlacement::AnywhereExcept(Vec::new()),
+    };
     for (name, _) in group.service.spec.followed_volumes(task.slot) {
         let is_job = group.service.spec.mode.is_job();
         let record = match is_job {
@@ -142,10 +130,12 @@ fn place_of(
         match (node, &mut place) {
             (Some(primary), VolumePlacement::Primary(other, first)) if primary != *other => {
                 return VolumePlacement::Nowhere(format!(
-                    "its volumes {first} and {name} are on different nodes"
+                    "its {first} and volume {name} are on different nodes"
                 ));
             }
-            (Some(primary), _) => place = VolumePlacement::Primary(primary, name),
+            (Some(primary), _) => {
+                place = VolumePlacement::Primary(primary, format!("volume {name}"))
+            }
             (None, VolumePlacement::AnywhereExcept(taken)) => {
                 taken.extend(view.namesakes_of(volume).filter_map(|other| other.primary));
                 // A job that runs first decides where its service's data will be.
@@ -225,7 +215,7 @@ fn only(
     nodes: &NodeTable<'_>,
     allowed: &AllowedNodes,
     primary: NodeId,
-    name: &str,
+    data: &str,
 ) -> AllowedNodes {
     let at = nodes.index_of(primary).filter(|at| allowed.nodes[*at]);
     let reason = match view.node(primary) {
@@ -235,7 +225,7 @@ fn only(
         Some(node) if !node.is_schedulable() => ", which does not accept tasks",
         Some(_) => ", which does not meet the service's requirements",
     };
-    let volume = Some(format!("its volume {name} is on {}{reason}", view.node_name(primary)));
+    let volume = Some(format!("its {data} is on {}{reason}", view.node_name(primary)));
     AllowedNodes {
         nodes: (0..nodes.list.len()).map(|number| Some(number) == at).collect(),
         soft_misses: allowed.soft_misses.clone(),

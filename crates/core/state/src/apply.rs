@@ -16,6 +16,7 @@ mod rollback;
 mod scale;
 mod secret_or_config;
 mod service;
+mod slot_data;
 mod transition;
 
 use std::sync::Arc;
@@ -126,7 +127,11 @@ impl Snapshot {
             Change::AddAddressPools(pools) => self.add_pools(stamp, pools, events),
             Change::RotateNetworkKey { expect } => self.rotate_network_key(stamp, *expect, events),
             Change::RaiseFormatLevel(level) => {
+                let had_slot_data = self.follows(Gate::SlotData);
                 self.with_cluster(stamp, events, |c| c.format_level = c.format_level.max(*level))?;
+                if !had_slot_data && self.follows(Gate::SlotData) {
+                    self.mark_upgraded_slots(stamp, events);
+                }
                 self.enforce_image_trust(events);
                 Ok(())
             }
@@ -203,9 +208,11 @@ impl Snapshot {
             }),
             Change::ReportTasks(reports) => {
                 let checked = self.first_bind_reports(reports);
+                let writers = self.reports_with_mounts(reports);
                 reports
                     .iter()
                     .for_each(|(id, status)| self.report_task_status(stamp, *id, status, events));
+                self.bind_written_data(writers, events);
                 // This comes last, because each result depends on the other reports.
                 checked.into_iter().for_each(|id| self.record_bind_sources(stamp, id, events));
                 Ok(())

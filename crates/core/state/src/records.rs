@@ -119,6 +119,10 @@ impl Snapshot {
             Record::GitFollow(follow) => return self.set_git_follow(index, follow, events),
             Record::CsiVolume(volume) => return self.set_csi_volume(volume, events),
             Record::Stack(stack) => return self.set_stack(index, stack, events),
+            Record::SlotData(record) => {
+                self.store_slot_data(record.clone(), events);
+                return Ok(());
+            }
             Record::Token(token) if self.token(&token.name).is_some() => {
                 let name = &token.name;
                 let fault = Fault::new(ErrorCode::Conflict, format!("token {name} already exists"));

@@ -107,6 +107,16 @@ impl Snapshot {
         services.filter_map(|it| self.revision(it.id, it.revision)).all(|it| it.allows(node))
     }
 
+    /// The data that keeps a task of the volume on its node, so that the volume has to be there too.
+    #[must_use]
+    pub fn anchor_of_volume(&self, volume: &Volume) -> Option<crate::Anchor> {
+        let tasks = self.placing_services(volume).flat_map(|it| self.tasks_of_service(it.id));
+        let active = tasks.filter(|task| task.is_active());
+        let anchored = active.filter_map(|task| Some((task, self.anchor_of(task)?)));
+        let mut own = anchored.filter(|(task, _)| self.mounts_volume(task, &volume.name));
+        own.next().map(|(_, anchor)| anchor)
+    }
+
     /// The words that select the volume in a `shoal volume` command.
     #[must_use]
     pub fn volume_argument(&self, volume: &Volume) -> String {
@@ -118,34 +128,6 @@ impl Snapshot {
 
     pub fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
         self.volumes.values()
-    }
-
-    /// The node that has the data from when the service had a single replica. Replica 1 stays there
-    /// while the service is scaled up, and that task is the one left when it is scaled down again.
-    #[must_use]
-    pub fn node_with_data_of(&self, service: &Service) -> Option<NodeId> {
-        self.unfollowed_data_of(service).find_map(|volume| volume.primary)
-    }
-
-    /// `true` in the last seconds of a move of that data. A replica that started on either node
-    /// would write to a directory that is about to be replaced.
-    #[must_use]
-    pub fn is_data_changing_nodes(&self, service: &Service) -> bool {
-        self.unfollowed_data_of(service).any(|volume| {
-            let primary = volume.primary.and_then(|id| self.node(id));
-            matches!(volume.phase, VolumePhase::Sealing | VolumePhase::Opening)
-                && primary.is_some_and(|node| !node.is_lost())
-        })
-    }
-
-    fn unfollowed_data_of<'a>(
-        &'a self,
-        service: &'a Service,
-    ) -> impl Iterator<Item = &'a Arc<Volume>> {
-        let names = (!self.volumes.is_empty()).then(|| service.spec.unslotted_volumes());
-        let records =
-            names.into_iter().flatten().filter_map(|name| self.volume_for(&service.spec, &name));
-        records.filter(|volume| !volume.unrelated_services.contains(&service.id))
     }
 
     /// Rejects an update that would give each replica its own empty volume in place of one that is
@@ -224,8 +206,9 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let old = self.take_volume(&volume.key(), volume.version, events)?;
-        let goes_back =
-            old.is_some_and(|old| old.id == volume.id && old.generation > volume.generation);
+        let goes_back = old
+            .as_ref()
+            .is_some_and(|old| old.id == volume.id && old.generation > volume.generation);
         if goes_back || volume.standby.is_some() && volume.standby == volume.primary {
             return Err(ApplyError::NotAllocatable {
                 what: format!("volume {}", volume.name),
@@ -247,8 +230,13 @@ impl Snapshot {
                 .chain(&volume.unrelated_services)
                 .map(|id| StateEvent::Volume(Some(*id))),
         );
-        let volume = Volume { version: volume.version + 1, ..volume.clone() };
-        self.volumes.insert(volume.key(), Arc::new(volume));
+        let stored = Volume { version: volume.version + 1, ..volume.clone() };
+        self.volumes.insert(volume.key(), Arc::new(stored));
+
+        let users = |it: &Volume| (it.id, it.has_data, it.services.clone());
+        if volume.has_data && old.is_none_or(|old| users(&old) != users(volume)) {
+            self.bind_volume(volume, events);
+        }
         Ok(())
     }
 

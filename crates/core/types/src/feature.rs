@@ -15,6 +15,8 @@ pub enum Feature {
     Removals,
     /// Specs record who shares their data, and tasks which of their bind mounts are files.
     DataSharing,
+    /// The managers record which data each slot has.
+    SlotData,
 }
 
 impl Feature {
@@ -22,7 +24,7 @@ impl Feature {
     #[must_use]
     pub const fn is_in(self, level: u32) -> bool {
         match self {
-            Self::ManyRoutes | Self::Removals | Self::DataSharing => level >= 8,
+            Self::ManyRoutes | Self::Removals | Self::DataSharing | Self::SlotData => level >= 8,
         }
     }
 }

@@ -67,6 +67,7 @@ mod shared_image;
 mod signal;
 pub mod site;
 mod size;
+pub mod slot_data;
 mod spec;
 mod spec_changes;
 pub mod stack;

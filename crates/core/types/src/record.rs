@@ -1,5 +1,5 @@
 //! Small named records in the cluster's state: API tokens, the proxy's certificates and accounts,
-//! stacks, cluster volumes, and the progress of services that follow an image tag.
+//! stacks, cluster volumes, the data of slots, and the progress of services that follow a tag.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +7,7 @@ use base::Timestamp;
 
 use crate::csi::CsiVolume;
 use crate::git_follow::GitFollow;
+use crate::slot_data::SlotData;
 use crate::stack::{RemovedStack, StackQuota, StackRecord};
 use crate::{AccessRole, RedactedString, ServiceId};
 
@@ -21,6 +22,7 @@ pub enum Record {
     GitFollow(Box<GitFollow>),
     CsiVolume(Box<CsiVolume>),
     RemovedStack(RemovedStack),
+    SlotData(SlotData),
 }
 
 /// The numbers are stored.
@@ -35,10 +37,11 @@ pub enum RecordKind {
     GitFollow = 7,
     CsiVolume = 8,
     RemovedStack = 9,
+    SlotData = 10,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -48,6 +51,7 @@ impl RecordKind {
         Self::GitFollow,
         Self::CsiVolume,
         Self::RemovedStack,
+        Self::SlotData,
     ];
 }
 
@@ -66,6 +70,7 @@ impl Record {
             Self::Stack(stack) => (RecordKind::Stack, stack.name.clone()),
             Self::CsiVolume(volume) => (RecordKind::CsiVolume, volume.id.to_string()),
             Self::RemovedStack(stack) => (RecordKind::RemovedStack, stack.name.clone()),
+            Self::SlotData(it) => (RecordKind::SlotData, SlotData::key_of(&it.service, it.slot)),
         }
     }
 }

@@ -97,6 +97,8 @@ gates! {
         UnhealthyTasks,
         /// The cluster remembers deleted tasks and services whose containers may still be running.
         Removals,
+        /// The store records which data each slot has.
+        SlotData,
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 
+use crate::slot_data::Binding;
 use crate::{Attachment, HostPort, NodeId, ObjectMeta, ServiceId, TaskCause, TaskId, TaskNetwork};
 
 /// Numbered as in Swarm, so that later states compare greater.
@@ -148,6 +149,8 @@ pub struct TaskStatus {
     /// The indexes of the writable bind mounts whose sources are files or sockets, and so no data.
     /// `None` if there are none, or the node has not looked.
     pub file_binds: Option<Arc<Vec<u32>>>,
+    /// The data that ties the task's slot to its node. `None` if there is none.
+    pub written: Option<Arc<Vec<Binding>>>,
     /// It has exited, and its node has seen all of its TCP connections close.
     pub has_closed_connections: bool,
     /// The published or proxied ports without a listener. An older node doesn't name them.
@@ -164,7 +167,13 @@ impl TaskStatus {
                 self.stated_cause = Some(TaskCause::Other);
             }
         }
+        self.written.take_if(|_| !crate::Feature::SlotData.is_in(level));
         self
+    }
+
+    #[must_use]
+    pub fn written(&self) -> &[Binding] {
+        self.written.as_deref().map_or(&[], Vec::as_slice)
     }
 
     /// `true` if the task failed by itself, rather than being stopped or losing its node.

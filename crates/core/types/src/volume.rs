@@ -51,6 +51,8 @@ pub struct Volume {
     /// The names of the latest services that followed it, so that they find it again if they are
     /// removed and created again.
     pub owners: Vec<String>,
+    /// Its primary has had a directory for one of those services. From format level 8 on.
+    pub has_data: bool,
     /// The data got this record only then, although its labels had asked for protection earlier.
     pub unprotected_until: Option<Timestamp>,
     /// The node that it is to move to.
@@ -153,6 +155,8 @@ pub struct LocalVolume {
     pub size_bytes: Option<u64>,
     /// It is mounted from elsewhere: tmpfs, nfs, cifs, a device or a bind.
     pub is_external: bool,
+    /// Its directory has no entries. An earlier release never says so.
+    pub is_empty: bool,
     /// For a retained volume, why it was set aside.
     pub retained_reason: Option<RetainReason>,
 }
@@ -255,6 +259,7 @@ impl Volume {
             services: Vec::new(),
             unrelated_services: Vec::new(),
             owners: Vec::new(),
+            has_data: false,
             unprotected_until: None,
             target: None,
             accepts_loss: false,

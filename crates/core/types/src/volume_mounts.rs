@@ -3,7 +3,7 @@
 //! Two replicas never follow the same volume. The tasks of a job may, since they go to data that
 //! exists already.
 
-use crate::volume_policy::{COPIES, FOLLOW, parse_follow};
+use crate::volume_policy::{COPIES, parse_follow};
 use crate::{
     Fault, Labels, Mount, MountKind, ServiceMode, ServiceSpec, Slot, UpdateOrder, VolumePolicy,
 };
@@ -74,11 +74,15 @@ impl ServiceSpec {
     /// Names of the volumes that a single replica would follow, and that several replicas would
     /// each have on their own node.
     pub fn unslotted_volumes(&self) -> impl Iterator<Item = String> {
+        self.unslotted_mounts().map(|(name, _)| name)
+    }
+
+    pub fn unslotted_mounts(&self) -> impl Iterator<Item = (String, &Mount)> {
         let mounts = self.task.container.mounts.iter();
         let followed = mounts.filter(|mount| self.validate_followed_mount_for(mount, 1).is_ok());
         followed.filter_map(|mount| {
-            self.volume_name(mount, 1)
-                .filter(|name| self.volume_name(mount, 2).as_ref() == Some(name))
+            let name = self.volume_name(mount, 1)?;
+            (self.volume_name(mount, 2).as_ref() == Some(&name)).then_some((name, mount))
         })
     }
 
@@ -135,19 +139,13 @@ impl ServiceSpec {
                 );
             }
         };
-        let labels = mount.volume_labels();
-        let output = labels.get(FOLLOW).or(self.labels.get(FOLLOW));
-        if output.is_some_and(|value| value == "off") {
+        if !self.follows(mount) {
             return Err("needs shoal.follow-volume=on");
         }
         let first = self
             .volume_name(mount, 1)
             .ok_or("requires a name whose only placeholders are .Service.Name and .Task.Slot")?;
-        let is_asked =
-            output.is_some() || labels.keys().any(|label| VolumePolicy::is_known_label(label));
-        if replicas.min(replicas_max) > 1
-            && (!is_asked || Some(first) == self.volume_name(mount, 2))
-        {
+        if replicas.min(replicas_max) > 1 && Some(first) == self.volume_name(mount, 2) {
             return Err(
                 "several replicas can't share this volume: give each replica its own, with \
                         source=NAME-{{.Task.Slot}}",

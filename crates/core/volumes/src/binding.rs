@@ -7,7 +7,9 @@
 use std::cmp::Reverse;
 
 use base::IdGenerator;
-use types::{Labels, LossGuard, NodeId, Service, ServiceId, Task, Volume, VolumeId, VolumePolicy};
+use types::{
+    Feature, Labels, LossGuard, NodeId, Service, ServiceId, Task, Volume, VolumeId, VolumePolicy,
+};
 
 use crate::records::{MountingService, allowed_nodes, allows, is_spread, running_on, tasks};
 use crate::{VolumeInput, discovery, namesakes};
@@ -48,7 +50,8 @@ pub(crate) fn update<'a>(
         users.iter().partition(|it| it.0.spec.mode.is_job());
     let mut unbound = Vec::new();
     for user in services {
-        match bindings.followed_by(user.0).or_else(|| bindings.owned_by(user.0)) {
+        let own = bindings.followed_by(user.0).or_else(|| bindings.bound_to(user.0));
+        match own.or_else(|| bindings.owned_by(user.0)) {
             Some(at) => bindings.records[at].users.push(*user),
             None if is_spread(view, user.0, name) || bindings.stays_unfollowed(user) => {}
             None => unbound.push(*user),
@@ -86,6 +89,13 @@ impl<'a> Bindings<'a> {
             None => allowed_nodes(view, service).collect(),
         };
         (nodes.is_empty() || !nodes.into_iter().all(is_taken)).then_some(at)
+    }
+
+    /// The position of the record that the service's slot is bound to, whatever has become of its
+    /// node.
+    fn bound_to(&self, service: &Service) -> Option<usize> {
+        let bound = self.input.view.bound_volume(service, self.name)?;
+        self.position(|record| record.volume.id == bound.id)
     }
 
     /// The position of the record that the service has followed before. One that is scaled back to
@@ -303,6 +313,7 @@ impl<'a> Bindings<'a> {
 
             update_services(input, &mut volume, &[&users[..], &jobs].concat());
             update_owners(input, &mut volume, &users, &bound);
+            volume.has_data |= has_first_data(input, &volume);
             volumes.push(volume);
         }
         volumes
@@ -322,6 +333,14 @@ impl Record<'_> {
 /// A new record has to look for its data on every node.
 fn can_create(input: VolumeInput<'_>) -> bool {
     input.has_all_reports() && !input.view.is_settling(input.now)
+}
+
+/// `true` once the primary has a directory for one of the volume's services.
+fn has_first_data(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    input.view.supports(Feature::SlotData)
+        && !volume.owners.is_empty()
+        && volume.policy().follows
+        && input.local(&volume.name, volume.primary).is_some_and(|local| !local.is_external)
 }
 
 fn update_labels(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingService<'_>]) {

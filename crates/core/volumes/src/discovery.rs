@@ -46,7 +46,9 @@ pub(crate) fn find_primary(
             local.labels.keys().any(|label| VolumePolicy::is_known_label(label))
         });
         let is_allowed = users.first().is_none_or(|(service, _)| allows(view, service, *node));
-        (is_allowed, last_run(*node), marked(*node).map(|item| item.generation), is_labelled)
+        let has_files = input.local(name, Some(*node)).is_none_or(|local| !local.is_empty);
+        let generation = marked(*node).map(|item| item.generation);
+        (is_allowed, last_run(*node), has_files, generation, is_labelled)
     };
     // Data on a node that the service excludes is unrelated, unless the cluster has marked it.
     let best = || {

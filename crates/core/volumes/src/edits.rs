@@ -1,10 +1,11 @@
 //! Works out what a deploy or an update does to the services' data, before it changes anything.
 //!
 //! The real records are decided on a copy of the state that has the edit. Each service's data is
-//! then compared with what it has now. Only an edit that is certainly harmful is rejected.
+//! then compared with what it has now. An edit that loses data or adds a writer is refused.
 
 mod changes;
 mod data;
+mod left_data;
 mod second_writers;
 
 use std::collections::BTreeSet;
@@ -31,7 +32,8 @@ pub struct ServiceEdit<'a> {
 /// Returns the warnings about an edit. The view of `input` is the state with that edit.
 ///
 /// # Errors
-/// A service would write beside another one, and nothing declares that they share the data.
+/// A service would write beside another one, and nothing declares that they share the data. Or
+/// it would start without its data, and no label allows that.
 pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<String>, Fault> {
     let services = || edit.services.iter().filter_map(|name| input.view.service_by_name(name));
     let names = BTreeSet::from_iter(services().flat_map(|it| data::volume_names(&it.spec)));
@@ -53,6 +55,9 @@ pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<S
             warnings.extend(changes::of_new_job(before, &new));
             continue;
         }
+
+        left_data::check(after, edit, &new)?;
+        warnings.extend(left_data::directory_warnings(&decided, old.map(|old| &**old), service));
 
         let old = old.map(|old| ServiceData::of(before, old));
         warnings.extend(match &old {

@@ -109,6 +109,14 @@ pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &
     if stranded().next().is_none() || !stranded().all(|volume| is_fenced(input, volume)) {
         return;
     }
+    // The task couldn't start on the standby, so a failover would only lose the last writes.
+    let is_useless = |volume: &Volume| {
+        !volume.accepts_loss
+            && volume.standby.is_some_and(|node| group.is_anchored_elsewhere(input.view, node))
+    };
+    if stranded().any(is_useless) {
+        return;
+    }
     // Accepting a loss skips the checks of the copy, but never the fencing above. The standby also
     // waits for its own lease promise to expire before it promotes the copy.
     let is_accepted = stranded().any(|volume| volume.accepts_loss);

@@ -123,6 +123,12 @@ impl VolumeGroup {
         self.volumes.iter().all(|volume| view.volume_allows(volume, node))
     }
 
+    /// `true` if one of the group's tasks also needs data that can't move to the node.
+    pub(crate) fn is_anchored_elsewhere(&self, view: &Snapshot, node: NodeId) -> bool {
+        let mut anchors = self.volumes.iter().filter_map(|volume| view.anchor_of_volume(volume));
+        anchors.any(|anchor| anchor.node != node)
+    }
+
     /// The tasks that wait for a node, of the services that decide where the group may be.
     pub(crate) fn unplaced_tasks<'a>(
         &'a self,
@@ -151,6 +157,9 @@ impl VolumeGroup {
 
     /// Asks the scheduler whether the group's tasks could start on the node now.
     pub(crate) fn check_fit(&self, view: &Snapshot, node: &Node) -> Result<(), &'static str> {
+        if self.is_anchored_elsewhere(view, node.id) {
+            return Err("a task also has data that can't move there, such as a host directory");
+        }
         let own = || self.volumes.iter().flat_map(|volume| tasks(view, volume));
         let arriving: Vec<TaskId> = own().map(|task| task.id).collect();
         let mut revisions = self.revisions(view);

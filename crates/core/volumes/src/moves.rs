@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use base::Millis;
+use state::Snapshot;
 use types::{
     HandoverKind, JobOutcome, NodeId, ReplicaState, Service, ServiceId, Task, Volume,
     VolumeHandover, VolumePhase,
@@ -197,7 +198,7 @@ fn move_blocker(
         if volume.phase == VolumePhase::Missing {
             return Some(format!("the data of {} is missing", volume.name));
         }
-        if let Some(name) = scaled_up_user(input, volume) {
+        if let Some(name) = kept_by(input.view, volume) {
             return Some(format!("service {name} has several replicas, and one of them uses it"));
         }
         if is_shutting_down(input, target) {
@@ -214,13 +215,11 @@ fn move_blocker(
     })
 }
 
-/// A service that has stopped following its volume, and has a task on it that no move would stop.
-fn scaled_up_user<'a>(input: VolumeInput<'a>, volume: &Volume) -> Option<&'a str> {
-    let view = input.view;
+/// A service that has grown from one replica, and has a task on the volume that no move would stop.
+fn kept_by<'a>(view: &'a Snapshot, volume: &Volume) -> Option<&'a str> {
     let is_using = |service: &&Arc<Service>| {
         let mut tasks = view.tasks_of_service(service.id);
-        !service.spec.follows_volumes()
-            && service.spec.unslotted_volumes().any(|name| name == volume.name)
+        view.kept_volumes(service).any(|(kept, _)| kept.id == volume.id)
             && tasks.any(|task| task.is_active() && task.node == volume.primary)
     };
     let mut owners = volume.owners.iter().filter_map(|name| view.service_by_name(name));
@@ -259,6 +258,7 @@ pub(crate) fn must_leave(input: VolumeInput<'_>, group: &VolumeGroup, primary: N
             };
             node.is_drained() && !node.is_rebooting()
                 || !group.allows(input.view, node)
+                || group.is_anchored_elsewhere(input.view, node.id)
                 || is_paused && waits()
                 || is_stuck()
         })

@@ -174,10 +174,12 @@ impl<'a> VolumeInput<'a> {
         nodes.find_map(|node| self.age_now(node?, self.replica(volume, node)?.copy_age))
     }
 
-    /// `true` if no service mounts it and a user has removed its data, or its only node.
+    /// `true` if no service mounts it and a user has removed its data, or it never had any.
     #[must_use]
     pub fn is_abandoned(self, volume: &Volume) -> bool {
         let is_gone = |primary: NodeId| match self.view.node(primary) {
+            // A service that is deployed again must not start empty without a word.
+            None if volume.has_data => false,
             None => volume.standby.is_none_or(|standby| self.view.node(standby).is_none()),
             Some(_) => self.is_open(volume) && self.local(&volume.name, volume.primary).is_none(),
         };

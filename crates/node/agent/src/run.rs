@@ -110,6 +110,8 @@ struct Session {
     slowest_reply: Millis,
     /// The first report of a session lists all tasks.
     inventory_due: bool,
+    /// The managers have stored statuses at a format level that lacks some of their fields.
+    has_lost_fields: bool,
     /// Parts received so far of a full assignment set.
     partial: Vec<v1::Assignments>,
     /// Parts received so far of a network map update.
@@ -372,6 +374,7 @@ where
                     advertised: None,
                     slowest_reply: Millis::ZERO,
                     inventory_due: true,
+                    has_lost_fields: false,
                     partial: Vec::new(),
                     slices: None,
                 }));

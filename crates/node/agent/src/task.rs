@@ -5,6 +5,7 @@
 
 mod bind_sources;
 mod csi;
+mod directories;
 mod files;
 mod holders;
 mod predecessors;
@@ -29,6 +30,7 @@ use types::{
 };
 
 pub(crate) use self::bind_sources::BindRules;
+pub(crate) use self::directories::WriteSearch;
 use self::predecessors::Occupants;
 use crate::container::{TaskIdentity, TaskNetworking, container_config};
 use crate::heartbeats::Acknowledgement;
@@ -115,6 +117,7 @@ pub(crate) struct TaskLoop<R, N, C> {
     /// Named resources reserved for the task.
     pub claims: ResourceClaims,
     pub bind_rules: watch::Receiver<BindRules>,
+    pub search: WriteSearch,
     pub volumes: crate::volumes::TaskVolumes,
 }
 
@@ -314,6 +317,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 problem: message.clone(),
             });
         }
+        self.check_directories().await?;
         self.report_bind_sources().await;
         self.wait_for_ports().await?;
         let (image, attached) = tokio::join!(self.image(), self.attach());
@@ -400,8 +404,15 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             Ok(mounted) => mounted,
             Err(outcome) => return outcome,
         };
+        // A directory may have been replaced since the task was prepared.
+        if let Err(error) = self.check_directories().await {
+            return StepOutcome::Failed(error);
+        }
         match self.node.runtime.start(&self.id()).await {
-            Ok(()) => self.observe().await,
+            Ok(()) => {
+                self.report_accepted_directories().await;
+                self.observe().await
+            }
             Err(RuntimeError::DataHeld(holder)) => self.wait_for_holder(&holder).await,
             Err(error) => StepOutcome::Failed(error),
         }
@@ -517,6 +528,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         };
         let renews = running && self.spec.container.files().any(|file| file.in_place);
         let isolated = self.spec.container.isolation_stop().filter(|_| running);
+        let search = self.next_search();
         tokio::select! {
             biased;
             changed = self.wanted.changed() => changed.is_ok(),
@@ -536,6 +548,11 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             changed = self.connected.changed(), if running => {
                 self.unconnected = Some(0);
                 changed.is_ok()
+            }
+            changed = self.bind_rules.changed(), if running => changed.is_ok(),
+            findings = search, if running => {
+                self.report_findings(findings).await;
+                true
             }
             ended = self.node.runtime.wait(&id), if running => {
                 match ended {

@@ -111,6 +111,7 @@ impl VolumeHost {
             retained_reason: volume.retained_reason(),
             size_bytes: sizes.get(&volume.name).copied(),
             is_external: !volume.options.is_empty() || volume.is_from_plugin(),
+            is_empty: volume.options.is_empty() && self.runtime.volumes().is_empty(&volume.name),
             name: volume.name,
             labels: volume.labels,
         };

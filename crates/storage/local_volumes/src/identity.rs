@@ -15,6 +15,7 @@ use nix::fcntl::OFlag;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use safefs::mount::is_mounted;
 use serde::{Deserialize, Serialize};
+use types::slot_data::DirectoryId;
 
 use crate::store::{CONTENT_DIR, RECORD_FILE, VolumeStore, read_record};
 
@@ -30,7 +31,7 @@ pub struct DirectoryIdentity {
 
 /// Holds only the values that the file system keeps stable. Device numbers are never stable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Inode {
+pub(crate) struct Inode {
     file_system_type: u64,
     file_system_id: u64,
     number: u64,
@@ -71,7 +72,7 @@ impl From<io::Error> for VolumeDirError {
 }
 
 impl Inode {
-    fn read(path: &Path) -> io::Result<Self> {
+    pub(crate) fn read(path: &Path) -> io::Result<Self> {
         let kind = statfs(path)?.filesystem_type();
         let mut inode = Self { file_system_type: kind.0.cast_unsigned(), ..Self::default() };
         // XFS derives its ID from the device number.
@@ -89,12 +90,14 @@ impl Inode {
         Ok(inode)
     }
 
-    /// A newer kernel may report a birth time where an older one had none.
     fn matches(self, other: Self) -> bool {
-        match self.born_ns.min(other.born_ns) {
-            0 => Self { born_ns: 0, ..self } == Self { born_ns: 0, ..other },
-            _ => self == other,
-        }
+        DirectoryId::from(self).matches(other.into())
+    }
+}
+
+impl From<Inode> for DirectoryId {
+    fn from(Inode { file_system_type, file_system_id, number, born_ns }: Inode) -> Self {
+        Self { file_system_type, file_system_id, inode: number, born_ns }
     }
 }
 
@@ -150,6 +153,12 @@ impl VolumeStore {
             Err(fault @ VolumeDirError::Failing(_)) => Err(fault),
             _ => Ok(()),
         }
+    }
+
+    /// `true` if the volume's directory can be read, and has no entries.
+    #[must_use]
+    pub fn is_empty(&self, name: &str) -> bool {
+        fs::read_dir(self.path(name)).is_ok_and(|mut entries| entries.next().is_none())
     }
 
     /// `true` if a file system is mounted on the volume's directory.

@@ -65,6 +65,11 @@ pub(crate) enum Command {
     Restart(Switch),
     /// Spread the tasks of services evenly across the nodes
     Rebalance(Switch),
+    /// Accept a service's host directory after it was lost, moved or restored
+    ///
+    /// A service with one replica only starts on the host directory that it has written to. This
+    /// command restarts it on whatever is at that path now, even if that is empty.
+    AcceptData(AcceptData),
     /// Recreate a service from its unknown tasks, after a restore or a forced cluster
     Adopt(super::swarm::backup::Adopt),
     /// Remove services
@@ -143,6 +148,19 @@ pub(crate) struct Switch {
 }
 
 #[derive(clap::Args, Debug)]
+pub(crate) struct AcceptData {
+    /// The node that has the service's directories now, if that is another one
+    #[arg(long, value_name = "NODE", conflicts_with = "path")]
+    node: Option<String>,
+    #[command(flatten)]
+    waiting: Waiting,
+    /// Service name or ID
+    service: String,
+    /// Accept only the directory at this path on the host
+    path: Option<String>,
+}
+
+#[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
     /// Service names or IDs
     #[arg(value_name = "SERVICE", required = true)]
@@ -174,6 +192,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         }
         Command::Restart(args) => restart(daemon, &args).await,
         Command::Rebalance(args) => rebalance(daemon, &args).await,
+        Command::AcceptData(args) => accept_data(daemon, args).await,
         Command::Adopt(args) => super::swarm::backup::adopt(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
         Command::Stats(args) => super::service_stats::run(daemon, &args).await,
@@ -509,6 +528,15 @@ async fn switch(
         failures.collect(waited);
     }
     failures.finish()
+}
+
+async fn accept_data(daemon: &mut Daemon, args: AcceptData) -> Result<(), CliError> {
+    let AcceptData { service, path, node, waiting } = args;
+    let [name, path, node] = [Some(&service), path.as_ref(), node.as_ref()]
+        .map(|text| percent_encode(text.map_or("", String::as_str)));
+    let route = format!("/shoal/services/{name}/accept-data?path={path}&node={node}");
+    daemon.execute(Method::POST, &route).await?;
+    restart(daemon, &Switch { services: vec![service], waiting }).await
 }
 
 async fn rebalance(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {

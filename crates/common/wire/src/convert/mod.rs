@@ -38,6 +38,7 @@ mod plugin;
 mod secret_or_config;
 mod service;
 mod site;
+mod slot_data;
 mod spec;
 mod task;
 mod used_services;

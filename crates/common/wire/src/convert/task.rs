@@ -63,6 +63,7 @@ impl From<&TaskStatus> for v1::TaskStatus {
                 .as_ref()
                 .map(|it| v1::MountIndexes { indexes: it.to_vec() }),
             file_binds: status.file_binds.as_deref().cloned().unwrap_or_default(),
+            written: status.written().iter().map(Into::into).collect(),
             has_closed_connections: status.has_closed_connections,
             silent_ports: status
                 .silent_ports
@@ -80,6 +81,7 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
         let text = |text: String| (!text.is_empty()).then(|| Arc::from(text));
         let ports = status.ports.into_iter().map(HostPort::try_from);
         let ports = ports.collect::<Result<Vec<_>, _>>()?;
+        let written = super::slot_data::bindings(status.written)?;
         Ok(Self {
             state: state(status.state, "task.status.state")?,
             at: Timestamp(status.at),
@@ -93,6 +95,7 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
             ran_since: Timestamp(status.ran_since),
             missing_binds: status.missing_binds.map(|it| Arc::new(it.indexes)),
             file_binds: (!status.file_binds.is_empty()).then(|| Arc::new(status.file_binds)),
+            written: (!written.is_empty()).then(|| Arc::new(written)),
             has_closed_connections: status.has_closed_connections,
             silent_ports: (!status.silent_ports.is_empty())
                 .then(|| Arc::new(ports_from_wire(&status.silent_ports))),

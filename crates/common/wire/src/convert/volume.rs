@@ -55,6 +55,7 @@ impl From<&Volume> for v1::Volume {
             copied_to: volume.copied_to.iter().map(|id| id_bytes(id.0)).collect(),
             qualifier: volume.qualifier.clone(),
             owners: volume.owners.clone(),
+            has_data: volume.has_data,
             unprotected_until: volume.unprotected_until.map(|at| at.0),
         }
     }
@@ -92,6 +93,7 @@ impl TryFrom<v1::Volume> for Volume {
             copied_to: ids(&form.copied_to, "copied_to")?,
             qualifier: form.qualifier,
             owners: form.owners,
+            has_data: form.has_data,
             unprotected_until: form.unprotected_until.map(Timestamp),
             loss_guard: match form.loss_guard {
                 0 => LossGuard::Off,
@@ -160,6 +162,7 @@ impl From<NodeVolumes> for v1::NodeVolumes {
             labels: item.labels,
             size_bytes: item.size_bytes,
             external: item.is_external,
+            empty: item.is_empty,
             kept_cause: item.retained_reason.as_ref().map_or(0, |reason| reason.cause as u32),
             kept: item.retained_reason.map(|reason| reason.text),
         };
@@ -184,6 +187,7 @@ impl TryFrom<v1::NodeVolumes> for NodeVolumes {
             labels: item.labels,
             size_bytes: item.size_bytes,
             is_external: item.external,
+            is_empty: item.empty,
             retained_reason: item.kept.map(|text| {
                 RetainReason::from_parts(text, RetainCause::from_number(item.kept_cause))
             }),

@@ -833,7 +833,7 @@ pub struct AlertRecord {
 /// Tokens, certificates and other small records, from format level 4 on. Keys are in PEM format.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedRecord {
-    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 40")]
+    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 40")]
     pub record: ::core::option::Option<named_record::Record>,
 }
 /// Nested message and enum types in `NamedRecord`.
@@ -857,6 +857,9 @@ pub mod named_record {
         /// needs format level 6
         #[prost(message, tag = "8")]
         RemovedStack(super::RemovedStackRecord),
+        /// needs format level 8
+        #[prost(message, tag = "9")]
+        SlotData(super::super::super::v1::SlotData),
         #[prost(message, tag = "40")]
         CsiVolume(super::super::super::v1::CsiVolume),
     }

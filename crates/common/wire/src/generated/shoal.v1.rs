@@ -1376,6 +1376,78 @@ pub struct TaskStatus {
     /// indexes of mounts; stored from format level 8
     #[prost(uint32, repeated, tag = "14")]
     pub file_binds: ::prost::alloc::vec::Vec<u32>,
+    /// data that can't move; stored from format level 8
+    #[prost(message, repeated, tag = "15")]
+    pub written: ::prost::alloc::vec::Vec<Binding>,
+}
+/// Which data a slot has: a `types::slot_data::SlotData`. Needs format level 8.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SlotData {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub slot: u32,
+    #[prost(message, repeated, tag = "3")]
+    pub bindings: ::prost::alloc::vec::Vec<Binding>,
+    #[prost(message, repeated, tag = "4")]
+    pub former: ::prost::alloc::vec::Vec<Binding>,
+    #[prost(uint64, optional, tag = "5")]
+    pub upgraded: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Binding {
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(oneof = "binding::Data", tags = "2, 3, 4")]
+    pub data: ::core::option::Option<binding::Data>,
+}
+/// Nested message and enum types in `Binding`.
+pub mod binding {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Data {
+        #[prost(message, tag = "2")]
+        Volume(super::BoundVolume),
+        #[prost(message, tag = "3")]
+        Directory(super::BoundDirectory),
+        #[prost(message, tag = "4")]
+        ImageVolume(super::BoundImageVolume),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BoundVolume {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub subpath: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BoundDirectory {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub identity: ::core::option::Option<DirectoryId>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BoundImageVolume {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DirectoryId {
+    #[prost(uint64, tag = "1")]
+    pub file_system_type: u64,
+    #[prost(uint64, tag = "2")]
+    pub file_system_id: u64,
+    #[prost(uint64, tag = "3")]
+    pub inode: u64,
+    #[prost(uint64, tag = "4")]
+    pub born_ns: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {
@@ -2505,6 +2577,9 @@ pub struct Volume {
     pub former_standby: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "28")]
     pub successor: ::prost::bytes::Bytes,
+    /// needs format level 8
+    #[prost(bool, tag = "29")]
+    pub has_data: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteLoss {
@@ -2643,6 +2718,8 @@ pub struct LocalVolume {
     /// a `types::RetainCause`, or 0 from an older release
     #[prost(uint32, tag = "6")]
     pub kept_cause: u32,
+    #[prost(bool, tag = "7")]
+    pub empty: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaReport {
@@ -3731,6 +3808,12 @@ pub struct TaskAssignment {
     /// its stop is only held back for connection draining
     #[prost(bool, tag = "12")]
     pub is_leaving: bool,
+    /// the slot's data that the task mounts
+    #[prost(message, repeated, tag = "13")]
+    pub bindings: ::prost::alloc::vec::Vec<Binding>,
+    /// report the host directories that it writes to here
+    #[prost(string, repeated, tag = "14")]
+    pub followed_targets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A task's claim to its writable data: a `types::writable_data::Claim`.
 #[derive(Clone, PartialEq, ::prost::Message)]

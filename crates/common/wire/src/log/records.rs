@@ -18,6 +18,7 @@ impl From<&Record> for form::NamedRecord {
             Record::Token(token) => Form::Token(token_to_wire(token)),
             Record::GitFollow(it) => Form::GitFollow(Box::new(git_follows::to_wire(*it))),
             Record::CsiVolume(volume) => Form::CsiVolume((*volume).into()),
+            Record::SlotData(record) => Form::SlotData((&record).into()),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
             Record::RemovedStack(RemovedStack { name, at }) => {
                 Form::RemovedStack(form::RemovedStackRecord { name, at: at.0 })
@@ -46,6 +47,7 @@ impl TryFrom<form::NamedRecord> for Record {
             Form::Token(token) => Self::Token(token_from_wire(token)?),
             Form::GitFollow(it) => Self::GitFollow(Box::new(git_follows::from_wire(*it))),
             Form::CsiVolume(volume) => Self::CsiVolume(Box::new(volume.try_into()?)),
+            Form::SlotData(record) => Self::SlotData(record.try_into()?),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
             Form::RemovedStack(it) => {
                 Self::RemovedStack(RemovedStack { name: it.name, at: Timestamp(it.at) })

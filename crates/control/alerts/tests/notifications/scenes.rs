@@ -106,6 +106,32 @@ pub(crate) fn without_volume_nodes() -> Scene {
     })
 }
 
+fn tied_to_node(now: Timestamp) -> Scene {
+    use types::slot_data::{Binding, Data, SlotData};
+    let scene = Scene::of(&format!("{NODES}{WEB}"));
+    let web = scene.view.service(service_id("web")).unwrap();
+    let mut spec = types::ServiceSpec::clone(&web.spec);
+    let [source, target] = ["/srv/www", "/www"].map(String::from);
+    let kind = types::MountKind::Bind;
+    let mount =
+        types::Mount { kind, source: source.clone(), target: target.clone(), ..<_>::default() };
+    spec.task.container.mounts.push(mount);
+    let update =
+        Change::UpdateService { id: web.id, expect: web.meta.spec_version, spec: spec.into() };
+
+    let data = Data::Directory { node: node_id("a"), path: source, identity: None };
+    let bindings = vec![Binding { target, data }];
+    let record = SlotData {
+        service: "web".into(),
+        slot: 1,
+        bindings,
+        former: Vec::new(),
+        upgraded: Some(now),
+    };
+    let bind = Change::SetRecord(Arc::new(types::Record::SlotData(record)));
+    scene.with(ChangeAuthor::Api, update).with(ChangeAuthor::Api, bind)
+}
+
 pub(crate) fn scene(kind: ProblemKind) -> Scene {
     let nodes_and = |text: &str| Scene::of(&format!("{NODES}{text}"));
     let now = healthy().view.time();
@@ -169,6 +195,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             volume.labels.remove("shoal.copies");
             volume.backups.warning = Some("/b is on the volume's own file system".into());
         }),
+        ProblemKind::TiedToNode => tied_to_node(now),
         ProblemKind::BackupFailed => {
             nodes_and("").with_volume(|volume| volume.backups.backup.error = Some("denied".into()))
         }

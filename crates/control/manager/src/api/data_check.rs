@@ -13,7 +13,7 @@ impl ClusterApi {
     /// Returns the warnings about an edit that leads to the state `after`.
     ///
     /// # Errors
-    /// A service would write beside another one, and nothing declares that they share the data.
+    /// See [`volumes::check_edit`].
     pub fn check_data(
         &self,
         after: &Snapshot,

@@ -30,7 +30,7 @@ impl ClusterRequest {
 
         let set_aside = SetAsideReasons::blocking_moves(&self.view);
         let mut leaving = Vec::new();
-        for &task in &progress.tasks {
+        for &task in progress.tasks.iter().filter(|it| !stays_with_data(&self.view, it)) {
             match set_aside.of(task.service).or_else(|| set_aside.of(node.id)) {
                 Some(reason) => {
                     let name = find::task_name(&self.view, task);
@@ -63,6 +63,12 @@ impl ClusterRequest {
         };
         [&[summary][..], &status.waiting, &status.blocked, &status.warnings].concat()
     }
+}
+
+/// The drain reports such a task as blocked.
+fn stays_with_data(view: &Snapshot, task: &Task) -> bool {
+    let is_job = view.service(task.service).is_some_and(|it| it.spec.mode.is_job());
+    task.is_active() && !is_job && view.is_anchored(task)
 }
 
 fn shortened(mut items: Vec<String>) -> Vec<String> {

@@ -88,6 +88,9 @@ impl ClusterRequest {
         let set_aside = set_aside.filter(|line| !lines.contains(line) && !covered.has_text(line));
         lines.extend(set_aside);
         lines.extend(self.explain_volumes(|volume| volume.services.contains(&service.id)));
+        lines.extend(self.view.first_anchor(service).map(|anchor| {
+            format!("its {} keeps it on node {}", anchor.data, self.view.node_name(anchor.node))
+        }));
         lines.extend(self.explain_csi_service(service));
         let apart =
             self.view.volumes().filter(|volume| volume.unrelated_services.contains(&service.id));

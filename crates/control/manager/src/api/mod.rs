@@ -2,6 +2,7 @@
 //!
 //! A write only succeeds once it is replicated.
 
+mod accept_data;
 mod alerts;
 mod cluster_backup;
 pub mod containers;
@@ -71,6 +72,7 @@ use crate::leader::{LeaderClient, not_leader};
 pub use self::problems::{RecoveryAdvice, add_volume_facts};
 pub use ::alerts::{DeliveryStatus, url_origin};
 pub use ::problems::{Finding, Problem, ProblemKind, Topic, runs_pre_deploy};
+pub use accept_data::AcceptedData;
 pub use cluster::{sole_images, sole_volumes};
 pub use dispatch::LiveLoad;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};

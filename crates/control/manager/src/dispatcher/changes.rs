@@ -19,6 +19,12 @@ impl Dispatcher {
             return;
         }
         self.view = self.store.snapshot();
+        // A higher level adds to the assignments of tasks with data.
+        if std::mem::replace(&mut self.format_level, self.view.format_level()) != self.format_level
+        {
+            self.sessions.values_mut().for_each(Session::mark_all_tasks);
+            self.tasks.extend(self.sessions.keys().copied());
+        }
         match batch {
             ChangeBatch::Events(batches) => {
                 // A rescan may have read a later state already.

@@ -79,6 +79,8 @@ pub struct Dispatcher {
     pub(super) images_are_due: bool,
     /// The addresses that the nodes were last sent.
     pub(super) manager_addresses: Vec<String>,
+    /// The level as of the last change that was marked.
+    pub(super) format_level: u32,
     /// Each node's lost tasks, while they are waiting to be stored.
     pub(super) storing_inventories: BTreeMap<NodeId, Vec<TaskId>>,
     pub(super) writer: ReportWriter,
@@ -146,6 +148,7 @@ impl Dispatcher {
             images_are_due: false,
             volumes: VolumeDriver::default(),
             manager_addresses: Vec::new(),
+            format_level: 0,
             storing_inventories: BTreeMap::new(),
             writer: ReportWriter::default(),
             flush: FlushTimer::default(),

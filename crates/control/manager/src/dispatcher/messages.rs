@@ -163,6 +163,8 @@ fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
             .filter(|volume| view.mounts_volume(task, &volume.name))
             .map(|volume| volume.name.clone())
             .collect(),
+        bindings: view.bindings_of(task).into_iter().map(Into::into).collect(),
+        followed_targets: view.followed_targets(task),
         required_binds: view.required_binds(task),
         awaits_bind_reports: view.awaits_bind_reports(task),
         is_leaving: false,

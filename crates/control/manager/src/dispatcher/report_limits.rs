@@ -13,6 +13,8 @@ const HOSTNAME_BYTES_MAX: usize = 255;
 const REPORT_BYTES_MAX: usize = 1 << 20;
 /// The smallest link that IPv4 allows for. New networks take the smallest MTU of all nodes.
 const MTU_MIN: u32 = 576;
+/// Two paths of the greatest length, and a little more.
+const BINDING_BYTES_MAX: usize = 9 * 1024;
 /// Bytes of a volume's name.
 const VOLUME_NAME_BYTES_MAX: usize = 255;
 /// Far above any real generation, and far below an overflow.
@@ -55,6 +57,8 @@ pub(super) fn status(form: Option<v1::TaskStatus>) -> v1::TaskStatus {
         missing.indexes.truncate(limits::LIST_ENTRIES_MAX);
     }
     form.file_binds.truncate(limits::LIST_ENTRIES_MAX);
+    form.written.truncate(limits::LIST_ENTRIES_MAX);
+    form.written.retain(|it| it.encoded_len() <= BINDING_BYTES_MAX);
     if form.encoded_len() > REPORT_BYTES_MAX {
         form.ports.clear();
     }

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
-use types::{NodeId, Revision, Service, Slot, Task, TaskId};
+use types::{NodeId, Revision, Service, Task, TaskId};
 
 use super::{Branch, Rank, SpreadTree, build_tree, failed_nodes, fits, has_scarce_resources};
 use crate::TaskGroup;
@@ -62,9 +62,8 @@ pub fn crowded_task(
     };
     let open = tree.branches.iter().flat_map(ranks).filter(has_room).collect();
 
-    // The first replica would return to the node with the service's data.
-    let is_anchored = view.node_with_data_of(service).is_some();
-    let movable = movable.iter().filter(|task| !is_anchored || task.slot != Slot::Replica(1));
+    // Its replacement would return to the same node.
+    let movable = movable.iter().filter(|task| !view.is_anchored(task));
     let movable = movable.filter_map(|task| Some((nodes.index_of(task.node?)?, task.id))).collect();
     Search { tree: &tree, open, movable }.below(&tree.branches[0], false)
 }

@@ -34,7 +34,12 @@ impl Snapshot {
             }
             Change::SetVolume(volume) => self.set_volume(volume, events),
             Change::RemoveVolume { key, version } => {
-                self.take_volume(key, *version, events).map(drop)
+                let removed = self.take_volume(key, *version, events)?;
+                removed
+                    .iter()
+                    .filter(|it| it.has_data)
+                    .for_each(|it| self.unbind_volume(it, events));
+                Ok(())
             }
             Change::SetBackupKey(key) => self.with_cluster(stamp, events, |cluster| {
                 if cluster.backup_key.0.is_empty() {

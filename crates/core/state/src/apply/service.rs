@@ -126,6 +126,7 @@ impl Snapshot {
         self.net.reindex_service(None, Some(&service));
         self.services.insert(service);
         events.push(StateEvent::Service(id));
+        self.rebind_slots(id, events);
         if origin.decided.covers(id) {
             return Ok(());
         }
@@ -216,6 +217,7 @@ impl Snapshot {
             change(s);
         })?;
         self.reindex_service(old);
+        self.rebind_slots(id, events);
         self.finish_change(stamp, old, &history, new, events)
     }
 
@@ -355,7 +357,7 @@ impl Snapshot {
     pub(crate) fn announce_tasks(
         &self,
         service: ServiceId,
-        is_affected: fn(&Task) -> bool,
+        is_affected: impl Fn(&Task) -> bool,
         events: &mut Vec<StateEvent>,
     ) {
         let tasks = self.tasks_of_service(service).filter(|task| is_affected(task));

@@ -162,8 +162,14 @@ labels! {
     /// `acme`, `cluster`, `none` for plain HTTP, or a secret with a certificate chain and its key
     HTTP_CERT = "shoal.http-cert", http(Text);
 
-    /// Whether tasks run where their volume is; `on` by default, unless there are several replicas
-    FOLLOW_VOLUME = "shoal.follow-volume", Label::on(&[Volume, Service], ON_OFF);
+    /// `off` lets a task start without its data on another node; `on` by default
+    FOLLOW_VOLUME = "shoal.follow-volume",
+        Label::on(&[Volume, Service], ON_OFF).see("volumes.md#a-slot-keeps-its-data");
+    /// The same for the mount at the target `NAME`, as in `shoal.follow-volume./logs=off`
+    FOLLOW_MOUNT_PREFIX = "shoal.follow-volume.", service(ON_OFF);
+    /// The volumes and host directories that an edit may take away from the service, separated
+    /// by commas
+    LEAVE_DATA = "shoal.leave-data", service(Text).see("volumes.md#edits-that-leave-data");
     /// The number of standby copies: `0` (the default) or `1`
     COPIES = "shoal.copies",
         volume(Switch("1", "0")).see("../how-to/replicate-a-volume.md");

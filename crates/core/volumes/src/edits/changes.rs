@@ -1,7 +1,7 @@
 //! Warns when an edit parts a service from its data, and says where that data stays.
 
 use state::Snapshot;
-use types::{Mount, MountKind, ServiceMode, Task};
+use types::{Mount, MountKind, Task};
 
 use super::data::{MountedVolume, ServiceData, has_same_target, volume_names};
 use crate::{VolumeInput, records};
@@ -172,15 +172,15 @@ fn stops_following(
     if had.record.is_none() || gets.may_follow {
         return None;
     }
-    let way_back = match new.service.spec.mode {
-        ServiceMode::Replicated(2..) => {
-            ", even if that node is drained, until it has one replica again"
-        }
-        _ => "",
-    };
-    Some(format!(
-        "no longer follows its volume, so a task on another node gets an empty one; its data stays \
-         in {}{way_back}",
-        had.describe(view)
-    ))
+    let place = had.describe(view);
+    Some(match new.service.spec.follows(gets.mount) {
+        true => format!(
+            "keeps {place} for replica 1, and that volume can't move until it has one replica \
+             again; replicas on other nodes get an empty one"
+        ),
+        false => format!(
+            "no longer follows its volume, so a task on another node gets an empty one; its data \
+             stays in {place}"
+        ),
+    })
 }

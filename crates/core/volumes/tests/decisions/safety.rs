@@ -281,7 +281,7 @@ fn a_volumes_own_labels_forbid_scaling() {
         let mode = types::ServiceMode::Replicated(2);
         let scaled = ServiceSpec { mode, ..ServiceSpec::clone(&service.spec) };
         assert_eq!(scene.view.check_scaling(service, &scaled).is_ok(), is_allowed);
-        assert_eq!(scene.view.node_with_data_of(service), Some(node_id("a")));
+        assert_eq!(scene.view.bound_volume(service, "data").unwrap().primary, Some(node_id("a")));
     }
 }
 

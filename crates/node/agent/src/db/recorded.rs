@@ -42,6 +42,8 @@ fn content_v1() -> (Vec<(TaskId, StoredTask)>, StoredNode) {
             claims: Default::default(),
             volumes: Vec::new(),
             required_binds: Vec::new(),
+            bindings: Vec::new(),
+            followed_targets: Vec::new(),
             data_claim: None,
             is_leaving: false,
             awaits_bind_reports: false,

@@ -42,6 +42,13 @@ where
         let index = last.index;
         let full = last.full;
         let omission = if last.dismisses { Omission::NoRecord } else { Omission::Deletion };
+        let is_level_raised =
+            std::mem::replace(&mut session.has_lost_fields, !last.dismisses) && last.dismisses;
+        if is_level_raised {
+            Vec::from_iter(self.tasks.keys().copied())
+                .into_iter()
+                .for_each(|it| self.queue_report(it));
+        }
         // A leader before release 0.5 doesn't say how far it is when the session starts.
         if (epoch, index) < (self.stored.epoch, self.stored.index) {
             tracing::warn!(raft.index = index, "rejected outdated assignments");

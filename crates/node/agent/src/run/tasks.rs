@@ -19,7 +19,7 @@ use crate::container::{TaskIdentity, TaskNetworking, scope};
 use crate::db::DbError;
 use crate::logs::LogUplink;
 use crate::readiness::{PortReadiness, assigned_ports};
-use crate::task::{BindRules, TaskLoop, assigned, observed};
+use crate::task::{BindRules, TaskLoop, WriteSearch, assigned, observed};
 use crate::volumes::TaskVolumes;
 
 /// Delay before listing containers again, if that failed at startup.
@@ -208,6 +208,7 @@ where
             last_acknowledged: self.last_acknowledged.subscribe(),
             claims: wire::names_from_wire(assignment.claims),
             bind_rules: bind_rules.subscribe(),
+            search: WriteSearch::default(),
         };
         // An adopted task's successor may take its first step before this loop does.
         task_loop.publish_holding();

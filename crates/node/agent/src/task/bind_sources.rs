@@ -8,6 +8,7 @@ use base::Millis;
 use interfaces::Clock;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::{ContainerBackend, RuntimeError, StepCause};
+use types::slot_data::Binding;
 use types::{Mount, MountKind, TaskState, TaskStatus};
 use wire::v1;
 
@@ -23,13 +24,21 @@ pub(crate) struct BindRules {
     required: Vec<u32>,
     /// Another node's report may still add to them.
     awaits_reports: bool,
+    /// The slot's data that the task mounts.
+    pub(super) bindings: Vec<Binding>,
+    /// The targets whose host directories become the slot's data once they are written to.
+    pub(super) followed_targets: Vec<String>,
 }
 
 impl From<&v1::TaskAssignment> for BindRules {
     fn from(assignment: &v1::TaskAssignment) -> Self {
+        let bindings = assignment.bindings.iter().cloned();
         Self {
             required: assignment.required_binds.clone(),
             awaits_reports: assignment.awaits_bind_reports,
+            // A later release may know more kinds of data.
+            bindings: bindings.filter_map(|it| Binding::try_from(it).ok()).collect(),
+            followed_targets: assignment.followed_targets.clone(),
         }
     }
 }

@@ -19,7 +19,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let missing_binds =
             status.missing_binds.clone().or_else(|| self.status.missing_binds.clone());
         let file_binds = status.file_binds.clone().or_else(|| self.status.file_binds.clone());
-        let mut status = TaskStatus { ports, missing_binds, file_binds, ..status };
+        let written = status.written.clone().or_else(|| self.status.written.clone());
+        let written = written.filter(|it| !it.is_empty());
+        let mut status = TaskStatus { ports, missing_binds, file_binds, written, ..status };
 
         let is_up = status.state == TaskState::Running && !status.is_unhealthy();
         let missed = self.listening.missed().filter(|_| is_up);
@@ -34,6 +36,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let is_over = status.state.is_terminal();
         if is_over {
             self.ensure_exited().await;
+            self.add_last_writes(&mut status).await;
         }
 
         tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");

@@ -125,7 +125,11 @@ impl VolumeHost {
             VolumeDirError::Gone | VolumeDirError::NoRecord => VolumeDirState::Gone,
             VolumeDirError::Unknown(_) => return false,
         };
-        found.is_missing_data(slot.record().is_none_or(|volume| volume.expects_data()))
+        // Without a copy or a backup, a user may put restored files in the directory's place.
+        let has_files =
+            || found == VolumeDirState::Replaced && !self.runtime.volumes().is_empty(&slot.name);
+        let expects_data = |it: &Volume| it.expects_data() || it.has_data && !has_files();
+        found.is_missing_data(slot.record().is_none_or(|volume| expects_data(&volume)))
     }
 
     fn nested_volume(&self, slot: &SharedVolume, all: &[Arc<SharedVolume>]) -> Option<String> {

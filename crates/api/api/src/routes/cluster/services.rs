@@ -7,7 +7,7 @@ use docker_api::object::{Created, ServiceStatus, with_defaults};
 use docker_api::{ApiRequest, ApiResult, decode_value};
 use http::HeaderMap;
 use manager::ClusterRequest;
-use manager::api::{completed, find, task_counts};
+use manager::api::{AcceptedData, completed, find, task_counts};
 use serde_json::{Value, json};
 use types::{
     ErrorCode, Fault, ImageName, NodeRole, RedactedString, Service, ServiceSpec, SharedImage,
@@ -205,6 +205,19 @@ fn wants_previous(rollback: &str) -> Result<bool, Fault> {
             Err(Fault::new(ErrorCode::Invalid, message).hint("use previous or none"))
         }
     }
+}
+
+/// Accepts host directories that were lost, moved or restored.
+pub(crate) async fn accept_data(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
+    let accepted = match (request.query.get("node"), request.query.get("path")) {
+        ("", "") => AcceptedData::All,
+        ("", path) => AcceptedData::One(path),
+        (node, "") => AcceptedData::MovedTo(find::node(&cluster.view, node)?.id),
+        _ => return Err(Fault::invalid("path", "a service's directories can only move together")),
+    };
+    cluster.accept_data(service, accepted).await?;
+    Ok(docker_api::empty())
 }
 
 /// Moves tasks from crowded nodes to others.

@@ -1,0 +1,72 @@
+//! Tells the agent which host directories are a task's data.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::Timestamp;
+use interfaces::runtime::{DirectoryUse, RuntimeError};
+use interfaces::runtime_errors::{blocking, io_failed};
+use local_volumes::host_directory;
+use types::slot_data::DirectoryId;
+
+use crate::Inner;
+
+const STEP: &str = "cannot examine a host directory";
+/// A lookup can hang on a network share.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Tools that mount these are about the node that they run on, and have no data there.
+const DOCKER_DIRECTORIES: [&str; 3] = ["/var/lib/docker", "/var/lib/containerd", "/etc/docker"];
+
+pub(crate) async fn identify(
+    inner: &Arc<Inner>,
+    path: &str,
+) -> Result<Option<DirectoryId>, RuntimeError> {
+    let inner = Arc::clone(inner);
+    with_timeout(path, move |path| identify_now(&inner, path)).await
+}
+
+pub(crate) async fn examine(
+    inner: &Arc<Inner>,
+    id: &str,
+    path: &str,
+    mount_points: Vec<PathBuf>,
+) -> Result<DirectoryUse, RuntimeError> {
+    let Some(container) = inner.container(id).filter(|it| it.started_at.get().is_some()) else {
+        return Ok(DirectoryUse::Unchanged);
+    };
+    // The start is recorded after the exec, by when the process may have written already.
+    let since = Timestamp(container.record.created_at_ms);
+    let inner = Arc::clone(inner);
+    let examine = move |path: &Path| {
+        Ok(match identify_now(&inner, path)? {
+            None => DirectoryUse::NoData,
+            Some(id) if host_directory::has_changed(path, since, &mount_points)? => {
+                DirectoryUse::Written(id)
+            }
+            Some(_) => DirectoryUse::Unchanged,
+        })
+    };
+    with_timeout(path, examine).await
+}
+
+fn identify_now(inner: &Inner, path: &Path) -> io::Result<Option<DirectoryId>> {
+    let Some(id) = host_directory::identify(path)? else { return Ok(None) };
+    let resolved = path.canonicalize()?;
+    let own = [&inner.options.data_dir, &inner.options.run_dir].map(PathBuf::as_path);
+    let mut reserved = own.into_iter().chain(DOCKER_DIRECTORIES.map(Path::new));
+    let is_reserved = resolved == Path::new("/")
+        || reserved.any(|dir| path.starts_with(dir) || resolved.starts_with(dir));
+    Ok((!is_reserved).then_some(id))
+}
+
+async fn with_timeout<T: Send + 'static>(
+    path: &str,
+    look: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, RuntimeError> {
+    let owned = PathBuf::from(path);
+    let lookup = blocking(STEP, move || look(&owned).map_err(io_failed(STEP, &owned)));
+    let timed_out = |_| io_failed(STEP, Path::new(path))(io::ErrorKind::TimedOut.into());
+    tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await.map_err(timed_out)?
+}

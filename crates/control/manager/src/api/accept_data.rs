@@ -1,0 +1,95 @@
+//! Lets a service continue with host directories that were lost, moved or restored.
+
+use std::sync::Arc;
+
+use base::path;
+use state::Change;
+use types::slot_data::{Binding, Data, SlotData};
+use types::{ErrorCode, Fault, NodeId, Record, Service};
+
+use super::ClusterRequest;
+
+/// Which of a service's directories have changed.
+#[derive(Clone, Copy, Debug)]
+pub enum AcceptedData<'a> {
+    /// All of them, on the node that has them.
+    All,
+    /// The one with this path, or the anonymous volume with this name.
+    One(&'a str),
+    /// All of them are on this node now.
+    MovedTo(NodeId),
+}
+
+impl ClusterRequest {
+    /// Makes the service's next task take whatever it finds at those paths. That also applies to
+    /// the services that share them.
+    pub async fn accept_data(
+        &self,
+        service: &Service,
+        accepted: AcceptedData<'_>,
+    ) -> Result<(), Fault> {
+        let name = &service.spec.name;
+        let bindings = self.view.slot_records_of(name).flat_map(|record| &record.bindings);
+        let fixed = bindings.map(|it| &it.data).filter(|data| data.fixed_node().is_some());
+        let chosen = Vec::from_iter(fixed.filter(|data| accepted.covers(data)));
+        if chosen.is_empty() {
+            let which = match accepted {
+                AcceptedData::One(path) => format!("the host directory {path}"),
+                _ => "a host directory".to_owned(),
+            };
+            let message = format!("service {name} is not bound to {which}");
+            let hint = "for a lost volume, use `shoal volume start NAME --accept-loss`";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
+        let mut nodes = chosen.iter().filter_map(|data| data.fixed_node());
+        if !matches!(accepted, AcceptedData::MovedTo(_))
+            && nodes.any(|node| self.view.node(node).is_none_or(|it| it.is_lost()))
+        {
+            let message = format!("the node with the data of service {name} is down or removed");
+            let hint = "add --node with the node on which it should continue";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
+        let changed = self.view.slot_records().filter_map(|it| accepted.apply(it, &chosen));
+        let changes = changed.map(|record| Change::SetRecord(Arc::new(Record::SlotData(record))));
+        let changes = Vec::from_iter(changes);
+        match changes.is_empty() {
+            true => Ok(()),
+            false => self.write(changes).await.map(drop),
+        }
+    }
+}
+
+impl AcceptedData<'_> {
+    /// An anonymous volume can't be copied by hand, so accepting it means giving it up. That takes
+    /// its name, or a move.
+    fn covers(self, data: &Data) -> bool {
+        match self {
+            Self::One(name) => data.name() == name || data.name() == path::clean(name),
+            Self::MovedTo(node) if data.fixed_node() != Some(node) => true,
+            Self::All | Self::MovedTo(_) => matches!(data, Data::Directory { .. }),
+        }
+    }
+
+    /// Returns the record as it is afterwards, unless it stays the same.
+    fn apply(self, record: &SlotData, chosen: &[&Data]) -> Option<SlotData> {
+        let accept = |binding: &Binding| {
+            let data = &binding.data;
+            let is_same =
+                |it: &&Data| (it.name(), it.fixed_node()) == (data.name(), data.fixed_node());
+            match data {
+                _ if !chosen.iter().any(is_same) => Some(binding.clone()),
+                Data::Directory { node, path, .. } => {
+                    let node = if let Self::MovedTo(other) = self { other } else { *node };
+                    let data = Data::Directory { node, path: path.clone(), identity: None };
+                    Some(Binding { target: binding.target.clone(), data })
+                }
+                _ => None,
+            }
+        };
+        let [bindings, former] =
+            [&record.bindings, &record.former].map(|it| it.iter().filter_map(accept).collect());
+        Some(SlotData { bindings, former, ..record.clone() }).filter(|new| new != record)
+    }
+}

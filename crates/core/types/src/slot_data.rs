@@ -1,0 +1,241 @@
+//! The record of which data a slot has, and the rules that say which mounts get such a record.
+//!
+//! A record belongs to a service's name, so it outlives the service and its nodes. It is stored
+//! from format level 8 on.
+
+use std::fmt;
+
+use base::{Timestamp, path};
+
+use crate::labels::{FOLLOW_MOUNT_PREFIX, FOLLOW_VOLUME, LEAVE_DATA};
+use crate::volume_mounts::expand_source;
+use crate::writable_data::DataName;
+use crate::{ContainerSpec, Mount, MountKind, NodeId, ServiceSpec, VolumeId};
+
+/// A slot remembers this much data that its service no longer mounts.
+pub const FORMER_BINDINGS_MAX: usize = 8;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SlotData {
+    pub service: String,
+    /// Data that isn't named after a slot belongs to slot 1.
+    pub slot: u32,
+    /// The data that the service's latest spec mounts.
+    pub bindings: Vec<Binding>,
+    /// Data that it has left, the oldest first. A rollback returns to it.
+    pub former: Vec<Binding>,
+    /// When the cluster was upgraded, if the service is older and no deploy has changed it since.
+    pub upgraded: Option<Timestamp>,
+}
+
+/// The data at one writable target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Binding {
+    /// The path in the container, in its shortest form.
+    pub target: String,
+    pub data: Data,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Data {
+    /// The volume's record says which node has it.
+    Volume { id: VolumeId, name: String, subpath: String },
+    /// Without an identity, the next task takes whichever directory is at the path.
+    Directory { node: NodeId, path: String, identity: Option<DirectoryId> },
+    /// The anonymous volume of an image's `VOLUME`, next to a mount that misses the data.
+    ImageVolume { node: NodeId, name: String },
+}
+
+/// Tells a directory from another one at its path. A value is zero if the file system doesn't keep
+/// it stable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DirectoryId {
+    pub file_system_type: u64,
+    pub file_system_id: u64,
+    pub inode: u64,
+    pub born_ns: u64,
+}
+
+impl DirectoryId {
+    /// A newer kernel may report a birth time where an older one had none.
+    #[must_use]
+    pub fn matches(self, other: Self) -> bool {
+        match self.born_ns.min(other.born_ns) {
+            0 => Self { born_ns: 0, ..self } == Self { born_ns: 0, ..other },
+            _ => self == other,
+        }
+    }
+}
+
+impl SlotData {
+    /// The records of one service have keys with this prefix. No name contains a slash.
+    #[must_use]
+    pub fn key_prefix(service: &str) -> String {
+        format!("{}/", service.to_lowercase())
+    }
+
+    #[must_use]
+    pub fn key_of(service: &str, slot: u32) -> String {
+        format!("{}{slot}", Self::key_prefix(service))
+    }
+
+    /// The current bindings, and then the former ones.
+    pub fn all(&self) -> impl Iterator<Item = &Binding> {
+        self.bindings.iter().chain(&self.former)
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.all().next().is_none() && self.upgraded.is_none()
+    }
+}
+
+impl Data {
+    /// The volume's name or the directory's path, as a user writes it.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Volume { name, .. } | Self::ImageVolume { name, .. } => name,
+            Self::Directory { path, .. } => path,
+        }
+    }
+
+    /// The node of data that can't move.
+    #[must_use]
+    pub fn fixed_node(&self) -> Option<NodeId> {
+        match self {
+            Self::Volume { .. } => None,
+            Self::Directory { node, .. } | Self::ImageVolume { node, .. } => Some(*node),
+        }
+    }
+
+    /// `true` if the mount leads to this data in that slot of the service.
+    #[must_use]
+    pub fn is_source_of(&self, mount: &Mount, service: &str, slot: u32) -> bool {
+        match self {
+            Self::Volume { name, .. } => {
+                mount.is_named_volume()
+                    && mount.data_behind_volume().is_none()
+                    && expand_source(&mount.source, service, slot).as_ref() == Some(name)
+            }
+            Self::Directory { path, .. } => {
+                mount.host_directory(service, slot).as_ref() == Some(path)
+            }
+            Self::ImageVolume { .. } => false,
+        }
+    }
+}
+
+impl fmt::Display for Data {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume { name, .. } => write!(f, "volume {name}"),
+            Self::Directory { path, .. } => write!(f, "directory {path}"),
+            Self::ImageVolume { name, .. } => write!(f, "anonymous volume {name}"),
+        }
+    }
+}
+
+impl Binding {
+    /// `true` if the container gets the data, at any target.
+    #[must_use]
+    pub fn is_used_by(&self, container: &ContainerSpec, service: &str, slot: u32) -> bool {
+        match self.data {
+            Data::ImageVolume { .. } => self.is_kept_by(container, service, slot),
+            _ => container.mounts.iter().any(|it| self.data.is_source_of(it, service, slot)),
+        }
+    }
+
+    /// `true` if the container finds the same data at the binding's target.
+    #[must_use]
+    pub fn is_kept_by(&self, container: &ContainerSpec, service: &str, slot: u32) -> bool {
+        let mount = container.mount_at(&self.target);
+        match &self.data {
+            Data::ImageVolume { .. } => {
+                let is_nested = |mount: &Mount| {
+                    let [other, own] = [&mount.target, &self.target].map(std::path::Path::new);
+                    other.starts_with(own) || own.starts_with(other)
+                };
+                mount.is_none() && container.mounts.iter().any(is_nested)
+            }
+            Data::Volume { subpath, .. } => mount.is_some_and(|mount| {
+                self.data.is_source_of(mount, service, slot) && clean_subpath(mount) == *subpath
+            }),
+            Data::Directory { .. } => {
+                mount.is_some_and(|mount| self.data.is_source_of(mount, service, slot))
+            }
+        }
+    }
+
+    /// The binding of a mount to a volume.
+    #[must_use]
+    pub fn of_volume(mount: &Mount, id: VolumeId, name: String) -> Self {
+        let data = Data::Volume { id, name, subpath: clean_subpath(mount) };
+        Self { target: path::clean(&mount.target), data }
+    }
+}
+
+fn clean_subpath(mount: &Mount) -> String {
+    path::clean(&format!("/{}", mount.subpath()))
+}
+
+impl Mount {
+    /// The path on the host of a bind mount, or of a volume whose options bind a directory. `None`
+    /// if the path differs from task to task, or from node to node.
+    #[must_use]
+    pub fn host_directory(&self, service: &str, slot: u32) -> Option<String> {
+        match (self.kind, self.data_behind_volume()) {
+            (MountKind::Bind, _) => Some(path::clean(&expand_source(&self.source, service, slot)?)),
+            (_, Some(DataName::Directory(path))) => Some(path),
+            _ => None,
+        }
+    }
+}
+
+impl ContainerSpec {
+    #[must_use]
+    pub fn mount_at(&self, target: &str) -> Option<&Mount> {
+        let target = path::clean(target);
+        self.mounts.iter().find(|mount| path::clean(&mount.target) == target)
+    }
+}
+
+impl ServiceSpec {
+    /// `false` if a label says that the mount's data may stay behind when the task moves.
+    ///
+    /// The most specific label decides: `shoal.follow-volume./logs=off` frees `/logs`, although the
+    /// service follows its other data.
+    #[must_use]
+    pub fn follows(&self, mount: &Mount) -> bool {
+        let of_target = self.labels.iter().find_map(|(label, value)| {
+            let target = label.strip_prefix(FOLLOW_MOUNT_PREFIX)?;
+            (path::clean(target) == path::clean(&mount.target)).then_some(value)
+        });
+        let value = of_target
+            .or(mount.volume_labels().get(FOLLOW_VOLUME))
+            .or(self.labels.get(FOLLOW_VOLUME));
+        value.is_none_or(|value| value != "off")
+    }
+
+    /// The paths of the container's mounts that bind a slot to its node once they are written to.
+    pub fn followed_directories<'a>(
+        &'a self,
+        container: &'a ContainerSpec,
+        slot: u32,
+    ) -> impl Iterator<Item = (String, &'a Mount)> {
+        let mounts = container.mounts.iter();
+        let followed = mounts.filter(|mount| mount.may_be_writable_data() && self.follows(mount));
+        followed.filter_map(move |mount| Some((mount.host_directory(&self.name, slot)?, mount)))
+    }
+
+    /// `true` if the service's labels allow it to go on without the volume or directory.
+    #[must_use]
+    pub fn may_leave(&self, name: &str) -> bool {
+        let names = self.labels.get(LEAVE_DATA).into_iter().flat_map(|value| value.split(','));
+        // A path may contain a comma.
+        names.chain(self.labels.get(LEAVE_DATA).map(String::as_str)).any(|it| {
+            let it = it.trim();
+            it == name || it.starts_with('/') && path::clean(it) == name
+        })
+    }
+}

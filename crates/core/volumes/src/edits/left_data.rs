@@ -1,0 +1,292 @@
+//! Refuses an edit that would start a slot without its data, unless a label names that data.
+//!
+//! Renaming the volume `data` to `pgdata` is refused. With `shoal.leave-data=data`, or if `pgdata`
+//! has been restored from a backup, it goes ahead.
+
+use state::Snapshot;
+use types::labels::LEAVE_DATA;
+use types::slot_data::{Binding, Data};
+use types::{ErrorCode, Fault, Feature, LocalVolume, NodeId, Service, ServiceMode, Slot};
+
+use super::ServiceEdit;
+use super::data::{MountedVolume, ServiceData, volume_names};
+use crate::VolumeInput;
+
+/// The data of one slot before the edit.
+struct Had {
+    /// The service that had it, which may have been removed or renamed.
+    owner: String,
+    slot: u32,
+    binding: Binding,
+}
+
+/// The view of `after` has the edit, and the records that it leads to.
+pub(super) fn check(
+    after: VolumeInput<'_>,
+    edit: ServiceEdit<'_>,
+    new: &ServiceData<'_>,
+) -> Result<(), Fault> {
+    let service = new.service;
+    let is_replicated = matches!(service.spec.mode, ServiceMode::Replicated(_));
+    if !is_replicated || !after.view.supports(Feature::SlotData) {
+        return Ok(());
+    }
+
+    let before = VolumeInput { view: edit.before, ..after };
+    let old = edit.before.service(service.id).map(|old| &**old);
+    let may_leave = |name: &str| {
+        service.spec.may_leave(name) || old.is_some_and(|old| old.spec.may_leave(name))
+    };
+
+    for had in earlier_data(before, after.view, edit, service) {
+        let is_left = !may_leave(had.binding.data.name())
+            && exists(before, &had.binding.data)
+            && is_left_for_nothing(after, edit.before, new, &had);
+        if is_left {
+            return Err(left_data(before.view, new, &had));
+        }
+    }
+    check_anchor(after.view, old, service)?;
+
+    let is_added = |name: &str| old.is_none_or(|old| volume_names(&old.spec).all(|it| it != name));
+    let added = new.volumes.iter().filter(|it| it.may_follow && is_added(&it.name));
+    for volume in added.filter(|it| !may_leave(&it.name) && !has_files(after, it)) {
+        if let Some(node) = node_with_unused_volume(after, service, &volume.name) {
+            return Err(missed_volume(after.view, service, &volume.name, node));
+        }
+    }
+    match old {
+        None => check_unused_directories(after.view, edit, service),
+        Some(_) => Ok(()),
+    }
+}
+
+/// The service's own data. A new service may also be an orphan under another name, so it counts the
+/// orphans' data that no service of the edit takes over.
+fn earlier_data(
+    before: VolumeInput<'_>,
+    after: &Snapshot,
+    edit: ServiceEdit<'_>,
+    service: &Service,
+) -> Vec<Had> {
+    let is_taken_over = |had: &Had| {
+        let mut services = edit.services.iter().filter_map(|name| after.service_by_name(name));
+        services.any(|it| had.binding.is_used_by(&it.spec.task.container, &it.spec.name, had.slot))
+    };
+    let orphans = edit.orphans.iter().filter(|_| before.view.service(service.id).is_none());
+    let mut all = data_of(before, &service.spec.name);
+    all.extend(orphans.flat_map(|name| data_of(before, name)).filter(|it| !is_taken_over(it)));
+    all
+}
+
+fn data_of(before: VolumeInput<'_>, owner: &str) -> Vec<Had> {
+    let had = |slot, binding| Had { owner: owner.to_owned(), slot, binding };
+    let records = before.view.slot_records_of(owner);
+    let mut all = Vec::from_iter(
+        records.flat_map(|it| it.bindings.iter().map(|binding| had(it.slot, binding.clone()))),
+    );
+
+    // A volume is bound a moment after its first task has started.
+    let service = before.view.service_by_name(owner).filter(|it| !it.spec.mode.is_job());
+    for mounted in service.into_iter().flat_map(|it| ServiceData::of(before, it).volumes) {
+        let Some(record) = mounted.record.filter(|_| !mounted.mount.read_only) else { continue };
+        all.push(had(1, Binding::of_volume(mounted.mount, record.id, mounted.name)));
+    }
+    all
+}
+
+/// `false` if the data is known to have been deleted, or to be empty and unused.
+fn exists(before: VolumeInput<'_>, data: &Data) -> bool {
+    let Data::Volume { name, .. } = data else { return true };
+    let Some(volume) = before.view.volume_of(data) else { return false };
+    let Some(report) = volume.primary.map(|node| before.report(node)) else { return false };
+
+    let has_files = |local: &LocalVolume| !local.is_empty;
+    report.is_none_or(|it| {
+        it.volumes.named(name).is_some_and(has_files) || it.volumes.lacks_data(volume)
+    }) || crate::group::tasks(before.view, volume).any(|task| task.status.ran_since.0 > 0)
+}
+
+/// `true` if the slot would find neither its data nor any other at that data's target.
+fn is_left_for_nothing(
+    after: VolumeInput<'_>,
+    before: &Snapshot,
+    new: &ServiceData<'_>,
+    had: &Had,
+) -> bool {
+    let spec = &new.service.spec;
+    let container = &spec.task.container;
+    let binding = &had.binding;
+    // The replica that is left after scaling down may have any number.
+    let others = before.tasks_of_service(new.service.id).filter(|task| task.is_active());
+    let lone = others.map(|task| task.slot.number()).filter(|_| had.slot == 1).take(1);
+    if [had.slot].into_iter().chain(lone).any(|it| binding.is_kept_by(container, &spec.name, it)) {
+        return false;
+    }
+
+    let Some(mount) = container.mount_at(&binding.target) else {
+        // A name that is used again may be that of another program.
+        return before.service(new.service.id).is_some()
+            || binding.is_used_by(container, &spec.name, had.slot);
+    };
+    let is_return = |former: &Binding| {
+        former.target == binding.target && former.is_kept_by(container, &spec.name, had.slot)
+    };
+    let record = before.slot_data(&spec.name, had.slot);
+    if record.is_some_and(|it| it.former.iter().any(is_return)) {
+        return false;
+    }
+
+    let name = spec.volume_name(mount, had.slot).filter(|_| mount.is_named_volume());
+    let other = name.filter(|name| name != binding.data.name() && mount.subpath().is_empty());
+    let has_other_data = other.is_some_and(|name| {
+        let record = after.view.followed_volume(new.service.id, &name);
+        let nodes = after.facts.reports.keys().copied();
+        let mut nodes = nodes.filter(|node| record.is_none_or(|it| it.primary == Some(*node)));
+        nodes.any(|node| after.local(&name, Some(node)).is_some_and(is_own_data))
+    });
+    !has_other_data
+}
+
+fn is_own_data(local: &LocalVolume) -> bool {
+    !local.is_empty && !local.is_external
+}
+
+fn has_files(after: VolumeInput<'_>, volume: &MountedVolume<'_>) -> bool {
+    // A primary that is down keeps its data.
+    let has_files =
+        |node: &NodeId| after.local(&volume.name, Some(*node)).is_none_or(|it| !it.is_empty);
+    volume.nodes.iter().any(has_files)
+}
+
+fn node_with_unused_volume(after: VolumeInput<'_>, new: &Service, name: &str) -> Option<NodeId> {
+    let view = after.view;
+    let is_user = |service: &Service| {
+        service.id != new.id && volume_names(&service.spec).any(|it| it == name)
+    };
+    let is_used = |node: NodeId| {
+        let records = view.volumes_named(name).filter(|it| it.primary == Some(node));
+        let owners = records.flat_map(|it| &it.owners).filter_map(|it| view.service_by_name(it));
+        let tasks = view.tasks_on_node(node).filter_map(|task| view.service(task.service));
+        owners.chain(tasks).any(|service| is_user(service))
+    };
+    let has_data = |node: &NodeId| {
+        let local = after.local(name, Some(*node));
+        local.is_some_and(|it| is_own_data(it) && it.retained_reason.is_none())
+    };
+    view.nodes().map(|node| node.id).filter(has_data).find(|node| !is_used(*node))
+}
+
+/// New constraints must not exclude the node of data that can't follow.
+fn check_anchor(after: &Snapshot, old: Option<&Service>, new: &Service) -> Result<(), Fault> {
+    let is_unchanged = old.is_some_and(|old| old.spec.task.placement == new.spec.task.placement);
+    let anchor = after.first_anchor(new).filter(|it| !is_unchanged && after.excludes(new, it.node));
+    let Some(anchor) = anchor else { return Ok(()) };
+
+    let message = format!(
+        "service {} would start without its data, because its constraints exclude {}, which has {}",
+        new.spec.name,
+        after.node_name(anchor.node),
+        anchor.data
+    );
+    Err(refusal(message, &format!("allow that node, or {}", anchor.way_to_move(&new.spec)), None))
+}
+
+fn check_unused_directories(
+    after: &Snapshot,
+    edit: ServiceEdit<'_>,
+    new: &Service,
+) -> Result<(), Fault> {
+    let spec = &new.spec;
+    let bound = after.slot_data(&spec.name, 1).map_or(&[][..], |record| &record.bindings);
+    let paths = spec.followed_directories(&spec.task.container, 1).map(|(path, _)| path);
+    let is_single = matches!(spec.mode, ServiceMode::Replicated(0 | 1));
+
+    for path in paths.filter(|path| is_single && !spec.may_leave(path)) {
+        let is_unused = |owner: &str| {
+            after.service_by_name(owner).is_none() || edit.orphans.iter().any(|it| it == owner)
+        };
+        let mut unused = after.inheritable_data(new, &path).filter(|(owner, _)| is_unused(owner));
+        if let Some((owner, data)) = unused.next()
+            && let Some(node) = data.fixed_node()
+            && bound.iter().all(|binding| binding.data.name() != path)
+        {
+            let node = after.node_name(node);
+            let message = format!(
+                "service {} would start without the data that {owner} has left in {data} on {node}",
+                spec.name
+            );
+            return Err(refusal(message, &format!("let it run on {node}"), Some(&path)));
+        }
+    }
+    Ok(())
+}
+
+fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
+    let Binding { target, data } = &had.binding;
+    let name = &new.service.spec.name;
+    let place = before.node_with(data).map(|node| format!(" on {}", before.node_name(node)));
+    let whose = match had.owner == *name {
+        true => "its data".to_owned(),
+        false => format!("the data of {}", had.owner),
+    };
+    let message = format!(
+        "service {name} would start without {whose} at {target}, which is in {data}{}",
+        place.unwrap_or_default()
+    );
+    let way = match data {
+        Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
+        _ => format!("mount {} at {target} again", data.name()),
+    };
+    refusal(message, &way, Some(data.name()))
+}
+
+fn missed_volume(after: &Snapshot, new: &Service, name: &str, node: NodeId) -> Fault {
+    let message = format!(
+        "service {} would start on an empty volume, although {} has an unused volume {name}",
+        new.spec.name,
+        after.node_name(node)
+    );
+    let node = after.unambiguous_node_name(node);
+    let way = format!("let it run on {node}, or run `shoal volume move {name} NODE --node {node}`");
+    refusal(message, &way, Some(name))
+}
+
+/// `data` is the name for the label, unless `way_to_keep` covers that too.
+fn refusal(message: String, way_to_keep: &str, data: Option<&str>) -> Fault {
+    let hint = match data {
+        Some(data) => format!(
+            "to keep the data, {way_to_keep}; to go on without it, add the service label \
+             {LEAVE_DATA}={data} (under deploy.labels in a stack file)"
+        ),
+        None => way_to_keep.to_owned(),
+    };
+    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+}
+
+/// Says once that a host directory is going to cost a service its failover.
+pub(super) fn directory_warnings(
+    after: &Snapshot,
+    old: Option<&Service>,
+    new: &Service,
+) -> Vec<String> {
+    let paths = |service: &Service| {
+        let spec = &service.spec;
+        let all = spec.followed_directories(&spec.task.container, Slot::Replica(1).number());
+        let all = all.filter(|_| spec.mode == ServiceMode::Replicated(1));
+        Vec::from_iter(all.map(|(path, mount)| (path, mount.target.clone())))
+    };
+    let has_choice = crate::records::allowed_nodes(after, new).nth(1).is_some();
+    let known = old.map(paths).unwrap_or_default();
+    let mut added = paths(new).into_iter().filter(|it| !known.contains(it));
+
+    let warning = added.next().map(|(path, target)| {
+        format!(
+            "once service {} writes to a local directory such as {path}, it stays on that node and \
+             can't fail over; if it doesn't need the files, add the label {}{target}=off",
+            new.spec.name,
+            types::labels::FOLLOW_MOUNT_PREFIX
+        )
+    });
+    Vec::from_iter(warning.filter(|_| has_choice && after.supports(Feature::SlotData)))
+}
