@@ -95,6 +95,7 @@ mod shared_images;
 mod shares;
 mod signals;
 mod sites;
+mod slot_data;
 mod slow_links;
 mod slow_manager;
 mod ssh;

@@ -1,4 +1,6 @@
 //! Checks that a directory which all hosts see keeps one writer, when its tasks change nodes.
+//!
+//! The directory is on a local disk, so a label stands in for a network file system.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,6 +43,7 @@ fn a_drained_unhealthy_or_removed_task_exits_before_the_next_one_starts_elsewher
         let words = format!(
             "service create -d --name {name} --no-resolve-image --restart-delay 0s \
              --update-monitor 1ms --health-interval 200ms --health-retries 1 \
+             --label shoal.follow-volume=off \
              --mount type=bind,source={},target=/data",
             share.display()
         );
@@ -83,6 +86,7 @@ fn if_the_service_that_gave_up_a_share_rolls_back_only_the_new_one_runs() {
             r#"{{image: "{MACHINE_IMAGE}", entrypoint: [{shell}, -c, "{}"],
                 volumes: ["/usr:/usr:ro"{mounts}],
                 deploy: {{placement: {{constraints: [node.hostname=={node}]}},
+                    labels: {{shoal.follow-volume: "off"}},
                     update_config: {{failure_action: rollback, monitor: 1s}}}}}}"#,
             WRITER.replace('$', "$$")
         )

@@ -1,4 +1,4 @@
-//! Edits of a stack file never give a database a second writer, or an empty volume unannounced.
+//! Edits of a stack file never give a database a second writer, or an empty volume.
 
 use std::fs;
 
@@ -36,7 +36,7 @@ fn log(lab: &Lab, host: usize) -> String {
 }
 
 #[test]
-fn a_renamed_database_has_one_writer_and_a_renamed_volume_is_announced() {
+fn a_renamed_database_has_one_writer_and_a_renamed_volume_is_refused() {
     let lab = joined(1, 0).unwrap();
     import_machine(&lab).unwrap();
     stack(&lab, "deploy -q", &json!({ "db": service("data", WRITER) })).ok().unwrap();
@@ -61,19 +61,26 @@ fn a_renamed_database_has_one_writer_and_a_renamed_volume_is_announced() {
     assert_eq!(writers(), 2, "their writes are interleaved");
 
     // The old name goes to a service without the volume, and the rollback would give it back.
-    let reused = json!({ "main": service("data", WRITER), "postgres": service("pgdata", WRITER) });
+    let mut reused =
+        json!({ "main": service("data", WRITER), "postgres": service("pgdata", WRITER) });
+    reused["postgres"]["deploy"] = json!({ "labels": { "shoal.leave-data": "shop_data" } });
     stack(&lab, "deploy -q", &reused).ok().unwrap();
     eventually("the third writer", LONG, || Ok(writers() > 2)).unwrap();
     assert_eq!(writers(), 3, "their writes are interleaved");
     let refused = lab.host(1).attempt("stack rollback shop").unwrap();
     assert!(refused.code == 1 && refused.err.contains("beside shop_main"), "{}", refused.err);
 
+    let refusal = "would start without its data at /data, which is in volume shop_data on h1";
+    let diff = stack(&lab, "diff", &json!({ "main": service("other", WRITER) }));
+    assert!(diff.code == 1 && diff.err.contains(refusal), "{}", diff.err);
+    let update = "service update -d --mount-add source=shop_other,target=/data shop_main";
+    let refused = lab.host(1).attempt(update).unwrap();
+    assert!(refused.code == 1 && refused.err.contains(refusal), "{}", refused.err);
+
     let warning = "gets the new, empty volume shop_other at /data; its data stays in volume \
                    shop_data on h1";
-    let diff = stack(&lab, "diff", &json!({ "main": service("other", WRITER) }));
-    assert!(diff.code == 0 && diff.err.contains(warning), "{}", diff.err);
-    let update = "service update -d --mount-add source=shop_other,target=/data shop_main";
-    let updated = lab.host(1).attempt(update).unwrap();
+    let allowed = format!("{update} --label-add shoal.leave-data=shop_data");
+    let updated = lab.host(1).attempt(&allowed).unwrap();
     assert!(updated.code == 0 && updated.err.contains(warning), "{}", updated.err);
 }
 
@@ -96,11 +103,12 @@ fn jobs_run_where_the_data_is_and_a_service_that_is_scaled_back_finds_it() {
     let free = "--constraint-rm node.hostname==h3 --label-rm shoal.depends-on";
     let scaled =
         manager.attempt(&format!("service update -q --replicas 2 {free} shop_db")).unwrap();
-    assert!(scaled.err.contains("its data stays in volume shop_data on h3"), "{}", scaled.err);
+    assert!(scaled.err.contains("keeps volume shop_data on h3 for replica 1"), "{}", scaled.err);
+    let drain = manager.attempt("node drain h3").unwrap();
+    assert!(drain.code == 1 && drain.err.contains("scale it to one replica"), "{drain:?}");
+    run(manager, "service scale shop_db=1");
     run(manager, "node drain h3");
-    let scaled = manager.attempt("service scale shop_db=1").unwrap();
-    assert!(scaled.code == 0, "{}", scaled.err);
-    assert!(scaled.err.contains("returns to its data in volume shop_data on h3"), "{}", scaled.err);
+    manager.wait_for_running("shop_db", 1, LONG).unwrap();
     assert_eq!(run(manager, "exec shop_db /usr/bin/head -n 1 /data/log"), "seeded");
 }
 

@@ -7,6 +7,7 @@ mod bind_sources;
 mod force_new_cluster;
 mod history;
 mod low_disk;
+mod slot_data;
 mod subnets;
 mod task_counts;
 mod timers;

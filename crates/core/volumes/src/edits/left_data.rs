@@ -51,7 +51,7 @@ pub(super) fn check(
     let is_added = |name: &str| old.is_none_or(|old| volume_names(&old.spec).all(|it| it != name));
     let added = new.volumes.iter().filter(|it| it.may_follow && is_added(&it.name));
     for volume in added.filter(|it| !may_leave(&it.name) && !has_files(after, it)) {
-        if let Some(node) = node_with_unused_volume(after, service, &volume.name) {
+        if let Some(node) = node_with_unused_volume(after, edit, service, &volume.name) {
             return Err(missed_volume(after.view, service, &volume.name, node));
         }
     }
@@ -159,10 +159,17 @@ fn has_files(after: VolumeInput<'_>, volume: &MountedVolume<'_>) -> bool {
     volume.nodes.iter().any(has_files)
 }
 
-fn node_with_unused_volume(after: VolumeInput<'_>, new: &Service, name: &str) -> Option<NodeId> {
+fn node_with_unused_volume(
+    after: VolumeInput<'_>,
+    edit: ServiceEdit<'_>,
+    new: &Service,
+    name: &str,
+) -> Option<NodeId> {
     let view = after.view;
     let is_user = |service: &Service| {
-        service.id != new.id && volume_names(&service.spec).any(|it| it == name)
+        service.id != new.id
+            && !edit.orphans.contains(&service.spec.name)
+            && volume_names(&service.spec).any(|it| it == name)
     };
     let is_used = |node: NodeId| {
         let records = view.volumes_named(name).filter(|it| it.primary == Some(node));

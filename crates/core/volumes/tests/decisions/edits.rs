@@ -86,16 +86,33 @@ fn a_renamed_service_gets_the_data_of_its_pruned_self() {
     assert_eq!(scene.followers(), [service_id("postgres")]);
 }
 
+/// Returns the warnings about a deploy that is refused until a label names the volume `data`.
+#[track_caller]
+fn deploy_leaving_data(make: impl Fn(&Scene) -> ServiceSpec) -> Vec<String> {
+    let mut scene = Scene::database("");
+    let refusal = scene.deploy(&[make(&scene)], false).unwrap_err();
+    assert!(refusal.message.ends_with("at /data, which is in volume data on a"), "{refusal:?}");
+    assert!(refusal.hint.contains("shoal.leave-data=data"), "{refusal:?}");
+
+    let mut scene = Scene::database("");
+    let mut spec = make(&scene);
+    spec.labels.insert(types::labels::LEAVE_DATA.into(), "other, data".into());
+    scene.deploy(&[spec], false).unwrap()
+}
+
 #[test]
-fn a_new_service_that_misses_the_data_of_one_that_has_left_is_named() {
-    let cases: [(Edit, Option<&str>); 3] = [
-        (|spec| mount(spec).read_only = true, None),
-        (|spec| mount(spec).source = "other".into(), Some("its data stays in volume data on a")),
-        (pin_to_b, Some("gets the new, empty volume data at /data")),
-    ];
-    for (edit, expected) in cases {
+fn a_new_service_must_not_miss_the_data_of_one_that_has_left() {
+    let mut scene = Scene::database("");
+    let reader = scene.renamed(|spec| mount(spec).read_only = true);
+    assert_says(&scene.deploy(&[reader], false).unwrap(), None);
+
+    let warnings = deploy_leaving_data(|it| it.renamed(|spec| mount(spec).source = "other".into()));
+    assert_says(&warnings, Some("its data stays in volume data on a"));
+
+    for prunes in [false, true] {
         let mut scene = Scene::database("");
-        assert_says(&scene.deploy(&[scene.renamed(edit)], false).unwrap(), expected);
+        let refusal = scene.deploy(&[scene.renamed(pin_to_b)], prunes).unwrap_err();
+        assert!(refusal.message.contains("a has an unused volume data"), "{refusal:?}");
     }
 
     let mut scene = Scene::database("");
@@ -104,18 +121,11 @@ fn a_new_service_that_misses_the_data_of_one_that_has_left_is_named() {
 }
 
 #[test]
-fn an_update_that_parts_a_service_from_its_data_says_where_that_stays() {
-    let cases: [(Edit, Option<&str>); 9] = [
+fn an_update_that_keeps_the_data_or_opts_out_goes_ahead() {
+    let cases: [(Edit, Option<&str>); 5] = [
         (|spec| spec.task.container.image = "postgres:18".into(), None),
         (|spec| mount(spec).target = "/data/".into(), None),
         (pin_to_b, None),
-        (
-            |spec| mount(spec).source = "pgdata".into(),
-            Some("gets the new, empty volume pgdata at /data; its data stays in volume data on a"),
-        ),
-        (|spec| spec.task.container.mounts.clear(), Some("no longer has a volume at /data")),
-        (|spec| mount(spec).target = "/var".into(), Some("no longer finds its data at /data")),
-        (|spec| mount(spec).volume.as_mut().unwrap().subpath = "x".into(), Some("may be empty")),
         (|spec| spec.mode = ServiceMode::Replicated(2), Some("until it has one replica again")),
         (|spec| *spec = mounting(spec, "data", "follow-volume=off"), Some("gets an empty one")),
     ];
@@ -123,16 +133,39 @@ fn an_update_that_parts_a_service_from_its_data_says_where_that_stays() {
         let mut scene = Scene::database("");
         assert_says(&scene.deploy(&[scene.edited(edit)], false).unwrap(), expected);
     }
+}
 
-    let mut scene = Scene::database("");
-    let named = scene.edited(|spec| mount(spec).source = "new".into());
-    let bound = scene.edited(|spec| {
-        mount(spec).kind = MountKind::Bind;
-        mount(spec).source = "/srv/db".into();
-        mount(spec).volume = None;
-    });
-    scene.deploy(&[bound], false).unwrap();
-    assert_says(&scene.deploy(&[named], false).unwrap(), Some("its data stays in /srv/db"));
+#[test]
+fn an_update_that_parts_a_service_from_its_data_must_name_it() {
+    let to_directory: Edit = |spec| {
+        let [source, target] = ["/srv/db", "/data"].map(String::from);
+        *mount(spec) = Mount { kind: MountKind::Bind, source, target, ..Mount::default() };
+    };
+    let cases: [(Edit, &str); 5] = [
+        (
+            |spec| mount(spec).source = "pgdata".into(),
+            "gets the new, empty volume pgdata at /data; its data stays in volume data on a",
+        ),
+        (|spec| spec.task.container.mounts.clear(), "no longer has a volume at /data"),
+        (|spec| mount(spec).target = "/var".into(), "no longer finds its data at /data"),
+        (|spec| mount(spec).volume.as_mut().unwrap().subpath = "x".into(), "may be empty"),
+        (to_directory, "it stays on that node and can't fail over"),
+    ];
+    for (edit, expected) in cases {
+        let warnings = deploy_leaving_data(|scene| scene.edited(edit));
+        assert!(warnings.concat().contains(expected), "{warnings:?}");
+    }
+}
+
+#[test]
+fn an_update_may_switch_to_a_volume_with_files_but_not_to_an_empty_one() {
+    for is_empty in [false, true] {
+        let mut scene = Scene::database("");
+        let restored = LocalVolume { name: "restored".into(), is_empty, ..LocalVolume::default() };
+        scene.report("b").volumes.local.push(restored);
+        let switched = scene.edited(|spec| mount(spec).source = "restored".into());
+        assert_eq!(scene.deploy(&[switched], false).is_err(), is_empty);
+    }
 }
 
 #[test]
