@@ -1,0 +1,120 @@
+//! When a slot is bound to a host directory, and what later specs do to that record.
+
+use std::sync::Arc;
+
+use state::{Change, ChangeAuthor, Snapshot};
+use testkit::{apply, fixture, node_id, service_id};
+use types::slot_data::{Binding, Data, DirectoryId};
+use types::{Mount, MountKind, ServiceMode, ServiceSpec, Slot, TaskState, TaskStatus};
+
+fn edit(view: &mut Snapshot, change: impl FnOnce(&mut ServiceSpec)) {
+    let old = view.service_by_name("db").unwrap().clone();
+    let mut spec = ServiceSpec::clone(&old.spec);
+    change(&mut spec);
+    let update =
+        Change::UpdateService { id: old.id, expect: old.meta.spec_version, spec: spec.into() };
+    apply(view, ChangeAuthor::Api, update);
+}
+
+/// The service `db` mounts `/srv/db`, and has one task on each of these nodes.
+fn cluster(nodes: &[&str]) -> Snapshot {
+    let mut view = fixture("node a ready\nnode b ready\nservice db").view;
+    edit(&mut view, |spec| {
+        let [source, target] = ["/srv/db/", "/data"].map(String::from);
+        let mount = Mount { kind: MountKind::Bind, source, target, ..Mount::default() };
+        spec.task.container.mounts.push(mount);
+        spec.mode = ServiceMode::Replicated(nodes.len() as u64);
+    });
+
+    let service = view.service_by_name("db").unwrap().clone();
+    let create = Change::CreateTasks {
+        service: service.id,
+        revision: service.revision,
+        seed: 1,
+        desired: TaskState::Running,
+        slots: vec![(1, nodes.len() as u32)],
+        nodes: Vec::new(),
+    };
+    apply(&mut view, ChangeAuthor::Orchestrator, create);
+    let ids = Vec::from_iter(view.tasks_of_service(service.id).map(|task| task.id));
+    apply(&mut view, ChangeAuthor::Allocator, Change::AdmitTasks(ids.clone()));
+    let pairs = ids.into_iter().zip(nodes.iter().map(|name| node_id(name))).collect();
+    apply(&mut view, ChangeAuthor::Scheduler, Change::AssignTasks(pairs));
+    view
+}
+
+fn directory(node: &str) -> Data {
+    let identity = Some(DirectoryId { inode: 7, ..DirectoryId::default() });
+    Data::Directory { node: node_id(node), path: "/srv/db".into(), identity }
+}
+
+fn report(view: &mut Snapshot, slot: u32, state: TaskState, data: Data) {
+    let id = view.tasks().find(|task| task.slot == Slot::Replica(slot)).unwrap().id;
+    let written = Some(Arc::new(vec![Binding { target: "/data".into(), data }]));
+    let status = TaskStatus { state, written, ..TaskStatus::default() };
+    apply(view, ChangeAuthor::Dispatch, Change::ReportTasks(vec![(id, status)]));
+}
+
+fn anchor(view: &Snapshot, service: &str) -> Option<Data> {
+    view.first_anchor(view.service_by_name(service).unwrap()).map(|anchor| anchor.data)
+}
+
+#[test]
+fn the_last_report_of_a_task_binds_its_slot_but_only_to_its_own_node() {
+    for (node, expected) in [("a", Some(directory("a"))), ("b", None)] {
+        let mut view = cluster(&["a"]);
+        report(&mut view, 1, TaskState::Failed, directory(node));
+        assert_eq!(anchor(&view, "db"), expected);
+    }
+}
+
+#[test]
+fn after_scaling_down_only_the_replica_that_stays_binds() {
+    let mut view = cluster(&["a", "b"]);
+    edit(&mut view, |spec| spec.mode = ServiceMode::Replicated(1));
+    report(&mut view, 1, TaskState::Running, directory("a"));
+    report(&mut view, 2, TaskState::Running, directory("b"));
+    assert_eq!(anchor(&view, "db"), None);
+
+    let tasks = vec![view.tasks().find(|task| task.slot == Slot::Replica(1)).unwrap().id];
+    let remove = Change::SetDesiredState { desired: TaskState::Remove, tasks };
+    apply(&mut view, ChangeAuthor::Orchestrator, remove);
+    report(&mut view, 1, TaskState::Shutdown, directory("a"));
+    assert_eq!(anchor(&view, "db"), Some(directory("b")));
+    assert!(view.tasks().filter(|task| task.is_active()).all(|task| view.is_anchored(task)));
+}
+
+#[test]
+fn a_binding_outlives_scaling_and_other_mounts_but_not_an_opt_out() {
+    let mut view = cluster(&["a"]);
+    report(&mut view, 1, TaskState::Complete, directory("a"));
+    edit(&mut view, |spec| spec.mode = ServiceMode::Replicated(3));
+    assert_eq!(anchor(&view, "db"), Some(directory("a")));
+
+    edit(&mut view, |spec| spec.task.container.mounts[0].source = "/mnt/db".into());
+    let moved = Data::Directory { node: node_id("a"), path: "/mnt/db".into(), identity: None };
+    assert_eq!(anchor(&view, "db"), Some(moved));
+    edit(&mut view, |spec| spec.task.container.mounts[0].source = "/srv/db".into());
+    assert_eq!(anchor(&view, "db"), Some(directory("a")));
+
+    edit(&mut view, |spec| {
+        spec.labels.insert("shoal.follow-volume./data/".into(), "off".into());
+    });
+    assert_eq!(anchor(&view, "db"), None);
+}
+
+#[test]
+fn a_new_service_gets_the_directory_that_a_removed_one_has_left() {
+    for (name, constraint, is_bound) in [("db", "b", true), ("pg", "a", true), ("pg", "b", false)] {
+        let mut view = cluster(&["a"]);
+        report(&mut view, 1, TaskState::Complete, directory("a"));
+        let mut spec = ServiceSpec::clone(&view.service_by_name("db").unwrap().spec);
+        apply(&mut view, ChangeAuthor::Api, Change::RemoveService(service_id("db")));
+
+        spec.name = name.into();
+        spec.task.placement.constraints = vec![format!("node.hostname=={constraint}")];
+        let create = Change::CreateService { id: service_id("new"), spec: spec.into() };
+        apply(&mut view, ChangeAuthor::Api, create);
+        assert_eq!(anchor(&view, name), is_bound.then(|| directory("a")), "{name} {constraint}");
+    }
+}

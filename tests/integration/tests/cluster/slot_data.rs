@@ -1,0 +1,146 @@
+//! Checks that a slot starts on its own data or not at all, whichever way that data is mounted.
+
+use std::fs;
+
+use integration::steps::cli::run;
+use integration::{
+    CommandOutput, Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine,
+    joined,
+};
+
+const WRITER: &str = "trap exit TERM; echo $HOSTNAME >>/data/starts; while sleep 0.1; do :; done";
+
+fn lab() -> Lab {
+    let lab = joined(1, 1).unwrap();
+    import_machine(&lab).unwrap();
+    lab
+}
+
+fn create(manager: &Host, options: &str) -> CommandOutput {
+    let words = format!(
+        "service create -q --no-resolve-image --restart-delay 200ms --update-monitor 1ms {options}"
+    );
+    let rest = [MACHINE_MOUNT, MACHINE_IMAGE, "/bin/bash", "-c", WRITER];
+    manager.shoal(&words.split(' ').chain(rest).collect::<Vec<_>>()).unwrap()
+}
+
+/// Creates the service while only h2 accepts tasks.
+fn create_on_worker(manager: &Host, options: &str) -> CommandOutput {
+    run(manager, "node update --availability pause h1");
+    let created = create(manager, options);
+    run(manager, "node update --availability active h1");
+    assert_eq!(created.code, 0, "{created:?}");
+    created
+}
+
+fn running(manager: &Host, service: &str, field: &str) -> String {
+    run(
+        manager,
+        &format!("service ps -f desired-state=running --format {{{{.{field}}}}} {service}"),
+    )
+}
+
+fn await_text(manager: &Host, command: &str, text: &str) {
+    eventually(text, LONG, || Ok(manager.attempt(command)?.out.contains(text))).unwrap();
+}
+
+#[track_caller]
+fn assert_fails(output: &CommandOutput, texts: &[&str]) {
+    let said = format!("{}{}", output.out, output.err);
+    assert!(output.code != 0 && texts.iter().all(|text| said.contains(text)), "{output:?}");
+}
+
+#[test]
+fn a_written_host_directory_keeps_its_service_until_another_one_is_accepted() {
+    let lab = lab();
+    let manager = lab.host(1);
+    let [data, away, logs, unused] =
+        ["data", "away", "logs", "unused"].map(|it| lab.folder().join(it));
+    [&data, &logs, &unused].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
+    let bind = |source: &std::path::Path, target: &str| {
+        format!("--mount type=bind,source={},target={target}", source.display())
+    };
+    let starts = || fs::read_to_string(data.join("starts")).unwrap_or_default().lines().count();
+
+    let created = create_on_worker(manager, &format!("--name db {}", bind(&data, "/data")));
+    assert!(created.err.contains("can't fail over"), "{created:?}");
+    let mounts = format!("{} {}", bind(&logs, "/data"), bind(&unused, "/unused"));
+    create_on_worker(manager, &format!("--name web -l shoal.follow-volume./data=off {mounts}"));
+    run(manager, "service restart -q db");
+    assert_eq!((running(manager, "db", "Node").as_str(), starts()), ("h2", 2));
+
+    let task = running(manager, "db", "ID");
+    assert_fails(&manager.attempt("node drain h2").unwrap(), &["service db stays", "accept-data"]);
+    await_text(manager, "service ps -f desired-state=running web", "h1");
+    assert_eq!(running(manager, "db", "ID"), task);
+    run(manager, "node update --availability active h2");
+
+    let edits = [
+        format!("--mount-add type=bind,source={},target=/data", unused.display()),
+        "--mount-rm /data".to_owned(),
+        "--constraint-add node.hostname==h1".to_owned(),
+    ];
+    for edit in edits {
+        let refused = manager.attempt(&format!("service update -d {edit} db")).unwrap();
+        assert_fails(&refused, &["would start without its data", "h2"]);
+    }
+
+    run(manager, "service rm db");
+    fs::rename(&data, &away).unwrap();
+    fs::create_dir(&data).unwrap();
+    create(manager, &format!("-d --name renamed {}", bind(&data, "/data"))).ok().unwrap();
+    await_text(manager, "service ps --no-trunc renamed", "shoal service accept-data renamed");
+    assert_eq!(starts(), 0);
+
+    run(manager, "service accept-data -q renamed");
+    assert!(running(manager, "renamed", "Node") == "h2" && starts() > 0);
+    run(manager, "service accept-data -q --node h1 renamed");
+    assert_eq!(running(manager, "renamed", "Node"), "h1");
+}
+
+#[test]
+fn volumes_stay_with_their_slots_through_drains_losses_and_removals() {
+    let lab = lab();
+    let manager = lab.host(1);
+    let directory = |host: usize, name: &str| lab.host(host).data_dir().join("volumes").join(name);
+    let starts = |host: usize, name: &str| {
+        let text = fs::read_to_string(directory(host, name).join("_data/starts"));
+        text.unwrap_or_default().lines().count()
+    };
+
+    let slotted = "--name kv --replicas 2 --mount source=kv-{{.Task.Slot}},target=/data";
+    create_on_worker(manager, slotted);
+    run(manager, "node drain h2");
+    let have_moved = || Ok([starts(1, "kv-1"), starts(1, "kv-2")] == [2, 2]);
+    eventually("both replicas on their data", LONG, have_moved).unwrap();
+    run(manager, "node update --availability active h2");
+
+    run(manager, "service rm kv");
+    let pinned = "-d --name other --constraint node.hostname==h2";
+    let refused = create(manager, "-d --name kv --mount source=fresh,target=/data");
+    assert_fails(&refused, &["volume kv-1 on h1", "shoal.leave-data=kv-1"]);
+    run(
+        manager,
+        &format!("run --rm -v filled:/data {MACHINE_MOUNT} {MACHINE_IMAGE} /usr/bin/touch /data/x"),
+    );
+    let options = format!("{pinned} --mount source=filled,target=/data");
+    eventually("the node's report", LONG, || {
+        let refused = create(manager, &options).err.contains("h1 has an unused volume filled");
+        Ok(refused || manager.run("service rm other").is_err())
+    })
+    .unwrap();
+
+    let db = "--name db --mount source=db,target=/data";
+    create_on_worker(manager, db);
+    run(manager, "service stop -q db");
+    fs::rename(directory(2, "db"), lab.folder().join("away")).unwrap();
+    await_text(manager, "status", "missing");
+    run(manager, "service rm db");
+    lab.host(2).kill().unwrap();
+    run(manager, "node rm --force h2");
+    create(manager, &format!("-d {db}")).ok().unwrap();
+    await_text(manager, "status", "volume start db --accept-loss");
+    assert_eq!(starts(1, "db"), 0);
+    run(manager, "volume start db --accept-loss");
+    eventually("an empty start", LONG, || Ok(starts(1, "db") == 1)).unwrap();
+}
