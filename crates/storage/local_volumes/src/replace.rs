@@ -52,6 +52,11 @@ impl VolumeStore {
         self.changed.subscribe()
     }
 
+    /// Says that the contents of a volume may have changed.
+    pub fn notify_subscribers(&self) {
+        self.changed.send_replace(());
+    }
+
     /// Records that the volume's current directory holds the data of a cluster volume.
     pub fn mark(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
         self.write_mark(name, mark, |volume| volume.created_at_ms)

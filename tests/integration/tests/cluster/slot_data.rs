@@ -119,16 +119,13 @@ fn volumes_stay_with_their_slots_through_drains_losses_and_removals() {
     let pinned = "-d --name other --constraint node.hostname==h2";
     let refused = create(manager, "-d --name kv --mount source=fresh,target=/data");
     assert_fails(&refused, &["volume kv-1 on h1", "shoal.leave-data=kv-1"]);
-    run(
-        manager,
-        &format!("run --rm -v filled:/data {MACHINE_MOUNT} {MACHINE_IMAGE} /usr/bin/touch /data/x"),
-    );
+    let fill =
+        ["run", "--rm", "-v", "filled:/data", MACHINE_MOUNT, MACHINE_IMAGE, "/bin/bash", "-c"];
+    manager.shoal(&[&fill[..], &["printf %0777d 0 >/data/rows"]].concat()).unwrap().ok().unwrap();
     let options = format!("{pinned} --mount source=filled,target=/data");
-    eventually("the node's report", LONG, || {
-        let refused = create(manager, &options).err.contains("h1 has an unused volume filled");
-        Ok(refused || manager.run("service rm other").is_err())
-    })
-    .unwrap();
+    // A size shows that the node has reported since the container wrote its file.
+    await_text(manager, "volume ls --cluster", "777B");
+    assert_fails(&create(manager, &options), &["h1 has an unused volume filled", "volume move"]);
 
     let db = "--name db --mount source=db,target=/data";
     create_on_worker(manager, db);

@@ -51,6 +51,10 @@ impl Container {
         };
         if let Some(runtime) = self.runtime.upgrade().filter(|_| self.exec_parent.is_none()) {
             runtime.holders.note_phase(self);
+            // It may have filled a volume for a service that is about to be created.
+            if next.has_ended() && !self.record.volumes.is_empty() {
+                runtime.volumes.notify_subscribers();
+            }
         }
         match (&self.exec_parent, &next) {
             (Some(container), Phase::Exited(exit)) => {
