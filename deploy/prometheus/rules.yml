@@ -161,7 +161,7 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "The backups of {{ $labels.object }} are on the same disk as its data"
+          summary: "The backups of {{ $labels.object }} miss its data, or are on the same disk"
       - alert: ShoalTiedToNode
         expr: max by (job, object) (shoal_problem{kind="tied-to-node"}) > 0
         for: 30s

@@ -123,6 +123,13 @@ pub struct TaskDescription {
     pub stop_grace: Option<Millis>,
 }
 
+/// An anonymous volume that has the data which was meant for one of a task's own mounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotVolume {
+    pub target: String,
+    pub name: String,
+}
+
 /// An image that this node has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageRecord {
@@ -242,6 +249,8 @@ pub enum RuntimeError {
     NoContainer { id: String },
     #[error("no such container: exec instance {id}")]
     NoExec { id: String },
+    #[error("get {name}: no such volume")]
+    NoVolume { name: String },
     /// The container exists, but this path in it does not.
     #[error("no such container: path {path} in container {container}")]
     NoFile { path: String, container: String },
@@ -420,6 +429,28 @@ pub trait ContainerBackend: Send + Sync + 'static {
     fn wait_for_holder(&self, _id: &str, _holder: &DataHolder) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
+
+    /// Returns the container's anonymous volumes that the next task of its slot gets too.
+    fn slot_volumes(&self, _id: &str) -> impl Future<Output = Vec<SlotVolume>> + Send {
+        std::future::ready(Vec::new())
+    }
+
+    /// Waits until [`Self::slot_volumes`] differs from `known`, and returns it.
+    fn wait_for_slot_volumes(
+        &self,
+        _id: &str,
+        _known: &[SlotVolume],
+    ) -> impl Future<Output = Vec<SlotVolume>> + Send {
+        std::future::pending()
+    }
+
+    /// `true` if a slot's anonymous volume is missing, and wasn't removed on purpose.
+    fn is_slot_volume_lost(&self, _name: &str) -> bool {
+        false
+    }
+
+    /// Keeps the service's next task from getting these volumes. They then expire like any other.
+    fn leave_slot_volumes(&self, _service: &str, _names: &[&str]) {}
 
     /// Prepares the container; does nothing when it is there already.
     fn create(

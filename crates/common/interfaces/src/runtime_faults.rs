@@ -69,6 +69,7 @@ impl FaultStyle {
             | RuntimeError::ImageDenied { .. }
             | RuntimeError::NoContainer { .. }
             | RuntimeError::NoExec { .. }
+            | RuntimeError::NoVolume { .. }
             | RuntimeError::NoFile { .. }
             | RuntimeError::Classified { cause: StepCause::DownloadMissing, .. } => {
                 ErrorCode::NotFound

@@ -87,6 +87,8 @@ pub(crate) struct SharedAcrossRuns {
     pub(crate) layer_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while its output is sent to a log driver.
     pub(crate) forwarding: tokio::sync::Mutex<()>,
+    /// Held while its anonymous volumes are searched for data.
+    pub(crate) volume_check: Arc<tokio::sync::Mutex<()>>,
     /// See [`crate::ContainerRuntime::fail_on_exit`].
     pub(crate) fails_on_exit: std::sync::atomic::AtomicBool,
     /// Held while its settings are written.

@@ -33,6 +33,7 @@ use crate::sandbox::rejection;
 use crate::spec::{
     MountPlan, MountSources, ProcessConfig, ResolvedSpec, SpecContext, build_spec, resolve_process,
 };
+use crate::task_volumes::add_image_volumes;
 use crate::volume::recorded_volume;
 use crate::{Inner, etc_files, image_labels, seccomp};
 
@@ -49,22 +50,23 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     let program = resolve_process(&config, &image_config)?;
     let sources = NodeSources { inner, layers: RefCell::new(image.layers.clone()) };
     let dir = inner.container_dir(&config.id);
-    let mounts = MountPlan::new(&config, &dir, &program.volumes, &sources)?;
+    let mut mounts = MountPlan::new(&config, &dir, &sources)?;
+    let inherited = add_image_volumes(inner, &config, &program.volumes, &mut mounts, &sources)?;
     let mut record = ContainerRecord {
         layers: sources.layers.take(),
         ..new_record(inner, &config, &image, &program, &mounts)
     };
     record.shown.task_volumes = task_volumes(inner, &mounts);
 
-    let own_volumes = record.own_volumes.clone();
     let written = build_and_write(inner, &config, &image, &program, &record, mounts);
     if written.is_err() {
-        own_volumes.iter().for_each(|name| {
+        record.own_volumes.iter().filter(|name| !inherited.contains(name)).for_each(|name| {
             drop(inner.volumes.remove_unused(name, DeletionPermit::named_by_user()))
         });
     }
     written?;
-    inner.add(record);
+    inner.add(record.clone());
+    inner.record_origins(&record, &config.spec.mounts);
     Ok(())
 }
 
@@ -147,6 +149,7 @@ pub(crate) fn build(
         swap_limit: inner.features().swap_limit,
         unified: inner.cgroups.is_unified(),
     };
+    let inner_directories = mounts.inner_directories.clone();
     let mut resolved = build_spec(config, program, &place, mounts)?;
     if inner.features().drop_unsupported(&mut resolved.config.linux.resources) {
         tracing::warn!(
@@ -159,7 +162,8 @@ pub(crate) fn build(
         CdiDevices::read(&inner.options.cdi_dirs)
             .inject(&config.spec.host.device_requests, &mut resolved.config)?;
     }
-    let launch = build_launch(inner, config, layers, program, record, &resolved)?;
+    let mut launch = build_launch(inner, config, layers, program, record, &resolved)?;
+    launch.more.inner_directories = inner_directories;
     Ok((launch, resolved.config))
 }
 
@@ -179,6 +183,11 @@ impl MountSources for NodeSources<'_> {
         let wanted = recorded_volume(name.map_or_else(random_name, str::to_owned), options);
         let volume =
             self.inner.volumes.get_or_create(&Volume { anonymous: name.is_none(), ..wanted })?;
+        if volume.is_expiring() {
+            // A service now uses it as a named volume, so it must outlast that service's tasks.
+            let step = io_failed("cannot update a volume's record", self.inner.volumes.dir());
+            self.inner.volumes.update_origin(&volume.name, |task| *task = None).map_err(step)?;
+        }
         self.inner.volumes.mount(&volume)?;
         let path = self.inner.volumes.path(&volume.name);
         Ok((volume.name, path))

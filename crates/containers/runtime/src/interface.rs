@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use interfaces::runtime::{
     BoxStream, ContainerBackend, ContainerConfig, ContainerObservation, ContainerState,
     DirectoryUse, HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions,
-    MountedSecretOrConfig, PullItem, RegistryAuth, RuntimeError, StepCause,
+    MountedSecretOrConfig, PullItem, RegistryAuth, RuntimeError, SlotVolume, StepCause,
 };
 use interfaces::runtime_errors::{blocking, io_failed};
 use shim::preflight::StartProblem;
@@ -68,6 +68,22 @@ impl ContainerBackend for ContainerRuntime {
 
     async fn wait_for_holder(&self, id: &str, holder: &interfaces::runtime::DataHolder) {
         self.inner.holders.wait_for_change(id, holder).await;
+    }
+
+    async fn slot_volumes(&self, id: &str) -> Vec<SlotVolume> {
+        self.inner.slot_volumes(id).await.unwrap_or_default()
+    }
+
+    async fn wait_for_slot_volumes(&self, id: &str, known: &[SlotVolume]) -> Vec<SlotVolume> {
+        self.inner.wait_for_slot_volumes(id, known).await
+    }
+
+    fn leave_slot_volumes(&self, service: &str, names: &[&str]) {
+        self.inner.leave_slot_volumes(service, names);
+    }
+
+    fn is_slot_volume_lost(&self, name: &str) -> bool {
+        self.inner.volumes.is_lost(name)
     }
 
     fn pull_image(

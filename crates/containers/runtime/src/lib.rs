@@ -49,6 +49,7 @@ mod shim_binary;
 mod spec;
 mod standalone;
 mod storage_mode;
+mod task_volumes;
 mod update;
 mod usage;
 mod volume;
@@ -79,7 +80,6 @@ pub use registry::{LAYERS_MAX, Mirror, RemoteImage, SearchResult, too_many_layer
 use shim::cgroup::Cgroups;
 pub use shim::proto::{AttachOptions, HealthReport};
 use tokio::sync::OwnedMutexGuard;
-use types::last_copy::DeletionPermit;
 
 pub use crate::attach::{InputWriter, OutputReader, StreamEvent};
 use crate::container::{Container, Phase};
@@ -154,6 +154,7 @@ struct Inner {
     volumes: Arc<VolumeStore>,
     plugin_volumes: PluginVolumes,
     holders: holders::DataHolders,
+    task_volumes: task_volumes::TaskVolumes,
     execs: ExecTable,
     events: Events,
     features: OnceLock<HostFeatures>,
@@ -320,6 +321,7 @@ impl Inner {
             volumes,
             plugin_volumes,
             holders: holders::DataHolders::default(),
+            task_volumes: task_volumes::TaskVolumes::default(),
             execs: ExecTable::default(),
             options,
             binary: Arc::new(binary),
@@ -361,6 +363,7 @@ impl Inner {
             tracing::warn!(%error, "cannot link the containers' logs for log collectors");
         }
         found.iter().for_each(|container| self.docker_log_links.describe(&container.record));
+        self.adopt_task_volumes(&found);
         Ok(found)
     }
 
@@ -498,19 +501,10 @@ impl Inner {
         self.options.run_dir.join(CONTAINERS_DIR).join(id)
     }
 
-    /// Releases the volumes of a removed container. Its anonymous volumes are removed, and the
-    /// others are unmounted unless another container uses them.
+    /// Releases the volumes of a removed container. Its named volumes are unmounted unless another
+    /// container uses them.
     fn release_volumes(&self, record: &ContainerRecord) {
-        for name in record.own_volumes.iter().filter(|name| !self.volumes.is_from_plugin(name)) {
-            if let Err(error) = self.volumes.remove_blocking(name, DeletionPermit::named_by_user())
-            {
-                tracing::warn!(
-                    volume = %name,
-                    %error,
-                    "cannot remove a container's anonymous volume"
-                );
-            }
-        }
+        self.release_own_volumes(record);
         for name in record.volumes.iter().filter(|name| self.user_of_volume(name).is_none()) {
             self.volumes.unmount(name);
         }

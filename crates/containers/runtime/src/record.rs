@@ -32,7 +32,7 @@ pub(crate) struct ContainerRecord {
     pub(crate) created_at_ms: u64,
     #[serde(default, skip_serializing_if = "DisplayInfo::is_empty")]
     pub(crate) shown: DisplayInfo,
-    /// Its named volumes, and the anonymous ones that are removed with it.
+    /// Its named volumes, and the anonymous ones that are released with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) volumes: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

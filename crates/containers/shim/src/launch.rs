@@ -73,6 +73,8 @@ pub struct LaunchExtras {
     #[serde(skip_serializing_if = "is_default")]
     pub volumes: Vec<VolumeSetup>,
     #[serde(skip_serializing_if = "is_default")]
+    pub inner_directories: Vec<InnerDirectory>,
+    #[serde(skip_serializing_if = "is_default")]
     pub images: Vec<ImageMount>,
     #[serde(skip_serializing_if = "is_default")]
     pub shared: Vec<SharedSource>,
@@ -124,6 +126,18 @@ pub struct VolumeSetup {
     pub subpath: PathBuf,
     #[serde(skip_serializing_if = "is_default")]
     pub at: PathBuf,
+}
+
+/// A `VOLUME` of the image that is just a directory in one of the user's mounts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InnerDirectory {
+    /// The mount's source on the host, and the part of it that is mounted.
+    pub source: PathBuf,
+    pub subpath: PathBuf,
+    /// The directory's path in the mount, and in the container.
+    pub below: PathBuf,
+    pub target: PathBuf,
 }
 
 /// An image whose layers are mounted at `at`, so that the container can see it.

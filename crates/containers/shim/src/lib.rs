@@ -23,6 +23,7 @@ pub mod cgroup;
 pub mod executor;
 pub mod files;
 mod hard_links;
+mod inner_directories;
 pub mod launch;
 pub mod launcher;
 pub mod logfile;

@@ -142,11 +142,14 @@ fn prepare_files(
         let rootfs = mount_root(launch, &own, dir).map_err(root_step)?;
         volumes::mount_images(dir, &launch.layers_dir, &launch.more.images)
             .map_err(step("cannot mount an image"))?;
-        return complete_config(config, launch, &rootfs, &launch.more.volumes);
+        let config = complete_config(config, launch, &rootfs, &launch.more.volumes)?;
+        let image = Root::open(&rootfs).map_err(root_step)?;
+        crate::inner_directories::create_missing(&image, &launch.more.inner_directories);
+        return Ok(config);
     };
 
     // An idmapped root would show the wrong owners, and none at all above the namespace's range.
-    if launch.more.volumes.iter().any(|volume| volume.fill) {
+    if launch.more.volumes.iter().any(|it| it.fill) || !launch.more.inner_directories.is_empty() {
         view::fill_volumes(dir, launch).map_err(step("cannot prepare a volume"))?;
     }
     let filled = |volume: &VolumeSetup| VolumeSetup { fill: false, ..volume.clone() };

@@ -130,7 +130,9 @@ pub fn fill_volumes(dir: &Path, launch: &LaunchRecord) -> io::Result<()> {
         let root = Root::open(&mount_root(launch, &scratch(dir)?, dir)?)?;
         // A subpath is mounted only for a run.
         let unmounted = |volume: &VolumeSetup| VolumeSetup { at: PathBuf::new(), ..volume.clone() };
-        volumes::prepare(&root, &launch.more.volumes.iter().map(unmounted).collect::<Vec<_>>())
+        volumes::prepare(&root, &launch.more.volumes.iter().map(unmounted).collect::<Vec<_>>())?;
+        crate::inner_directories::create_missing(&root, &launch.more.inner_directories);
+        Ok(())
     })
 }
 

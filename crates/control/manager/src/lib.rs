@@ -25,6 +25,7 @@ pub mod relay;
 pub mod request_limits;
 mod server;
 mod set_aside;
+mod volume_users;
 
 pub use api::{ClusterApi, ClusterEventLog, ClusterRequest, Freshness, LogBroker, new_unlock_key};
 pub use ca::{CertificateSigner, SignedCertificate, SuppliedCa, replace_ca};

@@ -129,7 +129,7 @@ impl NetworkConnector<'_> {
         }
     }
 
-    fn check_leads(&self) -> Result<(), Fault> {
+    pub(crate) fn check_leads(&self) -> Result<(), Fault> {
         let leadership = self.store.leadership().borrow().clone();
         match leadership.is_leader {
             true => Ok(()),

@@ -246,6 +246,15 @@ impl Dispatcher for DispatcherService {
         to_response(self.connections(node).find(request.get_ref()).await)
     }
 
+    async fn find_volume_users(
+        &self,
+        request: Request<v1::VolumeUsers>,
+    ) -> Result<Response<v1::VolumeUsers>, Status> {
+        let leads = self.connections(self.caller(&request)?).check_leads();
+        let view = self.managers.store.snapshot();
+        to_response(leads.and_then(|()| crate::volume_users::find(&view, request.into_inner())))
+    }
+
     async fn connect_task(
         &self,
         request: Request<v1::ConnectTaskRequest>,

@@ -78,7 +78,11 @@ pub fn is_volume_mounted(view: &Snapshot, name: &str) -> bool {
     view.services().any(|service| {
         volumes(&service.spec).any(|source| {
             let source = source.replace("{{.Service.Name}}", &service.spec.name);
-            source.split_once("{{").map_or(source == name, |(start, _)| name.starts_with(start))
+            let Some((start, template)) = source.split_once("{{") else { return source == name };
+            let end = template.rsplit_once("}}").map_or("", |(_, end)| end);
+            // No later task gets the volume that was named after an earlier one.
+            let is_per_task = template.contains(".Task.ID") || template.contains(".Task.Name");
+            !is_per_task && name.strip_prefix(start).is_some_and(|rest| rest.ends_with(end))
         })
     })
 }

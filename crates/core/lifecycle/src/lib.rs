@@ -10,6 +10,7 @@ pub mod host_ports;
 pub mod lease;
 pub mod plugin_mount;
 mod reporting;
+pub mod retention;
 pub mod shutdown;
 pub mod standalone;
 pub mod unlisted;

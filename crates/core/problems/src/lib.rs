@@ -9,6 +9,7 @@ mod csi;
 mod delivery;
 mod diagnosis;
 mod floating_ips;
+mod image_volumes;
 mod imports;
 mod maintenance;
 mod nodes;
@@ -347,6 +348,7 @@ fn add_services(view: &Snapshot, facts: &LiveFacts, now: Timestamp, found: &mut 
             found.extend(requests::failing(facts, service, &of_service));
             found.extend(of_service);
             found.extend(secret_drivers::failed_fetch(view, service));
+            found.extend(image_volumes::find(view, service));
             found.extend(delivery::overloaded(service, now));
         });
     }

@@ -13,12 +13,14 @@ use crate::{HandoverKind, NodeId, Volume};
 /// An occasion for destroying data, with the evidence that the caller has.
 #[derive(Clone, Copy, Debug)]
 pub enum Deletion<'a> {
-    /// A user named the data, as in `volume rm NAME`, or the container that owns an anonymous
-    /// volume.
+    /// A user named the data, as in `volume rm NAME`, or the standalone container that owns an
+    /// anonymous volume.
     NamedByUser,
+    /// The anonymous volume of a task that is gone. It is not its slot's data.
+    TaskVolume(Expiry),
     /// `volume prune`, which names nothing.
     Prune {
-        /// A service follows the volume, even if it has no task at the moment.
+        /// A service follows or mounts the volume, even if it has no task at the moment.
         is_followed: bool,
         is_retained: bool,
     },
@@ -52,6 +54,17 @@ pub enum Deletion<'a> {
         /// The cluster has continued without this log, and is known to have its committed entries.
         is_replaced: bool,
     },
+}
+
+/// Why the anonymous volume of a former task is not retained, or no longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// The task has written nothing to it on this node's disk.
+    NoData,
+    Age,
+    /// Its slot or its node has too many.
+    Count,
+    DiskSpace,
 }
 
 /// Proof that [`check`] allowed a deletion.
@@ -105,6 +118,7 @@ pub fn check(deletion: Deletion<'_>) -> Result<DeletionPermit, LastCopyError> {
         Deletion::Sync { is_same_volume: false } => Err(LastCopyError::OtherData),
         Deletion::RaftLog { is_forced: false, is_replaced: false } => Err(LastCopyError::OnlyLog),
         Deletion::NamedByUser
+        | Deletion::TaskVolume(_)
         | Deletion::Prune { .. }
         | Deletion::FormerPrimary { .. }
         | Deletion::FormerStandby { .. }

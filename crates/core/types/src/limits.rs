@@ -126,6 +126,12 @@ pub const DESCRIBED_VOLUMES_MAX: usize = 100;
 pub const REMOVE_DOWN_NODES_MIN: Millis = Millis::from_secs(10);
 /// Nodes that keep a copy of an image that is in no registry, so that it survives the loss of one.
 pub const IMAGE_REPLICAS: usize = 2;
+/// How long a node retains an anonymous volume that a former task has written to.
+pub const TASK_VOLUME_RETENTION: Millis = Millis::from_secs(7 * 86_400);
+/// Retained anonymous volumes on one node. The oldest are deleted first.
+pub const TASK_VOLUMES_RETAINED_MAX: usize = 1_000;
+/// Names in one of a prune's questions to the leader; each is compared with every service.
+pub const VOLUME_USERS_ASKED_MAX: usize = 100;
 /// Volumes in the report of one node; it is sent up to once a second.
 pub const REPORTED_VOLUMES_MAX: usize = 10_000;
 /// Volumes of one node that get replication or backups while no service mounts them. Each is a

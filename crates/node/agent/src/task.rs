@@ -4,10 +4,12 @@
 //! until they succeed.
 
 mod bind_sources;
+mod connections;
 mod csi;
 mod directories;
 mod files;
 mod holders;
+mod image_volumes;
 mod predecessors;
 mod report;
 mod volumes;
@@ -222,17 +224,6 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.status.state < TaskState::Running && self.listening.is_awaited()
     }
 
-    /// Detects network connections that an earlier daemon was assigned but did not make.
-    async fn recover_connections(&mut self) {
-        if matches!(self.observed, TaskObservation::Running { .. }) {
-            let there = self.node.network.connections(&self.id()).await;
-            let wanted = &self.network.container.connected;
-            let same = there.len() == wanted.len()
-                && wanted.iter().all(|item| there.contains(&item.network));
-            self.unconnected = (!same).then_some(0);
-        }
-    }
-
     /// Finds the ports that an earlier daemon chose but did not get to report.
     async fn recover_ports(&mut self) {
         let is_made =
@@ -332,6 +323,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         config.spec.image = image;
         self.check_bind_sources(&mut config.spec.mounts).await?;
         csi::substitute(&mut config.spec, &mounted);
+        self.check_image_volumes()?;
         self.node.runtime.create(&config).await?;
 
         // An update stops the old task once this one is prepared.
@@ -486,35 +478,6 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// Connects and disconnects a running task's networks to match its assignment. Returns `false`
-    /// if the agent is gone.
-    async fn follow_connections(&mut self, failures: u32) -> bool {
-        let (number, connected) = self.connected.borrow_and_update().clone();
-        self.network_map.0 = self.network_map.0.max(number);
-        self.network.container.connected = connected;
-        let mut wanted = self.wanted.clone();
-        let attached = tokio::select! {
-            biased;
-            changed = wanted.changed() => return changed.is_ok(),
-            attached = self.attach() => attached,
-        };
-        let Err(error) = attached else {
-            self.unconnected = None;
-            return true;
-        };
-        tracing::warn!(task.id = %self.identity.id, %error, failures, "cannot connect task");
-        self.unconnected = Some(failures.saturating_add(1));
-        let wait = RETRY.millis_after(failures);
-        let at = Millis(self.node.clock.monotonic().0 + wait.0);
-        let mut connected = self.connected.clone();
-        tokio::select! {
-            biased;
-            changed = wanted.changed() => changed.is_ok(),
-            changed = connected.changed() => changed.is_ok(),
-            () = self.node.clock.sleep_until(at) => true,
-        }
-    }
-
     /// Waits for a new desired state or the container's exit. Returns `false` if the agent is gone.
     async fn wait(&mut self) -> bool {
         let id = self.id();
@@ -529,6 +492,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let renews = running && self.spec.container.files().any(|file| file.in_place);
         let isolated = self.spec.container.isolation_stop().filter(|_| running);
         let search = self.next_search();
+        let image_volumes = self.image_volumes_changed();
         tokio::select! {
             biased;
             changed = self.wanted.changed() => changed.is_ok(),
@@ -549,7 +513,14 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 self.unconnected = Some(0);
                 changed.is_ok()
             }
-            changed = self.bind_rules.changed(), if running => changed.is_ok(),
+            changed = self.bind_rules.changed(), if running => {
+                self.repeat_image_volumes().await;
+                changed.is_ok()
+            }
+            found = image_volumes, if running => {
+                self.report_image_volumes(found).await;
+                true
+            }
             findings = search, if running => {
                 self.report_findings(findings).await;
                 true

@@ -398,6 +398,17 @@ pub(crate) async fn find_network(
     .await
 }
 
+pub(crate) async fn find_volume_users(
+    tls: &Arc<NodeTls>,
+    managers: &[String],
+    request: &v1::VolumeUsers,
+) -> Result<v1::VolumeUsers, Fault> {
+    call_as_member(tls, managers, |channel| async move {
+        DispatcherClient::new(channel).find_volume_users(request.clone()).await
+    })
+    .await
+}
+
 /// Asks the leader to connect one of this node's tasks to a cluster network.
 pub(crate) async fn connect_task(
     tls: &Arc<NodeTls>,

@@ -42,6 +42,7 @@ mod swarm_dir;
 mod tcp_relays;
 mod udp_ports;
 mod unlock;
+mod volume_users;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -71,6 +72,7 @@ pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
 pub use restore::{RestoreMode, RestoreOutcome};
 pub use status::{MembershipStatus, StatusWatch};
 pub use swarm_dir::{SwarmDir, Verification};
+pub use volume_users::VolumeUsers;
 
 use incoming_calls::Handlers;
 use readdress::ManagerBinding;

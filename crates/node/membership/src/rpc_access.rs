@@ -50,6 +50,7 @@ const RPCS: &[(Access, &str, &[&str])] = &[
             "Heartbeats",
             "Managers",
             "FindNetwork",
+            "FindVolumeUsers",
             "ConnectTask",
             "DisconnectTask",
             "SetGuest",

@@ -14,6 +14,8 @@ use crate::Node;
 /// How often the node's description is refreshed.
 const DESCRIBE_PERIOD: Duration = Duration::from_secs(5);
 const DOCTOR_PERIOD: Duration = Duration::from_secs(60);
+/// How soon retained anonymous volumes give way when the disk fills up.
+const EXPIRY_PERIOD: Duration = Duration::from_secs(10);
 
 /// The background tasks of a [`Node`].
 pub struct NodeTasks {
@@ -67,6 +69,7 @@ impl NodeTasks {
             crate::plugins::restart_users_of_lost_volumes(Arc::clone(node)),
         );
 
+        tasks.spawn("task-volumes", expire_task_volumes(Arc::clone(node)));
         tasks.spawn("csi-orders", crate::csi_volumes::follow_orders(Arc::clone(node)));
         tasks.spawn("csi-drivers", node.csi.clone().watch_drivers());
         tasks.spawn("csi-mounts", node.csi.clone().run_workers());
@@ -105,6 +108,17 @@ async fn report_host_findings(node: Arc<Node>) {
             Err(error) => tracing::warn!(%error, "cannot check the host"),
         }
         clock::next_tick(DOCTOR_PERIOD).await;
+    }
+}
+
+async fn expire_task_volumes(node: Arc<Node>) {
+    loop {
+        clock::next_tick(EXPIRY_PERIOD).await;
+        let runtime = node.runtime.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || runtime.expire_task_volumes()).await
+        {
+            tracing::warn!(%error, "cannot check the retained volumes");
+        }
     }
 }
 
@@ -172,7 +186,10 @@ async fn refresh_description(node: Arc<Node>) {
 fn volume_names(node: &Node) -> Option<Vec<String>> {
     let volumes = node.runtime.volumes().list().ok()?.into_iter();
     let local = volumes.filter(|volume| {
-        !volume.anonymous && !volume.is_from_plugin() && !types::is_external_volume(&volume.options)
+        !volume.anonymous
+            && !volume.is_expiring()
+            && !volume.is_from_plugin()
+            && !types::is_external_volume(&volume.options)
     });
     let mut names: Vec<String> = local.map(|volume| volume.name).collect();
     names.sort();

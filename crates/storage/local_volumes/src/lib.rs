@@ -11,6 +11,7 @@ mod mount;
 mod plugin;
 mod replace;
 mod store;
+mod task_origin;
 mod tombstones;
 mod tracker;
 
@@ -18,4 +19,5 @@ pub use crate::identity::{DirectoryIdentity, VolumeDirError};
 pub use crate::plugin::{PluginVolumes, VolumeUse};
 pub use crate::replace::IdleCheck;
 pub use crate::store::{CONTENT_DIR, Volume, VolumeEvent, VolumeMark, VolumeStore};
+pub use crate::task_origin::{MountedDirectory, Overlap, TaskOrigin};
 pub use crate::tracker::{WriteWatch, mapped_files};

@@ -97,7 +97,21 @@ impl VolumeStore {
         check_idle: IdleCheck<'_>,
     ) -> io::Result<Option<String>> {
         let _guard = self.turn();
-        self.retain_locked(name, reason, check_idle)
+        self.retain_locked(name, name, reason, check_idle)
+    }
+
+    /// Like [`Self::retain`], for an anonymous volume. Its new name begins with `stem`.
+    pub fn retain_as(
+        &self,
+        name: &str,
+        stem: &str,
+        reason: &str,
+        check_idle: IdleCheck<'_>,
+    ) -> io::Result<Option<String>> {
+        let _guard = self.turn();
+        let volume = self.find(name).map_err(io::Error::other)?;
+        volume.iter().filter_map(Volume::tombstone).try_for_each(|id| self.add_tombstone(id))?;
+        self.retain_locked(name, stem, reason, check_idle)
     }
 
     /// Turns `staged`, a directory that contains [`CONTENT_DIR`], into a retained volume, and
@@ -135,7 +149,7 @@ impl VolumeStore {
         let volume = Volume { format: FORMAT, directory, ..volume };
         // Start with the step that can fail on a full disk.
         safefs::write_record(&staged.join(RECORD_FILE), &volume)?;
-        let kept = self.retain_locked(&volume.name, reason, check_idle)?;
+        let kept = self.retain_locked(&volume.name, &volume.name, reason, check_idle)?;
         if let Err(error) = self.rename_to(staged, &volume.name) {
             // Otherwise the next task would start with an empty volume.
             kept.iter().try_for_each(|kept| fs::rename(self.dir().join(kept), &volume_dir))?;
@@ -154,6 +168,7 @@ impl VolumeStore {
     fn retain_locked(
         &self,
         name: &str,
+        stem: &str,
         reason: &str,
         check_idle: IdleCheck<'_>,
     ) -> io::Result<Option<String>> {
@@ -166,7 +181,7 @@ impl VolumeStore {
         let volume = self.find(name).map_err(io::Error::other)?.unwrap_or_default();
         // A disk that a user mounted there has the data, and moves along with the rename.
         self.unmount(name);
-        let kept = self.retained_name(name);
+        let kept = self.retained_name(stem);
         self.rename_to(&volume_dir, &kept)?;
         (self.listener)(VolumeEvent::Removed(name.to_owned(), "local".to_owned()));
         let record = Volume { format: FORMAT, ..volume.into_retained(&kept, reason) };

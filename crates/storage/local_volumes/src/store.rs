@@ -24,6 +24,7 @@ use types::last_copy::DeletionPermit;
 
 use crate::identity::DirectoryIdentity;
 use crate::mount::check_options;
+use crate::task_origin::TaskOrigin;
 use crate::tracker::{WriteTracker, WriteWatch};
 
 /// The record of a volume on this node.
@@ -55,6 +56,9 @@ pub struct Volume {
     /// The store records this together with the mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<DirectoryIdentity>,
+    /// For a task's anonymous volume, even after it has been retained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskOrigin>,
 }
 
 impl Volume {
@@ -363,8 +367,8 @@ impl VolumeStore {
         let is_named = known.as_ref().is_some_and(|volume| !volume.anonymous);
         let driver = known.as_ref().map_or("local", Volume::driver_name).to_owned();
         // On a full disk the tombstone may fail, but the removal must still succeed.
-        if let Some(mark) = known.and_then(|volume| volume.mark)
-            && let Err(error) = self.add_tombstone(&mark.id)
+        if let Some(id) = known.as_ref().and_then(Volume::tombstone)
+            && let Err(error) = self.add_tombstone(id)
         {
             tracing::warn!(
                 volume = name,
@@ -374,7 +378,10 @@ impl VolumeStore {
         }
         // Remove the record first, so that leftovers from a crash don't count as a volume.
         let failed = io_failed("cannot remove the volume", &dir);
-        fs::remove_file(dir.join(RECORD_FILE)).map_err(&failed)?;
+        fs::remove_file(dir.join(RECORD_FILE)).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => RuntimeError::NoVolume { name: name.to_owned() },
+            _ => failed(error),
+        })?;
         self.drivers.lock().remove(name);
         // A failover must not wait while a large directory is deleted. This can fail on a full
         // disk.
@@ -435,6 +442,8 @@ mod tests {
         assert_eq!(store.list().unwrap().len(), 1, "what has no record is none");
         store.remove_blocking("data", DeletionPermit::named_by_user()).unwrap();
         assert!(store.list().unwrap().is_empty() && !store.path("data").exists());
+        let again = store.remove_blocking("data", DeletionPermit::named_by_user());
+        assert_eq!(again, Err(RuntimeError::NoVolume { name: "data".into() }));
         assert_eq!(store.find("../../etc").unwrap(), None);
     }
 

@@ -1,5 +1,5 @@
 //! Records which cluster volumes a user has removed on this node, as empty files named by volume
-//! ID.
+//! ID. A slot's anonymous volume has no such ID, and gets a tombstone with its name.
 //!
 //! The tombstone is written before the data is deleted. Data that is missing without a tombstone
 //! was therefore lost, and its standby must keep its copy.
@@ -10,7 +10,16 @@ use std::path::PathBuf;
 
 use types::VolumeId;
 
-use crate::{IdleCheck, VolumeStore};
+use crate::{IdleCheck, Volume, VolumeStore};
+
+impl Volume {
+    /// Returns the name of its tombstone, if the cluster may expect this volume to exist.
+    pub(crate) fn tombstone(&self) -> Option<&str> {
+        let was_slot_data = self.anonymous && self.task.iter().any(|task| task.was_slot_data);
+        let mark = self.mark.as_ref().map(|mark| mark.id.as_str());
+        mark.or(was_slot_data.then_some(self.name.as_str()))
+    }
+}
 
 impl VolumeStore {
     /// Like [`Self::retain`], but the cluster treats the volume as removed instead of lost.
@@ -31,6 +40,11 @@ impl VolumeStore {
         fs::create_dir_all(self.tombstones_dir())?;
         File::create(self.tombstones_dir().join(id))?;
         File::open(self.tombstones_dir())?.sync_all()
+    }
+
+    pub(crate) fn has_tombstone(&self, name: &str) -> bool {
+        types::validate_volume_name("name", name).is_ok()
+            && self.tombstones_dir().join(name).exists()
     }
 
     fn tombstones_dir(&self) -> PathBuf {

@@ -42,6 +42,7 @@ mod host_changes;
 mod hostile;
 mod idle;
 mod image_eviction;
+mod image_volumes;
 mod init_and_join;
 mod jobs;
 mod lab_command;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use docker_api::object::{FollowedVolume, NodeVolume, VolumesByNode};
+use docker_api::object::{FollowedVolume, NodeVolume, NodeVolumeTask, VolumesByNode};
 use docker_api::{ApiRequest, ApiResult, Body, HttpConnection};
 use futures::{Stream, StreamExt};
 use http::{Request, StatusCode};
@@ -76,7 +76,12 @@ pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> ApiRes
     let volumes = node.runtime.volumes().list().or_fault(FaultStyle::Node)?;
     Ok(docker_api::list(volumes.into_iter().map(move |volume| {
         let in_use = node.runtime.is_volume_used(&volume.name);
-        NodeVolume { name: volume.name, created: volume.created_at_ms, in_use }
+        let task = volume.task.filter(|_| volume.kept.is_none()).map(|task| NodeVolumeTask {
+            is_slot_data: task.is_known_as_slot_data(),
+            target: task.target.display().to_string(),
+            service: task.service,
+        });
+        NodeVolume { name: volume.name, created: volume.created_at_ms, in_use, task }
     })))
 }
 

@@ -12,6 +12,7 @@ mod history;
 mod plan;
 mod record;
 mod redeploy;
+mod remaining_data;
 mod rollback;
 mod sharing;
 mod status;
@@ -31,6 +32,7 @@ use serde_json::{Value as Json, json};
 
 use self::files::Files;
 pub(super) use self::plan::compare;
+use self::remaining_data::RemainingData;
 use super::{Failures, service, task};
 use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, Host, ListFilters, connect};
@@ -262,8 +264,12 @@ async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(
     }
 
     let mut stopped = Ok(());
+    let mut remaining = RemainingData::default();
     for kind in ["service", "secret", "config", "network"] {
         let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;
+        if kind == "service" {
+            remaining = RemainingData::find(daemon, &all).await;
+        }
         for item in &all {
             let line = format!("{kind} {}", plan::name_of(item));
             let id = plan::id_of(item);
@@ -278,6 +284,7 @@ async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(
         }
     }
     count += usize::from(record::remove(daemon, stack).await?);
+    remaining.show(&board);
     if count == 0 { Err(nothing_in(stack)) } else { stopped }
 }
 

@@ -48,6 +48,18 @@ pub struct NodeVolume {
     /// Milliseconds since 1970.
     pub created: u64,
     pub in_use: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub task: Option<NodeVolumeTask>,
+}
+
+/// Where a task has an anonymous volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NodeVolumeTask {
+    pub service: String,
+    pub target: String,
+    /// The slot's next task gets the volume too.
+    pub is_slot_data: bool,
 }
 
 /// A volume that services follow, and of which a node has the data or a copy.

@@ -3207,6 +3207,13 @@ pub struct TaskName {
     pub is_pre_deploy: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeUsers {
+    #[prost(string, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindNetworkRequest {
     #[prost(string, tag = "1")]
     pub r#ref: ::prost::alloc::string::String,
@@ -4299,6 +4306,28 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportImage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns those of the volumes that a service mounts, and those of the services that exist.
+        pub async fn find_volume_users(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VolumeUsers>,
+        ) -> std::result::Result<tonic::Response<super::VolumeUsers>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/FindVolumeUsers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "FindVolumeUsers"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lines of a log subscription, pushed by a node.
         pub async fn publish_logs(
             &mut self,
@@ -4394,6 +4423,11 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::ImageReport>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Returns those of the volumes that a service mounts, and those of the services that exist.
+        async fn find_volume_users(
+            &self,
+            request: tonic::Request<super::VolumeUsers>,
+        ) -> std::result::Result<tonic::Response<super::VolumeUsers>, tonic::Status>;
         /// Lines of a log subscription, pushed by a node.
         async fn publish_logs(
             &self,
@@ -4819,6 +4853,49 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportImageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/FindVolumeUsers" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindVolumeUsersSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<T: Dispatcher> tonic::server::UnaryService<super::VolumeUsers>
+                    for FindVolumeUsersSvc<T> {
+                        type Response = super::VolumeUsers;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VolumeUsers>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::find_volume_users(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindVolumeUsersSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -172,7 +172,7 @@ fn prepare(inner: &Arc<Inner>, step: &BuildStepConfig) -> Result<Container, Runt
     create_writable_layer(&dir, &config, &record)?;
     etc_files::write_all(&dir, &config, "").map_err(&failed)?;
     let program = resolve_process(&config, &<_>::default())?;
-    let mounts = MountPlan::new(&config, &dir, &[], &StepSources { inner, step })?;
+    let mounts = MountPlan::new(&config, &dir, &StepSources { inner, step })?;
     let names = step.base.names();
     let init = dir.join(INIT_LAYER);
     let layers = [inner.images.layer_links(&names)?, vec![init.display().to_string()]].concat();

@@ -1,13 +1,13 @@
 //! Builds a container's mounts: Docker's defaults, bind mounts, volumes, tmpfs and image mounts.
 //!
 //! They are sorted by the depth of their targets. A mount that the service configures overrides a
-//! default or an image's `VOLUME` at the same path.
+//! default at the same path.
 
 use std::path::{Component, Path, PathBuf};
 
 use interfaces::runtime::{ContainerConfig, RuntimeError};
 use interfaces::runtime_errors::{invalid, io_failed, refused};
-use shim::launch::{ImageMount, SharedSource, VolumeSetup};
+use shim::launch::{ImageMount, InnerDirectory, SharedSource, VolumeSetup};
 use shim::oci::Mount as OciMount;
 use shim::secrets;
 use types::{BindOptions, FileReference, Mount, MountKind, TmpfsOptions, VolumeOptions};
@@ -34,11 +34,12 @@ pub(crate) trait MountSources {
 /// The mounts that a service configures, with the volumes and images that they use.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct MountPlan {
-    mounts: Vec<OciMount>,
+    pub(crate) mounts: Vec<OciMount>,
     pub(crate) volumes: Vec<VolumeSetup>,
+    pub(crate) inner_directories: Vec<InnerDirectory>,
     pub(crate) images: Vec<ImageMount>,
     pub(crate) shared: Vec<SharedSource>,
-    /// The named volumes. `anonymous` lists those that are removed with the container.
+    /// The named volumes. `anonymous` lists those that are released with the container.
     pub(crate) named: Vec<String>,
     pub(crate) anonymous: Vec<String>,
     /// Each mount of a volume, after that volume's name.
@@ -48,25 +49,36 @@ pub(crate) struct MountPlan {
 }
 
 impl MountPlan {
-    /// Plans the service's mounts, and then the image's `VOLUME` paths.
+    /// Plans the mounts that the user has configured.
     pub(crate) fn new(
         config: &ContainerConfig,
         dir: &Path,
-        data: &[PathBuf],
         sources: &dyn MountSources,
     ) -> Result<Self, RuntimeError> {
         let mut wanted = Self::default();
         for mount in &config.spec.mounts {
             wanted.add(mount, dir, sources)?;
         }
-        for path in data {
-            let is_taken = wanted.mounts.iter().any(|mount| mount.destination == *path);
-            if path.is_absolute() && !is_taken {
-                let target = path.display().to_string();
-                wanted.add(&Mount { target, ..Mount::default() }, dir, sources)?;
-            }
-        }
         Ok(wanted)
+    }
+
+    /// Adds an anonymous volume: the one with this name, or else a new one.
+    pub(crate) fn add_anonymous(
+        &mut self,
+        target: &Path,
+        name: Option<&str>,
+        dir: &Path,
+        sources: &dyn MountSources,
+    ) -> Result<(), RuntimeError> {
+        let source = name.unwrap_or_default().to_owned();
+        let target = target.display().to_string();
+        self.add(&Mount { source, target, ..Mount::default() }, dir, sources)?;
+        self.anonymous.extend(name.and_then(|_| self.named.pop()));
+        Ok(())
+    }
+
+    pub(crate) fn add_tmpfs(&mut self, target: &Path, options: Vec<String>) {
+        self.push("tmpfs", "tmpfs".into(), target.to_owned(), options, false);
     }
 
     fn add(
@@ -435,8 +447,8 @@ pub(super) mod tests {
         ];
         let spec = ContainerSpec { mounts, ..ContainerSpec::default() };
         let config = ContainerConfig { spec, ..ContainerConfig::default() };
-        let data = ["/srv".into(), "/var/lib/x".into()];
-        let wanted = MountPlan::new(&config, Path::new("/c"), &data, &FakeSources).unwrap();
+        let mut wanted = MountPlan::new(&config, Path::new("/c"), &FakeSources).unwrap();
+        wanted.add_anonymous("/var/lib/x".as_ref(), None, "/c".as_ref(), &FakeSources).unwrap();
         assert_eq!((wanted.named.len(), wanted.anonymous.len()), (2, 1));
         let all = all_mounts(&config, Path::new("/c"), &wanted);
         let targets: Vec<String> =
@@ -472,7 +484,7 @@ pub(super) mod tests {
         }];
         let spec = ContainerSpec { mounts, ..ContainerSpec::default() };
         let config = ContainerConfig { spec, ..ContainerConfig::default() };
-        let error = MountPlan::new(&config, Path::new("/c"), &[], &FakeSources).unwrap_err();
+        let error = MountPlan::new(&config, Path::new("/c"), &FakeSources).unwrap_err();
         assert!(error.to_string().contains("bind source path does not exist: /no/such"));
     }
 

@@ -78,7 +78,7 @@ impl Draft {
         let own = standalone_record(inner, config, image)?;
         let program = program(container, &own)?;
         let sources = RecordedSources { inner, images: &own.images };
-        let wanted = MountPlan::new(container, &dir, &[], &sources)?;
+        let wanted = MountPlan::new(container, &dir, &sources)?;
         let mut record = ContainerRecord {
             format: if own.plugin_rootfs.is_some() { PLUGIN_FORMAT } else { STANDALONE_FORMAT },
             layers: own.images.values().flatten().cloned().collect(),

@@ -47,7 +47,7 @@ pub(super) fn prepare_run(
     let container = &config.container;
     let program = program(container, own)?;
     let sources = RecordedSources { inner, images: &own.images };
-    let wanted = MountPlan::new(container, dir, &[], &sources)?;
+    let wanted = MountPlan::new(container, dir, &sources)?;
     inner.volumes.mount_named(&wanted.named)?;
     let record = ContainerRecord {
         name: container.name.clone(),

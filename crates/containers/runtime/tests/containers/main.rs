@@ -25,6 +25,7 @@ mod security;
 mod standalone;
 mod standalone_files;
 mod support;
+mod task_volumes;
 mod transfer;
 mod user_namespaces;
 mod volumes;
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
         registry::TESTS,
         transfer::TESTS,
         volumes::TESTS,
+        task_volumes::TESTS,
         sandboxes::TESTS,
         user_namespaces::TESTS,
         standalone::TESTS,

@@ -5,7 +5,7 @@
 
 use state::Snapshot;
 use types::labels::LEAVE_DATA;
-use types::slot_data::{Binding, Data};
+use types::slot_data::{Binding, Data, SlotData};
 use types::{ErrorCode, Fault, Feature, LocalVolume, NodeId, Service, ServiceMode, Slot};
 
 use super::ServiceEdit;
@@ -41,6 +41,7 @@ pub(super) fn check(
     for had in earlier_data(before, after.view, edit, service) {
         let is_left = !may_leave(had.binding.data.name())
             && exists(before, &had.binding.data)
+            && !replaces_image_volume(edit.before, service, &had)
             && is_left_for_nothing(after, edit.before, new, &had);
         if is_left {
             return Err(left_data(before.view, new, &had));
@@ -105,6 +106,19 @@ fn exists(before: VolumeInput<'_>, data: &Data) -> bool {
     report.is_none_or(|it| {
         it.volumes.named(name).is_some_and(has_files) || it.volumes.lacks_data(volume)
     }) || crate::group::tasks(before.view, volume).any(|task| task.status.ran_since.0 > 0)
+}
+
+/// `true` if the mount moves up to the image's `VOLUME` that had the data in its place. The label
+/// then only has to name that anonymous volume, so that the mount itself stays protected.
+fn replaces_image_volume(before: &Snapshot, service: &Service, had: &Had) -> bool {
+    let spec = &service.spec;
+    let mut all = before.slot_data(&had.owner, had.slot).into_iter().flat_map(SlotData::all);
+    all.any(|outer| {
+        let mount = spec.task.container.mount_at(&outer.target);
+        matches!(outer.data, Data::ImageVolume { .. })
+            && std::path::Path::new(&had.binding.target).starts_with(&outer.target)
+            && mount.is_some_and(|it| had.binding.data.is_source_of(it, &spec.name, had.slot))
+    })
 }
 
 /// `true` if the slot would find neither its data nor any other at that data's target.

@@ -38,6 +38,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             self.ensure_exited().await;
             self.add_last_writes(&mut status).await;
         }
+        self.add_image_volumes(&mut status).await;
 
         tracing::debug!(task.id = %self.identity.id, state = status.state.name(), "task updated");
         status.has_closed_connections = self.has_closed_connections(status.state).await;

@@ -47,6 +47,7 @@ const MESSAGES: &[(&str, Attack)] = &[
     ("Heartbeats", |scene| heartbeats(scene).boxed_local()),
     ("Managers", |scene| managers(scene).boxed_local()),
     ("FindNetwork", |scene| find_network(scene).boxed_local()),
+    ("FindVolumeUsers", |scene| find_volume_users(scene).boxed_local()),
     ("ConnectTask", |scene| connect_task(scene).boxed_local()),
     ("DisconnectTask", |scene| disconnect_task(scene).boxed_local()),
     ("SetGuest", |scene| set_guest(scene).boxed_local()),
@@ -297,6 +298,15 @@ async fn managers(scene: &mut Scene) {
 async fn find_network(scene: &mut Scene) {
     let request = v1::FindNetworkRequest { r#ref: "net".into() };
     scene.attacker.client().find_network(request).await.unwrap();
+}
+
+async fn find_volume_users(scene: &mut Scene) {
+    let ask =
+        |count| v1::VolumeUsers { volumes: vec!["unused".into(); count], services: Vec::new() };
+    let found = scene.attacker.client().find_volume_users(ask(1)).await.unwrap();
+    assert_eq!(found.into_inner(), v1::VolumeUsers::default());
+    let too_many = ask(types::limits::VOLUME_USERS_ASKED_MAX + 1);
+    scene.attacker.client().find_volume_users(too_many).await.unwrap_err();
 }
 
 async fn connect_task(scene: &mut Scene) {

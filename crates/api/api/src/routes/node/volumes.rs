@@ -1,6 +1,8 @@
 //! `/volumes`: this node's volumes, and on a manager the cluster's CSI volumes too. As in Docker, a
 //! name that both have means the local volume. A volume that a container uses can't be removed.
 
+mod prune;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,14 +15,14 @@ use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use types::labels::{LabelObject, respell};
-use types::last_copy::{self, Deletion, DeletionPermit};
+use types::last_copy::DeletionPermit;
 use types::{ErrorCode, Fault, Labels, PluginKind, VolumePolicy};
 
+pub(crate) use self::prune::prune;
 use super::{csi_volumes, run_to_completion, set_object_name};
 use crate::server::ApiServer;
 
 const FILTERS: &[&str] = &["dangling", "driver", "label", "name"];
-const PRUNE_FILTERS: &[&str] = &["all", "label", "label!"];
 
 pub(crate) fn to_api(node: &Node, volume: &Volume) -> Value {
     json!({
@@ -100,6 +102,9 @@ pub(crate) async fn get(server: ApiServer, request: ApiRequest) -> ApiResult {
         }
     };
     let mut shown = to_api(&node, &volume);
+    if volume.is_expiring() {
+        shown["Status"] = json!({ "Retained": volume.kept });
+    }
     if volume.is_from_plugin()
         && let Some((scope, status)) = node.runtime.plugin_volumes().describe(&volume).await
     {
@@ -217,9 +222,12 @@ async fn remove_local(node: Arc<Node>, volume: Volume, force: bool) -> ApiResult
         )));
     }
     let permit = DeletionPermit::named_by_user();
-    run_to_completion(async move { node.runtime.remove_volume(&volume, force, permit).await })
-        .await?;
-    Ok(docker_api::no_content())
+    let removal = async move { node.runtime.remove_volume(&volume, force, permit).await };
+    match run_to_completion(removal).await {
+        // Another request may have removed it meanwhile.
+        Err(fault) if !(force && fault.code == ErrorCode::NotFound) => Err(fault),
+        _ => Ok(docker_api::no_content()),
+    }
 }
 
 /// Removes a volume of an expired stack, unless its data may belong to anything else.
@@ -239,39 +247,4 @@ pub(crate) async fn remove_expired(node: Arc<Node>, request: ApiRequest) -> ApiR
         Some(volume) => remove_local(node, volume, request.query.flag("force")).await,
         None => Ok(docker_api::no_content()),
     }
-}
-
-/// As in Docker, removes anonymous volumes only, unless `all` is set or the API version is below
-/// 1.42.
-pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
-    let filters = request.query.filters(PRUNE_FILTERS)?;
-    let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
-    let mut removed = Vec::new();
-    let mut bytes = 0;
-    for volume in node.runtime.volumes().list().or_fault(FaultStyle::Node)? {
-        // While no manager is connected, any volume of the cluster may belong to a service.
-        let is_unknown = node
-            .status
-            .info_now()
-            .is_none_or(|facts| !facts.error.is_empty() || facts.member && !facts.connected);
-        let is_followed =
-            node.volumes.is_volume_followed(&volume.name) || is_unknown && volume.mark.is_some();
-        let deletion = Deletion::Prune { is_followed, is_retained: volume.kept.is_some() };
-        let Ok(permit) = last_copy::check(deletion) else { continue };
-        // A plugin's volume may be in use on other hosts.
-        let wanted = (all || volume.anonymous)
-            && !docker_import::is_being_imported(&node.runtime, &volume.name)
-            && !volume.is_from_plugin()
-            && filters.labels("label", &volume.labels)
-            && (filters.values("label!").is_empty() || !filters.labels("label!", &volume.labels));
-        if wanted && !node.runtime.is_volume_used(&volume.name) {
-            let size = node.runtime.volumes().size(&volume.name).await;
-            node.runtime.volumes().remove(&volume.name, permit).await.or_fault(FaultStyle::Node)?;
-            removed.push(volume.name);
-            bytes += size;
-        }
-    }
-    node.events.pruned("volume", bytes);
-    let report = json!({ "VolumesDeleted": removed, "SpaceReclaimed": bytes });
-    Ok(docker_api::pruned(&request, &removed, &report))
 }

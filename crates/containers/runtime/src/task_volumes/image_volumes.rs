@@ -1,0 +1,140 @@
+//! Decides what a new task gets at each `VOLUME` of its image.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use interfaces::runtime::{ContainerConfig, RuntimeError, StepCause};
+use interfaces::runtime_errors::io_failed;
+use local_volumes::{Overlap, TaskOrigin, Volume};
+use shim::launch::InnerDirectory;
+
+use super::layout::{Content, Layout};
+use super::origins::slot_of;
+use crate::Inner;
+use crate::spec::mounts::clean_path;
+use crate::spec::{MountPlan, MountSources};
+
+/// Adds the image's `VOLUME` paths to a plan that has the service's own mounts. Returns the volumes
+/// that the task takes over from its slot.
+///
+/// A `VOLUME` gets a new anonymous volume, unless the slot has data there or a writable mount
+/// covers it. For example, with a volume at `/var/lib/postgresql`, the `VOLUME` at
+/// `/var/lib/postgresql/data` is just a directory in it.
+pub(crate) fn add_image_volumes(
+    inner: &Inner,
+    config: &ContainerConfig,
+    declared: &[PathBuf],
+    plan: &mut MountPlan,
+    sources: &dyn MountSources,
+) -> Result<Vec<String>, RuntimeError> {
+    let dir = inner.container_dir(&config.id);
+    let mut declared: Vec<PathBuf> =
+        declared.iter().filter(|path| path.is_absolute()).map(|path| clean_path(path)).collect();
+    declared.sort();
+    declared.dedup();
+    if declared.is_empty() && inner.task_volumes.overlapping.lock().is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let layout = Layout::of_plan(inner, &dir, plan);
+    let (service, slot) = slot_of(&config.name, &config.labels);
+    let task = NewTask { inner, service, slot, layout: &layout, declared: &declared };
+    let inherited = task.inherit(&plan.named)?;
+    for (target, name) in &inherited {
+        plan.add_anonymous(target, Some(name), &dir, sources)?;
+    }
+
+    let is_free = |path: &&PathBuf| layout.at(path).is_none() && !inherited.contains_key(*path);
+    for path in declared.iter().filter(is_free) {
+        match layout.above(path).map(|(mount, below)| (&mount.content, below)) {
+            Some((Content::Data(outer) | Content::Scratch(outer), below)) => {
+                plan.inner_directories.push(InnerDirectory {
+                    source: outer.root.clone(),
+                    subpath: outer.subpath.clone(),
+                    below: below.to_owned(),
+                    target: path.clone(),
+                });
+            }
+            // A directory can't be prepared in a tmpfs that doesn't exist yet.
+            Some((Content::Memory(options), _)) => plan.add_tmpfs(path, options.clone()),
+            Some((Content::Fixed, _)) | None => plan.add_anonymous(path, None, &dir, sources)?,
+        }
+    }
+    Ok(inherited.into_values().collect())
+}
+
+struct NewTask<'a> {
+    inner: &'a Inner,
+    service: String,
+    slot: String,
+    layout: &'a Layout,
+    declared: &'a [PathBuf],
+}
+
+impl NewTask<'_> {
+    /// Returns the names of the slot's volumes by target. `named` are the service's own volumes.
+    fn inherit(&self, named: &[String]) -> Result<BTreeMap<PathBuf, String>, RuntimeError> {
+        let store = &self.inner.volumes;
+        let all = self.inner.overlapping_volumes();
+        let of_slot = all.iter().filter_map(|volume| Some((volume, volume.task.as_ref()?)));
+        let (own, others): (Vec<_>, Vec<_>) = of_slot
+            .filter(|(_, task)| task.slot == self.slot)
+            .partition(|(_, task)| task.service == self.service);
+
+        let mut inherited = BTreeMap::new();
+        for (volume, task) in &own {
+            if named.contains(&volume.name) {
+                let step = io_failed("cannot update a volume's record", store.dir());
+                store.update_origin(&volume.name, |task| *task = None).map_err(step)?;
+            } else if !inherited.contains_key(&task.target) && self.takes(volume, task)? {
+                inherited.insert(task.target.clone(), volume.name.clone());
+            }
+        }
+
+        // A service that was renamed finds its data by the mount that the data was meant for.
+        for (volume, task) in others {
+            let is_same_place = self.declared.contains(&task.target)
+                && self.layout.at(&task.target).is_none()
+                && self.layout.overlap(&task.target) == task.overlap;
+            let has_own = own.iter().any(|(_, own)| own.target == task.target);
+            if is_same_place && !has_own && store.is_slot_data(volume) {
+                inherited.entry(task.target.clone()).or_insert_with(|| volume.name.clone());
+            }
+        }
+        Ok(inherited)
+    }
+
+    /// `true` if the task gets this volume of its slot. Fails if a mount without the data would
+    /// take the volume's place.
+    fn takes(&self, volume: &Volume, task: &TaskOrigin) -> Result<bool, RuntimeError> {
+        let store = &self.inner.volumes;
+        if !store.is_slot_data(volume) {
+            return Ok(false);
+        }
+        let is_superseded_by = |overlap: &Overlap| store.supersedes(overlap, volume) == Some(true);
+
+        match self.layout.at(&task.target).map(|mount| &mount.content) {
+            None => Ok(self.layout.overlap(&task.target).is_some_and(|it| !is_superseded_by(&it))),
+            Some(Content::Data(directory))
+                if !is_superseded_by(&Overlap::Inside(directory.clone())) =>
+            {
+                Err(would_hide(&volume.name, &task.target))
+            }
+            Some(_) => {
+                self.inner.release_from_slot(&volume.name);
+                Ok(false)
+            }
+        }
+    }
+}
+
+fn would_hide(volume: &str, target: &Path) -> RuntimeError {
+    let problem = format!(
+        "the data in {} is in the anonymous volume {volume}, and not in the new mount there: scale \
+         the service to 0, then copy the files over, or delete them with \
+         `shoal volume rm {volume}`",
+        target.display()
+    );
+    let step = "cannot start without the slot's data";
+    RuntimeError::Classified { step, problem, cause: StepCause::InvalidMount }
+}

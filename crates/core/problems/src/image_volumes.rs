@@ -1,0 +1,49 @@
+//! The problem of a service whose data is in its image's `VOLUME`, instead of in its own mount.
+
+use std::path::Path;
+
+use state::Snapshot;
+use types::labels::LEAVE_DATA;
+use types::slot_data::{Binding, Data};
+use types::{Mount, Service};
+
+use crate::{Problem, ProblemKind, Subject};
+
+pub(crate) fn find(view: &Snapshot, service: &Service) -> Option<Problem> {
+    let spec = &service.spec;
+    let container = &spec.task.container;
+    let mounts = || container.mounts.iter().filter(|mount| mount.may_be_writable_data());
+    mounts().next()?;
+
+    // A stopped service has only its records, and a global one only its tasks.
+    let bound = view.slot_records_of(&spec.name).flat_map(|record| &record.bindings);
+    let active = view.tasks_of_service(service.id).filter(|task| task.is_active());
+    let mut all = bound.chain(active.flat_map(|task| task.status.written()));
+    all.find_map(|Binding { target, data }| {
+        let Data::ImageVolume { node, name: volume } = data else { return None };
+        let is_above = |mount: &&Mount| Path::new(target).starts_with(&mount.target);
+        let is_below = |mount: &&Mount| Path::new(&mount.target).starts_with(target);
+        let way = match mounts().filter(is_above).max_by_key(|mount| mount.target.len()) {
+            Some(Mount { source, target: top, .. }) => {
+                let below = Path::new(target).strip_prefix(top).ok()?.display();
+                format!("-v {source}:/to busybox cp -a /from/. /to/{below}`, and scale it up again")
+            }
+            None => format!(
+                "-v {}:/to busybox cp -a /from/. /to`, and deploy it with that mount at {target} \
+                 and the label {LEAVE_DATA}={volume}",
+                mounts().find(is_below)?.source
+            ),
+        };
+
+        let name = &spec.name;
+        let node = view.node_name(*node);
+        let message = format!(
+            "service {name} has its data in an anonymous volume at {target}, a VOLUME of its \
+             image: copies and backups miss it, and it can't leave {node}"
+        );
+        let hint = format!(
+            "scale the service to 0, on {node} run `shoal run --rm -v {volume}:/from {way}"
+        );
+        Some(Problem::new(ProblemKind::BackupAtRisk, Subject::service(service), message, hint))
+    })
+}

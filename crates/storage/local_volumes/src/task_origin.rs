@@ -1,0 +1,193 @@
+//! Records which task an anonymous volume was created for, and tells whether it holds data.
+//!
+//! The record outlives the task's container, so the node still knows what to do with the volume
+//! after a crash. All calls block.
+
+mod writes;
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+
+use nix::fcntl::OFlag;
+use safefs::Root;
+use serde::{Deserialize, Serialize};
+
+use self::writes::has_writes;
+use crate::store::{RECORD_FILE, Volume, VolumeStore};
+
+/// Where a task had an anonymous volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskOrigin {
+    pub service: String,
+    /// The slot's number, or the node's ID for a global service.
+    pub slot: String,
+    pub target: PathBuf,
+    /// The mount points inside the volume, relative to it. Creating them is not a write.
+    pub mount_points: Vec<PathBuf>,
+    /// Without this, the volume belongs to one task.
+    pub overlap: Option<Overlap>,
+    /// The user's mount had the data when it could last be read.
+    pub is_superseded: bool,
+    /// It has been its slot's data, so the managers may expect it.
+    pub was_slot_data: bool,
+}
+
+/// How the volume for an image's `VOLUME` may take the data that was meant for a user's mount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Overlap {
+    /// It hides this directory of the mount.
+    Inside(MountedDirectory),
+    /// These mounts are inside it.
+    Around(Vec<MountedDirectory>),
+}
+
+/// A directory in a volume or a bind mount's source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MountedDirectory {
+    pub root: PathBuf,
+    /// Containers can change this part, so it is only resolved beneath `root`.
+    pub subpath: PathBuf,
+}
+
+impl TaskOrigin {
+    /// The last result of [`VolumeStore::is_slot_data`], for callers that must not block.
+    #[must_use]
+    pub fn is_known_as_slot_data(&self) -> bool {
+        self.overlap.is_some() && self.was_slot_data && !self.is_superseded
+    }
+}
+
+impl Overlap {
+    #[must_use]
+    pub fn directories(&self) -> &[MountedDirectory] {
+        match self {
+            Self::Inside(directory) => std::slice::from_ref(directory),
+            Self::Around(directories) => directories,
+        }
+    }
+}
+
+impl Volume {
+    /// `true` for a task's anonymous volume that is retained until it expires.
+    #[must_use]
+    pub fn is_expiring(&self) -> bool {
+        self.task.is_some() && self.kept.is_some()
+    }
+
+    /// `true` if its files are in the store's own directory.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.options.is_empty() && !self.is_from_plugin()
+    }
+}
+
+impl VolumeStore {
+    /// Changes the record of a volume's task. Does nothing if the volume is gone.
+    pub fn update_origin(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut Option<TaskOrigin>),
+    ) -> io::Result<()> {
+        let _guard = self.turn();
+        let Some(before) = self.find(name).map_err(io::Error::other)? else { return Ok(()) };
+        let mut volume = before.clone();
+        change(&mut volume.task);
+        if volume == before {
+            return Ok(());
+        }
+
+        if volume.task.is_none() {
+            // It would otherwise still claim to expire, or be pruned as an anonymous volume.
+            volume.anonymous = false;
+            volume.kept = volume.kept.map(|_| "was a task's anonymous volume".to_owned());
+        }
+        safefs::write_record(&self.volume_dir(name)?.join(RECORD_FILE), &volume)
+    }
+
+    /// `true` unless the volume is known to have only the files that it got from its image.
+    #[must_use]
+    pub fn is_written(&self, volume: &Volume) -> bool {
+        let mount_points = volume.task.as_ref().map_or(&[][..], |task| &task.mount_points);
+        let found = Root::open(&self.path(&volume.name))
+            .and_then(|root| has_writes(&root, volume.created_at_ms, mount_points));
+        found.unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound)
+    }
+
+    /// `true` if the volume has the data that was meant for a user's mount.
+    ///
+    /// That is so once it has been written to, for as long as the mount doesn't get the data. For
+    /// example, PostgreSQL 18 writes next to a mount at `/var/lib/postgresql/data` and leaves that
+    /// empty. WordPress fills a mount at `wp-content`, so the code around it is not data.
+    #[must_use]
+    pub fn is_slot_data(&self, volume: &Volume) -> bool {
+        let Some(task) = volume.task.as_ref().filter(|_| volume.kept.is_none()) else {
+            return false;
+        };
+        let Some(overlap) = &task.overlap else { return false };
+        let is_superseded = self.supersedes(overlap, volume).unwrap_or(task.is_superseded);
+        let is_data = !is_superseded && (task.was_slot_data || self.is_written(volume));
+
+        if is_superseded != task.is_superseded || is_data && !task.was_slot_data {
+            let noted = self.update_origin(&volume.name, |task| {
+                if let Some(task) = task {
+                    task.is_superseded = is_superseded;
+                    task.was_slot_data |= is_data;
+                }
+            });
+            if let Err(error) = noted {
+                tracing::warn!(volume = volume.name, %error, "cannot update a volume's record");
+            }
+        }
+        is_data
+    }
+
+    /// `true` if the user's mount has the data, instead of `volume`. Returns `None` if that can't
+    /// be read, for example because a share isn't mounted.
+    #[must_use]
+    pub fn supersedes(&self, overlap: &Overlap, volume: &Volume) -> Option<bool> {
+        match overlap {
+            Overlap::Inside(directory) => match self.open_mounted(directory)? {
+                Ok(dir) => has_writes(&dir, volume.created_at_ms, &[]).ok(),
+                Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(false),
+            },
+            Overlap::Around(directories) => {
+                let empty: Vec<_> = directories.iter().map(|it| self.has_no_entries(it)).collect();
+                match empty.contains(&Some(true)) {
+                    true => Some(false),
+                    false => (!empty.contains(&None)).then_some(true),
+                }
+            }
+        }
+    }
+
+    fn has_no_entries(&self, directory: &MountedDirectory) -> Option<bool> {
+        match self.open_mounted(directory)? {
+            Ok(dir) => {
+                let entries = std::fs::read_dir(safefs::fd_path(&dir)).ok()?;
+                Some(entries.flatten().all(|entry| entry.file_name() == "lost+found"))
+            }
+            // A mounted file or socket was never meant to hold the data.
+            Err(error) => (error.kind() == io::ErrorKind::NotADirectory).then_some(false),
+        }
+    }
+
+    /// Returns `None` for a volume that is only mounted while it is in use, and isn't now.
+    fn open_mounted(&self, directory: &MountedDirectory) -> Option<io::Result<OwnedFd>> {
+        let volume = self.name_of(&directory.root).and_then(|name| self.find(&name).ok()?);
+        if volume.is_some_and(|it| !it.is_plain()) && !safefs::mount::is_mounted(&directory.root) {
+            return None;
+        }
+        let subpath = PathBuf::from(".").join(&directory.subpath);
+        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
+        Some(Root::open(&directory.root).and_then(|root| root.open_beneath(&subpath, flags)))
+    }
+
+    /// `true` if a slot's volume is gone, although neither a user nor this node has given it up.
+    #[must_use]
+    pub fn is_lost(&self, name: &str) -> bool {
+        matches!(self.find(name), Ok(None)) && !self.has_tombstone(name)
+    }
+}

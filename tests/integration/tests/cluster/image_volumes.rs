@@ -1,0 +1,120 @@
+//! Tests the data in an image's `VOLUME`, and what prune and `stack rm` leave of a service's data.
+
+use std::fs;
+
+use integration::steps::cli::{CREATE, run};
+use integration::{
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined,
+};
+
+const IMAGE: &str = "database:18";
+
+/// Gives every host an image with a `VOLUME` at `/pg`.
+fn import_database(lab: &Lab) {
+    import_machine(lab).unwrap();
+    let archive = lab.folder().join("machine.tar").display().to_string();
+    for host in lab.hosts() {
+        host.shoal(&["image", "import", "-c", "VOLUME /pg", &archive, IMAGE])
+            .unwrap()
+            .ok()
+            .unwrap();
+    }
+}
+
+fn create(manager: &Host, name: &str, options: &str, image: &str) {
+    let line = format!(
+        "{CREATE} --name {name} --no-resolve-image --stop-signal KILL --restart-delay 200ms \
+         {options} {MACHINE_MOUNT} {image} /bin/sleep 999"
+    );
+    run(manager, &line);
+}
+
+fn exec(manager: &Host, service: &str, script: &str) -> String {
+    manager.shoal(&["exec", service, "/bin/sh", "-c", script]).unwrap().ok().unwrap()
+}
+
+fn status(manager: &Host) -> String {
+    manager.attempt("status").unwrap().out
+}
+
+fn wait_for_no_containers(host: &Host) {
+    eventually("the containers to go", LONG, || Ok(run(host, "ps -aq").is_empty())).unwrap();
+}
+
+#[test]
+fn data_beside_its_mount_stays_with_the_slot_until_the_user_moves_it() {
+    let lab = joined(1, 1).unwrap();
+    let manager = lab.host(1);
+    let worker = lab.host(2);
+    import_database(&lab);
+    let options = "--constraint node.hostname==h2 --mount source=data,target=/pg/data";
+    create(manager, "db", options, IMAGE);
+    exec(manager, "db", "echo committed >/pg/rows");
+    eventually("the problem", LONG, || Ok(status(manager).contains("backups miss it"))).unwrap();
+
+    run(manager, "service scale -d db=0");
+    wait_for_no_containers(worker);
+    run(worker, "volume prune --all --force");
+    let volumes = run(worker, "volume ls -q");
+    let volume = volumes.lines().find(|name| *name != "data").unwrap();
+    let aside = worker.data_dir().join("aside");
+    let home = worker.data_dir().join("volumes").join(volume);
+    fs::rename(&home, &aside).unwrap();
+    run(manager, "service scale -d db=1");
+    eventually("the refusal", LONG, || {
+        Ok(run(manager, "service ps --no-trunc db").contains(&format!("{volume} with the data")))
+    })
+    .unwrap();
+    fs::rename(&aside, &home).unwrap();
+    manager.wait_for_running("db", 1, LONG).unwrap();
+    assert_eq!(exec(manager, "db", "cat /pg/rows").trim(), "committed");
+
+    // These are the steps that `status` names.
+    run(manager, "service scale -d db=0");
+    wait_for_no_containers(worker);
+    let mounts = format!("{MACHINE_MOUNT} -v {volume}:/from -v data:/to");
+    run(worker, &format!("run --rm {mounts} {MACHINE_IMAGE} /bin/cp -a /from/. /to"));
+    let moved = "--mount-rm /pg/data --mount-add source=data,target=/pg";
+    let label = format!("--label-add shoal.leave-data={volume}");
+    run(manager, &format!("service update -q --replicas 1 {moved} {label} db"));
+    assert_eq!(exec(manager, "db", "cat /pg/rows").trim(), "committed");
+    eventually("no problem", LONG, || Ok(!status(manager).contains("backups miss it"))).unwrap();
+}
+
+#[test]
+fn prune_spares_every_service_and_frees_what_a_removed_stack_has_left() {
+    let lab = joined(1, 1).unwrap();
+    let manager = lab.host(1);
+    let worker = lab.host(2);
+    import_database(&lab);
+    let stack = "--label com.docker.stack.namespace=shop --constraint node.hostname==h2";
+    let mounts = "--mount source=files,target=/a --mount source={{.Task.Slot}}-part,target=/b";
+    create(manager, "shop_web", &format!("{stack} --replicas 2 {mounts}"), MACHINE_IMAGE);
+    create(manager, "shop_log", &format!("{stack} --mode global --mount src=logs,dst=/a"), IMAGE);
+    exec(manager, "shop_log", "echo line >/pg/rows");
+
+    run(manager, "service scale -d shop_web=0");
+    eventually("the stop", LONG, || Ok(run(worker, "ps -aq").lines().count() == 1)).unwrap();
+    run(worker, "volume create unused");
+    let pruned = run(worker, "volume prune --all --force");
+    assert!(pruned.starts_with("Deleted Volumes:\nunused\n\n"), "{pruned}");
+
+    let said = manager.attempt("stack rm shop").unwrap().err;
+    assert!(said.contains("volume files") && said.contains("/pg in shop_log"), "{said}");
+    eventually("the retained volume", LONG, || {
+        Ok(run(manager, "volume ls --cluster").contains("was /pg in a task of shop_log"))
+    })
+    .unwrap();
+    assert!(run(worker, "volume prune --force").contains("-pg.kept-"));
+
+    manager.stop().unwrap();
+    let kept = worker.attempt("volume prune --all --force").unwrap();
+    assert!(kept.err.contains("kept all named volumes"), "{}", kept.err);
+    assert_eq!(run(worker, "volume ls -q"), "1-part\n2-part\nfiles\nlogs");
+    manager.start().unwrap();
+    eventually("the volumes to go", LONG, || {
+        run(worker, "volume prune --all --force");
+        Ok(run(worker, "volume ls -q").is_empty())
+    })
+    .unwrap();
+}
