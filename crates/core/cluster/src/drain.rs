@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use state::{RaftMember, SetAsideReasons, Snapshot};
-use types::{Node, ReasonCode, SharedImage, Task, Volume, VolumePhase};
+use types::{Node, ReasonCode, SharedImage, Task, TaskId, Volume, VolumePhase};
 
 use crate::down_nodes::sole_volumes;
 
@@ -19,6 +19,8 @@ pub struct DrainProgress<'a> {
     pub waiting: Vec<String>,
     /// The steps that can't finish until a user acts.
     pub blocked: Vec<String>,
+    /// The tasks that stay with data that can't move, each with its reason.
+    pub staying: Vec<(TaskId, String)>,
     /// What the cluster lacks while the host is off.
     pub warnings: Vec<String>,
 }
@@ -87,11 +89,12 @@ impl<'a> DrainProgress<'a> {
             let Some((service, anchor)) = service.zip(anchor) else { continue };
 
             let name = &service.spec.name;
-            self.blocked.push(format!(
+            let reason = format!(
                 "service {name} stays, because its {} can't move: {}",
                 anchor.data,
                 anchor.way_to_move(&service.spec)
-            ));
+            );
+            self.staying.push((task.id, reason));
         }
     }
 
@@ -254,7 +257,7 @@ mod tests {
     fn counts(view: &Snapshot, members: &[RaftMember]) -> [usize; 4] {
         let node = view.node(node_id("a")).unwrap();
         let facts = CopyFacts { has_data: true, has_other_standby: view.nodes().count() > 2 };
-        let DrainProgress { tasks, waiting, blocked, warnings } =
+        let DrainProgress { tasks, waiting, blocked, warnings, .. } =
             DrainProgress::of(view, node, members, |_| facts);
         [tasks.len(), waiting.len(), blocked.len(), warnings.len()]
     }

@@ -88,7 +88,7 @@ async fn wait(
             "the drain continues: see `shoal explain node {name}`, or cancel it with `shoal node \
              update --availability active {name}`"
         );
-        if last_unblocked.elapsed() >= BLOCKED_MAX {
+        if status.stuck || last_unblocked.elapsed() >= BLOCKED_MAX {
             return Err(CliError::failed(message).hint(hint));
         }
         if started.elapsed() >= args.wait_timeout.as_duration() {

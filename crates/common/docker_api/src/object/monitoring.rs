@@ -98,6 +98,9 @@ pub struct DrainStatus {
     pub waiting: Vec<String>,
     /// The steps that are making no progress.
     pub blocked: Vec<String>,
+    /// Nothing is left but tasks whose data can't move, so waiting doesn't help.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stuck: bool,
     /// What the cluster lacks while the host is off.
     pub warnings: Vec<String>,
 }

@@ -30,7 +30,8 @@ impl ClusterRequest {
 
         let set_aside = SetAsideReasons::blocking_moves(&self.view);
         let mut leaving = Vec::new();
-        for &task in progress.tasks.iter().filter(|it| !stays_with_data(&self.view, it)) {
+        let staying = std::mem::take(&mut progress.staying);
+        for &task in progress.tasks.iter().filter(|it| staying.iter().all(|(id, _)| *id != it.id)) {
             match set_aside.of(task.service).or_else(|| set_aside.of(node.id)) {
                 Some(reason) => {
                     let name = find::task_name(&self.view, task);
@@ -40,12 +41,19 @@ impl ClusterRequest {
             }
         }
 
+        let stuck = !staying.is_empty()
+            && leaving.is_empty()
+            && progress.waiting.is_empty()
+            && progress.blocked.is_empty();
+        progress.blocked.extend(staying.into_iter().map(|(_, reason)| reason));
+
         let tasks = leaving.into_iter().take(ITEMS_SHOWN).map(|it| task_status(&self.view, it));
         Some(DrainStatus {
             complete: progress.is_complete(),
             tasks_left: progress.tasks.len(),
             waiting: shortened(progress.waiting).into_iter().chain(tasks).collect(),
             blocked: shortened(progress.blocked),
+            stuck,
             warnings: shortened(progress.warnings),
         })
     }
@@ -56,19 +64,13 @@ impl ClusterRequest {
         let summary = match status.tasks_left {
             0 if status.complete => "it is drained: no tasks are left".to_owned(),
             0 => "it is still draining: don't switch it off yet".to_owned(),
-            count if due > self.api.now() => {
+            count if due > self.api.now() && !status.stuck => {
                 format!("it is drained: {count} tasks are left; they will be stopped at {due}")
             }
             count => format!("it is drained: {count} tasks are left"),
         };
         [&[summary][..], &status.waiting, &status.blocked, &status.warnings].concat()
     }
-}
-
-/// The drain reports such a task as blocked.
-fn stays_with_data(view: &Snapshot, task: &Task) -> bool {
-    let is_job = view.service(task.service).is_some_and(|it| it.spec.mode.is_job());
-    task.is_active() && !is_job && view.is_anchored(task)
 }
 
 fn shortened(mut items: Vec<String>) -> Vec<String> {
