@@ -126,15 +126,7 @@ impl Snapshot {
             }
             Change::AddAddressPools(pools) => self.add_pools(stamp, pools, events),
             Change::RotateNetworkKey { expect } => self.rotate_network_key(stamp, *expect, events),
-            Change::RaiseFormatLevel(level) => {
-                let had_slot_data = self.follows(Gate::SlotData);
-                self.with_cluster(stamp, events, |c| c.format_level = c.format_level.max(*level))?;
-                if !had_slot_data && self.follows(Gate::SlotData) {
-                    self.mark_upgraded_slots(stamp, events);
-                }
-                self.enforce_image_trust(events);
-                Ok(())
-            }
+            Change::RaiseFormatLevel(level) => self.raise_format_level(stamp, *level, events),
             Change::SetJoinTokens { worker, manager } => self.with_cluster(stamp, events, |c| {
                 c.worker_token.clone_from(worker);
                 c.manager_token.clone_from(manager);
@@ -255,6 +247,21 @@ impl Snapshot {
             c.spec.clone_from(spec);
             c.meta.spec_version = stamp.index;
         })
+    }
+
+    fn raise_format_level(
+        &mut self,
+        stamp: EntryStamp,
+        level: u32,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let had_slot_data = self.follows(Gate::SlotData);
+        self.with_cluster(stamp, events, |c| c.format_level = c.format_level.max(level))?;
+        if !had_slot_data && self.follows(Gate::SlotData) {
+            self.mark_upgraded_slots(stamp, events);
+        }
+        self.enforce_image_trust(events);
+        Ok(())
     }
 
     /// Does nothing if that phase is over, or another rotation has replaced this one.

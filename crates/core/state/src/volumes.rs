@@ -107,7 +107,7 @@ impl Snapshot {
         services.filter_map(|it| self.revision(it.id, it.revision)).all(|it| it.allows(node))
     }
 
-    /// The data that keeps a task of the volume on its node, so that the volume has to be there too.
+    /// The data that keeps a task of the volume on its node, and the volume with it.
     #[must_use]
     pub fn anchor_of_volume(&self, volume: &Volume) -> Option<crate::Anchor> {
         let tasks = self.placing_services(volume).flat_map(|it| self.tasks_of_service(it.id));

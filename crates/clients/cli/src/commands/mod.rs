@@ -32,6 +32,7 @@ pub(crate) mod port_forward;
 pub(crate) mod secret_and_config;
 pub(crate) mod service;
 mod service_change;
+mod service_data;
 mod service_history;
 pub(crate) mod service_logs;
 mod service_stats;

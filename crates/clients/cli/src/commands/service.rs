@@ -69,7 +69,7 @@ pub(crate) enum Command {
     ///
     /// A service with one replica only starts on the host directory that it has written to. This
     /// command restarts it on whatever is at that path now, even if that is empty.
-    AcceptData(AcceptData),
+    AcceptData(super::service_data::AcceptData),
     /// Recreate a service from its unknown tasks, after a restore or a forced cluster
     Adopt(super::swarm::backup::Adopt),
     /// Remove services
@@ -148,19 +148,6 @@ pub(crate) struct Switch {
 }
 
 #[derive(clap::Args, Debug)]
-pub(crate) struct AcceptData {
-    /// The node that has the service's directories now, if that is another one
-    #[arg(long, value_name = "NODE", conflicts_with = "path")]
-    node: Option<String>,
-    #[command(flatten)]
-    waiting: Waiting,
-    /// Service name or ID
-    service: String,
-    /// Accept only the directory at this path on the host
-    path: Option<String>,
-}
-
-#[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
     /// Service names or IDs
     #[arg(value_name = "SERVICE", required = true)]
@@ -192,7 +179,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         }
         Command::Restart(args) => restart(daemon, &args).await,
         Command::Rebalance(args) => rebalance(daemon, &args).await,
-        Command::AcceptData(args) => accept_data(daemon, args).await,
+        Command::AcceptData(args) => super::service_data::accept(daemon, args).await,
         Command::Adopt(args) => super::swarm::backup::adopt(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
         Command::Stats(args) => super::service_stats::run(daemon, &args).await,
@@ -487,7 +474,7 @@ fn set_stopped(spec: &mut ServiceSpec, stopped: bool) {
     spec::set_label(&mut spec.labels, types::labels::STOPPED, Some(&value));
 }
 
-async fn restart(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {
+pub(super) async fn restart(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {
     for name in &args.services {
         let hold = find(daemon, name).await.ok().and_then(|service| service.delivery.hold);
         if hold.is_some_and(|hold| hold.stable_version.is_some()) {
@@ -528,15 +515,6 @@ async fn switch(
         failures.collect(waited);
     }
     failures.finish()
-}
-
-async fn accept_data(daemon: &mut Daemon, args: AcceptData) -> Result<(), CliError> {
-    let AcceptData { service, path, node, waiting } = args;
-    let [name, path, node] = [Some(&service), path.as_ref(), node.as_ref()]
-        .map(|text| percent_encode(text.map_or("", String::as_str)));
-    let route = format!("/shoal/services/{name}/accept-data?path={path}&node={node}");
-    daemon.execute(Method::POST, &route).await?;
-    restart(daemon, &Switch { services: vec![service], waiting }).await
 }
 
 async fn rebalance(daemon: &mut Daemon, args: &Switch) -> Result<(), CliError> {

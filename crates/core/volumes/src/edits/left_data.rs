@@ -294,7 +294,7 @@ pub(super) fn directory_warnings(
     let paths = |service: &Service| {
         let spec = &service.spec;
         let all = spec.followed_directories(&spec.task.container, Slot::Replica(1).number());
-        let all = all.filter(|_| spec.mode == ServiceMode::Replicated(1));
+        let all = all.filter(|_| matches!(spec.mode, ServiceMode::Replicated(0 | 1)));
         Vec::from_iter(all.map(|(path, mount)| (path, mount.target.clone())))
     };
     let has_choice = crate::records::allowed_nodes(after, new).nth(1).is_some();

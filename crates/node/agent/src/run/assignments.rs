@@ -42,13 +42,7 @@ where
         let index = last.index;
         let full = last.full;
         let omission = if last.dismisses { Omission::NoRecord } else { Omission::Deletion };
-        let is_level_raised =
-            std::mem::replace(&mut session.has_lost_fields, !last.dismisses) && last.dismisses;
-        if is_level_raised {
-            Vec::from_iter(self.tasks.keys().copied())
-                .into_iter()
-                .for_each(|it| self.queue_report(it));
-        }
+        self.repeat_statuses_after_upgrade(last.dismisses);
         // A leader before release 0.5 doesn't say how far it is when the session starts.
         if (epoch, index) < (self.stored.epoch, self.stored.index) {
             tracing::warn!(raft.index = index, "rejected outdated assignments");
@@ -104,6 +98,16 @@ where
             self.send_heartbeat();
         }
         Ok(())
+    }
+
+    /// Reports every task again when the managers reach the format level that stores all fields.
+    fn repeat_statuses_after_upgrade(&mut self, is_upgraded: bool) {
+        let Connection::Up(session) = &mut self.connection else { return };
+        if std::mem::replace(&mut session.has_lost_fields, !is_upgraded) && is_upgraded {
+            for id in Vec::from_iter(self.tasks.keys().copied()) {
+                self.queue_report(id);
+            }
+        }
     }
 
     /// Adds one assignment to the batch. It takes effect once the batch is on disk.
