@@ -83,6 +83,12 @@ fn every_short_history_of_shared_data_keeps_the_guarantees() {
 }
 
 #[test]
+fn every_short_history_of_a_host_directory_keeps_the_guarantees() {
+    let timings: &[Timing] = if is_long_run() { &[Settled, Key, Key] } else { &[Settled, Key] };
+    explore(vec![Bound::new(vec![worlds::database_in_directory()], timings).deploying(FEW)]);
+}
+
+#[test]
 fn every_short_history_of_a_job_keeps_the_guarantees() {
     let all = Setup { mode: Mode::Job, ..Setup::DEFAULT }.behaviors();
     let runs = &[Behavior::Runs];
@@ -107,6 +113,7 @@ fn seeded_long_histories_keep_the_guarantees() {
     for seed in seeds.clone() {
         search.play_seed(seed, Vocabulary::OneService);
         search.play_seed(seed, Vocabulary::Everything);
+        search.play_seed_in(seed, worlds::random_with_directory);
     }
 
     println!("seeds {seeds:?}: {} histories, {} states", search.histories, search.states);

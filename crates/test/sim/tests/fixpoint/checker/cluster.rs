@@ -17,7 +17,7 @@ use types::{
 };
 
 use super::host::{Assignment, Container, Host, LocalTask, Power, Record};
-use super::setup::{IDLE_PORT, NODES, Origin, SERVICE, Setup, VOLUME, Version};
+use super::setup::{Data, IDLE_PORT, NODES, Origin, SERVICE, Setup, VOLUME, Version};
 use crate::Board;
 
 const LAG_MAX: Millis = Millis::from_secs(2);
@@ -270,6 +270,9 @@ impl Cluster {
                 });
             }
 
+            if self.setup.data == Data::LocalDirectory {
+                host.find_writes();
+            }
             let mut reports = Vec::new();
             for (id, task) in
                 host.tasks.iter_mut().filter(|(_, it)| is_reachable && !it.is_reported)
@@ -373,6 +376,8 @@ impl Cluster {
                 is_news |= local.claim.as_ref() != Some(&claim);
                 local.claim = Some(claim);
             }
+            let is_watched = !self.board.view.followed_targets(task).is_empty();
+            is_news |= is_watched && !std::mem::replace(&mut local.is_watched, true);
             let wanted = DesiredTask::Desired(task.desired);
             if !is_halting {
                 is_news |= std::mem::replace(&mut local.wanted, wanted) != wanted;

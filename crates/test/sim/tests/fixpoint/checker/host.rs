@@ -1,6 +1,7 @@
 //! A node: its power, its link, its images and its processes. Those are modelled, and the real
 //! `lifecycle` crate decides each step of a task.
 
+mod directory;
 mod standalone;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +57,8 @@ pub(super) struct Host {
     pub last_drained: Timestamp,
     /// The last time that one of its processes began to hang, or its daemon lost its records.
     pub last_fault: Timestamp,
+    /// A process has written to its local directory.
+    pub has_files: bool,
     pub images: BTreeSet<Version>,
     pub tasks: BTreeMap<TaskId, LocalTask>,
     pub standalone: Option<Standalone>,
@@ -92,6 +95,8 @@ pub(super) struct LocalTask {
     /// The process fails its health checks, and needs long to stop.
     pub is_hung: bool,
     pub claim: Option<Claim>,
+    /// The managers have asked for the host directories that it writes to.
+    pub is_watched: bool,
     pub record: Record,
 }
 
@@ -175,6 +180,7 @@ impl Host {
             last_down: Timestamp::ZERO,
             last_drained: Timestamp::ZERO,
             last_fault: Timestamp::ZERO,
+            has_files: false,
             images: BTreeSet::new(),
             tasks: BTreeMap::new(),
             standalone: None,
@@ -350,6 +356,7 @@ impl LocalTask {
             container: Container::Absent,
             is_hung: false,
             claim: None,
+            is_watched: false,
             record: Record::Assigned,
         }
     }
@@ -590,7 +597,7 @@ impl LocalTask {
             self.container = Container::Absent;
         }
 
-        self.status = status;
+        self.status = TaskStatus { written: self.status.written.clone(), ..status };
         self.is_reported = false;
         is_up.then_some(Happening::CameUp)
     }

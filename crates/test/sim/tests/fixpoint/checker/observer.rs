@@ -2,9 +2,11 @@
 //! `service ps` and `status`. It must not use the product's own judgement of a task or a slot.
 //!
 //! This module watches processes and updates. `outcomes` judges exit statuses and final states,
-//! and `writers` compares the processes of all services and containers.
+//! `slot_data` where a task starts, and `writers` compares the processes of all services and
+//! containers.
 
 mod outcomes;
+mod slot_data;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +45,8 @@ pub(super) struct Observer {
     pub violations: Vec<Violation>,
     pub story_length: usize,
     declarations: Declarations,
+    /// Where the first replica's host directory is.
+    home: Option<slot_data::Home>,
     /// The service's version at the last look.
     version: Version,
     is_paused: bool,
@@ -88,6 +92,7 @@ impl Observer {
             violations: Vec::new(),
             story_length: 0,
             declarations: Declarations::default(),
+            home: None,
             version,
             is_paused: false,
             has_paused_rollback: false,
@@ -130,6 +135,7 @@ impl Observer {
 
     pub(super) fn hash_memory(&self, cluster: &Cluster, hasher: &mut impl Hasher) {
         self.declarations.hash(cluster, hasher);
+        self.home.map(|home| home.node).hash(hasher);
         (&self.failed, &self.proven, self.replacements.len(), self.has_seen_flaw).hash(hasher);
         self.slots_of_run(self.run).for_each(|(_, slot)| slot.hash(hasher));
     }
@@ -164,6 +170,7 @@ impl Observer {
         if !cluster.has_service() {
             return;
         }
+        self.see_data(cluster);
         self.has_seen_flaw |= self.has_rival(cluster, cluster.main) || !outcomes::fits(cluster);
         if cluster.is_stopped() {
             self.last_stopped = cluster.now();
@@ -288,6 +295,7 @@ impl Observer {
                     self.finished.remove(&task.slot);
                 }
                 self.check_overlap(cluster, host, task);
+                self.check_data(cluster, host, task);
                 match task.run {
                     Some(run) => self.count_start(cluster, run, task.slot),
                     None => self.see_replica_start(cluster, host, task),
@@ -457,11 +465,12 @@ impl Observer {
     }
 }
 
-/// `true` if the service has one replica, and `volume ls --cluster` shows its data on another node.
+/// `true` if the service has one replica, and `shoal explain` shows its data on another node.
 /// A task that a scale-down has left here has other data, so guarantee 10 makes it stop.
 fn is_away_from_data(cluster: &Cluster, host: &Host) -> bool {
     let mut nodes = cluster.view().volumes_named(VOLUME).filter_map(|volume| volume.primary);
-    cluster.replicas() == Some(1) && nodes.next().is_some_and(|node| node != host.id)
+    let directory = cluster.view().first_anchor(cluster.service()).map(|anchor| anchor.node);
+    cluster.replicas() == Some(1) && nodes.next().or(directory).is_some_and(|node| node != host.id)
 }
 
 /// `true` if the task has been running, or is all that its slot has left. During a pause, the

@@ -113,8 +113,12 @@ impl Search {
 
     /// Plays one long history in a random world.
     pub(super) fn play_seed(&mut self, seed: u128, vocabulary: Vocabulary) {
+        self.play_seed_in(seed, |draw| worlds::random(draw, vocabulary));
+    }
+
+    pub(super) fn play_seed_in(&mut self, seed: u128, setup: impl Fn(&mut Generator) -> Setup) {
         let mut draw = Generator(IdGenerator::new(seed));
-        let mut world = World::new(worlds::random(&mut draw, vocabulary), None);
+        let mut world = World::new(setup(&mut draw), None);
         let mut seen = BTreeSet::new();
         for _ in 0..SEEDED_EVENTS {
             let longest = draw.one(&[1, 2_000, 10_000, 10_000, 40_000, 90_000]);

@@ -13,6 +13,8 @@ pub(super) const STACK: &str = "shop";
 pub(super) const OTHER_STACK: &str = "blog";
 pub(super) const VOLUME: &str = "data";
 const SHARE: &str = "/mnt/share";
+pub(super) const DIRECTORY: &str = "/srv/data";
+pub(super) const TARGET: &str = "/data";
 pub(super) const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 pub(super) const PORT: u16 = 80;
 /// A route may lead to this port, but no version listens on it.
@@ -48,6 +50,8 @@ pub(super) enum Data {
     NfsVolume,
     /// A host directory that is the same on all nodes, named by its absolute path.
     SharedDirectory,
+    /// A host directory on each node's own disk.
+    LocalDirectory,
 }
 
 impl Data {
@@ -64,7 +68,7 @@ impl Data {
         let labels = stack.iter().map(|stack| (labels::STACK.into(), (*stack).into())).collect();
         let volume = Some(VolumeOptions { labels, driver, ..VolumeOptions::default() });
 
-        let mount = Mount { target: "/data".into(), ..Mount::default() };
+        let mount = Mount { target: TARGET.into(), ..Mount::default() };
         match self {
             Self::None => None,
             Self::Volume | Self::NfsVolume => {
@@ -72,6 +76,9 @@ impl Data {
             }
             Self::SharedDirectory => {
                 Some(Mount { kind: MountKind::Bind, source: SHARE.into(), ..mount })
+            }
+            Self::LocalDirectory => {
+                Some(Mount { kind: MountKind::Bind, source: DIRECTORY.into(), ..mount })
             }
         }
     }
@@ -82,6 +89,7 @@ impl Data {
             Self::Volume => format!("--mount src={VOLUME},dst=/data"),
             Self::NfsVolume => format!("--mount src={VOLUME},dst=/data,volume-opt=type=nfs,…"),
             Self::SharedDirectory => format!("--mount type=bind,src={SHARE},dst=/data"),
+            Self::LocalDirectory => format!("--mount type=bind,src={DIRECTORY},dst=/data"),
         }
     }
 }

@@ -33,6 +33,11 @@ pub(super) fn database_with_company(data: Data) -> Setup {
     }
 }
 
+/// One replica with a host directory, and a second node that it could start on.
+pub(super) fn database_in_directory() -> Setup {
+    Setup { nodes: 2, data: Data::LocalDirectory, ..database() }
+}
+
 pub(super) fn database_without_outages() -> Setup {
     Setup { vocabulary: Vocabulary::Company, ..database_with_company(Data::Volume) }
 }
@@ -117,6 +122,13 @@ pub(super) fn random(draw: &mut Generator, vocabulary: Vocabulary) -> Setup {
         origin: draw.one(&[Origin::Files, Origin::Files, Origin::Command]),
         ..setup
     }
+}
+
+pub(super) fn random_with_directory(draw: &mut Generator) -> Setup {
+    let setup = random_service(draw);
+    let replicas = draw.one(&[1, 1, setup.replicas]);
+    let parallelism = setup.parallelism.min(replicas);
+    Setup { replicas, parallelism, data: Data::LocalDirectory, ..setup }
 }
 
 fn random_service(draw: &mut Generator) -> Setup {

@@ -233,7 +233,7 @@ impl Observer {
         }
 
         let is_restarted = cluster.setup.restart != "none" && cluster.setup.attempts == 0;
-        let is_complete = is_restarted && fits(cluster);
+        let is_complete = is_restarted && fits(cluster) && !self.is_home_drained(cluster);
         match cluster.update_state() {
             Some(UpdateState::RollbackPaused) => None,
             Some(UpdateState::Paused) => {
