@@ -222,6 +222,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The stack {{ $labels.object }} is not in sync with its Git repository"
+      - alert: ShoalUnknownTasks
+        expr: max by (job, object) (shoal_problem{kind="unknown-tasks"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes run tasks that the managers have no record of"
       - alert: ShoalImportUnfinished
         expr: max by (job, object) (shoal_problem{kind="import-unfinished"}) > 0
         for: 30s

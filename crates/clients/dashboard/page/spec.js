@@ -13,7 +13,7 @@ const networkName = (id) => load('/shoal/overview').value?.Networks.find((/** @t
 /** One entry for each field that is set. @type {(value: any, path?: string) => [string, string][]} */
 function fields(value, path = '') {
   const name = path.replace(/^\.(TaskTemplate\.(ContainerSpec\.)?)?/, '');
-  if (value === null) return [];
+  if (value === null || name === 'DataSharing') return [];
   if (name === 'Env') {
     return value.map((/** @type {string} */ entry) => [`Env.${entry.split('=', 1)}`, entry.replace(/^[^=]*=?/, '') || "''"]);
   }

@@ -92,6 +92,8 @@ fn request(path: &str, body: Option<Json>) -> Result<Request<Body>, Fault> {
         None => Request::get(path),
     };
     let body = body.map_or_else(Body::default, |body| docker_api::full(body.to_string()));
+    // Other clients are shown the update order `auto` as `stop-first`.
+    let request = request.header(header::USER_AGENT, concat!("shoal/", env!("CARGO_PKG_VERSION")));
     request.header(header::ACCEPT, "*/*").body(body).map_err(unavailable)
 }
 

@@ -14,8 +14,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use futures::Stream;
 pub use lifecycle::Health;
 use types::slot_data::DirectoryId;
-use types::writable_data::{Claim, Conflict, DataName};
-use types::{ContainerSpec, Labels, LogDriver, SensitiveBytes, TaskResources};
+use types::writable_data::{Claim, Conflict, DataName, UnknownWriter};
+use types::{ContainerSpec, Labels, LogDriver, SensitiveBytes, TaskId, TaskResources};
 
 use crate::volumes::VolumeLease;
 
@@ -451,6 +451,12 @@ pub trait ContainerBackend: Send + Sync + 'static {
 
     /// Keeps the service's next task from getting these volumes. They then expire like any other.
     fn leave_slot_volumes(&self, _service: &str, _names: &[&str]) {}
+
+    /// The holders of writable data, without the tasks for which `is_known` returns `true`.
+    fn unknown_writers(&self, is_known: &dyn Fn(TaskId) -> bool) -> Vec<UnknownWriter>;
+
+    /// Signals when [`Self::unknown_writers`] may have changed.
+    fn watch_writers(&self) -> tokio::sync::watch::Receiver<()>;
 
     /// Prepares the container; does nothing when it is there already.
     fn create(

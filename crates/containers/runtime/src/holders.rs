@@ -8,6 +8,7 @@
 mod data_mounts;
 mod labelled_claim;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -16,12 +17,13 @@ use std::time::Duration;
 use interfaces::runtime::{DataHolder, RuntimeError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use types::writable_data::{Claim, Conflict, ProjectData};
+use types::TaskId;
+use types::writable_data::{Claim, Conflict, UnknownWriter};
 
 use self::data_mounts::{DataId, DataMount};
 use self::labelled_claim::labelled_claim;
+use crate::Inner;
 use crate::container::{Container, Phase};
-use crate::{ContainerRuntime, Inner};
 
 /// How long a user's container waits for a holder that is leaving. A task waits without a limit.
 const LEAVING_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -31,10 +33,8 @@ const LEAVING_FILE: &str = "leaving";
 #[derive(Debug, Default)]
 pub(crate) struct DataHolders {
     table: Mutex<Table>,
-    /// Signals a new claim, a holder that starts to leave, or a start that was given up.
+    /// Signals a new claim, and a container that starts, starts to leave, or exits.
     changes: watch::Sender<()>,
-    /// Signals that a container of a Compose project has got its data, or has exited.
-    project_changes: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +100,14 @@ impl Table {
         Some(entry)
     }
 
+    fn claim_of<'a>(&'a self, entry: &'a Entry, holder: &Container) -> Cow<'a, Claim> {
+        let claim = self.assigned.get(&holder.record.id).unwrap_or(&entry.labelled);
+        match holder.is_leaving.load(Ordering::Relaxed) {
+            is_leaving if is_leaving == claim.is_leaving => Cow::Borrowed(claim),
+            is_leaving => Cow::Owned(Claim { is_leaving, ..claim.clone() }),
+        }
+    }
+
     /// Returns a holder that keeps the container from starting. One that stays comes first, since
     /// waiting for the others wouldn't help.
     fn blocker(&self, id: &str) -> Option<(DataHolder, Arc<Container>)> {
@@ -108,8 +116,7 @@ impl Table {
         let conflict_with = |mount: &DataMount, other: &String, index: usize| {
             let entry = self.entries.get(other).filter(|_| other != id)?;
             let holder = entry.holder()?;
-            let mut theirs = self.assigned.get(other).unwrap_or(&entry.labelled).clone();
-            theirs.is_leaving = holder.is_leaving.load(Ordering::Relaxed);
+            let theirs = self.claim_of(entry, &holder);
             let held = &entry.mounts[index].source;
             let conflict = claim.conflict_with(&mount.source, &theirs, held)?;
             Some((DataHolder { data: mount.name.clone(), name: holder.name(), conflict }, holder))
@@ -136,10 +143,33 @@ impl DataHolders {
     }
 
     /// Call this when a container's phase has changed.
-    pub(crate) fn note_phase(&self, container: &Container) {
-        if container.record.shown.labels.contains_key(types::labels::COMPOSE_PROJECT) {
-            self.project_changes.send_replace(());
+    pub(crate) fn note_phase(&self) {
+        self.changes.send_replace(());
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    pub(crate) fn unknown_writers(&self, is_known: &dyn Fn(TaskId) -> bool) -> Vec<UnknownWriter> {
+        let table = self.table.lock();
+        let mut all = Vec::new();
+        for (id, entry) in &table.entries {
+            let Some(holder) = entry.holder() else { continue };
+            let task = id.parse().ok().filter(|_| holder.record.standalone().is_none());
+            if task.is_some_and(is_known) {
+                continue;
+            }
+
+            let claim = table.claim_of(entry, &holder);
+            let name = holder.name();
+            for mount in &entry.mounts {
+                all.extend(mount.names().filter_map(|data| {
+                    UnknownWriter::of_claim(&claim, (&name, task), &mount.source, data.clone())
+                }));
+            }
         }
+        all
     }
 
     /// Records that the container has been told to stop, also for the next daemon.
@@ -243,32 +273,5 @@ impl Inner {
             }
         };
         futures::future::join_all(found.iter().filter(|it| it.phase().is_alive()).map(adopt)).await;
-    }
-}
-
-impl ContainerRuntime {
-    /// The data that running containers of Compose projects have to themselves.
-    #[must_use]
-    pub fn project_data(&self) -> Vec<ProjectData> {
-        let table = self.inner.holders.table.lock();
-        let mut all = Vec::new();
-        for entry in table.entries.values() {
-            let Some(holder) = entry.container.upgrade() else { continue };
-            for mount in entry.mounts.iter().filter(|_| holder.phase().is_alive()) {
-                let Some(project) = entry.labelled.owning_project(&mount.source) else { continue };
-                all.extend(mount.names().map(|data| ProjectData {
-                    data: data.clone(),
-                    project: project.to_owned(),
-                    container: holder.name(),
-                }));
-            }
-        }
-        all
-    }
-
-    /// Signals when [`Self::project_data`] may have changed.
-    #[must_use]
-    pub fn watch_project_data(&self) -> watch::Receiver<()> {
-        self.inner.holders.project_changes.subscribe()
     }
 }

@@ -86,6 +86,17 @@ impl ContainerBackend for ContainerRuntime {
         self.inner.volumes.is_lost(name)
     }
 
+    fn unknown_writers(
+        &self,
+        is_known: &dyn Fn(types::TaskId) -> bool,
+    ) -> Vec<types::writable_data::UnknownWriter> {
+        self.inner.holders.unknown_writers(is_known)
+    }
+
+    fn watch_writers(&self) -> tokio::sync::watch::Receiver<()> {
+        self.inner.holders.subscribe()
+    }
+
     fn pull_image(
         &self,
         reference: &str,

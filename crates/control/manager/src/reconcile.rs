@@ -5,6 +5,7 @@
 //! committed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use base::{IdGenerator, Millis, Timestamp};
 use futures::future::BoxFuture;
@@ -18,6 +19,7 @@ use supervision::LoopProgress;
 use tokio::sync::watch;
 use types::NodeId;
 
+use crate::dispatcher::{DispatcherHandle, RollCall};
 use crate::options::{
     CHANGE_SETS_PER_PROPOSAL_MAX, EVENTS_PER_PASS_MAX, KEYS_PER_PASS_MAX, ManagerTiming,
     TASKS_PER_SCAN_PAUSE_MS,
@@ -38,8 +40,10 @@ pub fn run(
     clock: AnyClock,
     ids: IdGenerator,
     timing: ManagerTiming,
+    dispatcher: &DispatcherHandle,
     mut shutdown: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
+    let mut roll_call = dispatcher.roll_call.subscribe();
     Box::pin(async move {
         let mut leadership = store.leadership();
         let mut cluster = Reconciler::new(store, clock, ids, timing);
@@ -56,6 +60,7 @@ pub fn run(
                 Ok(()) = leadership.changed() => WakeCause::Leadership,
                 batch = changes.next(), if leads => WakeCause::Changes(batch),
                 () = clock.sleep_until(at), if leads => WakeCause::Timer,
+                Ok(()) = roll_call.changed(), if leads => WakeCause::Timer,
             };
 
             let _turn = progress.begin_turn();
@@ -66,6 +71,8 @@ pub fn run(
                 WakeCause::Timer => {}
             }
             if leads {
+                let current = roll_call.borrow_and_update().clone();
+                cluster.follow_roll_call(current);
                 cluster.decide_all().await;
             }
         }
@@ -120,6 +127,7 @@ struct Reconciler {
     scheduler: Queue<scheduler::Scheduler>,
     /// When nodes were first seen down or removed, and since when they are, by their own record.
     silent: BTreeMap<NodeId, (Timestamp, Millis)>,
+    unheard: Arc<BTreeSet<NodeId>>,
     next_scan: Millis,
     /// The dirty keys were dropped while a restored cluster waited for its workers.
     was_settling: bool,
@@ -143,6 +151,7 @@ impl Reconciler {
             orphans: Queue::default(),
             scheduler: Queue::default(),
             silent: BTreeMap::new(),
+            unheard: Arc::default(),
             next_scan: Millis::ZERO,
             was_settling: false,
             retry_at: None,
@@ -168,6 +177,24 @@ impl Reconciler {
         self.scheduler = Queue::default();
         self.silent.clear();
         self.retry_at = None;
+    }
+
+    fn follow_roll_call(&mut self, roll_call: RollCall) {
+        let view = self.store.snapshot();
+        let unheard = match roll_call.term == self.led_term {
+            true => roll_call.unheard,
+            // The dispatcher has yet to begin this term.
+            false => Arc::new(dispatch::roll_call::nodes_to_hear(&view)),
+        };
+        if unheard != self.unheard {
+            let waiting = view.services_in(state::ServiceClass::AwaitsOtherTask);
+            self.orchestrator.dirty.extend(waiting.map(|service| service.id));
+            if unheard.is_empty() {
+                // Another reason may have taken the place of this wait's.
+                self.orchestrator.mark_all(&view, "orchestrator-scan");
+            }
+            self.unheard = unheard;
+        }
     }
 
     /// Records when a node went down.
@@ -333,7 +360,8 @@ impl Reconciler {
 
         // Each change set is applied whole or not at all, so a panic leaves the copy consistent.
         view.isolate(D::NAME, key, || {
-            let mut ctx = DecisionContext { view: &view, now, silent, ids: &mut self.ids };
+            let unheard = &self.unheard;
+            let mut ctx = DecisionContext { view: &view, now, silent, unheard, ids: &mut self.ids };
             let plan = D::decide(&mut ctx, key);
             trace_plan::<D>(key, &plan);
             for change_set in plan.change_sets {

@@ -175,6 +175,7 @@ mod tests {
                 view: &fixture.view,
                 now: fixture.now,
                 silent: &Default::default(),
+                unheard: &Default::default(),
                 ids: &mut ids,
             };
             out += &print_plan(&fixture.view, &Allocator::decide(&mut ctx, key));

@@ -75,6 +75,7 @@ impl World {
                 view: &self.view,
                 now: self.now,
                 silent: &Default::default(),
+                unheard: &Default::default(),
                 ids: &mut self.ids,
             };
             let plan = Allocator::decide(&mut ctx, key);

@@ -131,7 +131,7 @@ fn add_labels(
         labels[key] = json!(value);
     }
     if (service["volumes"].is_set() || service["volumes_from"].is_set())
-        && let Some(sharing) = project.data_sharing("").get(replica.service)
+        && let Some(sharing) = project.data_sharing_of(replica.service)
     {
         labels[types::labels::DATA_SHARING] = json!(json!(sharing).to_string());
     }

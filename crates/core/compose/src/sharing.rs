@@ -25,6 +25,19 @@ impl Project {
     /// `external` volume and an absolute path are also shared with other stacks and projects.
     #[must_use]
     pub fn data_sharing(&self, prefix: &str) -> BTreeMap<&str, DataSharing> {
+        self.declarations(prefix, |_| true)
+    }
+
+    /// The declarations of one service of a Compose project.
+    pub(crate) fn data_sharing_of(&self, service: &str) -> Option<DataSharing> {
+        self.declarations("", |key| key == service).into_values().next()
+    }
+
+    fn declarations(
+        &self,
+        prefix: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> BTreeMap<&str, DataSharing> {
         let services = self.services().chain(self.disabled.entries());
         let services = Vec::from_iter(services.map(|(key, it)| (key, self.data_mounts(it))));
         let mut writers = BTreeMap::<&DataName, BTreeSet<&str>>::new();
@@ -35,7 +48,7 @@ impl Project {
         }
 
         let mut declared = BTreeMap::<&str, DataSharing>::new();
-        for (key, mounts) in &services {
+        for (key, mounts) in services.iter().filter(|(key, _)| is_wanted(key)) {
             for DataMount { source, name, audience } in mounts {
                 let entry = declared.entry(key).or_default().entry((*source).to_owned());
                 let origin = SharingOrigin::Files;

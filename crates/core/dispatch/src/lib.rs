@@ -6,6 +6,7 @@
 //!
 //! A node is sent every task that is assigned to it, until the task is deleted.
 
+mod adopted_data;
 mod assignments;
 mod brake;
 mod broken_paths;
@@ -24,9 +25,11 @@ mod network_check;
 mod orphans;
 mod reachability;
 mod reports;
+pub mod roll_call;
 mod secrets;
 mod unknown_tasks;
 
+pub use adopted_data::take_over_sharing;
 pub use assignments::{AssignmentChanges, SentAssignments};
 pub use brake::{ARRIVAL_GAP_MAX, ReplacementBrake};
 pub use clock_skew::{ClockReading, ClockReadings, ClockVerdict};

@@ -125,6 +125,7 @@ mod tests {
                 view: &fixture.view,
                 now: fixture.now,
                 silent: &Default::default(),
+                unheard: &Default::default(),
                 ids: &mut ids,
             };
             out += &print_plan(&fixture.view, &OrphanDecider::decide(&mut ctx, key));

@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
-use types::writable_data::{UnknownWriter, Writer};
-use types::{Labels, ServiceSpec, Slot, Task, TaskSpec, TaskState, limits};
+use types::{Labels, Slot, Task, TaskSpec, TaskState, limits};
 
 /// A task that the managers don't know, as its node has stored it.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,24 +25,6 @@ impl UnknownTask {
     pub fn adoption(&self) -> Option<Change> {
         let spec = Arc::clone(self.spec.as_ref()?);
         Some(Change::AdoptTask { task: Box::new(self.task.clone()), spec })
-    }
-
-    /// The data that it writes to, as far as its node still has its template.
-    #[must_use]
-    pub fn writers(&self) -> Vec<UnknownWriter> {
-        let status = &self.task.status;
-        let Some(spec) = self.spec.as_ref().filter(|_| !status.state.is_terminal()) else {
-            return Vec::new();
-        };
-        let writer = Writer::of_service(&ServiceSpec {
-            name: self.service_name.to_string(),
-            labels: Labels::clone(&self.service_labels),
-            ..ServiceSpec::default()
-        });
-
-        let all = spec.container.writable_data(&self.service_name, self.task.slot.number());
-        let all = all.filter(|data| !status.file_binds.iter().any(|it| it.contains(&data.mount)));
-        all.map(|data| UnknownWriter { writer: writer.clone(), data: data.name }).collect()
     }
 
     fn has_template(&self, known: &TaskSpec) -> bool {
@@ -137,6 +118,49 @@ mod tests {
         assert!(bare.try_adopt(&mut view.clone(), file.now).is_err());
         assert!(view.has_removed(&returned.task) && !view.has_removed(&newer.task));
         assert!(returned.try_adopt(&mut view.clone(), file.now).is_err());
+    }
+
+    #[test]
+    fn an_adopted_task_takes_its_address_only_from_a_task_that_has_not_started() {
+        for (rival, is_adopted) in [("ready desired=ready", true), ("running", false)] {
+            let text = format!("node a ready\nservice web replicas=2\ntask web.1 @a {rival}");
+            let file = fixture(&text);
+            let mut view = file.view;
+            let rival = view.tasks().next().unwrap().id;
+            let network = types::NetworkId::MAX;
+            let spec = types::NetworkSpec {
+                name: "back".into(),
+                attachable: true,
+                ipv4: true,
+                ..types::NetworkSpec::default()
+            };
+            let subnets = vec![types::Subnet::new("10.1.0.0/24".parse().unwrap(), None, None)];
+            let attachment =
+                types::Attachment { network, v4: Some([10, 1, 0, 7].into()), v6: None };
+            let connection = Box::new(types::NetworkConnection { attachment, aliases: Vec::new() });
+            let allocate = Change::AllocateNetwork { id: network, vni: 5_000, mtu: 1_450, subnets };
+            for (author, change) in [
+                (ChangeAuthor::Api, Change::CreateNetwork { id: network, spec: spec.into() }),
+                (ChangeAuthor::Allocator, allocate),
+                (ChangeAuthor::Allocator, Change::ConnectTask { task: rival, connection }),
+            ] {
+                testkit::apply(&mut view, author, change);
+            }
+
+            let mut view = view.forced(node_id("a"), view.index(), file.now);
+            let known = (**view.task(rival).unwrap()).clone();
+            let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
+            let desired = TaskState::Running;
+            let unknown = UnknownTask {
+                spec: Some(Arc::clone(&view.revision(known.service, known.revision).unwrap().spec)),
+                task: Task { id: TaskId::MAX, slot: Slot::Replica(2), desired, status, ..known },
+                service_name: "web".into(),
+                service_labels: Arc::default(),
+            };
+            let result = unknown.try_adopt(&mut view, file.now);
+            assert_eq!(result.is_ok(), is_adopted, "{result:?}");
+            assert_eq!(view.task(rival).is_none(), is_adopted);
+        }
     }
 
     #[test]

@@ -47,6 +47,7 @@ pub use stack_rollback::{
     StackRollbackError, StackRollbackPlan, StackRollbackStep, VersionForgotten,
     left_by_unfinished_deploys, plan_stack_restore, plan_stack_rollback,
 };
+pub use unknown_writers::{StartHold, start_hold};
 pub use writer_warnings::writer_warnings;
 
 /// The decider for the tasks of each service.

@@ -17,7 +17,7 @@ use base::Timestamp;
 use rollout::{DataIntent, SlotOutcome, SlotRules, data_intent};
 use state::Snapshot;
 use types::writable_data::{DataName, WritableData};
-use types::{Mount, ServiceId, ServiceSpec, SlotKey, Task, TaskState};
+use types::{Mount, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState};
 
 use crate::decision::ServiceDecision;
 use crate::fence;
@@ -45,7 +45,7 @@ pub(crate) fn other_services_wait<'a>(
     candidate: Candidate<'a, '_>,
 ) -> Option<Wait<'a>> {
     let mut waits = Vec::new();
-    for data in data_of(decision, candidate) {
+    for data in data_of(decision.view, decision.service, candidate) {
         let rivals = rivals_for(decision, &data.name);
         let writers = rivals.writers.iter();
         waits.extend(writers.filter_map(|writer| wait_for(decision, candidate, &data, *writer)));
@@ -66,7 +66,7 @@ pub(crate) fn own_tasks_wait<'a>(
     let view = decision.view;
     let service = decision.service;
     let mut waits = Vec::new();
-    for data in data_of(decision, candidate) {
+    for data in data_of(decision.view, decision.service, candidate) {
         let mount = &candidate.template.spec.container.mounts[data.mount as usize];
         let is_protected = is_protected(view, &service.spec, mount, slot_number(candidate.key));
         if candidate.may_overlap && !is_protected {
@@ -149,11 +149,10 @@ pub(crate) fn is_protected(view: &Snapshot, spec: &ServiceSpec, mount: &Mount, s
 }
 
 pub(crate) fn data_of(
-    decision: &ServiceDecision<'_>,
+    view: &Snapshot,
+    service: &Service,
     candidate: Candidate<'_, '_>,
 ) -> Vec<WritableData> {
-    let view = decision.view;
-    let service = decision.service;
     let container = &candidate.template.spec.container;
     let slot = slot_number(candidate.key);
     let mut all = match candidate.task {

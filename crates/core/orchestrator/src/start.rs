@@ -10,7 +10,7 @@ use types::{NodeId, Revision, SlotKey, Task, TaskState, UpdateOrder};
 
 use crate::decision::ServiceDecision;
 use crate::unknown_writers::unknown_writer_wait;
-use crate::wait::Wait;
+use crate::wait::{Wait, WaitEnd};
 use crate::{fence, hold, lost_nodes, preparation, single_writer};
 
 /// How a new task begins.
@@ -69,8 +69,9 @@ pub(crate) fn start_blocker<'a>(
     if matches!(other_writer, Some(Wait::Holder { .. })) {
         return other_writer;
     }
-    let other_writer = match unknown_writer_wait(decision, candidate) {
-        Some(wait @ Wait::UnknownWriter { .. }) => return Some(wait),
+    let ServiceDecision { view, service, unheard, now, .. } = *decision;
+    let other_writer = match unknown_writer_wait(view, unheard, service, candidate) {
+        Some(wait) if wait.end(view, now) == WaitEnd::ByUser => return Some(wait),
         other => other_writer.or(other),
     };
     if let Some(command) = candidate.task.filter(|task| decision.view.is_pre_deploy(task)) {

@@ -14,6 +14,7 @@ mod shares;
 mod single_writer;
 mod stack_rollback;
 mod unhealthy;
+mod unknown_writers;
 mod updates;
 
 use base::{IdGenerator, Timestamp};
@@ -33,7 +34,13 @@ fn decided(text: &str) -> String {
 
 fn plan(view: &Snapshot, now: Timestamp) -> Plan {
     let mut ids = IdGenerator::new(1);
-    let mut ctx = DecisionContext { view, now, silent: &Default::default(), ids: &mut ids };
+    let mut ctx = DecisionContext {
+        view,
+        now,
+        silent: &Default::default(),
+        unheard: &Default::default(),
+        ids: &mut ids,
+    };
     Orchestrator::decide(&mut ctx, service_id("web"))
 }
 

@@ -1,57 +1,122 @@
-//! Keeps a task away from the data of unknown tasks, which a restore or a forced cluster has left
-//! running.
+//! Keeps a task away from writers that aren't tasks in the store: those that nodes have reported,
+//! and those that a node may have but hasn't reported.
 //!
-//! For example, a database has moved to another node since the backup was taken. The restored
-//! service must not start its old version on the same share until the user has adopted or removed
-//! that task.
+//! For example, a database has moved to another node since the only manager's disk was copied. If
+//! the manager starts from that copy, the old version must not start on the same share. It waits
+//! for the node's report, and then until the user has adopted or removed the unknown task.
 
-use types::writable_data::{OwnTasks, Sharing, UnknownWriter, WritableData, Writer};
+use std::collections::BTreeSet;
 
-use crate::decision::ServiceDecision;
+use state::Snapshot;
+use types::writable_data::{OwnTasks, UnknownWriter, WritableData, Writer};
+use types::{ConditionCode, NodeId, Service, Task, TaskState};
+
 use crate::single_writer::data_of;
 use crate::start::Candidate;
-use crate::wait::Wait;
+use crate::wait::{Wait, WaitEnd};
 
-pub(crate) fn unknown_writer_wait<'a>(
-    decision: &ServiceDecision<'a>,
-    candidate: Candidate<'a, '_>,
-) -> Option<Wait<'a>> {
-    let view = decision.view;
-    let all = Some(&view.cluster()?.unknown_writers).filter(|all| !all.is_empty())?;
-    let on_live_nodes =
-        all.iter().filter(|(id, _)| view.node(**id).is_some_and(|it| !it.is_lost()));
-
-    let own = data_of(decision, candidate);
-    for (&node, writers) in on_live_nodes {
-        for writer in writers {
-            let Some(data) = own.iter().find(|data| data.name == writer.data) else { continue };
-            if may_share(decision, candidate, data, writer) {
-                continue;
-            }
-            match candidate.node() {
-                None if !data.may_span_nodes => return Some(Wait::Placement),
-                Some(own) if own != node && !data.may_span_nodes => {}
-                _ => return Some(Wait::UnknownWriter { node, writer }),
-            }
-        }
-    }
-    None
+/// Why a node must not prepare or start a task yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StartHold {
+    pub reason: String,
+    pub needs_user: bool,
 }
 
-/// The unknown task's own declarations are lost with its service's record.
-fn may_share(
-    decision: &ServiceDecision<'_>,
+/// Applies the rule to a task that has its node. The task may have been released before the
+/// managers lost their later changes, and a task that is only prepared may have the address of the
+/// writer that it waits for.
+#[must_use]
+pub fn start_hold(view: &Snapshot, unheard: &BTreeSet<NodeId>, task: &Task) -> Option<StartHold> {
+    if !task.is_active() || task.status.state >= TaskState::Running {
+        return None;
+    }
+    let candidate = Candidate {
+        key: task.slot_key()?,
+        slot: None,
+        template: view.revision(task.service, task.revision)?,
+        task: Some(task),
+        may_overlap: false,
+    };
+    let wait = unknown_writer_wait(view, unheard, view.service(task.service)?, candidate)?;
+    let (_, reason) = wait.reason(view, view.time())?;
+    Some(StartHold { reason, needs_user: wait.end(view, view.time()) == WaitEnd::ByUser })
+}
+
+pub(crate) fn unknown_writer_wait<'a>(
+    view: &'a Snapshot,
+    unheard: &BTreeSet<NodeId>,
+    service: &Service,
+    candidate: Candidate<'_, '_>,
+) -> Option<Wait<'a>> {
+    let own = data_of(view, service, candidate);
+    if own.is_empty() {
+        return None;
+    }
+    let reported = view.live_unknown_writers().filter_map(|(node, writer)| {
+        let data = own.iter().find(|data| data.name == writer.data)?;
+        wait_for(view, service, candidate, data, (node, writer))
+    });
+    let reported = reported.min_by_key(|wait| wait.end(view, view.time()) != WaitEnd::ByUser);
+    if matches!(reported, Some(Wait::UnknownWriter { .. })) {
+        return reported;
+    }
+    let has_label = Writer::has_label(&service.spec.labels);
+    let unreported = || unreported_wait(view, unheard, candidate, &own);
+    (!has_label).then(unreported).flatten().or(reported)
+}
+
+fn wait_for<'a>(
+    view: &Snapshot,
+    service: &Service,
     candidate: Candidate<'_, '_>,
     data: &WritableData,
-    unknown: &UnknownWriter,
-) -> bool {
-    let spec = &decision.service.spec;
-    let own = Writer::of_service(spec);
+    (node, writer): (NodeId, &'a UnknownWriter),
+) -> Option<Wait<'a>> {
+    let spec = &service.spec;
     let mount = &candidate.template.spec.container.mounts[data.mount as usize];
-    if own.name == unknown.writer.name {
-        let has_replicas =
-            spec.mode.is_global() || OwnTasks::of_service(spec) == OwnTasks::Replicas;
-        return has_replicas && !mount.source.contains(".Task.Slot");
+    let may_run_beside = if writer.task.is_none() {
+        // A node checks its own containers, and learns first that they have exited.
+        !data.may_span_nodes || candidate.node() == Some(node) || writer.shares_with(spec, mount)
+    } else if writer.writer.name == Writer::of_service(spec).name {
+        let is_replica = match spec.mode.is_global() {
+            true => view
+                .node(node)
+                .is_some_and(|it| candidate.node() != Some(node) && candidate.template.allows(it)),
+            false => OwnTasks::of_service(spec) == OwnTasks::Replicas,
+        };
+        is_replica && !mount.source.contains(".Task.Slot")
+    } else {
+        !writer.is_leaving && writer.shares_with(spec, mount)
+    };
+
+    match candidate.node() {
+        _ if may_run_beside => None,
+        None if !data.may_span_nodes || writer.task.is_none() => Some(Wait::Placement),
+        Some(own) if own != node && !data.may_span_nodes => None,
+        _ => Some(Wait::UnknownWriter { node, writer }),
     }
-    own.may_share(&spec.sharing_of(mount), &unknown.writer, &Sharing::default())
+}
+
+/// A node that ignores the managers reports nothing, so any data may have a writer there.
+fn unreported_wait<'a>(
+    view: &Snapshot,
+    unheard: &BTreeSet<NodeId>,
+    candidate: Candidate<'_, '_>,
+    own: &[WritableData],
+) -> Option<Wait<'a>> {
+    let may_span_nodes = own.iter().any(|data| data.may_span_nodes);
+    let may_meet = |node: NodeId| may_span_nodes || candidate.node() == Some(node);
+    let mut ahead = view.nodes_with_conditions().filter(|node| {
+        node.status.has(ConditionCode::ManagersBehind) && !node.is_lost() && may_meet(node.id)
+    });
+    if let Some(node) = ahead.next() {
+        return Some(Wait::NodeAhead(node.id));
+    }
+
+    let only = unheard.first().copied().filter(|_| unheard.len() == 1);
+    let is_awaited = match may_span_nodes {
+        true => !unheard.is_empty(),
+        false => candidate.node().is_some_and(|node| unheard.contains(&node)),
+    };
+    is_awaited.then_some(Wait::Unheard(only))
 }

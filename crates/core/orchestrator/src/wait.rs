@@ -33,11 +33,16 @@ pub(crate) enum Wait<'a> {
         task: &'a Task,
         data: DataName,
     },
-    /// A task that the managers have no record of writes to the data.
+    /// A container that is no task in the store writes to the data.
     UnknownWriter {
         node: NodeId,
         writer: &'a UnknownWriter,
     },
+    /// The only manager has started, and some nodes have yet to report their writers. The node is
+    /// named if it is the last one. The wait also ends when they are marked down.
+    Unheard(Option<NodeId>),
+    /// The node has seen changes that the managers have lost, so it may run any task.
+    NodeAhead(NodeId),
     /// A pre-deploy command needs the replicas to stop first.
     Replicas,
     /// A job may be replacing the removed service of this task.
@@ -74,8 +79,12 @@ impl Wait<'_> {
                 due if due > now && !is_on_old_node(view, task) => WaitEnd::At(due),
                 _ => WaitEnd::ByUser,
             },
-            Self::Holder { .. } | Self::UnknownWriter { .. } => WaitEnd::ByUser,
+            Self::UnknownWriter { writer, .. } if writer.is_leaving => WaitEnd::WithStep,
+            Self::Holder { .. } | Self::UnknownWriter { .. } | Self::NodeAhead(_) => {
+                WaitEnd::ByUser
+            }
             Self::NextPlan
+            | Self::Unheard(_)
             | Self::Placement
             | Self::Preparation
             | Self::Replicas
@@ -92,6 +101,7 @@ impl Wait<'_> {
             | Self::Exit { task, .. }
             | Self::Holder { task, .. }
             | Self::RemovedService(task) => task.service != own,
+            Self::UnknownWriter { .. } | Self::Unheard(_) | Self::NodeAhead(_) => true,
             _ => false,
         }
     }
@@ -121,12 +131,18 @@ impl Wait<'_> {
                     labels::SHARED_DATA
                 ),
             ),
-            Self::UnknownWriter { node, writer: UnknownWriter { writer, data } } => (
+            Self::UnknownWriter { node, writer } => unknown_reason(writer, &view.node_name(*node)),
+            Self::Unheard(node) => {
+                let name = |id| format!("node {}", view.node_name(id));
+                let nodes = node.map_or_else(|| "the nodes".to_owned(), name);
+                let text = format!("waiting for {nodes} to reconnect, in case its data is in use");
+                (ReasonCode::WaitsForWriter, text)
+            }
+            Self::NodeAhead(node) => (
                 ReasonCode::DataHeld,
                 format!(
-                    "{data} is held by an unknown task of {} on node {}: adopt or remove it with \
-                     `shoal swarm unknown`",
-                    writer.name,
+                    "its data may be in use on node {}, which has seen changes that the managers \
+                     have lost: run `shoal status` for the next step",
                     view.node_name(*node)
                 ),
             ),
@@ -137,6 +153,30 @@ impl Wait<'_> {
             Self::Prerequisite(text) => (ReasonCode::WaitsForService, text.clone()),
         })
     }
+}
+
+fn unknown_reason(unknown: &UnknownWriter, node: &str) -> (ReasonCode, String) {
+    let UnknownWriter { container, data, writer, .. } = unknown;
+    if unknown.is_leaving {
+        let text = format!(
+            "waiting for container {container} on node {node}, which still writes to {data}"
+        );
+        return (ReasonCode::WaitsForWriter, text);
+    }
+
+    let text = match unknown.project() {
+        Some(project) => format!(
+            "{data} is held by container {container} on node {node}: run `shoal compose -p \
+             {project} down` there, or share the data with the label {}=true",
+            labels::SHARED_DATA
+        ),
+        None => format!(
+            "{data} is held by an unknown task of {} on node {node}: run `shoal swarm unknown` to \
+             adopt or remove it",
+            writer.name
+        ),
+    };
+    (ReasonCode::DataHeld, text)
 }
 
 fn exit_reason(

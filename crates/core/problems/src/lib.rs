@@ -85,6 +85,7 @@ pub enum ProblemKind {
     TokenExpiring,
     ExpiryOverdue,
     SyncFailed,
+    UnknownTasks,
     ImportUnfinished,
     MaintenanceUnfinished,
     AlertUndelivered,
@@ -128,6 +129,7 @@ impl ProblemKind {
         Self::TokenExpiring,
         Self::ExpiryOverdue,
         Self::SyncFailed,
+        Self::UnknownTasks,
         Self::ImportUnfinished,
         Self::MaintenanceUnfinished,
         Self::AlertUndelivered,
@@ -173,6 +175,7 @@ impl ProblemKind {
             Self::TokenExpiring => "token-expiring",
             Self::ExpiryOverdue => "expiry-overdue",
             Self::SyncFailed => "sync-failed",
+            Self::UnknownTasks => "unknown-tasks",
             Self::ImportUnfinished => "import-unfinished",
             Self::MaintenanceUnfinished => "maintenance-unfinished",
             Self::AlertUndelivered => "alert-undelivered",
@@ -291,6 +294,8 @@ pub struct LiveFacts {
     pub volume_conditions: BTreeMap<VolumeId, VolumeCondition>,
     /// Port conflicts, broken paths between nodes and failing HTTP requests.
     pub unreachable_services: BTreeMap<ServiceId, Vec<ServiceReason>>,
+    /// The nodes that run unknown tasks, by the name of those tasks' service.
+    pub unknown_tasks: BTreeMap<String, BTreeSet<NodeId>>,
     pub broken_paths: Vec<BrokenPath>,
     pub ca_expires: Option<Timestamp>,
     /// The lifetime of node certificates, if an external CA chooses it.
@@ -312,6 +317,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     add("node-problems", &|found| found.extend(nodes::find(view, facts, now)));
     add("path-problems", &|found| found.extend(paths::find(view, facts)));
     add("restore-problems", &|found| found.extend(restore::find(view)));
+    add("unknown-task-problems", &|found| found.extend(restore::unknown_tasks(view, facts)));
     add("service-problems", &|found| add_services(view, facts, now, found));
     add("volume-problems", &|found| {
         found.extend(volumes::find(view, facts, now));

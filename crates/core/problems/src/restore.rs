@@ -1,9 +1,12 @@
-//! Reports that a cluster is a rehearsal, and finds the volumes that only a backup can bring back.
+//! Reports what a recovery leaves to the user: a rehearsal, unknown tasks, and the volumes that
+//! only a backup can bring back.
+
+use std::collections::BTreeSet;
 
 use state::Snapshot;
-use types::Volume;
+use types::{NodeId, Volume};
 
-use crate::{Problem, ProblemKind, Subject};
+use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
 pub(crate) fn find(view: &Snapshot) -> impl Iterator<Item = Problem> {
     let rehearsal = view.is_rehearsal().then(|| {
@@ -13,6 +16,23 @@ pub(crate) fn find(view: &Snapshot) -> impl Iterator<Item = Problem> {
         Problem::new(ProblemKind::Rehearsal, Subject::cluster(), message.into(), hint.into())
     });
     view.volumes().filter_map(|volume| needs_restore(view, volume)).chain(rehearsal)
+}
+
+pub(crate) fn unknown_tasks(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
+    const NAMED_MAX: usize = 5;
+    let describe = |(service, nodes): (&String, &BTreeSet<NodeId>)| match nodes.first() {
+        Some(node) if nodes.len() == 1 => format!("{service} on {}", view.node_name(*node)),
+        _ => format!("{service} on {} nodes", nodes.len()),
+    };
+    let mut names = Vec::from_iter(facts.unknown_tasks.iter().take(NAMED_MAX).map(describe));
+    let more = facts.unknown_tasks.len() - names.len();
+    names.extend((more > 0).then(|| format!("and {more} more")));
+
+    (!names.is_empty()).then(|| {
+        let message = format!("the managers have no record of tasks of {}", names.join(", "));
+        let hint = "run `shoal swarm unknown` to adopt or remove them";
+        Problem::new(ProblemKind::UnknownTasks, Subject::cluster(), message, hint.into())
+    })
 }
 
 fn needs_restore(view: &Snapshot, volume: &Volume) -> Option<Problem> {

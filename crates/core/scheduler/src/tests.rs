@@ -13,6 +13,7 @@ fn check(text: &str, want: &str) {
         view: &fixture.view,
         now: fixture.now,
         silent: &Default::default(),
+        unheard: &Default::default(),
         ids: &mut ids,
     };
     let plan = Scheduler::decide(&mut ctx, ());
@@ -209,6 +210,7 @@ fn replicas_that_cannot_be_placed_do_not_ask_again_at_once() {
         view: &fixture.view,
         now: fixture.now,
         silent: &Default::default(),
+        unheard: &Default::default(),
         ids: &mut ids,
     };
     let plan = crate::decide_queue(&mut ctx, 2);

@@ -48,7 +48,13 @@ pub fn try_placement(
     let admit = Change::AdmitTasks(copy.new_tasks(service.id).collect());
     apply(copy, now, &ChangeSet::one(ChangeAuthor::Allocator, admit))?;
 
-    let mut ctx = DecisionContext { view: copy, now, silent: &BTreeMap::new(), ids };
+    let mut ctx = DecisionContext {
+        view: copy,
+        now,
+        silent: &BTreeMap::new(),
+        unheard: &Default::default(),
+        ids,
+    };
     for change_set in decide_queue(&mut ctx, usize::MAX).change_sets {
         apply(copy, now, &change_set)?;
     }

@@ -22,6 +22,8 @@ pub struct DecisionContext<'a> {
     /// Since when the leader has seen nodes as down or removed, corrected for jumps of its clock
     /// and restarted by each leader. For other nodes, the view applies.
     pub silent: &'a BTreeMap<NodeId, Timestamp>,
+    /// The nodes whose writers a restarted only manager doesn't know yet.
+    pub unheard: &'a BTreeSet<NodeId>,
     pub ids: &'a mut IdGenerator,
 }
 

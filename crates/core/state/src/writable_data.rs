@@ -3,7 +3,7 @@
 use types::writable_data::{
     Claim, DataName, OwnTasks, Sharing, UnknownWriter, WritableData, Writer,
 };
-use types::{Mount, NodeId, Service, ServiceId, Task, TaskState};
+use types::{Mount, NodeId, Service, ServiceId, ServiceSpec, Task, TaskState};
 
 use crate::Snapshot;
 
@@ -23,8 +23,7 @@ impl Snapshot {
     pub fn is_sharing_declared(&self, a: ServiceId, b: ServiceId, name: &DataName) -> bool {
         let side = |id| {
             let service = self.service(id)?;
-            let mut specs = [&service.spec].into_iter().chain(&service.previous);
-            let found = specs.find_map(|spec| Some(spec.sharing_of(spec.mount_writing_to(name)?)));
+            let found = declared(service, |spec| spec.mount_writing_to(name));
             Some((self.owner_of(service), Writer::of_service(&service.spec), found))
         };
         let (Some((a, one, own)), Some((b, other, theirs))) = (side(a), side(b)) else {
@@ -55,10 +54,18 @@ impl Snapshot {
         })
     }
 
-    /// The data that the node's unknown tasks write to.
+    /// The data that the node's unknown tasks and Compose projects write to.
     #[must_use]
     pub fn unknown_writers(&self, node: NodeId) -> &[UnknownWriter] {
         self.cluster().and_then(|it| it.unknown_writers.get(&node)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The unknown writers on all nodes that aren't down, without the tasks adopted since.
+    pub fn live_unknown_writers(&self) -> impl Iterator<Item = (NodeId, &UnknownWriter)> {
+        let all = self.cluster().into_iter().flat_map(|cluster| &cluster.unknown_writers);
+        all.filter(|(id, _)| self.node(**id).is_some_and(|node| !node.is_lost()))
+            .flat_map(|(id, writers)| writers.iter().map(|writer| (*id, writer)))
+            .filter(|(_, writer)| writer.task.is_none_or(|id| self.task(id).is_none()))
     }
 
     /// A one-off command counts as a task of its service.
@@ -70,7 +77,12 @@ impl Snapshot {
 }
 
 /// A task that an update hasn't replaced yet may have a mount that only the previous spec declares.
+fn declared(service: &Service, find: impl Fn(&ServiceSpec) -> Option<&Mount>) -> Option<Sharing> {
+    let mut specs = [&service.spec].into_iter().chain(&service.previous);
+    specs.find_map(|spec| Some(spec.sharing_of(find(spec)?)))
+}
+
 fn sharing_of(service: &Service, mount: &Mount) -> Sharing {
-    let is_current = service.spec.task.container.mounts.iter().any(|it| it.source == mount.source);
-    service.previous.as_ref().filter(|_| !is_current).unwrap_or(&service.spec).sharing_of(mount)
+    declared(service, |spec| spec.task.container.mounts.iter().find(|it| it.source == mount.source))
+        .unwrap_or_else(|| service.spec.sharing_of(mount))
 }

@@ -153,6 +153,9 @@ pub const REMOVED_TASKS_MAX: usize = 20_000;
 pub const REMOVED_SERVICES_MAX: usize = 1_000;
 /// Tasks that one node may report as unknown.
 pub const UNKNOWN_TASKS_PER_NODE_MAX: usize = 10_000;
+/// Keeps one node's record of the data that its unknown tasks and Compose projects write to well
+/// within a proposal.
+pub const UNKNOWN_WRITERS_PER_NODE_MAX: usize = 500;
 /// Devices with a name that a node reports.
 pub const REPORTED_DEVICES_MAX: usize = 1_000;
 /// Restart times remembered per slot: enough for every `--restart-max-attempts` up to it.

@@ -144,8 +144,6 @@ pub struct NodeVolumes {
     pub removed: Vec<VolumeId>,
     /// The node can run jobs that have a [`VolumeJob::group`]. Earlier releases cannot.
     pub runs_group_jobs: bool,
-    /// The managers know nothing else about standalone containers.
-    pub project_data: Vec<crate::writable_data::ProjectData>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,11 +8,12 @@ mod claim;
 mod compose;
 mod names;
 mod sharing;
+mod unknown;
 
-pub use self::claim::{Claim, Conflict, OwnTasks, UnknownWriter, Writer, WriterGroup};
-pub use self::compose::ProjectData;
-pub use self::names::{DataName, WritableData};
+pub use self::claim::{Claim, Conflict, OwnTasks, Writer, WriterGroup};
+pub use self::names::{DOCKER_SOCKETS, DataName, WritableData};
 pub use self::sharing::{Audience, DataSharing, Sharing, SharingOrigin};
+pub use self::unknown::UnknownWriter;
 
 #[cfg(test)]
 mod tests;

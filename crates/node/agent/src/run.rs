@@ -24,6 +24,7 @@ mod tasks;
 mod tests;
 mod unclaimed;
 mod volumes;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,6 +74,7 @@ struct LocalTask {
     /// The TCP ports that the task should listen on.
     ports: watch::Sender<Vec<u16>>,
     bind_rules: watch::Sender<crate::task::BindRules>,
+    start_hold: watch::Sender<Option<v1::StartHold>>,
     /// Names of the task's volumes.
     mounted: Vec<String>,
     isolation_stop: Option<Millis>,
@@ -116,6 +118,9 @@ struct Session {
     partial: Vec<v1::Assignments>,
     /// Parts received so far of a network map update.
     slices: Option<SliceUpdate>,
+    /// The node has applied assignments from this session, so it knows which tasks are unknown.
+    has_assignments: bool,
+    sent_writers: Option<v1::WriterReport>,
 }
 
 /// The agent of one node.
@@ -161,6 +166,7 @@ pub struct Agent<R, N, C, D> {
     calls: mpsc::Sender<ManagerCall>,
     volumes: volumes::Volumes,
     halt: watch::Receiver<bool>,
+    writer_changes: watch::Receiver<()>,
 }
 
 enum Wakeup {
@@ -179,6 +185,7 @@ enum Wakeup {
     Checked(Option<CheckResult>),
     Leader(Option<NamedLeader>),
     Verified,
+    Writers,
 }
 
 impl<R, N, C, D> Agent<R, N, C, D>
@@ -222,6 +229,7 @@ where
         let (volumes, ends) = volumes::Volumes::new(&stored.volumes);
         let handle = AgentHandle::new(orders_rx, ends);
         let agent = Self {
+            writer_changes: node.runtime.watch_writers(),
             node,
             dialer: Arc::new(options.dialer),
             db: options.db,
@@ -289,6 +297,7 @@ where
                 Some(done) = self.checks.join_next() => Wakeup::Checked(done.ok()),
                 Some(named) = self.leader_check.join_next() => Wakeup::Leader(named.ok().flatten()),
                 () = clock.sleep_until(at) => Wakeup::Timer,
+                Ok(()) = self.writer_changes.changed() => Wakeup::Writers,
             };
             match cause {
                 Wakeup::Shutdown => return Ok(()),
@@ -306,6 +315,7 @@ where
                 Wakeup::Leader(leader) => self.follow_new_leader(leader),
                 Wakeup::Verified => self.follow_verified_managers()?,
                 Wakeup::Timer => self.on_timer(),
+                Wakeup::Writers => self.report_writers(),
             }
             while self.loops.try_join_next().is_some() {}
             self.advance_halt();
@@ -377,6 +387,8 @@ where
                     has_lost_fields: false,
                     partial: Vec::new(),
                     slices: None,
+                    has_assignments: false,
+                    sent_writers: None,
                 }));
                 self.send_hello();
             }

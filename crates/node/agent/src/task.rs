@@ -120,6 +120,7 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub claims: ResourceClaims,
     pub bind_rules: watch::Receiver<BindRules>,
     pub search: WriteSearch,
+    pub start_hold: watch::Receiver<Option<wire::v1::StartHold>>,
     pub volumes: crate::volumes::TaskVolumes,
 }
 
@@ -176,6 +177,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                     let step = "cannot read the task";
                     let problem = self.unreadable.clone().unwrap_or_default();
                     StepOutcome::Failed(RuntimeError::Failed { step, problem })
+                }
+                TaskStep::Prepare | TaskStep::Start if self.start_hold.borrow().is_some() => {
+                    self.wait_for_release().await
                 }
                 TaskStep::Prepare => self.prepare().await,
                 TaskStep::Start => self.start().await,

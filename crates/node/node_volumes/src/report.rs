@@ -25,7 +25,6 @@ const IDLE_PERIOD: Duration = Duration::from_secs(5);
 
 pub(crate) async fn refresh_periodically(node: Arc<VolumeHost>) {
     let mut volumes = node.runtime.volumes().subscribe();
-    let mut projects = node.runtime.watch_project_data();
     loop {
         let own = Arc::clone(&node);
         if let Err(error) = blocking(move || own.publish_all()).await {
@@ -40,7 +39,6 @@ pub(crate) async fn refresh_periodically(node: Arc<VolumeHost>) {
         tokio::select! {
             biased;
             Ok(()) = volumes.changed() => {}
-            Ok(()) = projects.changed() => {}
             () = clock::next_tick(if has_none { IDLE_PERIOD } else { TICK }) => {}
         }
     }
@@ -121,14 +119,8 @@ impl VolumeHost {
         self.report.send_modify(|report| {
             let replicas = self.replicas();
             let removed = removed.into_iter().collect();
-            *report = Some(NodeVolumes {
-                free_bytes,
-                local,
-                replicas,
-                removed,
-                runs_group_jobs: true,
-                project_data: self.runtime.project_data(),
-            });
+            *report =
+                Some(NodeVolumes { free_bytes, local, replicas, removed, runs_group_jobs: true });
         });
         Ok(())
     }

@@ -124,6 +124,7 @@ impl RunningManager {
             clock.clone(),
             source(),
             timing,
+            &managers.dispatcher,
             stopped.clone(),
         );
         tasks.spawn("deciders", deciders);

@@ -5,7 +5,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use integration::{LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined};
+use integration::{
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined,
+};
 
 /// Appends the task's host name to the share, and keeps doing so for a second after SIGTERM.
 const WRITER: &str = "trap 'left=10' TERM; left=-1; \
@@ -109,4 +111,106 @@ fn if_the_service_that_gave_up_a_share_rolls_back_only_the_new_one_runs() {
 
     manager.run("service rm shop_pg").unwrap();
     await_writer(&share, 3);
+}
+
+/// Deploys one service that writes to the share from this node, in place of any other.
+fn deploy_writer(lab: &Lab, name: &str, node: &str) {
+    let file = lab.folder().join("stack.yml");
+    let service = format!(
+        r#"{{image: "{MACHINE_IMAGE}", entrypoint: [/bin/bash, -c, "{}"],
+            volumes: ["/usr:/usr:ro", "./share:/data"],
+            deploy: {{placement: {{constraints: [node.hostname=={node}]}},
+                restart_policy: {{delay: 0s}}, update_config: {{monitor: 1ms}}}}}}"#,
+        WRITER.replace('$', "$$")
+    );
+    fs::write(&file, format!("services: {{{name}: {service}}}")).unwrap();
+    let words = "stack deploy --prune --resolve-image never -c";
+    lab.host(1).run(&format!("{words} {} shop", file.display())).unwrap();
+}
+
+/// Copies the only manager's state and task database, runs `lost`, and puts the copy back.
+fn revert_after(manager: &Host, lost: impl FnOnce()) {
+    let tasks = manager.data_dir().join("swarm/tasks.db");
+    manager.stop().unwrap();
+    manager.save_raft_files().unwrap();
+    let saved = fs::read(&tasks).unwrap();
+    manager.start().unwrap();
+    lost();
+
+    manager.stop().unwrap();
+    manager.revert_raft_files().unwrap();
+    fs::write(&tasks, saved).unwrap();
+    manager.start().unwrap();
+}
+
+fn await_text(manager: &Host, command: &str, text: &str) {
+    eventually(text, LONG, || {
+        let out = manager.attempt(command)?.out;
+        anyhow::ensure!(out.contains(text), "{out}");
+        Ok(true)
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_reverted_manager_starts_nothing_beside_a_moved_task_which_it_can_then_adopt() {
+    let (lab, share) = lab_with_share();
+    let manager = lab.host(1);
+    deploy_writer(&lab, "db", "h1");
+    await_writer(&share, 1);
+    revert_after(manager, || {
+        deploy_writer(&lab, "db", "h2");
+        await_writer(&share, 2);
+    });
+
+    await_text(manager, "status", "service shop_db can't start a task");
+    await_writer(&share, 2);
+    manager.run("swarm init --force-new-cluster").unwrap();
+    for command in ["status", "service ps --no-trunc shop_db"] {
+        await_text(manager, command, "held by an unknown task of shop_db on node h2");
+    }
+    await_text(manager, "status", "no record of tasks of shop_db on h2");
+
+    manager.run("service adopt shop_db").unwrap();
+    eventually("a healthy cluster", LONG, || Ok(manager.attempt("status")?.code == 0)).unwrap();
+    await_writer(&share, 2);
+}
+
+#[test]
+fn an_unknown_task_without_a_record_keeps_a_task_on_another_node_waiting() {
+    let (lab, share) = lab_with_share();
+    let manager = lab.host(1);
+    deploy_writer(&lab, "db", "h2");
+    await_writer(&share, 1);
+    revert_after(manager, || {
+        deploy_writer(&lab, "db", "h1");
+        await_writer(&share, 2);
+    });
+
+    manager.run("swarm init --force-new-cluster").unwrap();
+    await_text(manager, "status", "held by an unknown task of shop_db on node h1");
+    await_writer(&share, 2);
+    manager.run("swarm unknown --remove shop_db").unwrap();
+    await_writer(&share, 3);
+}
+
+#[test]
+fn a_renamed_service_is_not_adopted_beside_its_old_self() {
+    let (lab, share) = lab_with_share();
+    let manager = lab.host(1);
+    deploy_writer(&lab, "db", "h2");
+    await_writer(&share, 1);
+    revert_after(manager, || {
+        deploy_writer(&lab, "pg", "h2");
+        await_writer(&share, 2);
+    });
+
+    manager.run("swarm init --force-new-cluster").unwrap();
+    await_text(manager, "status", "held by an unknown task of shop_pg on node h2");
+    let refused = manager.attempt("service adopt shop_pg").unwrap();
+    assert!(refused.code != 0 && refused.err.contains("service rm shop_db"), "{refused:?}");
+    manager.run("service rm shop_db").unwrap();
+    manager.run("service adopt shop_pg").unwrap();
+    manager.wait_for_running("shop_pg", 1, LONG).unwrap();
+    await_writer(&share, 2);
 }

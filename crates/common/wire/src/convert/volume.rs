@@ -172,7 +172,6 @@ impl From<NodeVolumes> for v1::NodeVolumes {
             replicas: report.replicas.into_iter().map(Into::into).collect(),
             removed: report.removed.iter().map(|id| id_bytes(id.0)).collect(),
             runs_group_jobs: report.runs_group_jobs,
-            project_data: report.project_data.into_iter().map(Into::into).collect(),
             ..Self::default()
         }
     }
@@ -198,7 +197,6 @@ impl TryFrom<v1::NodeVolumes> for NodeVolumes {
             replicas: all(form.replicas)?,
             removed: ids(&form.removed, "removed")?,
             runs_group_jobs: form.runs_group_jobs,
-            project_data: all(form.project_data)?,
         })
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use types::writable_data::{
-    Audience, Claim, DataName, DataSharing, OwnTasks, ProjectData, Sharing, SharingOrigin,
-    UnknownWriter, Writer, WriterGroup,
+    Audience, Claim, DataName, DataSharing, OwnTasks, Sharing, SharingOrigin, UnknownWriter,
+    Writer, WriterGroup,
 };
 use types::{Fault, NodeId};
 
@@ -14,13 +14,18 @@ use crate::v1::data_name::Name;
 
 type UnknownWriters = BTreeMap<NodeId, Vec<UnknownWriter>>;
 
+impl From<&Sharing> for v1::Sharing {
+    fn from(sharing: &Sharing) -> Self {
+        Self {
+            origin: sharing.origin as u32,
+            audience: sharing.audience as u32,
+            peers: sharing.peers.iter().cloned().collect(),
+        }
+    }
+}
+
 pub(super) fn sharing_to_wire(all: &DataSharing) -> BTreeMap<String, v1::Sharing> {
-    let form = |sharing: &Sharing| v1::Sharing {
-        origin: sharing.origin as u32,
-        audience: sharing.audience as u32,
-        peers: sharing.peers.iter().cloned().collect(),
-    };
-    all.iter().map(|(source, sharing)| (source.clone(), form(sharing))).collect()
+    all.iter().map(|(source, sharing)| (source.clone(), sharing.into())).collect()
 }
 
 pub(super) fn sharing_from_wire(all: BTreeMap<String, v1::Sharing>) -> Result<DataSharing, Fault> {
@@ -100,27 +105,19 @@ fn data_name(form: Option<v1::DataName>) -> Result<DataName, Fault> {
     })
 }
 
-impl From<ProjectData> for v1::ProjectData {
-    fn from(ProjectData { data, project, container }: ProjectData) -> Self {
-        Self { data: Some(data.into()), project, container }
-    }
-}
-
-impl TryFrom<v1::ProjectData> for ProjectData {
-    type Error = Fault;
-
-    fn try_from(form: v1::ProjectData) -> Result<Self, Fault> {
-        Ok(Self { data: data_name(form.data)?, project: form.project, container: form.container })
-    }
-}
-
 impl From<&UnknownWriter> for v1::UnknownWriter {
-    fn from(UnknownWriter { writer, data }: &UnknownWriter) -> Self {
+    fn from(unknown: &UnknownWriter) -> Self {
+        let UnknownWriter { container, task, writer, data, sharing, is_leaving } = unknown;
         Self {
             data: Some(data.clone().into()),
             service: writer.name.clone(),
             stack: stack_of(writer),
             shares_all: writer.shares_all,
+            project: unknown.project().unwrap_or_default().to_owned(),
+            container: container.clone(),
+            task: task.map(|id| crate::id_bytes(id.0)).unwrap_or_default(),
+            sharing: Some(sharing.into()),
+            is_leaving: *is_leaving,
         }
     }
 }
@@ -129,8 +126,18 @@ impl TryFrom<v1::UnknownWriter> for UnknownWriter {
     type Error = Fault;
 
     fn try_from(form: v1::UnknownWriter) -> Result<Self, Fault> {
-        let writer = service_writer(form.service, form.stack, form.shares_all);
-        Ok(Self { writer, data: data_name(form.data)? })
+        let mut writer = service_writer(form.service, form.stack, form.shares_all);
+        if !form.project.is_empty() {
+            writer.group = Some(WriterGroup::Project(form.project));
+        }
+        Ok(Self {
+            container: form.container,
+            task: (!form.task.is_empty()).then(|| crate::id(&form.task, "task")).transpose()?,
+            writer,
+            data: data_name(form.data)?,
+            sharing: form.sharing.unwrap_or_default().try_into()?,
+            is_leaving: form.is_leaving,
+        })
     }
 }
 

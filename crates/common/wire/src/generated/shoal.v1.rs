@@ -1864,7 +1864,7 @@ pub struct Cluster {
     #[prost(message, repeated, tag = "32")]
     pub unknown_writers: ::prost::alloc::vec::Vec<UnknownWriters>,
 }
-/// The data that one node's unknown tasks write to.
+/// The data that one node's unknown tasks and Compose projects write to.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UnknownWriters {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1882,6 +1882,17 @@ pub struct UnknownWriter {
     pub stack: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub shares_all: bool,
+    #[prost(string, tag = "5")]
+    pub project: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub container: ::prost::alloc::string::String,
+    /// empty for a container of a Compose project
+    #[prost(bytes = "bytes", tag = "7")]
+    pub task: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "8")]
+    pub sharing: ::core::option::Option<Sharing>,
+    #[prost(bool, tag = "9")]
+    pub is_leaving: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataName {
@@ -2687,18 +2698,6 @@ pub struct NodeVolumes {
     pub removed: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bool, tag = "7")]
     pub runs_group_jobs: bool,
-    #[prost(message, repeated, tag = "8")]
-    pub project_data: ::prost::alloc::vec::Vec<ProjectData>,
-}
-/// Data that a running container of a Compose project has to itself.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProjectData {
-    #[prost(message, optional, tag = "1")]
-    pub data: ::core::option::Option<DataName>,
-    #[prost(string, tag = "2")]
-    pub project: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub container: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocalVolume {
@@ -3272,7 +3271,10 @@ pub struct ManagersResponse {
 /// From the node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeMessage {
-    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "node_message::Message",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15"
+    )]
     pub message: ::core::option::Option<node_message::Message>,
 }
 /// Nested message and enum types in `NodeMessage`.
@@ -3301,7 +3303,16 @@ pub mod node_message {
         Load(super::LoadReport),
         #[prost(message, tag = "11")]
         Uses(super::UseReport),
+        #[prost(message, tag = "15")]
+        Writers(super::WriterReport),
     }
+}
+/// All holders of writable data that aren't assigned tasks. A node sends this once it has applied a
+/// session's first assignments, and then on every change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriterReport {
+    #[prost(message, repeated, tag = "1")]
+    pub writers: ::prost::alloc::vec::Vec<UnknownWriter>,
 }
 /// The load since the last report, only for the services that have a `LoadOrder`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3821,6 +3832,16 @@ pub struct TaskAssignment {
     /// report the host directories that it writes to here
     #[prost(string, repeated, tag = "14")]
     pub followed_targets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "16")]
+    pub start_hold: ::core::option::Option<StartHold>,
+}
+/// The task must be neither prepared nor started yet, because its data may have another writer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartHold {
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub needs_user: bool,
 }
 /// A task's claim to its writable data: a `types::writable_data::Claim`.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -50,7 +50,7 @@ impl Container {
             std::mem::replace(&mut *phase, next.clone())
         };
         if let Some(runtime) = self.runtime.upgrade().filter(|_| self.exec_parent.is_none()) {
-            runtime.holders.note_phase(self);
+            runtime.holders.note_phase();
             // It may have filled a volume for a service that is about to be created.
             if next.has_ended() && !self.record.volumes.is_empty() {
                 runtime.volumes.notify_subscribers();

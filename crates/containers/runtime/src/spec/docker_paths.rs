@@ -6,10 +6,10 @@
 
 use std::path::{Path, PathBuf};
 
+use types::writable_data::DOCKER_SOCKETS;
+
 use super::mounts::MountSources;
 
-/// The paths under which stack files mount Docker's socket.
-const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 const DOCKER_ROOT: &str = "/var/lib/docker";
 
 /// One of Shoal's paths, mounted in place of Docker's.

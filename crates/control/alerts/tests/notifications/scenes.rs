@@ -215,6 +215,8 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             let scene = healthy();
             Scene { view: scene.view.with_guard(Some(Arc::new(WebIsSetAside))), ..scene }
         }
+        ProblemKind::UnknownTasks => nodes_and("")
+            .knowing(|facts| facts.unknown_tasks.extend([("db".into(), [node_id("a")].into())])),
         ProblemKind::ImportUnfinished => unfinished_import(),
         ProblemKind::SecretUnavailable => missing_secret_driver(),
         ProblemKind::MaintenanceUnfinished => failed_upgrade(),

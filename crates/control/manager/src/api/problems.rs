@@ -1,10 +1,11 @@
 //! Gathers what this manager knows beyond the store, and derives the cluster's problems from both.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::Millis;
 use cluster::Release;
+use dispatch::UnknownTask;
 use interfaces::Clock;
 use interfaces::store::Store;
 use problems::{LiveFacts, Problem, find_problems};
@@ -63,6 +64,22 @@ impl ClusterApi {
         ready.map(|node| node.id).filter(|id| !sessions.contains_key(id)).collect()
     }
 
+    /// While a recovery waits for its nodes, their tasks may still be adopted automatically.
+    fn running_unknown_tasks(&self, view: &Snapshot) -> BTreeMap<String, BTreeSet<NodeId>> {
+        let mut found: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
+        for (id, tasks) in self.dispatcher.unknown_tasks.borrow().iter() {
+            let is_settled = view.node(*id).is_some_and(|node| !node.is_lost())
+                && view.unsettled_nodes().all(|node| node != *id);
+            for UnknownTask { task, service_name, .. } in tasks.iter().filter(|_| is_settled) {
+                let is_over = task.status.state.is_terminal() || view.has_removed(task);
+                if !is_over && view.task(task.id).is_none() {
+                    found.entry(service_name.to_string()).or_default().insert(*id);
+                }
+            }
+        }
+        found
+    }
+
     /// Returns the problems in `view`. A follower only finds those that the store shows.
     #[must_use]
     pub fn problems(&self, view: &Snapshot, is_leaderless: bool) -> Vec<Problem> {
@@ -118,6 +135,7 @@ impl ClusterApi {
             facts.disconnected_nodes = self.disconnected_nodes(view);
             facts.stalled_leader = self.own_node(view).filter(|_| *self.is_store_stalled.borrow());
             facts.overdue_nodes = self.dispatcher.overdue_nodes.borrow().clone();
+            facts.unknown_tasks = self.running_unknown_tasks(view);
             facts.floating_outages = self.floating_outages();
             self.dispatcher.with_volumes(view, &self.clock, |it| add_volume_facts(it, &mut facts));
         }

@@ -96,13 +96,14 @@ impl ClusterRequest {
             } else {
                 ServiceMode::Replicated(0)
             };
-            let spec = ServiceSpec {
+            let mut spec = ServiceSpec {
                 name: name.to_owned(),
                 labels: (*newest.service_labels).clone(),
                 task: newest.spec.as_deref().cloned().unwrap_or_default(),
                 mode,
                 ..ServiceSpec::default()
             };
+            dispatch::take_over_sharing(&self.view, &tasks, &mut spec)?;
             changes.push(Change::CreateService { id, spec: Arc::new(spec) });
         }
         changes.extend(

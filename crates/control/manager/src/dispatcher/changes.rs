@@ -65,7 +65,7 @@ impl Dispatcher {
             }
         }
         // Published ports may change even if no task does.
-        if !self.tasks.is_empty() || self.networks.is_dirty() {
+        if !self.tasks.is_empty() || self.networks.is_dirty() || self.awaits_writers() {
             self.flush_soon();
         }
     }
@@ -86,6 +86,9 @@ impl Dispatcher {
         {
             self.images_are_due = true;
             self.flush_soon();
+        }
+        if matches!(event, StateEvent::Node(_) | StateEvent::Service(_)) {
+            self.tasks.push_held_nodes();
         }
         if let StateEvent::Task { task, .. } = event {
             self.follow_secret_drivers(*task);

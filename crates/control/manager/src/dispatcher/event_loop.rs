@@ -75,6 +75,8 @@ pub struct Dispatcher {
     pub(super) volumes: VolumeDriver,
     /// Nodes that have reported their unknown tasks in this term.
     pub(super) reported_unknown_tasks: BTreeSet<NodeId>,
+    /// Nodes whose last report of their writers may not be stored yet.
+    pub(super) unstored_writers: BTreeSet<NodeId>,
     /// Image replicas may have to change.
     pub(super) images_are_due: bool,
     /// The addresses that the nodes were last sent.
@@ -145,6 +147,7 @@ impl Dispatcher {
             pending_checks: PendingChecks::new(),
             published,
             reported_unknown_tasks: BTreeSet::new(),
+            unstored_writers: BTreeSet::new(),
             images_are_due: false,
             volumes: VolumeDriver::default(),
             manager_addresses: Vec::new(),
@@ -270,6 +273,7 @@ impl Dispatcher {
         self.reset_volumes(term.is_some());
         self.handle.unknown_tasks.send_modify(BTreeMap::clear);
         self.reported_unknown_tasks.clear();
+        self.start_roll_call();
         if term.is_some() {
             self.rebuild_network_map();
             self.start_listening();
@@ -384,6 +388,7 @@ impl Dispatcher {
             Some(In::Checked(checked)) => self.handle_check_result(node, checked),
             Some(In::Volumes(report)) => self.handle_volume_report(node, report),
             Some(In::Survivors(survivors)) => self.handle_unknown_tasks(node, survivors),
+            Some(In::Writers(report)) => self.handle_writer_report(node, report),
             Some(In::Load(report)) => self.handle_load_report(node, report),
             Some(In::Uses(report)) => self.handle_use_report(node, report),
             None => tracing::debug!(node.id = %node, "ignoring a message of an unknown kind"),
@@ -409,13 +414,17 @@ impl Dispatcher {
             self.handle.add_floating_node(node, hello.declines_web);
         }
 
+        if !types::Feature::DataSharing.is_in(hello.format_level) {
+            // Such a node sends no report, so nothing may wait for one.
+            self.handle_writer_report(node, v1::WriterReport::default());
+        }
+
         // The node may respond to the welcome with a heartbeat, which should get a reply.
         self.record_session(node);
         // Orders come from this view, which may be older than the dispatcher's own. After a newer
         // stamp, the node would reject them.
         let stamp = Some(super::messages::stamp(&self.networks.view, node, term));
-        let awaits_survivors = self.view.unsettled_nodes().any(|id| id == node)
-            || !self.view.unknown_writers(node).is_empty();
+        let awaits_survivors = self.view.unsettled_nodes().any(|id| id == node);
         let welcome =
             v1::Welcome { protocol, heartbeat_ms, epoch, incarnation, stamp, awaits_survivors };
         self.send(node, Out::Welcome(welcome));
@@ -486,6 +495,7 @@ fn step_of(message: &NodeMessage) -> &'static str {
         Some(In::Load(_)) => "load-report",
         Some(In::Uses(_)) => "use-report",
         Some(In::Survivors(_)) => "restore-report",
+        Some(In::Writers(_)) => "writer-report",
         Some(In::Programmed(_) | In::Checked(_) | In::Probe(_)) | None => "node-reply",
     }
 }

@@ -313,6 +313,9 @@ impl Dispatcher {
         view.isolate("adoption", StoredObject::Cluster, || {
             self.adopt_unknown_tasks(view, &mut change_sets)
         });
+        view.isolate("writers", StoredObject::Cluster, || {
+            self.record_writers(view, &mut change_sets)
+        });
         change_sets.retain(|change_set| survives_dry_run(view, change_set));
 
         change_sets.extend(self.decide_volumes(view));

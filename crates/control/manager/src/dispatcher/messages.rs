@@ -3,7 +3,7 @@
 //! Messages are split at `PART_BYTES_MAX`, because the protocol limits their size. A single larger
 //! part gets its own message.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dispatch::{AssignmentChanges, SecretChanges};
 use prost::Message;
@@ -84,6 +84,7 @@ const MAP_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 pub(crate) fn assignments(
     view: &Snapshot,
     difference: &AssignmentChanges,
+    start_holds: &BTreeMap<TaskId, orchestrator::StartHold>,
     full: bool,
 ) -> (Vec<Assignments>, Vec<TaskId>) {
     let mut revisions = Vec::new();
@@ -102,7 +103,12 @@ pub(crate) fn assignments(
                 unsent.remove(&(task.service, task.revision));
             }
             let is_held = difference.leaving.contains(id);
-            tasks.extend(assignment(view, *id).map(|it| if is_held { held_back(it) } else { it }));
+            let start_hold = start_holds.get(id).map(|hold| v1::StartHold {
+                reason: hold.reason.clone(),
+                needs_user: hold.needs_user,
+            });
+            let assignment = assignment(view, *id).map(|it| TaskAssignment { start_hold, ..it });
+            tasks.extend(assignment.map(|it| if is_held { held_back(it) } else { it }));
         });
         left_out.extend(added.is_none().then_some(*id));
     }
@@ -168,6 +174,7 @@ fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
         required_binds: view.required_binds(task),
         awaits_bind_reports: view.awaits_bind_reports(task),
         is_leaving: false,
+        start_hold: None,
         data_claim: view.claim_of(task).as_ref().map(Into::into),
         claims: task.claims.as_deref().map(wire::names_to_wire).unwrap_or_default(),
     })
@@ -381,7 +388,7 @@ mod tests {
             removed: vec![TaskId::MAX],
             leaving: Default::default(),
         };
-        let (messages, _) = assignments(&view, &difference, true);
+        let (messages, _) = assignments(&view, &difference, &BTreeMap::new(), true);
         let bytes: Vec<usize> = messages.iter().map(Message::encoded_len).collect();
         assert!(bytes.iter().sum::<usize>() > wire::MESSAGE_BYTES_MAX, "{bytes:?}");
         assert!(bytes.iter().all(|bytes| *bytes <= PART_BYTES_MAX), "{bytes:?}");

@@ -40,6 +40,7 @@ mod update_queue;
 mod volume_driver;
 pub(crate) mod volume_orders;
 mod volumes;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,6 +60,7 @@ use crate::callbacks::PendingCalls;
 use crate::options::INBOX_MAX;
 
 pub use event_loop::Dispatcher;
+pub(crate) use writers::RollCall;
 
 /// The only message of a session with a manager that doesn't lead.
 pub(crate) fn redirect(leadership: interfaces::Leadership) -> ManagerMessage {
@@ -140,6 +142,7 @@ pub struct DispatcherHandle {
     pub(crate) floating: watch::Sender<cluster::floating_ip::FloatingFacts>,
     /// Tasks that a restore has left unknown, as their nodes last reported them.
     pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
+    pub(crate) roll_call: watch::Sender<RollCall>,
     pub(crate) load: Arc<load::SharedLoad>,
     pub(crate) plugins: PluginRegistry,
     pub(crate) web_plan: network_map::SharedWebPlan,
@@ -190,6 +193,7 @@ impl DispatcherHandle {
                 volumes: watch::Sender::default(),
                 floating: watch::Sender::default(),
                 unknown_tasks: watch::Sender::default(),
+                roll_call: watch::Sender::default(),
                 load: Arc::default(),
                 plugins: PluginRegistry::default(),
                 web_plan: network_map::SharedWebPlan::default(),

@@ -111,6 +111,8 @@ impl NetworkSync {
         let holds = |task: &Task| {
             self.draining.should_delay_stop(task.id, map.networks_of(task.id), map.index(), now)
         };
+        let has_holds = session.update_start_holds(&self.view, node, &lane.unheard);
+        lane.set_has_holds(node, has_holds);
         let Some(changes) = session.take_task_changes(&self.view, node, holds) else { return true };
         lane.record_secrets(node, &changes.secrets);
         lane.set_awaits_binds(node, session.awaits_bind_reports());

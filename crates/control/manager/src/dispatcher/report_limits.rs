@@ -69,8 +69,6 @@ pub(super) fn volumes(mut form: v1::NodeVolumes) -> v1::NodeVolumes {
     form.local.truncate(limits::REPORTED_VOLUMES_MAX);
     form.replicas.truncate(limits::REPORTED_VOLUMES_MAX);
     form.removed.truncate(limits::REPORTED_VOLUMES_MAX);
-    form.project_data.truncate(limits::REPORTED_VOLUMES_MAX);
-    form.project_data.retain(|it| it.encoded_len() <= limits::STATUS_TEXT_BYTES_MAX);
     form.local.retain(|local| local.name.len() <= VOLUME_NAME_BYTES_MAX);
     for local in &mut form.local {
         // Only the labels go: a volume that isn't reported would count as lost.

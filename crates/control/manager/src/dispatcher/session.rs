@@ -3,11 +3,12 @@
 //! A node that is slow to read gets fewer updates. It is only disconnected if its queue overflows
 //! with messages that can't be merged.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 use dispatch::{AssignmentChanges, SecretChanges, SentAssignments, SentSecrets};
-use state::Snapshot;
+use orchestrator::StartHold;
+use state::{Snapshot, StoredObject};
 use tokio::sync::mpsc;
 use types::limits::BEAT_PERIOD_MAX;
 use types::{BadPath, NetworkId, NodeCondition, NodeId, Task, TaskId};
@@ -55,6 +56,9 @@ pub(crate) struct Session {
     pub is_unsettled: bool,
     /// The unknown tasks that it was told to remove.
     pub dismissed: BTreeSet<TaskId>,
+    /// `None` until the node has reported them in this session.
+    pub writers: Option<Vec<types::writable_data::UnknownWriter>>,
+    start_holds: BTreeMap<TaskId, StartHold>,
     pub sent_volumes: Option<wire::v1::VolumeOrders>,
     /// Faults that the node reports about itself; `None` before its first heartbeat.
     pub conditions: Option<Vec<NodeCondition>>,
@@ -93,6 +97,8 @@ impl Session {
             inventory: Inventory::Awaited,
             is_unsettled: false,
             dismissed: BTreeSet::new(),
+            writers: None,
+            start_holds: BTreeMap::new(),
             sent_volumes: None,
             conditions: None,
             bad_paths: Vec::new(),
@@ -210,6 +216,33 @@ impl Session {
         true
     }
 
+    /// Decides again which tasks must not start. Returns `true` if there are any.
+    pub(super) fn update_start_holds(
+        &mut self,
+        view: &Snapshot,
+        node: NodeId,
+        unheard: &BTreeSet<NodeId>,
+    ) -> bool {
+        let mut tasks = Vec::from_iter(self.start_holds.keys().copied());
+        match &self.changed_tasks {
+            Some(changed) => tasks.extend(changed),
+            None => tasks.extend(view.task_ids_on_node(node)),
+        }
+
+        for id in tasks {
+            let decide = || orchestrator::start_hold(view, unheard, view.task(id)?);
+            let Some(hold) = view.isolate("start-hold", StoredObject::Task(id), decide) else {
+                continue;
+            };
+            if self.start_holds.get(&id) != hold.as_ref() {
+                self.start_holds.remove(&id);
+                self.start_holds.extend(hold.map(|hold| (id, hold)));
+                self.sent_assignments.resend(id);
+            }
+        }
+        !self.start_holds.is_empty()
+    }
+
     /// Returns the tasks and secrets that the node doesn't know yet, once its inventory is settled.
     /// They count as sent, so pass them to [`Self::send_tasks`].
     pub(super) fn take_task_changes(
@@ -253,7 +286,7 @@ impl Session {
             return true;
         }
         self.has_sent_assignments = true;
-        let (messages, left_out) = messages::assignments(view, difference, full);
+        let (messages, left_out) = messages::assignments(view, difference, &self.start_holds, full);
 
         for task in left_out.iter().filter_map(|id| view.task(*id)) {
             self.sent_assignments.mark_unsent(task);

@@ -3,6 +3,7 @@
 //! These nodes are served in order and without a budget. Only the network map has to take turns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use dispatch::SecretChanges;
 use types::{NodeId, SecretOrConfigId};
@@ -16,6 +17,10 @@ pub(super) struct TaskLane {
     readers: BTreeSet<(SecretOrConfigId, NodeId)>,
     /// The nodes with a task that waits for other nodes' reports on its bind sources.
     bind_waiters: BTreeSet<NodeId>,
+    /// The nodes with a task whose start is held back.
+    held_nodes: BTreeSet<NodeId>,
+    /// See [`super::RollCall`].
+    pub(super) unheard: Arc<BTreeSet<NodeId>>,
 }
 
 impl TaskLane {
@@ -50,6 +55,17 @@ impl TaskLane {
         self.extend(self.bind_waiters.clone());
     }
 
+    pub(super) fn push_held_nodes(&mut self) {
+        self.extend(self.held_nodes.clone());
+    }
+
+    pub(super) fn set_has_holds(&mut self, node: NodeId, has_holds: bool) {
+        match has_holds {
+            true => self.held_nodes.insert(node),
+            false => self.held_nodes.remove(&node),
+        };
+    }
+
     pub(super) fn record_secrets(&mut self, node: NodeId, changes: &SecretChanges) {
         for secret in &changes.removed {
             self.secrets.entry(node).or_default().remove(secret);
@@ -74,6 +90,7 @@ impl TaskLane {
             self.readers.remove(&(secret, node));
         }
         self.bind_waiters.remove(&node);
+        self.held_nodes.remove(&node);
     }
 }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use dispatch::UnknownTask;
 use interfaces::Clock;
 use state::{Change, ChangeSet, Proposal, Snapshot};
-use types::writable_data::UnknownWriter;
 use types::{
     Fault, Feature, Labels, NodeId, ObjectMeta, RaftGroupId, ServiceId, Slot, Task, TaskId,
     TaskSpec, TaskState, limits,
@@ -19,9 +18,6 @@ use wire::v1::manager_message::Message as Out;
 
 use super::event_loop::{Dispatcher, dispatch_change_set};
 use crate::options::CHANGE_SETS_PER_PROPOSAL_MAX;
-
-/// Keeps one node's record of its unknown tasks' data well within a proposal.
-const WRITERS_PER_NODE_MAX: usize = 500;
 
 impl Dispatcher {
     /// `true` if the node belongs to a later epoch, or to another restore of the same file.
@@ -84,9 +80,7 @@ impl Dispatcher {
 
     /// Appends adoptions to the change sets, whose reports may free slots for them.
     pub(super) fn adopt_unknown_tasks(&mut self, view: &Snapshot, atoms: &mut Vec<ChangeSet>) {
-        if view.unsettled_nodes().next().is_none()
-            && self.handle.unknown_tasks.borrow().is_empty()
-            && view.cluster().is_none_or(|cluster| cluster.unknown_writers.is_empty())
+        if view.unsettled_nodes().next().is_none() && self.handle.unknown_tasks.borrow().is_empty()
         {
             return;
         }
@@ -147,37 +141,26 @@ impl Dispatcher {
             {
                 continue;
             }
+            let Some(writers) = &session.writers else { continue };
             let is_due = std::mem::take(&mut session.is_unsettled);
             let unknown = known.get(&id).into_iter().flatten();
             let unknown = unknown.filter(|item| copy.task(item.task.id).is_none());
 
-            let held = unknown.clone().filter(|_| is_recent && is_due);
+            let held = unknown.filter(|_| is_recent && is_due);
             let in_use = Vec::from_iter(held.flat_map(|item| item.task.held_network()).copied());
-            let writers = unknown.filter(|_| view.supports(Feature::DataSharing));
-            let writers = writers.flat_map(UnknownTask::writers);
-            let mut writers =
-                Vec::from_iter(writers.filter(is_storable).take(WRITERS_PER_NODE_MAX));
-            writers.dedup();
-            if !in_use.is_empty()
-                || writers != view.unknown_writers(id)
-                || is_due && view.unsettled_nodes().any(|it| it == id)
-            {
+            if !in_use.is_empty() || is_due && view.unsettled_nodes().any(|it| it == id) {
+                let is_stored = view.supports(Feature::DataSharing);
+                let writers = if is_stored { writers.clone() } else { Vec::new() };
                 atoms.push(dispatch_change_set(Change::SettleNode { id, in_use, writers }));
             }
         }
 
         let lost = view.unsettled_nodes().filter(|id| copy.node(*id).is_none_or(|it| it.is_lost()));
-        let recorded = view.cluster().into_iter().flat_map(|it| it.unknown_writers.keys().copied());
-        for id in lost.chain(recorded.filter(|id| copy.node(*id).is_none())) {
+        for id in lost {
             let change = Change::SettleNode { id, in_use: Vec::new(), writers: Vec::new() };
             atoms.push(dispatch_change_set(change));
         }
     }
-}
-
-/// A node's report is not validated like a spec, and must not fill a proposal.
-fn is_storable(writer: &UnknownWriter) -> bool {
-    prost::Message::encoded_len(&v1::UnknownWriter::from(writer)) <= limits::STATUS_TEXT_BYTES_MAX
 }
 
 /// Keeps the tasks that are still reported, with their new status. Everything else stays as an

@@ -50,8 +50,13 @@ impl Scene {
         self.now = self.now + Millis::from_secs(seconds);
         for _ in 0..4 {
             let silent = &Default::default();
-            let mut ctx =
-                DecisionContext { view: &self.view, now: self.now, silent, ids: &mut self.ids };
+            let mut ctx = DecisionContext {
+                view: &self.view,
+                now: self.now,
+                silent,
+                unheard: &Default::default(),
+                ids: &mut self.ids,
+            };
             let plan = Orchestrator::decide(&mut ctx, service_id("web"));
             self.write(plan.change_sets);
         }

@@ -12,12 +12,12 @@ use crate::Orchestrator;
 const SHARE: &str = "mount=/mnt/db";
 const WAITING: &str = "task web.1 @b ready desired=ready age=1s";
 
-fn cluster(lines: &str) -> String {
+pub(super) fn cluster(lines: &str) -> String {
     format!("now 12:00:00\nnode a ready since=3600s\nnode b ready\n{lines}").replace("SHARE", SHARE)
 }
 
 /// Two services in one stack that the files don't list together.
-fn strangers(lines: &str) -> state::Snapshot {
+pub(super) fn strangers(lines: &str) -> state::Snapshot {
     let mut view = fixture(&cluster(lines)).view;
     for name in ["web", "db"] {
         let service = view.service(service_id(name)).unwrap().clone();
@@ -44,9 +44,18 @@ fn with_service(view: &state::Snapshot, changed: types::Service) -> state::Snaps
 }
 
 fn plan_of(view: &state::Snapshot, service: &str) -> String {
+    plan_without(view, service, &BTreeSet::new())
+}
+
+pub(super) fn plan_without(
+    view: &state::Snapshot,
+    service: &str,
+    unheard: &BTreeSet<types::NodeId>,
+) -> String {
     let now = fixture("now 12:00:00").now;
     let mut ids = IdGenerator::new(1);
-    let mut ctx = DecisionContext { view, now, silent: &Default::default(), ids: &mut ids };
+    let mut ctx =
+        DecisionContext { view, now, silent: &Default::default(), unheard, ids: &mut ids };
     print_plan(view, &Orchestrator::decide(&mut ctx, service_id(service)))
 }
 
@@ -165,32 +174,6 @@ fn only_a_waiting_service_is_decided_again_for_the_task_of_another() {
 
     let name = types::writable_data::DataName::Directory("/mnt/db".into());
     assert_eq!(view.services_mounting(&name), BTreeSet::from(["web", "cron"].map(service_id)));
-}
-
-#[test]
-fn a_task_waits_until_an_unknown_task_has_left_its_share() {
-    use types::writable_data::{DataName, UnknownWriter, Writer};
-
-    let settle = |view: &mut state::Snapshot, names: &[&str]| {
-        let writer = |name: &&str| UnknownWriter {
-            writer: Writer { name: (*name).to_owned(), ..Writer::default() },
-            data: DataName::Directory("/mnt/db".into()),
-        };
-        let writers = names.iter().map(writer).collect();
-        let id = testkit::node_id("a");
-        let change = state::Change::SettleNode { id, in_use: Vec::new(), writers };
-        testkit::apply(view, state::ChangeAuthor::Dispatch, change);
-    };
-    let mut view = fixture(&cluster(&format!("service web replicas=1 SHARE\n{WAITING}"))).view;
-    let released = plan_of(&view, "web");
-
-    settle(&mut view, &["web"]);
-    let held = plan_of(&view, "web");
-    assert!(held.contains("held by an unknown task of web on node a"), "{held}");
-    assert!(released.contains("running") && !held.contains("running"), "{released}\n{held}");
-
-    settle(&mut view, &[]);
-    assert_eq!(plan_of(&view, "web"), released);
 }
 
 #[test]

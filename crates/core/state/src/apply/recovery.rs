@@ -6,14 +6,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use types::replay::Gate;
 use types::{
-    Attachment, ErrorCode, Fault, NodeId, Service, ServiceMode, ServiceSpec, Task, TaskSpec,
-    TaskState, limits,
+    Attachment, ErrorCode, Fault, NodeId, Service, ServiceMode, ServiceSpec, Task, TaskCause,
+    TaskSpec, TaskState, limits,
 };
 
 use crate::apply::{ChangeOrigin, EntryStamp, missing, new_meta};
 use crate::history::NewVersion;
-use crate::{ApplyError, Change, Quarantined, Snapshot, StateEvent};
+use crate::{AddressOwner, ApplyError, Change, Quarantined, Snapshot, StateEvent};
 
 impl Snapshot {
     pub(crate) fn apply_recovery_change(
@@ -70,6 +71,7 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let id = task.service;
         let old = Arc::clone(self.service(id).ok_or_else(|| missing("service", &id))?);
+        self.free_addresses(stamp, task, events)?;
         self.check_adoption(task)?;
         check_hold(&old, task, template)?;
         let mut spec = ServiceSpec { task: template.clone(), ..(*old.spec).clone() };
@@ -122,6 +124,33 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Managers that have lost a task may give its address to another one. If that task has yet to
+    /// start, it is deleted, and its slot gets a new one.
+    fn free_addresses(
+        &mut self,
+        stamp: EntryStamp,
+        adopted: &Task,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        if !self.follows(Gate::Removals) {
+            return Ok(());
+        }
+        let is_waiting = |task: &Task| {
+            let is_held = task.status.cause() == TaskCause::DataHeld;
+            task.id != adopted.id && (task.desired <= TaskState::Ready || is_held)
+        };
+        for held in adopted.held_network() {
+            for address in held.addresses() {
+                if let Some(AddressOwner::Task(id)) = self.address_owner(held.network, address)
+                    && self.task(id).is_some_and(|task| is_waiting(task))
+                {
+                    self.remove_task(stamp, id, events)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn check_adoption(&self, task: &Task) -> Result<(), ApplyError> {
         self.node_of(task).ok_or_else(|| missing("the node of task", &task.id))?;
         if self.task(task.id).is_some() || self.external_endpoint(task.id).is_some() {
@@ -160,14 +189,24 @@ impl Snapshot {
                 );
             }
         }
+
+        let record = |cluster: &mut types::Cluster| {
+            cluster.unknown_writers.remove(&id);
+            cluster.unknown_writers.extend((!writers.is_empty()).then(|| (id, writers.to_vec())));
+        };
+        // Writers come and go with containers, which must not make a `swarm update` fail.
+        if self.follows(Gate::Removals) && self.unsettled_nodes().all(|node| node != id) {
+            self.cluster.iter_mut().map(Arc::make_mut).for_each(record);
+            events.push(StateEvent::Node(id));
+            return Ok(());
+        }
         self.with_cluster(stamp, events, |cluster| {
             cluster
                 .restored
                 .iter_mut()
                 .for_each(|restored| restored.awaited.retain(|node| *node != id));
             cluster.forced.iter_mut().for_each(|forced| forced.awaited.retain(|node| *node != id));
-            cluster.unknown_writers.remove(&id);
-            cluster.unknown_writers.extend((!writers.is_empty()).then(|| (id, writers.to_vec())));
+            record(cluster);
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Decides whether a container may start while another one writes to the same directory.
 
-use super::{Audience, DataName, DataSharing, Sharing, SharingOrigin};
+use super::{Audience, DataSharing, Sharing, SharingOrigin};
 use crate::{Labels, ServiceMode, ServiceSpec, UpdateOrder, labels, parse_switch};
 
 /// A service, a service of a Compose project, or a container on its own.
@@ -17,13 +17,6 @@ pub struct Writer {
 pub enum WriterGroup {
     Stack(String),
     Project(String),
-}
-
-/// Data that a running task writes to, although the managers have no record of that task.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnknownWriter {
-    pub writer: Writer,
-    pub data: DataName,
 }
 
 /// How many of a service's own tasks are meant to write at once.

@@ -9,23 +9,7 @@ use crate::labels::{
     STACK,
 };
 
-/// Data that a running container of a Compose project shares with nobody outside that project.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ProjectData {
-    pub data: DataName,
-    pub project: String,
-    pub container: String,
-}
-
 impl Claim {
-    /// The project that has the data behind this source to itself, if there is one.
-    #[must_use]
-    pub fn owning_project(&self, source: &str) -> Option<&str> {
-        let Some(WriterGroup::Project(project)) = &self.writer.group else { return None };
-        let is_own = self.sharing.get(source)?.audience == Audience::Peers;
-        (is_own && !self.writer.shares_all).then_some(project)
-    }
-
     /// `mounts` has the source of each writable mount, its data, and the labels of its volume.
     /// Returns `None` if the container belongs to no project.
     ///

@@ -10,7 +10,7 @@ use crate::volume_mounts::expand_source;
 use crate::{ContainerSpec, Labels, Mount, MountKind, labels};
 
 /// Nodes put their API socket here, if the host has no Docker.
-const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
+pub const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DataName {

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
 use types::labels::SHARED_DATA;
-use types::writable_data::{Audience, DataName, ProjectData, SharingOrigin, WritableData, Writer};
+use types::writable_data::{
+    Audience, DataName, SharingOrigin, UnknownWriter, WritableData, Writer,
+};
 use types::{ErrorCode, Fault, Mount, Service, ServiceMode, Volume};
 
 use super::ServiceEdit;
@@ -72,7 +74,7 @@ impl<'a> OtherWriters<'a> {
         let mut warnings = Vec::new();
         for data in all.filter(|data| !had.contains(&data.name)) {
             let own = DataUse { service, data };
-            own.check_projects(input)?;
+            own.check_projects(view)?;
             let others = self.by_data.get(&own.data.name).into_iter().flatten();
             let mut named = None;
             for other in others.filter(|other| own.may_meet(view, other)) {
@@ -112,7 +114,7 @@ impl DataUse<'_> {
     }
 
     /// Fails if a Compose project has the data to itself where this service may get it too.
-    fn check_projects(&self, input: VolumeInput<'_>) -> Result<(), Fault> {
+    fn check_projects(&self, view: &Snapshot) -> Result<(), Fault> {
         let spec = &self.service.spec;
         if spec.sharing_of(self.mount()).audience == Audience::Outsiders
             || Writer::has_label(&spec.labels)
@@ -120,11 +122,13 @@ impl DataUse<'_> {
             return Ok(());
         }
 
-        for (node, report) in input.facts.reports.iter().filter(|(_, it)| it.is_current) {
-            let may_meet = self.data.may_span_nodes || allows(input.view, self.service, *node);
-            let mut all = report.volumes.project_data.iter().filter(|_| may_meet);
-            if let Some(held) = all.find(|held| held.data == self.data.name) {
-                return Err(of_project(&spec.name, held, &input.view.node_name(*node)));
+        for (node, held) in view.live_unknown_writers() {
+            if let Some(project) = held.project()
+                && held.data == self.data.name
+                && !held.is_leaving
+                && (self.data.may_span_nodes || allows(view, self.service, node))
+            {
+                return Err(of_project(&spec.name, project, held, &view.node_name(node)));
             }
         }
         Ok(())
@@ -200,8 +204,8 @@ fn undeclared(own: &DataUse<'_>, other: &DataUse<'_>) -> Fault {
     Fault::new(ErrorCode::Conflict, message).hint(hint)
 }
 
-fn of_project(name: &str, held: &ProjectData, node: &str) -> Fault {
-    let ProjectData { data, project, container } = held;
+fn of_project(name: &str, project: &str, held: &UnknownWriter, node: &str) -> Fault {
+    let UnknownWriter { data, container, .. } = held;
     let message = format!(
         "service {name} would write to {data} beside container {container} of the Compose project \
          {project} on {node}"

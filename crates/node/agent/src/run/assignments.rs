@@ -77,6 +77,7 @@ where
             self.close_session("received an assignment without its template");
             return Ok(());
         }
+        let had_unknown = self.has_survivors();
         let mut has_unknown = false;
         if full {
             named.sort();
@@ -91,6 +92,11 @@ where
         }
         if has_unknown {
             self.report_survivors();
+        }
+        if let Connection::Up(session) = &mut self.connection
+            && (!std::mem::replace(&mut session.has_assignments, true) || full || had_unknown)
+        {
+            self.report_writers();
         }
         self.configure_heartbeats(|settings| settings.has_assignments = true);
         // The leases of claimed containers have been running out since the last daemon.
@@ -137,6 +143,9 @@ where
             match self.tasks.get_mut(id) {
                 Some(task) => {
                     task.stored = stored.clone();
+                    // The loop must see the hold before it sees that the task may run.
+                    let hold = stored.assignment.as_ref().and_then(|it| it.start_hold.clone());
+                    task.start_hold.send_if_modified(|it| std::mem::replace(it, hold) != *it);
                     if !task.is_halted {
                         task.wanted.send_replace(desired_task(desired));
                     }

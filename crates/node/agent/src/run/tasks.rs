@@ -69,7 +69,8 @@ where
             |it: StoredTask| Some((TaskId::from_bytes(&it.assignment.as_ref()?.task)?, it));
         let stored = Vec::from_iter(stored.into_iter().filter_map(with_id));
         stored.iter().for_each(|(id, task)| self.update_claim(*id, task));
-        for (id, task) in stored {
+        for (id, mut task) in stored {
+            self.hold_stored_task(&mut task);
             let observed = found.remove(&id.to_string()).unwrap_or(TaskObservation::Absent);
             self.start_task(id, task, observed);
         }
@@ -186,6 +187,7 @@ where
         let connected = watch::Sender::new((number, network.container.connected.clone()));
         let ports = watch::Sender::new(assigned_ports(assignment.network.as_ref()));
         let bind_rules = watch::Sender::new(BindRules::from(&assignment));
+        let start_hold = watch::Sender::new(assignment.start_hold.clone());
         let task_loop = TaskLoop {
             node: Arc::clone(&self.node),
             volumes,
@@ -209,6 +211,7 @@ where
             claims: wire::names_from_wire(assignment.claims),
             bind_rules: bind_rules.subscribe(),
             search: WriteSearch::default(),
+            start_hold: start_hold.subscribe(),
         };
         // An adopted task's successor may take its first step before this loop does.
         task_loop.publish_holding();
@@ -221,6 +224,7 @@ where
             connected,
             ports,
             bind_rules,
+            start_hold,
             mounted,
             isolation_stop,
             restart,

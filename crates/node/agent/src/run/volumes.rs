@@ -180,7 +180,6 @@ impl Volumes {
         form.free_bytes &=
             !u64::MAX.checked_shr(form.free_bytes.leading_zeros() + FREE_BITS).unwrap_or(0);
         form.local.truncate(types::limits::REPORTED_VOLUMES_MAX);
-        form.project_data.truncate(types::limits::REPORTED_VOLUMES_MAX);
         form.local
             .iter_mut()
             .for_each(|local| local.labels.retain(|label, _| VolumePolicy::is_known_label(label)));

@@ -1,4 +1,4 @@
-//! Keeps a task waiting while another container holds its data, and reports which one.
+//! Keeps a task waiting while another container may hold its data, and reports which one.
 
 use interfaces::Clock;
 use interfaces::network::NodeNetworking;
@@ -22,9 +22,30 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         tokio::select! {
             biased;
             _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => {}
+            Ok(_) = self.start_hold.wait_for(Option::is_some) => {}
             () = self.node.runtime.wait_for_holder(&id, holder) => {}
         }
         self.report_cause(TaskCause::Other, "starting").await;
+        StepOutcome::Cancelled
+    }
+
+    /// Waits while the managers hold the task back, for a writer that may be on another node.
+    pub(super) async fn wait_for_release(&mut self) -> StepOutcome {
+        let mut wanted = self.wanted.clone();
+        loop {
+            let Some(hold) = self.start_hold.borrow_and_update().clone() else { break };
+            let cause = if hold.needs_user { TaskCause::DataHeld } else { TaskCause::AwaitsWriter };
+            self.report_cause(cause, &hold.reason).await;
+            let has_changed = tokio::select! {
+                biased;
+                _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => false,
+                changed = self.start_hold.changed() => changed.is_ok(),
+            };
+            if !has_changed {
+                break;
+            }
+        }
+        self.report_cause(TaskCause::Other, self.status.state.name()).await;
         StepOutcome::Cancelled
     }
 

@@ -37,6 +37,7 @@ const MESSAGES: &[(&str, Attack)] = &[
     ("NodeMessage.probe", |scene| probe(scene).boxed_local()),
     ("NodeMessage.load", |scene| load(scene).boxed_local()),
     ("NodeMessage.uses", |scene| uses(scene).boxed_local()),
+    ("NodeMessage.writers", |scene| writers(scene).boxed_local()),
     ("ImageReport.named", |scene| names(scene, Report::Named).boxed_local()),
     ("ImageReport.offered", |scene| names(scene, Report::Offered).boxed_local()),
     ("ImageReport.withdrawn", |scene| withdrawn(scene).boxed_local()),
@@ -212,6 +213,16 @@ async fn volumes(scene: &mut Scene) {
     let mut report = scene.volume_report(7);
     report.removed = report.replicas.iter().map(|replica| replica.id.clone()).collect();
     scene.attacker.send(FromNode::Volumes(report)).await;
+}
+
+/// A writer under the ID of the victim's task.
+async fn writers(scene: &mut Scene) {
+    let writer = v1::UnknownWriter {
+        data: Some(types::writable_data::DataName::Volume("data".into()).into()),
+        task: id_bytes(scene.task().id.0),
+        ..v1::UnknownWriter::default()
+    };
+    scene.attacker.send(FromNode::Writers(v1::WriterReport { writers: vec![writer] })).await;
 }
 
 async fn load(scene: &mut Scene) {

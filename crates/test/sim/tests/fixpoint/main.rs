@@ -80,8 +80,16 @@ impl<D: Decider> Queue<D> {
         ids: &mut IdGenerator,
     ) -> Option<state::Plan> {
         let key = self.dirty.pop_first()?;
-        let plan =
-            D::decide(&mut DecisionContext { view, now, silent: &Default::default(), ids }, key);
+        let plan = D::decide(
+            &mut DecisionContext {
+                view,
+                now,
+                silent: &Default::default(),
+                unheard: &Default::default(),
+                ids,
+            },
+            key,
+        );
         self.wakes.remove(&key);
         self.wakes.extend(plan.wake_at.map(|at| (key, at)));
         if plan.more {
@@ -100,7 +108,13 @@ impl<D: Decider> Queue<D> {
         D::mark_all(view, &mut keys);
         for key in keys {
             let plan = D::decide(
-                &mut DecisionContext { view, now, silent: &Default::default(), ids },
+                &mut DecisionContext {
+                    view,
+                    now,
+                    silent: &Default::default(),
+                    unheard: &Default::default(),
+                    ids,
+                },
                 key,
             );
             if !plan.change_sets.is_empty() || plan.more {

@@ -25,7 +25,7 @@ use interfaces::volumes::VolumeLease;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep};
-use types::writable_data::Claim;
+use types::writable_data::{Claim, UnknownWriter};
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate};
 
 use self::claims::Claims;
@@ -54,7 +54,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct FakeHost {
     inner: Arc<Mutex<Inner>>,
-    changed: watch::Sender<u64>,
+    changed: watch::Sender<()>,
     /// Starts when the host boots.
     clock: SimClock,
     /// Suspends the daemon. Containers keep running meanwhile.
@@ -96,7 +96,7 @@ impl FakeHost {
         };
         Self {
             inner: Arc::new(Mutex::new(inner)),
-            changed: watch::Sender::new(0),
+            changed: watch::Sender::new(()),
             clock: SimClock::default(),
             gate,
         }
@@ -107,7 +107,7 @@ impl FakeHost {
     }
 
     fn touch(&self) {
-        self.changed.send_modify(|count| *count += 1);
+        self.changed.send_replace(());
     }
 
     async fn work(&self, most: u64) {
@@ -353,6 +353,15 @@ impl ContainerBackend for FakeHost {
     fn mark_leaving(&self, id: &str) {
         self.lock().claims.mark_leaving(id);
         self.touch();
+    }
+
+    fn unknown_writers(&self, is_known: &dyn Fn(types::TaskId) -> bool) -> Vec<UnknownWriter> {
+        let inner = self.lock();
+        inner.claims.unknown_writers(&inner.running(), is_known)
+    }
+
+    fn watch_writers(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
     }
 
     async fn wait_for_holder(&self, id: &str, holder: &DataHolder) {

@@ -149,8 +149,13 @@ impl Scene {
             self.now = self.now + Millis::from_secs(1);
             for id in [service_id("migrate"), service_id("web"), Self::RECREATED] {
                 let silent = &std::collections::BTreeMap::new();
-                let mut ctx =
-                    DecisionContext { view: &self.view, now: self.now, silent, ids: &mut self.ids };
+                let mut ctx = DecisionContext {
+                    view: &self.view,
+                    now: self.now,
+                    silent,
+                    unheard: &Default::default(),
+                    ids: &mut self.ids,
+                };
                 let plan = Orchestrator::decide(&mut ctx, id);
                 plan.change_sets.iter().for_each(|change_set| self.apply(change_set));
             }

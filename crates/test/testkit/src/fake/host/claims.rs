@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use interfaces::runtime::DataHolder;
 use types::ContainerSpec;
-use types::writable_data::{Claim, DataName};
+use types::writable_data::{Claim, DataName, UnknownWriter};
 
 #[derive(Default)]
 pub(super) struct Claims {
@@ -35,6 +35,24 @@ impl Claims {
         self.sources.remove(id);
         self.assigned.remove(id);
         self.leaving.remove(id);
+    }
+
+    pub(super) fn unknown_writers(
+        &self,
+        running: &[String],
+        is_known: &dyn Fn(types::TaskId) -> bool,
+    ) -> Vec<UnknownWriter> {
+        let mut all = Vec::new();
+        for id in running {
+            let task = id.parse().ok().filter(|task| !is_known(*task));
+            let Some(claim) = task.and(self.assigned.get(id)) else { continue };
+            let claim = Claim { is_leaving: self.leaving.contains(id), ..claim.clone() };
+            all.extend(self.sources.get(id).into_iter().flatten().filter_map(|source| {
+                let data = DataName::of_volume(source, "");
+                UnknownWriter::of_claim(&claim, (id, task), source, data)
+            }));
+        }
+        all
     }
 
     /// The running container that keeps this one from starting.
