@@ -142,7 +142,8 @@ impl Wait<'_> {
                 ReasonCode::DataHeld,
                 format!(
                     "its data may be in use on node {}, which has seen changes that the managers \
-                     have lost: run `shoal status` for the next step",
+                     have lost: run `shoal swarm init --force-new-cluster`, unless you can start \
+                     a manager that has them",
                     view.node_name(*node)
                 ),
             ),

@@ -120,6 +120,7 @@ fn deploy_writer(lab: &Lab, name: &str, node: &str) {
         r#"{{image: "{MACHINE_IMAGE}", entrypoint: [/bin/bash, -c, "{}"],
             volumes: ["/usr:/usr:ro", "./share:/data"],
             deploy: {{placement: {{constraints: [node.hostname=={node}]}},
+                labels: {{shoal.follow-volume: "off"}},
                 restart_policy: {{delay: 0s}}, update_config: {{monitor: 1ms}}}}}}"#,
         WRITER.replace('$', "$$")
     );
@@ -163,12 +164,13 @@ fn a_reverted_manager_starts_nothing_beside_a_moved_task_which_it_can_then_adopt
         await_writer(&share, 2);
     });
 
-    await_text(manager, "status", "service shop_db can't start a task");
+    await_text(manager, "status", "service shop_db cannot start a task");
     await_writer(&share, 2);
     manager.run("swarm init --force-new-cluster").unwrap();
     for command in ["status", "service ps --no-trunc shop_db"] {
         await_text(manager, command, "held by an unknown task of shop_db on node h2");
     }
+    await_text(manager, "status", "  run `shoal swarm unknown` to adopt or remove it\n");
     await_text(manager, "status", "no record of tasks of shop_db on h2");
 
     manager.run("service adopt shop_db").unwrap();

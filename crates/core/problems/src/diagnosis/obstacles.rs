@@ -18,14 +18,18 @@ impl<'a> Examiner<'a> {
     /// Finds a writer that the service's task waits for, and that only the user can remove.
     pub(super) fn held_data(&self) -> Option<Symptom> {
         let (message, advice) = match rollout::held_data(self.view, self.service) {
-            Some(held) => (
-                held.message,
-                format!(
-                    "stop or remove the other writer; if both are meant to write at once, add the \
-                     label {}=true",
-                    labels::SHARED_DATA
+            // A writer that isn't a service is removed in its own way, which the reason names.
+            Some(held) => match held.message.rsplit_once(": run ") {
+                Some((message, command)) => (message, format!("run {command}")),
+                None => (
+                    held.message,
+                    format!(
+                        "stop or remove the other writer; if both are meant to write at once, add \
+                         the label {}=true",
+                        labels::SHARED_DATA
+                    ),
                 ),
-            ),
+            },
             None => (
                 self.reason(&ReasonCode::ExitOverdue)?.message.as_str(),
                 "find out on that node why the process doesn't exit, or reboot the node".to_owned(),
