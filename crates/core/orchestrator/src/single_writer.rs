@@ -17,7 +17,7 @@ use base::Timestamp;
 use rollout::{DataIntent, SlotOutcome, SlotRules, data_intent};
 use state::Snapshot;
 use types::writable_data::{DataName, WritableData};
-use types::{Mount, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState};
+use types::{Service, ServiceId, SlotKey, Task, TaskState};
 
 use crate::decision::ServiceDecision;
 use crate::fence;
@@ -68,7 +68,8 @@ pub(crate) fn own_tasks_wait<'a>(
     let mut waits = Vec::new();
     for data in data_of(decision.view, decision.service, candidate) {
         let mount = &candidate.template.spec.container.mounts[data.mount as usize];
-        let is_protected = is_protected(view, &service.spec, mount, slot_number(candidate.key));
+        let is_protected =
+            view.is_protected_mount(&service.spec, mount, slot_number(candidate.key));
         if candidate.may_overlap && !is_protected {
             continue;
         }
@@ -119,7 +120,7 @@ pub(crate) fn must_stop_first(decision: &ServiceDecision<'_>, task: &Task) -> bo
     spec.task.container.writable_data(&spec.name, slot).any(|data| {
         let mount = &spec.task.container.mounts[data.mount as usize];
         let record = spec.volume_name(mount, slot).and_then(|name| view.volume_for(spec, &name));
-        is_protected(view, spec, mount, slot)
+        view.is_protected_mount(spec, mount, slot)
             && record.and_then(|it| it.primary).is_none_or(|primary| task.node == Some(primary))
             && view.writable_data(task).iter().any(|own| own.name == data.name)
     })
@@ -137,15 +138,6 @@ pub(crate) fn has_data_to_itself(decision: &ServiceDecision<'_>, task: &Task) ->
     view.writable_data(task)
         .iter()
         .any(|own| is_single || next_slot().all(|it| it.name != own.name))
-}
-
-/// `true` for a volume that is replicated or backed up. The labels may be the volume's own, or so
-/// new that its record doesn't have them yet.
-pub(crate) fn is_protected(view: &Snapshot, spec: &ServiceSpec, mount: &Mount, slot: u32) -> bool {
-    let record = || view.volume_for(spec, &spec.volume_name(mount, slot)?);
-    mount.is_named_volume()
-        && (mount.asks_for_protection()
-            || record().is_some_and(|record| record.policy().protection().is_some()))
 }
 
 pub(crate) fn data_of(

@@ -3,13 +3,11 @@
 use state::Snapshot;
 use types::{ServiceMode, ServiceSpec, UpdateOrder};
 
-use crate::single_writer::is_protected;
-
 #[must_use]
 pub fn writer_warnings(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
     let mounts = spec.task.container.mounts.iter();
     let protected =
-        mounts.filter(|it| it.may_be_writable_data() && is_protected(view, spec, it, 1));
+        mounts.filter(|it| it.may_be_writable_data() && view.is_protected_mount(spec, it, 1));
 
     let mut warnings = Vec::new();
     let mut configs = spec.update.iter().chain(&spec.rollback);

@@ -92,7 +92,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::ReplacementDelayed,

@@ -32,6 +32,16 @@ impl Snapshot {
         a == b || one.may_share(&own.unwrap_or_default(), &other, &theirs.unwrap_or_default())
     }
 
+    /// `true` for a volume that is replicated or backed up. The labels may be the volume's own, or
+    /// so new that its record doesn't have them yet.
+    #[must_use]
+    pub fn is_protected_mount(&self, spec: &ServiceSpec, mount: &Mount, slot: u32) -> bool {
+        let record = || self.volume_for(spec, &spec.volume_name(mount, slot)?);
+        mount.is_named_volume()
+            && (mount.asks_for_protection()
+                || record().is_some_and(|record| record.policy().protection().is_some()))
+    }
+
     /// The claim that the task's node enforces. `None` if the task has no writable data.
     #[must_use]
     pub fn claim_of(&self, task: &Task) -> Option<Claim> {

@@ -80,7 +80,7 @@ impl<'a> MountedVolume<'a> {
     }
 
     pub(super) fn subpath(&self) -> &str {
-        self.mount.volume.as_ref().map_or("", |options| &options.subpath)
+        self.mount.subpath()
     }
 
     /// Such as `volume data on node1`.

@@ -141,8 +141,7 @@ impl DataUse<'_> {
     }
 
     fn is_protected(&self, view: &Snapshot) -> bool {
-        self.mount().asks_for_protection()
-            || self.record(view).is_some_and(|record| record.policy().protection().is_some())
+        view.is_protected_mount(&self.service.spec, self.mount(), 1)
     }
 
     /// `old` is this service before the edit, and `other` has the data now.

@@ -176,7 +176,7 @@ fn task_status(view: &Snapshot, task: &Task) -> object::TaskStatus {
     };
     let ports = status.ports.iter().flat_map(|ports| ports.iter()).map(port);
     let waits = status.state < TaskState::Accepted;
-    let reason = || if waits { pending_reason(view, task) } else { String::new() };
+    let reason = || if waits { pending_reason(view, task) } else { data_wait(view, task) };
     let err = status.error.as_deref().map_or_else(reason, str::to_owned);
     let cause = status.cause();
     let is_fine = err.is_empty() && cause == types::TaskCause::Other;
@@ -191,6 +191,20 @@ fn task_status(view: &Snapshot, task: &Task) -> object::TaskStatus {
         container_status: container,
         port_status: PortStatus { ports: ports.collect() },
     }
+}
+
+/// Names the writer that keeps the task from starting, whether its node or the managers know it.
+fn data_wait(view: &Snapshot, task: &Task) -> String {
+    use types::{ReasonCode, TaskCause};
+
+    let is_held = matches!(task.status.cause(), TaskCause::AwaitsWriter | TaskCause::DataHeld);
+    let on_node = task.status.message.as_deref().filter(|_| is_held);
+    let service = view.service(task.service).filter(|_| task.desired == TaskState::Ready);
+    let mut reasons = service.into_iter().flat_map(|service| &service.reasons);
+    let reason =
+        reasons.find(|it| matches!(it.code, ReasonCode::WaitsForWriter | ReasonCode::DataHeld));
+    let wait = on_node.or(reason.map(|reason| reason.message.as_str()));
+    wait.filter(|_| task.is_active()).unwrap_or_default().to_owned()
 }
 
 /// The task's network attachments, with the ingress network last.
