@@ -121,9 +121,9 @@ mod tests {
     }
 
     #[test]
-    fn an_adopted_task_takes_its_address_only_from_a_task_that_has_not_started() {
-        for (rival, is_adopted) in [("ready desired=ready", true), ("running", false)] {
-            let text = format!("node a ready\nservice web replicas=2\ntask web.1 @a {rival}");
+    fn an_adopted_task_takes_its_address_only_from_a_task_that_waits() {
+        for (rival, is_adopted) in [("new desired=ready", true), ("new", false)] {
+            let text = format!("node a ready\nservice web replicas=2\ntask web.1 {rival}");
             let file = fixture(&text);
             let mut view = file.view;
             let rival = view.tasks().next().unwrap().id;
@@ -137,18 +137,18 @@ mod tests {
             let subnets = vec![types::Subnet::new("10.1.0.0/24".parse().unwrap(), None, None)];
             let attachment =
                 types::Attachment { network, v4: Some([10, 1, 0, 7].into()), v6: None };
-            let connection = Box::new(types::NetworkConnection { attachment, aliases: Vec::new() });
+            let given = types::TaskNetwork { attachments: vec![attachment], ..Default::default() };
             let allocate = Change::AllocateNetwork { id: network, vni: 5_000, mtu: 1_450, subnets };
             for (author, change) in [
                 (ChangeAuthor::Api, Change::CreateNetwork { id: network, spec: spec.into() }),
                 (ChangeAuthor::Allocator, allocate),
-                (ChangeAuthor::Allocator, Change::ConnectTask { task: rival, connection }),
+                (ChangeAuthor::Allocator, Change::AttachTasks(vec![(rival, given)])),
             ] {
                 testkit::apply(&mut view, author, change);
             }
 
             let mut view = view.forced(node_id("a"), view.index(), file.now);
-            let known = (**view.task(rival).unwrap()).clone();
+            let known = Task { node: Some(node_id("a")), ..(**view.task(rival).unwrap()).clone() };
             let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
             let desired = TaskState::Running;
             let unknown = UnknownTask {

@@ -119,14 +119,10 @@ impl RunningManager {
             relay: manager::relay::PeerRelay::new(cluster.clone(), parts.node, parts.peer_handler),
         };
         let mut tasks = TaskGroup::default();
-        let deciders = manager::reconcile::run(
-            store.clone(),
-            clock.clone(),
-            source(),
-            timing,
-            &managers.dispatcher,
-            stopped.clone(),
-        );
+        let handle = &managers.dispatcher;
+        let stop = stopped.clone();
+        let deciders =
+            manager::reconcile::run(store.clone(), clock.clone(), source(), timing, handle, stop);
         tasks.spawn("deciders", deciders);
         let members = manager::membership::run(
             store.clone(),

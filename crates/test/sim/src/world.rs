@@ -276,14 +276,8 @@ impl World {
         let timing = ManagerTiming::default();
         let clock = interfaces::AnyClock::new(self.hosts[seat].clock.clone());
         let (dispatcher, handle) = Dispatcher::new(store.clone(), clock.clone(), timing);
-        let reconcile = manager::reconcile::run(
-            store,
-            clock,
-            self.split(),
-            timing,
-            &handle,
-            self.stop.subscribe(),
-        );
+        let stop = self.stop.subscribe();
+        let reconcile = manager::reconcile::run(store, clock, self.split(), timing, &handle, stop);
         self.managers[seat] =
             vec![tokio::spawn(reconcile), tokio::spawn(dispatcher.run(self.stop.subscribe()))];
         let leadership = self.group.store(seat).leadership();

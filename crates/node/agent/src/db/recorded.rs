@@ -33,6 +33,7 @@ fn content_v1() -> (Vec<(TaskId, StoredTask)>, StoredNode) {
     };
     let task = |number: u128, slot, status: Option<&TaskStatus>| {
         let assignment = v1::TaskAssignment {
+            start_hold: None,
             task: bytes(number),
             service: bytes(7),
             revision: 3,

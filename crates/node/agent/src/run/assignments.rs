@@ -78,11 +78,8 @@ where
             return Ok(());
         }
         let had_unknown = self.has_survivors();
-        let mut has_unknown = false;
-        if full {
-            named.sort();
-            has_unknown = self.settle_unlisted(&named, omission, &mut removed);
-        }
+        named.sort();
+        let mut has_unknown = full && self.settle_unlisted(&named, omission, &mut removed);
         self.confirm_survivors(&named, &mut batch);
         self.db.write(&batch)?;
         let had_unclaimed = !self.unclaimed.is_empty();
@@ -93,11 +90,7 @@ where
         if has_unknown {
             self.report_survivors();
         }
-        if let Connection::Up(session) = &mut self.connection
-            && (!std::mem::replace(&mut session.has_assignments, true) || full || had_unknown)
-        {
-            self.report_writers();
-        }
+        self.follow_assigned_writers(full || had_unknown);
         self.configure_heartbeats(|settings| settings.has_assignments = true);
         // The leases of claimed containers have been running out since the last daemon.
         if full && had_unclaimed {

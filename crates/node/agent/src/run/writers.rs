@@ -19,6 +19,16 @@ where
     C: Clock,
     D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
 {
+    /// Call this once a set of assignments is applied. The first one makes the report due, and a
+    /// later one only if it may have changed which tasks are unknown.
+    pub(super) fn follow_assigned_writers(&mut self, may_differ: bool) {
+        if let Connection::Up(session) = &mut self.connection
+            && (!std::mem::replace(&mut session.has_assignments, true) || may_differ)
+        {
+            self.report_writers();
+        }
+    }
+
     /// Sends the report, unless the session has it already.
     pub(super) fn report_writers(&mut self) {
         if !matches!(&self.connection, Connection::Up(session) if session.has_assignments) {
