@@ -14,6 +14,7 @@ use crate::decision::{KeptSlots, ServiceDecision};
 use crate::parallelism::{ReplacementBudget, active_config};
 use crate::single_writer;
 use crate::start::Start;
+use crate::volumes::stays_with_anchor;
 
 /// A node that has just returned may fail again, so wait before moving tasks to it.
 const NODE_SETTLE_TIME: Millis = Millis::from_secs(30);
@@ -22,7 +23,7 @@ pub(crate) fn decide_drains(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
     let mut leaving: Vec<&&SlotView<'_>> = Vec::new();
     for slot in kept {
         let due = slot.current().and_then(|task| drain_deadline(decision.view, task.node?));
-        let is_anchored = || slot.current().is_some_and(|task| decision.view.is_anchored(task));
+        let is_anchored = || slot.current().is_some_and(|it| stays_with_anchor(decision.view, it));
         let Some(due) = due.filter(|_| !is_anchored()) else { continue };
         match (slot.current(), due > decision.now) {
             (Some(_), true) => {

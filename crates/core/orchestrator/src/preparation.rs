@@ -27,7 +27,8 @@ use crate::wait::Wait;
 pub(crate) fn awaits_update(decision: &ServiceDecision<'_>, old: &Task) -> bool {
     matches!(decision.view.phase(old), TaskPhase::Ready | TaskPhase::NotListening)
         && !is_up_to_date(decision, old)
-        && decision.view.node_of(old).is_some_and(|node| !node.is_drained())
+        && (decision.view.node_of(old).is_some_and(|node| !node.is_drained())
+            || crate::volumes::stays_with_anchor(decision.view, old))
 }
 
 /// `true` if `old` has to stop before `current` starts, although it was not stopped when `current`

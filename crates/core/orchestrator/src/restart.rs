@@ -52,6 +52,7 @@ pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_
     } else if replicated
         && is_displaced(decision.view, current.node, revision)
         && !volumes::leaves_with_volume(decision, current)
+        && !volumes::stays_with_anchor(decision.view, current)
         && !decision.rules(slot.key).is_only_attempt(current)
     {
         if lost_nodes::is_left_alone(decision, current) {
@@ -117,7 +118,12 @@ fn decide_surplus(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, curre
         match node {
             None => false,
             Some(node) if node.is_lost() => lost_nodes::may_return(decision, task),
-            Some(node) if is_drain_overdue(decision, node.id) => false,
+            Some(node)
+                if !volumes::stays_with_anchor(decision.view, task)
+                    && is_drain_overdue(decision, node.id) =>
+            {
+                false
+            }
             Some(_) if lost_nodes::predecessor_is_back(decision, slot) => true,
             Some(_) if preparation::keeps_running(decision, task, current) => true,
             Some(_) if preparation::stops_first(decision, task, current) => false,

@@ -35,18 +35,20 @@ fn must_stop(view: &Snapshot, task: &Task) -> bool {
         || view.has_missed_anchor(task)
 }
 
-/// `true` if the task has to leave its node, and its volume's move will say when. An anchored task
-/// stays, because it couldn't start anywhere else.
+/// `true` if the task stays on its drained node, because it couldn't start anywhere else.
+pub(crate) fn stays_with_anchor(view: &Snapshot, task: &Task) -> bool {
+    view.node_of(task).is_some_and(|node| node.is_drained() && !node.is_lost())
+        && task.is_active()
+        && view.is_anchored(task)
+}
+
+/// `true` if the task has to leave its node, and its volume's move will say when.
 pub(crate) fn leaves_with_volume(decision: &ServiceDecision<'_>, task: &Task) -> bool {
     let view = decision.view;
-    let is_drained = view.node_of(task).is_some_and(|node| node.is_drained() && !node.is_lost());
-    if is_drained && task.is_active() && view.is_anchored(task) {
-        return true;
-    }
-
     let has_volume = view.volumes_of(task).any(|volume| volume.primary == task.node);
     has_volume
         && task.is_active()
+        && !view.is_anchored(task)
         && view.node_of(task).is_some_and(|node| {
             let can_move = || {
                 node.is_peer()

@@ -166,7 +166,8 @@ impl ServiceCheck<'_> {
                 && self.now.since(task.meta.created) >= PLACEMENT_ALLOWANCE
         };
         let stuck = self.slots.values().filter(|slot| slot.current().is_some_and(has_no_node));
-        let mut nodes = stuck.flat_map(|slot| slot.surplus()).filter_map(|old| view.node_of(old));
+        let leaving = stuck.flat_map(|slot| slot.surplus()).filter(|old| !view.is_anchored(old));
+        let mut nodes = leaving.filter_map(|old| view.node_of(old));
         let node = nodes.find(|node| node.is_drained())?;
 
         let deadline = node.available_since + node.spec.drain_deadline();

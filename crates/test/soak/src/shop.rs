@@ -115,6 +115,10 @@ fn volume_labels(world: &World) -> BTreeMap<&'static str, String> {
     labels
 }
 
+/// All hosts see the witness directory, although it is on a local disk. With `off`, this label keeps
+/// it from tying a service to one node.
+pub(crate) const FREE_WITNESS: &str = "shoal.follow-volume./witness";
+
 fn stack_file(world: &World, release: &Release, servers: &str) -> Json {
     let plan = world.plan;
     let programs = "/usr:/usr:ro";
@@ -142,6 +146,7 @@ fn stack_file(world: &World, release: &Release, servers: &str) -> Json {
         "secrets": ["password"], "stop_signal": "SIGINT", "healthcheck": health_check(5432),
         "deploy": {
             "endpoint_mode": plan.database_endpoint_mode,
+            "labels": { FREE_WITNESS: "off" },
             "update_config": { "order": database_order },
         },
     });
@@ -161,7 +166,10 @@ fn stack_file(world: &World, release: &Release, servers: &str) -> Json {
     let job = json!({
         "image": "shop/base", "command": ["/bin/sh", "-c", report], "init": true,
         "environment": { "NODE": "{{.Node.Hostname}}" }, "volumes": [programs, witness],
-        "deploy": { "mode": "replicated-job", "labels": { "shoal.schedule": EVERY_MINUTE } },
+        "deploy": {
+            "mode": "replicated-job",
+            "labels": { "shoal.schedule": EVERY_MINUTE, FREE_WITNESS: "off" },
+        },
     });
     json!({
         "services": { "db": database, "web": web, "report": job },

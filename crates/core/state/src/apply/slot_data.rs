@@ -301,7 +301,9 @@ impl Snapshot {
                 continue;
             }
             let is_allowed = |data: &&Data| {
-                self.node_with(data).is_some_and(|node| !self.excludes(service, node))
+                // A volume that a service follows has to stay free to move with it.
+                self.volume_of(data).is_none_or(|volume| volume.services.is_empty())
+                    && self.node_with(data).is_some_and(|node| !self.excludes(service, node))
             };
             let mut left = self.inheritable_data(service, &name).map(|(_, data)| data);
             record.bindings.extend(left.find(is_allowed).map(|data| match data {

@@ -105,7 +105,7 @@ fn a_service_that_is_created_again_finds_its_own_data() {
         ("y", None, Some("b")),
         ("y", Some("node.hostname==c"), Some("b")),
         ("y", Some("node.hostname==none"), Some("b")),
-        ("y", Some("node.hostname==a"), Some("a")),
+        ("y", Some("node.hostname==a"), Some("b")),
         ("new", Some("node.hostname==b"), Some("b")),
         ("new", Some("node.hostname==c"), None),
     ] {

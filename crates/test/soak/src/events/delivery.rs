@@ -10,6 +10,7 @@ use serde_json::Value as Json;
 use super::Event;
 use crate::checks::{Violation, check_migrations, expect_effect, recover};
 use crate::machine::Machine;
+use crate::shop::FREE_WITNESS;
 use crate::world::World;
 
 pub(super) const EVENTS: &[Event] = &[
@@ -89,7 +90,7 @@ fn install(world: &World, options: &[&str]) -> Result<Website> {
         "service create -d --name {SERVICE} --env VERSION=first --init \
          --http blog.test:8000 --label shoal.http-cert=none \
          --mount type=bind,source=/usr,target=/usr,readonly \
-         --mount type=bind,source={},target=/witness",
+         --mount type=bind,source={},target=/witness --label {FREE_WITNESS}=off",
         world.path("witness")
     );
     let migration = "--pre-deploy=exec /usr/bin/python3 /witness/blog.py migrate";

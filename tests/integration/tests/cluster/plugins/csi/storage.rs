@@ -92,7 +92,8 @@ impl Storage {
         let options = format!(
             "{options} --stop-signal KILL --restart-delay 100ms --env TASK={{{{.Task.ID}}}} \
              --mount type=cluster,source={volume},target=/data \
-             --mount type=bind,source={},target=/witness",
+             --mount type=bind,source={},target=/witness \
+             --label shoal.follow-volume./witness=off",
             witness.display()
         );
         let write = "echo $TASK > /data/writer; echo $TASK >> /witness/writes";
