@@ -120,9 +120,9 @@ impl RunningManager {
         };
         let mut tasks = TaskGroup::default();
         let handle = &managers.dispatcher;
-        let stop = stopped.clone();
+        let end = stopped.clone();
         let deciders =
-            manager::reconcile::run(store.clone(), clock.clone(), source(), timing, handle, stop);
+            manager::reconcile::run(store.clone(), clock.clone(), source(), timing, handle, end);
         tasks.spawn("deciders", deciders);
         let members = manager::membership::run(
             store.clone(),
