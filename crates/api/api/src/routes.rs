@@ -53,6 +53,8 @@ fn node_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/events", Here, View, events::follow)
         .on(GET, "/shoal/node/usage", Node, View, node_queries::node_usage)
         .on(GET, "/shoal/node/volumes", Node, View, node_queries::node_volumes)
+        .on(GET, "/shoal/node/volumes/{}", Node, View, volumes::inspect_for_leader)
+        .on(POST, "/shoal/node/volumes/{}/remove", Node, Admin, volumes::remove_for_leader)
         .on(GET, "/shoal/node/followed-volumes", Node, View, node_queries::followed_volumes)
         .on(POST, "/auth", Here, View, system::auth)
         .on(GET, "/system/df", Here, View, disk_usage::disk_usage)
@@ -276,7 +278,10 @@ fn recovery_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/volumes/{}/cancel", Write, Deploy, cluster::volumes::cancel)
         .on(POST, "/shoal/volumes/{}/verify", Write, Deploy, cluster::volumes::verify)
         .on(POST, "/shoal/volumes/{}/restore", Write, Admin, cluster::volumes::restore)
+        .on(POST, "/shoal/volumes/{}/restore-from", Write, Admin, cluster::volumes::restore_from)
         .on(GET, "/shoal/volumes/{}/backups", Leader, View, cluster::volumes::backups)
+        .on(GET, "/shoal/volumes/{}", Leader, Admin, cluster::remote_volumes::inspect)
+        .on(DELETE, "/shoal/volumes/{}", Write, Admin, cluster::remote_volumes::remove)
         .on(
             GET,
             "/shoal/node/backups/{}",

@@ -33,6 +33,9 @@ pub struct VolumeOrder {
     /// The volumes that share a task with this one, itself included, in ascending order. Empty if
     /// there are no others, or if the leader is from an earlier release.
     pub group: Vec<VolumeId>,
+    /// During a restore from another volume's backups: that volume's record and keys. It is never
+    /// stored either.
+    pub source: Option<Box<VolumeOrder>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

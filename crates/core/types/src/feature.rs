@@ -17,6 +17,9 @@ pub enum Feature {
     DataSharing,
     /// The managers record which data each slot has.
     SlotData,
+    /// A restore can read another volume's backups, a retained volume can move, and a move's target
+    /// reports that it is still fetching an image.
+    VolumeTransfers,
 }
 
 impl Feature {
@@ -24,7 +27,11 @@ impl Feature {
     #[must_use]
     pub const fn is_in(self, level: u32) -> bool {
         match self {
-            Self::ManyRoutes | Self::Removals | Self::DataSharing | Self::SlotData => level >= 8,
+            Self::ManyRoutes
+            | Self::Removals
+            | Self::DataSharing
+            | Self::SlotData
+            | Self::VolumeTransfers => level >= 8,
         }
     }
 }

@@ -74,6 +74,8 @@ pub struct Volume {
     pub losses: Vec<WriteLoss>,
     /// The latest nodes that have had a complete copy. Only they can report a rollback.
     pub copied_to: Vec<NodeId>,
+    /// It is a retained volume that got this record for a move, and stays retained on any node.
+    pub retained: Option<RetainReason>,
 }
 
 /// Whether the primary pauses its tasks before they write more than `shoal.max-loss` allows.
@@ -197,6 +199,8 @@ pub struct ReplicaReport {
     pub is_disk_full: bool,
     /// On a standby: an image of the volume's services that it doesn't have, with the reason.
     pub missing_image: Option<String>,
+    /// The first attempt to fetch that image is still under way.
+    pub is_fetching_image: bool,
 }
 
 /// Whether the primary's containers can have written anything since the last sync.
@@ -270,6 +274,7 @@ impl Volume {
             loss_guard: LossGuard::Off,
             losses: Vec::new(),
             copied_to: Vec::new(),
+            retained: None,
         }
     }
 
@@ -405,6 +410,7 @@ impl ReplicaReport {
             lineage: Lineage::default(),
             is_disk_full: false,
             missing_image: None,
+            is_fetching_image: false,
         }
     }
 }

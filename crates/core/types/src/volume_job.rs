@@ -77,6 +77,8 @@ pub struct VolumeJob {
     /// The restore replaces data that is lost, so the node becomes the primary once it has fetched
     /// the backup.
     pub is_rescue: bool,
+    /// For a restore from another volume's backups: the key of that volume.
+    pub source: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -224,6 +226,7 @@ impl VolumeJob {
             is_scheduled: false,
             accepts_repository: false,
             is_rescue: false,
+            source: None,
         }
     }
 

@@ -144,6 +144,9 @@ fn find_obstacle(
     if input.is_lost(job.node) {
         return Some(format!("{} is down", input.view.node_name(job.node)));
     }
+    if let Some(key) = job.source.as_ref().filter(|key| input.view.volume(key).is_none()) {
+        return Some(format!("volume {key} has been removed"));
+    }
     let is_taken = |volume: &&&mut Volume| {
         volume.primary != Some(job.node) && is_occupied(input, volume, job.node)
     };

@@ -13,6 +13,7 @@ mod failover;
 mod former_standby;
 mod group;
 mod jobs;
+mod listed;
 mod loss_guard;
 mod losses;
 mod moves;
@@ -35,6 +36,7 @@ pub use condition::condition;
 pub use edits::{ServiceEdit, check_edit};
 pub use group::{can_have_standby, group_of};
 pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};
+pub use listed::{ListedVolume, check_removal, listed, new_record};
 pub use reports::{CONFIRMATION_MAX, NodeVolumeReport, VolumeReports};
 pub use risks::failover_risks;
 pub use status::{check_start, check_target, explain, start_warnings, status};
@@ -145,8 +147,20 @@ pub fn should_send_record(input: VolumeInput<'_>, volume: &Volume, node: NodeId)
         }
         Some(replica) if has_role || !replica.state.is_copy() => true,
         // The node would delete its copy, which may be the last of the data.
-        Some(_) => input.is_open(volume) && is_standby_verified(input, volume),
+        Some(_) => {
+            input.is_open(volume)
+                && is_standby_verified(input, volume)
+                && has_current_lineage(input, volume)
+        }
     }
+}
+
+/// `true` if the primary has reported since it stopped syncing to any former standby.
+///
+/// That node compares its copy with the lineage in the report. If the report is older than the last
+/// sync, a sound copy looks like data that the primary no longer has.
+fn has_current_lineage(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    input.is_known_to_primary(volume) && volume.primary.is_some_and(|it| input.is_responsive(it))
 }
 
 /// `true` if the volume needs no standby, or has one that has read its copy back.

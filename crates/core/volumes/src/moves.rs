@@ -15,6 +15,7 @@ use types::{
 };
 
 use crate::group::{VolumeGroup, is_in_use};
+use crate::listed::has_transfers;
 use crate::namesakes::is_occupied;
 use crate::standby::{is_restarting, set_standby};
 use crate::timers::Wait;
@@ -22,6 +23,8 @@ use crate::{VolumeInput, VolumeTimers, successor};
 
 /// The tasks are down during this time, and the last sync is small.
 const SEALING_MAX: Millis = Millis::from_secs(120);
+/// The target tries three more times to fetch an image within this time.
+const IMAGE_RETRY_MAX: Millis = Millis::from_secs(15);
 /// The delay before a failed move is retried automatically.
 const RETRY_DELAY: Millis = Millis::from_secs(30);
 /// The same for a move that stopped the tasks and then had to go back.
@@ -43,8 +46,10 @@ pub(crate) fn decide(
     if group.volumes.iter().any(|volume| volume.phase == VolumePhase::Opening) {
         return decide_opening(input, memory, group);
     }
-    // A failed move is shown for as long as it is not tried again.
     for volume in &mut group.volumes {
+        // A retained volume that a service has taken over is an ordinary one.
+        volume.retained.take_if(|_| !volume.services.is_empty());
+        // A failed move is shown for as long as it is not tried again.
         let id = volume.id;
         volume.outcome.take_if(|outcome| {
             outcome.number == 0 && memory.avoided_nodes.keys().all(|(of, _)| *of != id)
@@ -141,6 +146,7 @@ fn step(input: VolumeInput<'_>, group: &mut VolumeGroup, target: NodeId) {
     let is_done = |volume: &&mut Volume| match phase {
         VolumePhase::CatchingUp => {
             input.state(volume, volume.primary) == Some(ReplicaState::CaughtUp { holder: target })
+                && awaited_image(input, volume).is_none()
         }
         VolumePhase::Stopping => !is_in_use(input.view, volume),
         VolumePhase::Sealing => {
@@ -165,6 +171,21 @@ fn step(input: VolumeInput<'_>, group: &mut VolumeGroup, target: NodeId) {
             }
         }
     }
+}
+
+/// The image that the target has to fetch before the tasks stop, with the reason why it is missing.
+///
+/// A working task stops only once its successor can start. For example, a database keeps running
+/// while the target pulls its image, and the move fails if the registry refuses that. Tasks that
+/// are about to fail with their node don't wait. An earlier release can't tell a slow pull from a
+/// failed one, so nothing would bound a wait for it.
+pub(crate) fn awaited_image<'a>(input: VolumeInput<'a>, volume: &Volume) -> Option<&'a str> {
+    let target = volume.target.filter(|target| has_transfers(input, *target))?;
+    let can_wait = volume.phase == VolumePhase::CatchingUp
+        && is_in_use(input.view, volume)
+        && !is_shutting_down(input, volume.primary?)
+        && !is_disk_full(input, volume);
+    input.replica(volume, Some(target))?.missing_image.as_deref().filter(|_| can_wait)
 }
 
 /// Starts the next generation on another node.
@@ -194,6 +215,12 @@ fn move_blocker(
             && memory.timers.elapsed(input, volume.id, Wait::LastSync) >= SEALING_MAX
         {
             return Some("the final sync timed out".to_owned());
+        }
+        if let Some(image) = awaited_image(input, volume)
+            && input.replica(volume, Some(target)).is_some_and(|copy| !copy.is_fetching_image)
+            && memory.timers.elapsed(input, volume.id, Wait::Image) >= IMAGE_RETRY_MAX
+        {
+            return Some(format!("{} cannot get the image {image}", input.view.node_name(target)));
         }
         if volume.phase == VolumePhase::Missing {
             return Some(format!("the data of {} is missing", volume.name));

@@ -104,6 +104,9 @@ fn wanted_standby(
     if let Some(successor) = volume.successor {
         avoid_if_failed(input, memory, volume, successor);
     }
+    if has_failed && lacks_space(input, volume, standby.id) {
+        return group.choose_standby(input, memory, primary);
+    }
     let is_gone = is_gone(input, memory, volume, standby);
     let is_apart =
         group.volumes.iter().any(|other| other.standby.is_some_and(|id| id != standby.id));
@@ -116,6 +119,18 @@ fn wanted_standby(
         || has_better_alternative(input, memory, group, volume, standby);
     // A copy in a bad place is better than none.
     is_unfit.then(|| group.choose_standby(input, memory, primary)).flatten().or(volume.standby)
+}
+
+/// `true` if the node has no copy yet, and no space for one.
+///
+/// Such a standby loses its role even if no other node can take it, because each attempt would fill
+/// its disk. For example, a node with 80 MB may be chosen before a volume's 100 MB are measured.
+fn lacks_space(input: VolumeInput<'_>, volume: &Volume, node: NodeId) -> bool {
+    let size = input.local(&volume.name, volume.primary).and_then(|local| local.size_bytes);
+    let free = input.report(node).map(|report| report.volumes.free_bytes);
+    !volume.standby_is_complete
+        && input.replica(volume, Some(node)).is_some_and(|it| it.state == ReplicaState::Partial)
+        && size.zip(free).is_some_and(|(size, free)| size > free)
 }
 
 /// Returns `true` if a node that should be receiving syncs makes no progress.

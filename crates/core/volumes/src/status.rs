@@ -12,6 +12,7 @@ use types::{
 };
 
 use crate::group::{VolumeGroup, is_indispensable};
+use crate::listed::has_transfers;
 use crate::{VolumeInput, failover, failover_risks, jobs, losses, moves};
 
 pub(crate) fn seconds(time: Millis) -> String {
@@ -37,6 +38,9 @@ pub fn check_target(
         .ok_or("its current node is unreachable or runs an older release")?;
     if input.lacks_data(volume) {
         return Err("its data is missing");
+    }
+    if volume.retained.is_some() && !has_transfers(input, node.id) {
+        return Err("it runs an older release, which can't take a retained volume");
     }
     VolumeGroup::of(input.view, volume).check_node(input, node)
 }
@@ -109,6 +113,7 @@ pub fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     let mut lines = Vec::new();
     lines.extend(VolumePolicy::parse(&volume.labels).err().map(|fault| fault.to_string()));
     lines.extend(volume.target.map(|_| format!("moving to {}", node_name(input, volume.target))));
+    lines.extend(moves::awaited_image(input, volume).map(|it| format!("waiting for image {it}")));
     lines.extend((volume.phase == VolumePhase::Opening).then(|| format!("starting on {primary}")));
     lines.extend(jobs::status(input, volume));
     if let Some(id) =
@@ -248,7 +253,18 @@ fn copy_status(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
         FailoverRisk::NameTaken => "cannot fail over: ",
         _ => "",
     };
-    Some(format!("{verdict}{}", risk.reason(&standby)))
+    let detail = (risk == FailoverRisk::NoStandby).then(|| too_small(input, volume)).flatten();
+    Some(format!("{verdict}{}{}", risk.reason(&standby), detail.unwrap_or_default()))
+}
+
+/// Names a node that has no space for a copy, as the end of a sentence.
+fn too_small(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
+    let size = input.local(&volume.name, volume.primary)?.size_bytes?;
+    let mut others = input.view.nodes().filter(|it| Some(it.id) != volume.primary);
+    let node = others.find(|node| {
+        node.is_available() && input.report(node.id).is_some_and(|it| it.volumes.free_bytes < size)
+    })?;
+    Some(format!(": {} does not have enough disk space", node.hostname()))
 }
 
 /// Lines for `explain`, each with the volume's name.

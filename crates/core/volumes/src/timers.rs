@@ -16,6 +16,8 @@ pub(crate) enum Wait {
     LastSync,
     /// A move waits for a job, such as a backup.
     Job,
+    /// A move waits for an image that its target has failed to fetch.
+    Image,
     /// The only candidates for a first standby have drawbacks.
     FirstStandby,
     /// Another node would be a better standby.

@@ -65,13 +65,15 @@ impl VolumeWorker {
         {
             return Err(aborted("the directory belongs to another volume with the same name"));
         }
-        let known = local.mark.filter(|mark| VolumeMark { job: None, ..mark.clone() } == own);
+        let known =
+            local.mark.clone().filter(|mark| VolumeMark { job: None, ..mark.clone() } == own);
+        let retained = self.shared.record().and_then(|record| record.retained);
         match (checked, known) {
-            (Ok(true), Some(_)) => Ok(()),
+            (Ok(true), Some(_)) if local.kept.is_some() == retained.is_some() => Ok(()),
             // `Replaced` gets here only while nothing protects the volume. Until then it may be
             // given another directory or a disk.
             (Ok(_) | Err(VolumeDirError::Replaced), known) => {
-                runtime.volumes().mark(&local.name, known.unwrap_or(own))
+                runtime.volumes().mark(&local.name, known.unwrap_or(own), retained)
             }
             (Err(_), _) => Ok(()),
         }

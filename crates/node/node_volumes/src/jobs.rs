@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use runtime::Volume;
 use types::{JobFindings, JobOutcome, VolumeAction, VolumeJob, VolumePhase};
 
-pub use self::repository::{list_backups, open_target};
+pub use self::repository::{earlier_targets, list_backups, open_target};
 use crate::shared_state::SharedVolume;
 use crate::worker::VolumeWorker;
 use crate::{VolumeHost, blocking};
@@ -120,7 +120,11 @@ impl JobMember {
                 || volume.phase == VolumePhase::Replacing)
             && (order.backup_keys.is_some()
                 || matches!(job.action, VolumeAction::Use { .. })
-                || volume.policy().backup.is_none());
+                || volume.policy().backup.is_none())
+            // A replacement that has begun is finished even if the source has been removed since.
+            && (job.source.is_none()
+                || order.source.is_some()
+                || volume.phase == VolumePhase::Replacing);
         if !is_ready {
             return None;
         }

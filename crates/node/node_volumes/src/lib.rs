@@ -44,7 +44,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use types::{NodeId, NodeVolumes, VolumeId};
 
-pub use crate::jobs::{list_backups, open_target};
+pub use crate::jobs::{earlier_targets, list_backups, open_target};
 pub use crate::service::VolumeService;
 use crate::shared_state::{LocalVolumeData, SharedVolume};
 

@@ -88,6 +88,7 @@ impl VolumeWorker {
             let mut volume =
                 worker.build_copy(|copy| worker.check_for_damage(copy))?.ok_or_else(absent)?;
             volume.mark = Some(worker.own_mark());
+            volume.set_retained_reason(worker.volume.retained.clone());
             worker.check_current()?;
             let staged = worker.host.staged_dir(worker.shared.id);
             let reason = "was in the way of the volume that came from another node";

@@ -27,6 +27,11 @@ impl Volume {
         Some(RetainReason::from_parts(self.kept.clone()?, RetainCause::from_name(&self.kept_cause)))
     }
 
+    pub fn set_retained_reason(&mut self, reason: Option<RetainReason>) {
+        self.kept_cause = reason.as_ref().map(|it| it.cause.name().to_owned()).unwrap_or_default();
+        self.kept = reason.map(|reason| reason.text);
+    }
+
     /// Turns the record into that of a retained volume, without its replication and backup labels.
     pub(crate) fn into_retained(mut self, name: &str, reason: impl Into<RetainReason>) -> Self {
         self.labels.retain(|label, _| !VolumePolicy::is_known_label(label));
@@ -57,22 +62,29 @@ impl VolumeStore {
         self.changed.send_replace(());
     }
 
-    /// Records that the volume's current directory holds the data of a cluster volume.
-    pub fn mark(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
-        self.write_mark(name, mark, |volume| volume.created_at_ms)
+    /// Records that the volume's current directory holds the data of a cluster volume, and
+    /// whether that is a retained one.
+    pub fn mark(
+        &self,
+        name: &str,
+        mark: VolumeMark,
+        retained: Option<RetainReason>,
+    ) -> io::Result<()> {
+        self.write_mark(name, mark, retained, |volume| volume.created_at_ms)
     }
 
     /// Like [`Self::mark`], for a directory that does not continue the volume's data. The volume
     /// gets a new creation time, so a standby retains its copy instead of syncing over it.
     pub fn mark_as_new(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
         fs::create_dir_all(self.volume_dir(name)?.join(CONTENT_DIR))?;
-        self.write_mark(name, mark, |volume| now_ms().max(volume.created_at_ms + 1))
+        self.write_mark(name, mark, None, |volume| now_ms().max(volume.created_at_ms + 1))
     }
 
     fn write_mark(
         &self,
         name: &str,
         mark: VolumeMark,
+        retained: Option<RetainReason>,
         created_at_ms: impl Fn(&Volume) -> u64,
     ) -> io::Result<()> {
         let _guard = self.turn();
@@ -82,10 +94,8 @@ impl VolumeStore {
         self.remove_tombstone(&mark.id)?;
         volume.created_at_ms = created_at_ms(&volume);
         volume.directory = Some(DirectoryIdentity::read(&volume_dir)?);
-        safefs::write_record(
-            &volume_dir.join(RECORD_FILE),
-            &Volume { mark: Some(mark), kept: None, kept_cause: String::new(), ..volume },
-        )
+        volume.set_retained_reason(retained);
+        safefs::write_record(&volume_dir.join(RECORD_FILE), &Volume { mark: Some(mark), ..volume })
     }
 
     /// Renames a volume to `NAME.kept-TIME` and returns that name, or `None` if there is no such

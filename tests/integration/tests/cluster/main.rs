@@ -115,6 +115,7 @@ mod tokens;
 mod unknown_image;
 mod versions;
 mod volume_backups;
+mod volume_commands;
 mod volume_data;
 mod volume_edits;
 mod volume_failover;

@@ -115,6 +115,13 @@ fn a_group_is_backed_up_and_restored_at_one_moment_and_only_in_its_own_repositor
     run(manager, "volume restore data");
     assert_eq!(starts(&lab, 4)[3], saved.to_string());
     assert!(count(worker, "data") >= saved);
+
+    let mount = format!("source=data,target=/data,volume-label=shoal.backup={}", down.display());
+    run(manager, &format!("service update -d --mount-add {mount} app"));
+    let earlier = format!("earlier backups of data went to {}", share.display());
+    let is_noted = || Ok(manager.attempt("volume backups data")?.err.contains(&earlier));
+    eventually("the new target", LONG, is_noted).unwrap();
+    refused(manager, "volume restore data --only --at 48h", &earlier);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `shoal volume`. Removals that need confirmation never happen without it.
 
+mod any_node;
 pub(crate) mod cluster;
 mod csi;
 
@@ -10,7 +11,6 @@ use serde::Deserialize;
 use serde_json::json;
 use types::Labels;
 
-use super::batch::{self, IfMissing};
 use super::{confirm, list_filters, print_line, unknown_filter};
 use crate::args::{Filters, InspectFormat, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
@@ -26,10 +26,15 @@ pub(crate) enum Command {
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// Show detailed information about volumes
+    ///
+    /// If this node has no volume with the name, a manager looks for it on the other nodes.
     Inspect(Inspect),
     /// Pause, drain or activate a CSI volume
     Update(csi::Update),
     /// Remove volumes and their data
+    ///
+    /// If this node has no volume with the name, a manager removes it from the one node that has
+    /// it. If several nodes have one, or with --force, name the node with --node.
     #[command(visible_alias = "remove")]
     Rm(Rm),
     /// Remove unused volumes
@@ -71,6 +76,8 @@ pub(crate) struct Ls {
 pub(crate) struct Inspect {
     #[command(flatten)]
     pub(crate) format: InspectFormat,
+    #[command(flatten)]
+    pub(crate) node: cluster::CurrentNode,
     /// Volume names
     #[arg(value_name = "VOLUME", required = true)]
     pub(crate) names: Vec<String>,
@@ -82,6 +89,8 @@ pub(crate) struct Rm {
     /// only forgotten, and keeps its data
     #[arg(short, long)]
     pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) node: cluster::CurrentNode,
     /// Volume names
     #[arg(value_name = "VOLUME", required = true)]
     pub(crate) names: Vec<String>,
@@ -102,9 +111,9 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Cluster(command) => cluster::run(daemon, command).await,
         Command::Ls(args) if args.cluster => cluster::ls(daemon, &args).await,
         Command::Ls(args) => ls(daemon, &args).await,
-        Command::Inspect(args) => inspect(daemon, &args).await,
+        Command::Inspect(args) => any_node::inspect(daemon, &args).await,
         Command::Update(args) => csi::update(daemon, &args).await,
-        Command::Rm(args) => rm(daemon, &args).await,
+        Command::Rm(args) => any_node::rm(daemon, &args).await,
         Command::Prune(args) => prune(daemon, &args).await,
     }
 }
@@ -164,16 +173,6 @@ pub(super) async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     };
     let rows: Vec<Row> = all.iter().map(row).collect();
     VOLUMES.print(&args.format, &rows)
-}
-
-async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
-    batch::inspect_all(daemon, &args.names, &args.format, &|name| format!("/volumes/{name}")).await
-}
-
-async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
-    let if_missing = if args.force { IfMissing::Skip } else { IfMissing::Fail };
-    let path = |name: &str| format!("/volumes/{name}?force={}", args.force);
-    batch::remove_all(daemon, &args.names, if_missing, &path).await
 }
 
 #[derive(Default, Deserialize)]

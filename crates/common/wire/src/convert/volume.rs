@@ -53,6 +53,8 @@ impl From<&Volume> for v1::Volume {
             loss_guard: volume.loss_guard as i32,
             losses: volume.losses.iter().map(Into::into).collect(),
             copied_to: volume.copied_to.iter().map(|id| id_bytes(id.0)).collect(),
+            kept: volume.retained.as_ref().map(|reason| reason.text.clone()),
+            kept_cause: volume.retained.as_ref().map_or(0, |reason| reason.cause as u32),
             qualifier: volume.qualifier.clone(),
             owners: volume.owners.clone(),
             has_data: volume.has_data,
@@ -91,6 +93,9 @@ impl TryFrom<v1::Volume> for Volume {
             backups: form.backups.map(backups).unwrap_or_default(),
             losses: all(form.losses)?,
             copied_to: ids(&form.copied_to, "copied_to")?,
+            retained: form.kept.map(|text| {
+                RetainReason::from_parts(text, RetainCause::from_number(form.kept_cause))
+            }),
             qualifier: form.qualifier,
             owners: form.owners,
             has_data: form.has_data,
@@ -230,6 +235,7 @@ impl From<ReplicaReport> for v1::ReplicaReport {
             lineage: report.lineage.to_bytes().into(),
             disk_full: report.is_disk_full,
             missing_image: report.missing_image,
+            fetching_image: report.is_fetching_image,
             enforced_loss_ms: report.enforced_loss.map(|time| time.0),
             scrub: report.scrub.map(|scrub| v1::Scrub {
                 verified_age_ms: scrub.verified_age.map(|time| time.0),
@@ -273,6 +279,7 @@ impl TryFrom<v1::ReplicaReport> for ReplicaReport {
             lineage: Lineage::from_bytes(&form.lineage),
             is_disk_full: form.disk_full,
             missing_image: form.missing_image,
+            is_fetching_image: form.fetching_image,
             enforced_loss: form.enforced_loss_ms.map(Millis),
             scrub: form.scrub.map(|scrub| ScrubStatus {
                 verified_age: scrub.verified_age_ms.map(Millis),

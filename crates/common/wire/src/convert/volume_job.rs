@@ -81,6 +81,8 @@ fn attempts(form: Option<v1::Attempts>) -> AttemptHistory {
 pub(super) fn job_to_wire(job: VolumeJob) -> v1::VolumeJob {
     let (action, at, name) = match job.action {
         VolumeAction::Backup => (1, None, None),
+        // A release that doesn't know `source` must not restore the volume's own backup instead.
+        VolumeAction::Restore { at, name } if job.source.is_some() => (6, millis(at), name),
         VolumeAction::Restore { at, name } => (2, millis(at), name),
         VolumeAction::Use { kept } => (3, None, Some(kept)),
         VolumeAction::Verify => (4, None, None),
@@ -96,13 +98,14 @@ pub(super) fn job_to_wire(job: VolumeJob) -> v1::VolumeJob {
         scheduled: job.is_scheduled,
         accepts_repository: job.accepts_repository,
         rescue: job.is_rescue,
+        source: job.source,
     }
 }
 
 pub(super) fn job(form: v1::VolumeJob) -> Result<VolumeJob, Fault> {
     let action = match form.action {
         1 => VolumeAction::Backup,
-        2 => VolumeAction::Restore { at: form.at.map(Timestamp), name: form.name },
+        2 | 6 => VolumeAction::Restore { at: form.at.map(Timestamp), name: form.name },
         3 => VolumeAction::Use { kept: required(form.name, "job.name")? },
         4 => VolumeAction::Verify,
         5 => VolumeAction::Prune,
@@ -116,6 +119,7 @@ pub(super) fn job(form: v1::VolumeJob) -> Result<VolumeJob, Fault> {
         is_scheduled: form.scheduled,
         accepts_repository: form.accepts_repository,
         is_rescue: form.rescue,
+        source: form.source,
     })
 }
 

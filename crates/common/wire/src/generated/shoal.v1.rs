@@ -402,7 +402,7 @@ pub struct VolumeJob {
     pub number: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub node: ::prost::bytes::Bytes,
-    /// 1 backup, 2 restore, 3 use, 4 verify, 5 prune
+    /// 1 backup, 2 restore, 3 use, 4 verify, 5 prune, 6 restore from `source`
     #[prost(int32, tag = "3")]
     pub action: i32,
     #[prost(uint64, optional, tag = "4")]
@@ -417,6 +417,9 @@ pub struct VolumeJob {
     pub accepts_repository: bool,
     #[prost(bool, tag = "9")]
     pub rescue: bool,
+    /// needs format level 8
+    #[prost(string, optional, tag = "17")]
+    pub source: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobOutcome {
@@ -2591,6 +2594,12 @@ pub struct Volume {
     /// needs format level 8
     #[prost(bool, tag = "29")]
     pub has_data: bool,
+    /// needs format level 8
+    #[prost(string, optional, tag = "36")]
+    pub kept: ::core::option::Option<::prost::alloc::string::String>,
+    /// a `types::RetainCause`
+    #[prost(uint32, tag = "37")]
+    pub kept_cause: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteLoss {
@@ -2677,6 +2686,9 @@ pub struct VolumeOrder {
     /// secret, never stored
     #[prost(message, optional, tag = "7")]
     pub verify: ::core::option::Option<VerifyContainer>,
+    /// secret, never stored: whose backups a restore reads
+    #[prost(message, optional, boxed, tag = "20")]
+    pub source: ::core::option::Option<::prost::alloc::boxed::Box<VolumeOrder>>,
 }
 /// Everything that a node has, each time.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2766,6 +2778,8 @@ pub struct ReplicaReport {
     pub disk_full: bool,
     #[prost(string, optional, tag = "21")]
     pub missing_image: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "29")]
+    pub fetching_image: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Scrub {

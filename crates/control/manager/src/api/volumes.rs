@@ -3,6 +3,8 @@
 //! A command writes its request into the volume's record and waits for the result, so it continues
 //! even if the caller disconnects or the leader changes.
 
+mod any_node;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use types::{
 };
 use volumes::{JobRefusal, JobRequest, VolumeInput};
 
-use super::find_volume::{self, NODE_SEPARATOR};
+use super::find_volume::{NODE_SEPARATOR, Selector};
 use super::{ClusterApi, ClusterRequest};
 
 /// Long enough for terabytes over a slow link.
@@ -46,6 +48,14 @@ fn current(view: &Snapshot, key: &str) -> Result<Arc<Volume>, Fault> {
 fn is_lost(view: &Snapshot, volume: &Volume) -> bool {
     let is_down = |node: NodeId| view.node(node).is_none_or(|node| node.is_lost());
     volume.phase == VolumePhase::Missing || volume.primary.is_some_and(is_down)
+}
+
+fn is_backed_up(volume: &Volume) -> bool {
+    volume.policy().backup.is_some()
+}
+
+fn cannot_move(volume: &Volume, node: &Node, reason: &str) -> Fault {
+    refusal(format!("{} cannot move to {}: {reason}", volume.name, node.hostname()))
 }
 
 /// The internal error that holds up the work on a volume.
@@ -146,7 +156,7 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
         verify_age_ms: age(volume.backups.verified),
         size_bytes: input.local(&volume.name, volume.primary).and_then(|local| local.size_bytes),
         csi_driver: None,
-        kept: None,
+        kept: volume.retained.as_ref().map(|reason| reason.text.clone()),
         status: volumes::status(input, volume).join("; "),
     }
 }
@@ -154,13 +164,13 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
 impl ClusterRequest {
     /// Finds the volume that `NAME` or `NAME@NODE` selects.
     pub fn volume(&self, text: &str) -> Result<Arc<Volume>, Fault> {
-        find_volume::find(&self.view, text, |_| true)
+        self.api.with_volumes(|input| Selector::new(text).find_record(input, |_| true))
     }
 
     /// Like [`Self::volume`], for a command that only adds or reads backups. Volumes without any
     /// don't make the name ambiguous.
     pub fn backed_up_volume(&self, text: &str) -> Result<Arc<Volume>, Fault> {
-        find_volume::find(&self.view, text, |volume| volume.policy().backup.is_some())
+        self.api.with_volumes(|input| Selector::new(text).find_record(input, is_backed_up))
     }
 
     pub(super) fn explain_volumes(&self, is_meant: impl Fn(&Volume) -> bool) -> Vec<String> {
@@ -179,7 +189,7 @@ impl ClusterRequest {
 
     /// Moves a volume, with all volumes that share a task with it. Naming its current node cancels
     /// a move.
-    pub async fn move_volume(&self, volume: &Volume, node: &Node) -> Result<String, Fault> {
+    async fn move_record(&self, volume: &Volume, node: &Node) -> Result<String, Fault> {
         check_not_awaited(&self.view, volume)?;
         let name = &volume.name;
         let key = &volume.key();
@@ -191,8 +201,7 @@ impl ClusterRequest {
                     .filter(|target| *target != node.id)
                     .map(|_| "it is already moving to another node");
                 let checked = busy.map_or_else(|| volumes::check_target(input, volume, node), Err);
-                checked
-                    .map_err(|reason| refusal(format!("{name} cannot move to {host}: {reason}")))?;
+                checked.map_err(|reason| cannot_move(volume, node, reason))?;
             }
             volume.target = Some(node.id);
             Ok(())
@@ -281,9 +290,11 @@ impl ClusterRequest {
 
         let has_lost_it =
             |volume: &Volume| volume.losses.iter().any(|it| it.retained.as_deref() == Some(kept));
-        let volume = find_volume::find(&self.view, &format!("{name}{selector}"), has_lost_it)?;
+        let text = format!("{name}{selector}");
+        let found = self.api.with_volumes(|input| Selector::new(&text).find(input, has_lost_it))?;
+        let volume = self.recorded(&found, |_, _| Ok(())).await?;
         if nodes.iter().all(|node| volume.primary != Some(node.id)) {
-            self.move_volume(&volume, first).await?;
+            self.move_record(&volume, first).await?;
         }
         let action = VolumeAction::Use { kept: kept.to_owned() };
         self.run_volume_job(&volume, &JobRequest { is_alone, ..JobRequest::new(action) }).await

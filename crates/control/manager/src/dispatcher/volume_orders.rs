@@ -95,7 +95,22 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
         image_logins: containers().map(|it| it.registry_auth.0.clone().into()).collect(),
         group: volumes::group_of(view, volume).iter().map(|id| wire::id_bytes(id.0)).collect(),
         verify: verify.and_then(|_| verify_container(view, volume, node)).map(Into::into),
+        source: job.and_then(|job| source_order(view, job.source.as_ref()?, node)).map(Box::new),
     }
+}
+
+/// What a node needs to read the backups of the volume with this key.
+fn source_order(view: &Snapshot, key: &str, node: NodeId) -> Option<v1::VolumeOrder> {
+    let source = view.volume(key)?;
+    let keys = backup_keys(view, source, Some(node));
+    let (password, target_secret) = keys.map(|keys| (keys.password.0, keys.target_secret)).unzip();
+    Some(v1::VolumeOrder {
+        volume: Some((&**source).into()),
+        password,
+        target_secret: target_secret.flatten().map(|secret| secret.0),
+        incarnations: view.lineage().to_vec(),
+        ..v1::VolumeOrder::default()
+    })
 }
 
 /// The service whose mount gives the label the value that it has in the record. Only such a label

@@ -5,6 +5,7 @@ use types::{NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, retained};
 
 use super::{can_wait, fail, is_in_job, runs_group_jobs};
 use crate::group::VolumeGroup;
+use crate::listed::check_transfers;
 use crate::{VolumeInput, failover};
 
 #[derive(Clone, Debug)]
@@ -13,6 +14,8 @@ pub struct JobRequest {
     /// Leaves out the other volumes of the task.
     pub is_alone: bool,
     pub accepts_repository: bool,
+    /// For a restore from another volume's backups: the key of that volume.
+    pub source: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +30,7 @@ pub enum JobRefusal {
 impl JobRequest {
     #[must_use]
     pub fn new(action: VolumeAction) -> Self {
-        Self { action, is_alone: false, accepts_repository: false }
+        Self { action, is_alone: false, accepts_repository: false, source: None }
     }
 }
 
@@ -41,7 +44,8 @@ pub fn request_job(
     request: &JobRequest,
 ) -> Result<Vec<Volume>, JobRefusal> {
     let action = &request.action;
-    if volume.policy().backup.is_none() && !matches!(action, VolumeAction::Use { .. }) {
+    let needs_backups = request.source.is_none() && !matches!(action, VolumeAction::Use { .. });
+    if needs_backups && volume.policy().backup.is_none() {
         let reason = "backups are not configured: add the label shoal.backup=/DIRECTORY or \
                       shoal.backup=s3://BUCKET/PREFIX to the volume in its stack file, or repeat \
                       its mount with `shoal service update --mount-add \
@@ -56,9 +60,14 @@ pub fn request_job(
     let group = VolumeGroup::of(input.view, volume);
     let node = choose_node(input, volume, &group, action)?;
     let mut job = VolumeJob::new(input.view.index() + 1, node, action.clone());
+    if request.source.is_some() {
+        check_transfers(input, node).map_err(JobRefusal::Impossible)?;
+        job.source.clone_from(&request.source);
+    }
     let mut members = vec![volume.clone()];
     if runs_group_jobs(input, node) {
-        let joins = |other: &Volume| !request.is_alone && joins(input, &job, volume, other);
+        let is_alone = request.is_alone || request.source.is_some();
+        let joins = |other: &Volume| !is_alone && joins(input, &job, volume, other);
         members.extend(group.volumes.into_iter().filter(joins));
         job.group = members.iter().map(|member| member.id).collect();
         job.accepts_repository = request.accepts_repository;

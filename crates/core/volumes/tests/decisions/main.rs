@@ -7,6 +7,7 @@ mod csi;
 mod edits;
 mod health;
 mod jobs;
+mod listed;
 mod namesakes;
 mod risks;
 mod safety;

@@ -103,7 +103,36 @@ fn a_lost_standby_is_replaced_after_max_loss_and_its_copy_outlasts_the_next_ones
     );
     scene.has("b", ReplicaState::Complete).scrub =
         Some(ScrubStatus { verified_age: Some(Millis::ZERO), damaged_blocks: 0 });
+    assert!(
+        !should_send_record(scene.input(), &volume, node_id("c")),
+        "the primary's lineage may be older than the copy"
+    );
+    scene.has("a", ReplicaState::Open).copy_age = Some(Millis::ZERO);
     assert!(should_send_record(scene.input(), &volume, node_id("c")));
+    scene.monotonic.0 += 10_000;
+    assert!(!should_send_record(scene.input(), &volume, node_id("c")), "the primary is silent");
+}
+
+#[test]
+fn a_first_copy_that_does_not_fit_is_given_up_until_a_node_has_space() {
+    let mut scene = Scene::new("service db replicas=1", "copies=1");
+    let mut memory = VolumeTimers::default();
+    scene.set_down("b");
+    scene.report("c").volumes.free_bytes = 80 << 20;
+    scene.settle();
+    scene.has("a", ReplicaState::Open);
+    assert_eq!(scene.pass(&mut memory, 5, &["a", "c"]).standby, Some(node_id("c")));
+
+    scene.report("a").volumes.local[0].size_bytes = Some(100 << 20);
+    scene.has("c", ReplicaState::Partial).problem = Some("No space left on device".into());
+    let volume = scene.pass(&mut memory, 1, &["a", "c"]);
+    assert_eq!(volume.standby, None);
+    assert!(status(scene.input(), &volume).concat().contains("c does not have enough disk space"));
+
+    scene.has("c", ReplicaState::Partial);
+    assert_eq!(scene.pass(&mut memory, 700, &["a", "c"]).standby, None);
+    scene.report("c").volumes.free_bytes = 200 << 20;
+    assert_eq!(scene.pass(&mut memory, 5, &["a", "c"]).standby, Some(node_id("c")));
 }
 
 #[test]

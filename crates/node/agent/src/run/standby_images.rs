@@ -1,7 +1,8 @@
 //! Keeps the images of a replicated volume's services on its standby, so that a failover needs no
-//! registry.
+//! registry. The target of a move is a standby too, so its tasks don't wait for a pull.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use base::Millis;
@@ -19,10 +20,25 @@ const RETRY_FIRST: Millis = Millis::from_secs(2);
 const RETRY_LONGEST: Millis = Millis::from_secs(300);
 /// An image that no container uses can be pruned.
 const CHECK_PERIOD: Millis = Millis::from_secs(10);
-const FETCHING: &str = "it is being fetched";
 
 /// The images that aren't on this node, each with the reason.
-type Missing = BTreeMap<String, String>;
+type Missing = BTreeMap<String, Absence>;
+
+#[derive(Clone, Debug)]
+pub(super) enum Absence {
+    Fetching,
+    /// The last attempt has failed with this error.
+    Failed(String),
+}
+
+impl fmt::Display for Absence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Fetching => "it is being fetched",
+            Self::Failed(error) => error,
+        })
+    }
+}
 
 #[derive(Default)]
 pub(super) struct StandbyImages {
@@ -68,7 +84,7 @@ impl StandbyImages {
 
         for (image, login) in wanted {
             if !self.fetches.contains_key(image) {
-                note_missing(&self.missing, image, FETCHING);
+                note_missing(&self.missing, image, Absence::Fetching);
                 let auth = RegistryAuth::from_header(login);
                 let keeping = keep(Arc::clone(node), image.clone(), auth, self.missing.clone());
                 let fetch = Fetch { login: login.to_vec(), handle: self.loops.spawn(keeping) };
@@ -78,9 +94,9 @@ impl StandbyImages {
     }
 
     /// Names one of these images that isn't on this node, with the reason.
-    pub(super) fn first_missing(&self, images: &[String]) -> Option<String> {
+    pub(super) fn first_missing(&self, images: &[String]) -> Option<(String, Absence)> {
         let missing = self.missing.borrow();
-        images.iter().find_map(|image| Some(format!("{image}: {}", missing.get(image)?)))
+        images.iter().find_map(|image| Some((image.clone(), missing.get(image)?.clone())))
     }
 }
 
@@ -101,14 +117,14 @@ async fn keep<R: ContainerBackend, N: NodeNetworking, C: Clock>(
                 while !matches!(node.runtime.find_image(&local).await, Ok(None)) {
                     sleep(CHECK_PERIOD).await;
                 }
-                note_missing(&missing, &image, FETCHING);
+                note_missing(&missing, &image, Absence::Fetching);
                 delay = RETRY_FIRST;
             }
             Err(error) => {
                 if delay == RETRY_FIRST {
                     tracing::warn!(image, %error, "cannot fetch an image for a standby");
                 }
-                note_missing(&missing, &image, &error.to_string());
+                note_missing(&missing, &image, Absence::Failed(error.to_string()));
                 sleep(delay).await;
                 delay = delay.saturating_mul(2).min(RETRY_LONGEST);
             }
@@ -116,6 +132,6 @@ async fn keep<R: ContainerBackend, N: NodeNetworking, C: Clock>(
     }
 }
 
-fn note_missing(missing: &watch::Sender<Missing>, image: &str, reason: &str) {
-    missing.send_modify(|missing| drop(missing.insert(image.to_owned(), reason.to_owned())));
+fn note_missing(missing: &watch::Sender<Missing>, image: &str, reason: Absence) {
+    missing.send_modify(|missing| drop(missing.insert(image.to_owned(), reason)));
 }

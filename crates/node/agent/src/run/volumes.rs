@@ -21,7 +21,7 @@ use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
 use super::Agent;
-use super::standby_images::StandbyImages;
+use super::standby_images::{Absence, StandbyImages};
 use crate::db::{Batch, DbError};
 use crate::logs::LogUplink;
 use crate::volumes::{TaskVolumes, VolumeStatus, VolumeStatuses};
@@ -40,7 +40,7 @@ pub(super) struct Volumes {
     asked: BTreeMap<(VolumeId, u64), Millis>,
     standings: watch::Sender<VolumeStatuses>,
     images: StandbyImages,
-    missing_images: watch::Receiver<BTreeMap<String, String>>,
+    missing_images: watch::Receiver<BTreeMap<String, Absence>>,
     sent: Option<v1::NodeVolumes>,
     may_differ: bool,
     unstored: Option<UnstoredOrders>,
@@ -186,7 +186,9 @@ impl Volumes {
         for replica in &mut form.replicas {
             let order =
                 orders.iter().find(|it| it.volume.as_ref().is_some_and(|it| it.id == replica.id));
-            replica.missing_image = order.and_then(|it| self.images.first_missing(&it.images));
+            let missing = order.and_then(|it| self.images.first_missing(&it.images));
+            replica.fetching_image = matches!(missing, Some((_, Absence::Fetching)));
+            replica.missing_image = missing.map(|(image, reason)| format!("{image}: {reason}"));
         }
         let seen = |order: &VolumeOrder| v1::VolumeNumber {
             id: wire::id_bytes(order.volume.id.0),
@@ -208,25 +210,27 @@ impl Volumes {
 }
 
 fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
-    let item = |form: v1::VolumeOrder| {
-        let volume = types::Volume::try_from(form.volume?)
-            .inspect_err(|fault| tracing::error!(%fault, "skipping invalid volume"));
-        let keys = |password| BackupKeys {
-            password: RedactedString(password),
-            target_secret: form.target_secret.map(RedactedString),
-            verify: form.verify.map(Into::into),
-            lineage: form.incarnations,
-        };
-        Some(VolumeOrder {
-            volume: volume.ok()?,
-            standby_address: form.holder_address,
-            standby_host: form.standby_host,
-            lineage: (!form.is_removed).then(|| Lineage::from_bytes(&form.lineage)),
-            backup_keys: form.password.map(keys),
-            group: form.group.iter().filter_map(|id| VolumeId::from_bytes(id)).collect(),
-        })
+    orders.iter().cloned().filter_map(read_order).collect()
+}
+
+fn read_order(form: v1::VolumeOrder) -> Option<VolumeOrder> {
+    let volume = types::Volume::try_from(form.volume?)
+        .inspect_err(|fault| tracing::error!(%fault, "skipping invalid volume"));
+    let keys = |password| BackupKeys {
+        password: RedactedString(password),
+        target_secret: form.target_secret.map(RedactedString),
+        verify: form.verify.map(Into::into),
+        lineage: form.incarnations,
     };
-    orders.iter().cloned().filter_map(item).collect()
+    Some(VolumeOrder {
+        volume: volume.ok()?,
+        standby_address: form.holder_address,
+        standby_host: form.standby_host,
+        lineage: (!form.is_removed).then(|| Lineage::from_bytes(&form.lineage)),
+        backup_keys: form.password.map(keys),
+        group: form.group.iter().filter_map(|id| VolumeId::from_bytes(id)).collect(),
+        source: form.source.and_then(|source| read_order(*source)).map(Box::new),
+    })
 }
 
 impl<R, N, C, D> Agent<R, N, C, D>
@@ -248,6 +252,7 @@ where
             form.password = None;
             form.target_secret = None;
             form.verify = None;
+            form.source = None;
         }
         if forms != self.stored.volumes {
             let previous = std::mem::replace(&mut self.stored.volumes, forms);

@@ -26,6 +26,23 @@ pub async fn list_backups(volume: Volume, keys: Option<BackupKeys>) -> Result<Ba
     listed.map_err(|error| Fault::new(ErrorCode::FailedPrecondition, error.to_string()))
 }
 
+/// Names the volume's previous targets, whose backups aren't listed, and how to restore from them.
+#[must_use]
+pub fn earlier_targets(volume: &Volume) -> Option<String> {
+    let present = volume.policy().backup?.target;
+    let known = volume.backups.repository.iter().chain(&volume.backups.earlier_repositories);
+    let mut earlier: Vec<&str> = known.map(|repository| &*repository.target).collect();
+    earlier.retain(|target| *target != present.trim_end_matches('/'));
+    (!earlier.is_empty()).then(|| {
+        format!(
+            "earlier backups of {} went to {}: to list or restore them, set {BACKUP} to that \
+             target again",
+            volume.name,
+            earlier.join(" and ")
+        )
+    })
+}
+
 /// A directory, or `s3://BUCKET/PREFIX` with the content of its secret. Needs a tokio runtime.
 pub fn open_target(target: &str, secret: Option<&str>) -> io::Result<BackupTarget> {
     let Some(place) = target.strip_prefix("s3://") else {

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use backup::{BackupList, BackupSnapshot, Repository};
 use base::Timestamp;
+use interfaces::volumes::VolumeOrder;
 use types::volume_policy::VERIFY_COMMAND;
-use types::{RepositoryId, VolumeAction, VolumePhase};
+use types::{RepositoryId, Volume, VolumeAction, VolumePhase};
 
 use super::replace::new_volume;
-use super::repository::{Access, open_for, policy};
+use super::repository::{Access, earlier_targets, open_for, policy};
 use super::{JobMember, JobResults, RunningJob};
 
 /// A member's backup, in its staging directory.
@@ -117,13 +118,22 @@ impl RunningJob {
         self.staged(member).join(local_volumes::CONTENT_DIR)
     }
 
+    /// The order of the volume whose backups the member gets.
+    fn origin<'a>(&self, member: &'a JobMember) -> io::Result<&'a VolumeOrder> {
+        let Some(key) = &self.job.source else { return Ok(&member.order) };
+        let removed = || io::Error::other(format!("volume {key} has been removed"));
+        member.order.source.as_deref().ok_or_else(removed)
+    }
+
     /// `None` for a member that was not in the group at that moment, and keeps its data.
     fn fetch(&self, at: Option<Timestamp>) -> io::Result<Vec<Option<FetchedBackup>>> {
         let opened = self.members.iter().map(|member| self.open(member));
         let (repositories, lists): (Vec<Repository>, Vec<BackupList>) =
             opened.collect::<io::Result<Vec<_>>>()?.into_iter().unzip();
         let now = interfaces::Clock::now(&clock::SystemClock).0;
-        let choice = backup::choose_snapshot(&lists[0], &lists[1..], at.map(|at| at.0), now)?;
+        let first = &self.origin(self.first())?.volume;
+        let choice = backup::choose_snapshot(&lists[0], &lists[1..], at.map(|at| at.0), now)
+            .map_err(|error| no_backup(first, &error))?;
         let mut chosen = vec![Some((choice.snapshot, choice.notes))];
         for ((member, list), same) in self.members.iter().zip(&lists).skip(1).zip(choice.others) {
             chosen.push(match same {
@@ -143,7 +153,7 @@ impl RunningJob {
         for (at, chosen) in chosen.into_iter().enumerate() {
             let member = &self.members[at];
             let fetch = |(snapshot, mut notes): (BackupSnapshot, Vec<String>)| {
-                notes.extend(self.check_latest(member, &lists[at])?);
+                notes.extend(self.check_latest(&self.origin(member)?.volume, &lists[at])?);
                 self.download(member, &repositories[at], &snapshot, &notes)
             };
             all.push(chosen.map(fetch).transpose()?);
@@ -152,17 +162,19 @@ impl RunningJob {
     }
 
     fn open(&self, member: &JobMember) -> io::Result<(Repository, BackupList)> {
-        let name = member.name();
-        let target = policy(&member.order.volume)?.target;
-        let repository = match open_for(&member.order, Access::Read, self.job.accepts_repository) {
+        let origin = self.origin(member)?;
+        let name = &origin.volume.name;
+        let target = policy(&origin.volume)?.target;
+        let repository = match open_for(origin, Access::Read, self.job.accepts_repository) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let message = format!("{name} has no backup: {target} has no repository");
-                return Err(io::Error::other(message));
+                return Err(no_backup(&origin.volume, &message));
             }
             opened => opened?,
         };
         let list = repository.snapshots(name)?;
-        if !list.all.is_empty() {
+        // Findings go into the member's own record.
+        if !list.all.is_empty() && self.job.source.is_none() {
             let id = repository.id().map(|id| RepositoryId::new(&target, id));
             member.findings.lock().repository = id;
         }
@@ -170,8 +182,7 @@ impl RunningJob {
     }
 
     /// An older backup can be restored in place of a vanished one, but proves nothing about it.
-    fn check_latest(&self, member: &JobMember, list: &BackupList) -> io::Result<Option<String>> {
-        let volume = &member.order.volume;
+    fn check_latest(&self, volume: &Volume, list: &BackupList) -> io::Result<Option<String>> {
         let is_same = volume.backups.repository_at(&policy(volume)?.target).is_some();
         let latest = volume.backups.latest.filter(|_| is_same && !self.job.accepts_repository);
         let lost = latest.filter(|latest| list.all.iter().all(|item| item.time_ms != latest.0));
@@ -193,6 +204,7 @@ impl RunningJob {
         snapshot: &BackupSnapshot,
         notes: &[String],
     ) -> io::Result<FetchedBackup> {
+        let origin = &self.origin(member)?.volume.name;
         std::fs::create_dir(self.staged(member))?;
         repository.restore(snapshot, &self.content(member), &|| self.check_current()).map_err(
             |error| {
@@ -202,13 +214,21 @@ impl RunningJob {
                     }
                     _ => "",
                 };
-                io::Error::other(format!("backup {snapshot} of {}: {error}{hint}", member.name()))
+                io::Error::other(format!("backup {snapshot} of {origin}: {error}{hint}"))
             },
         )?;
         member.findings.lock().backup_time = Some(Timestamp(snapshot.time_ms));
+        let owner = self.job.source.as_ref().map(|_| format!("{origin}'s ")).unwrap_or_default();
+        let size = types::format_size(snapshot.size_bytes);
         Ok(FetchedBackup {
-            source: format!("backup {snapshot} ({})", types::format_size(snapshot.size_bytes)),
+            source: format!("{owner}backup {snapshot} ({size})"),
             notes: notes.iter().flat_map(|note| ["; ", note]).collect(),
         })
     }
+}
+
+/// The backup that the user wants may be at a target that the volume had before.
+fn no_backup(volume: &Volume, problem: &dyn std::fmt::Display) -> io::Error {
+    let elsewhere = earlier_targets(volume).map(|note| format!("; {note}"));
+    io::Error::other(format!("{problem}{}", elsewhere.unwrap_or_default()))
 }

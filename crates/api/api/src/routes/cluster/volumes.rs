@@ -25,8 +25,7 @@ pub(crate) async fn relocate(cluster: ClusterRequest, request: ApiRequest) -> Ap
         "" => return Err(Fault::invalid("node", "specify the node to move the volume to")),
         name => find::node(&cluster.view, name)?,
     };
-    let volume = cluster.volume(&request.parameter)?;
-    message_response(cluster.move_volume(&volume, node).await)
+    message_response(cluster.move_volume(&request.parameter, node).await)
 }
 
 pub(crate) async fn start(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -70,26 +69,48 @@ async fn run_job(
     request: ApiRequest,
     action: VolumeAction,
 ) -> ApiResult {
-    let job = JobRequest {
-        is_alone: request.query.strict_flag("only")?,
-        accepts_repository: request.query.strict_flag("new-repository")?,
-        ..JobRequest::new(action)
-    };
+    let job = job_request(&request, action)?;
     message_response(cluster.run_volume_job(volume, &job).await)
 }
 
+fn job_request(request: &ApiRequest, action: VolumeAction) -> Result<JobRequest, Fault> {
+    Ok(JobRequest {
+        is_alone: request.query.strict_flag("only")?,
+        accepts_repository: request.query.strict_flag("new-repository")?,
+        ..JobRequest::new(action)
+    })
+}
+
+fn backup_time(request: &ApiRequest) -> Result<Option<base::Timestamp>, Fault> {
+    let text = Some(request.query.get("at")).filter(|text| !text.is_empty());
+    let at = text.map(|text| text.parse().map(base::Timestamp)).transpose();
+    at.map_err(|_| Fault::invalid("at", "expected a Unix time in milliseconds"))
+}
+
+/// This is no parameter of `restore`, which an earlier release would ignore. It would then restore
+/// the volume's own backup.
+pub(crate) async fn restore_from(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let source = match request.query.get("source") {
+        "" => return Err(Fault::invalid("source", "specify the volume whose backup to restore")),
+        source => source.to_owned(),
+    };
+    let job =
+        job_request(&request, VolumeAction::Restore { at: backup_time(&request)?, name: None })?;
+    message_response(cluster.restore_volume_from(&request.parameter, &source, job).await)
+}
+
 pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
-    let [at, name] = ["at", "as"]
-        .map(|key| Some(request.query.get(key).to_owned()).filter(|text| !text.is_empty()));
-    let at = at.map(|text| text.parse().map(base::Timestamp)).transpose();
-    let at = at.map_err(|_| Fault::invalid("at", "expected a Unix time in milliseconds"))?;
+    let at = backup_time(&request)?;
+    let name = Some(request.query.get("as").to_owned()).filter(|text| !text.is_empty());
     name.iter().try_for_each(|name| types::validate_volume_name("--as", name))?;
     let is_taken = |name: &&String| cluster.view.volumes_named(name).next().is_some();
     if let Some(name) = name.as_ref().filter(is_taken) {
-        return Err(Fault::invalid(
-            "--as",
-            format!("volume {name} already exists: choose a new name"),
-        ));
+        let source = request.parameter.replace('@', " --from-node ");
+        let fault =
+            Fault::invalid("--as", format!("volume {name} already exists: choose a new name"));
+        return Err(fault.hint(format!(
+            "to replace its data, run `shoal volume restore {name} --from {source}`"
+        )));
     }
 
     // A restore in place replaces data, so the user has to say whose.
@@ -110,10 +131,16 @@ pub(crate) async fn key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     }
 }
 
-/// Asks the primary, because a directory of backups may be mounted there alone. While the primary
-/// is unreachable, the leader reads the repository itself.
 pub(crate) async fn backups(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let volume = cluster.backed_up_volume(&request.parameter)?;
+    let response = read_backups(&cluster, &volume, request).await?;
+    let note = node_volumes::earlier_targets(&volume).map(|note| format!("NOTE: {note}"));
+    Ok(docker_api::with_warning(response, note))
+}
+
+/// Asks the primary, because a directory of backups may be mounted there alone. While the primary
+/// is unreachable, the leader reads the repository itself.
+async fn read_backups(cluster: &ClusterRequest, volume: &Volume, request: ApiRequest) -> ApiResult {
     let away = |reason: &dyn std::fmt::Display| {
         Fault::new(
             ErrorCode::Unavailable,
@@ -126,8 +153,7 @@ pub(crate) async fn backups(cluster: ClusterRequest, request: ApiRequest) -> Api
         None => None,
     };
     let Some(connection) = connection else {
-        let read =
-            node_volumes::list_backups((*volume).clone(), cluster.backup_keys(&volume)).await;
+        let read = node_volumes::list_backups(volume.clone(), cluster.backup_keys(volume)).await;
         let hint = "the volume's node is unreachable, so the leader tried to read the backups";
         return listed(&read.map_err(|fault| fault.hint(hint))?);
     };

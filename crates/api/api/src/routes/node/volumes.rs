@@ -101,21 +101,49 @@ pub(crate) async fn get(server: ApiServer, request: ApiRequest) -> ApiResult {
             return csi_volumes::forward(&server, request).await.unwrap_or(Err(missing));
         }
     };
-    let mut shown = to_api(&node, &volume);
+    describe(&node, &volume).await
+}
+
+async fn describe(node: &Node, volume: &Volume) -> ApiResult {
+    let mut shown = to_api(node, volume);
     if volume.is_expiring() {
         shown["Status"] = json!({ "Retained": volume.kept });
     }
     if volume.is_from_plugin()
-        && let Some((scope, status)) = node.runtime.plugin_volumes().describe(&volume).await
+        && let Some((scope, status)) = node.runtime.plugin_volumes().describe(volume).await
     {
         shown["Scope"] = scope.into();
         if !status.is_empty() {
             shown["Status"] = status.into();
         }
-    } else if node.runtime.plugin_volumes().is_deleted(&volume).await {
+    } else if node.runtime.plugin_volumes().is_deleted(volume).await {
         return Err(missing(&volume.name));
     }
     Ok(docker_api::json(&shown))
+}
+
+pub(crate) async fn inspect_for_leader(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    null_if_missing(match find(&node, &request.parameter).await {
+        Ok(volume) => describe(&node, &volume).await,
+        Err(fault) => Err(fault),
+    })
+}
+
+pub(crate) async fn remove_for_leader(node: Arc<Node>, request: ApiRequest) -> ApiResult {
+    let force = request.query.flag("force");
+    let removed = match find(&node, &request.parameter).await {
+        Ok(volume) => remove_local(node, volume, force).await,
+        Err(fault) => Err(fault),
+    };
+    null_if_missing(removed.map(|_| docker_api::json(&true)))
+}
+
+/// To the leader, status 404 means that this node's release lacks the route.
+fn null_if_missing(result: ApiResult) -> ApiResult {
+    match result {
+        Err(fault) if fault.code == ErrorCode::NotFound => Ok(docker_api::json(&Value::Null)),
+        other => other,
+    }
 }
 
 #[derive(Default, Deserialize)]

@@ -102,6 +102,8 @@ pub(crate) enum Command {
     /// The task's other volumes are restored to the same point in time. Tasks keep running until
     /// the backup has been downloaded, and the current data is retained as VOLUME.kept-TIME. If the
     /// volume's node is down, the volume is restored on another node.
+    ///
+    /// To copy production into staging: shoal volume restore staging_data --from prod_data
     Restore {
         /// Use the latest backup up to this time (2026-12-24T18:00:00Z) or this long ago (36h)
         #[arg(long, value_name = "TIME")]
@@ -109,6 +111,12 @@ pub(crate) enum Command {
         /// Restore to a new volume with this name on the same node, and leave the tasks running
         #[arg(long = "as", value_name = "NAME")]
         name: Option<String>,
+        /// Restore a backup of this other volume, and do not change the task's other volumes
+        #[arg(long, value_name = "VOLUME", conflicts_with = "name")]
+        from: Option<String>,
+        /// Node of the volume in --from, if several nodes have a volume with that name
+        #[arg(long, value_name = "NODE", requires = "from")]
+        from_node: Option<String>,
         /// Do not change the task's other volumes
         #[arg(long, conflicts_with = "name")]
         only: bool,
@@ -136,8 +144,12 @@ pub(crate) struct CurrentNode {
 }
 
 impl CurrentNode {
+    pub(super) fn is_given(&self) -> bool {
+        self.node.is_some()
+    }
+
     /// The volume as the API's paths name it.
-    fn qualify(&self, volume: &str) -> String {
+    pub(super) fn qualify(&self, volume: &str) -> String {
         self.node.as_ref().map_or_else(|| volume.to_owned(), |node| format!("{volume}@{node}"))
     }
 }
@@ -159,9 +171,9 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             (volume, format!("backup?new-repository={new_repository}"))
         }
         Command::Verify { volume } => (volume, "verify".into()),
-        Command::Restore { at, name, only, new_repository, volume } => {
+        Command::Restore { at, name, from, from_node, only, new_repository, volume } => {
             // An empty variable in a script must not mean "the last backup, in place".
-            let given = [("--at", &at), ("--as", &name)];
+            let given = [("--at", &at), ("--as", &name), ("--from", &from)];
             if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
                 return Err(CliError::usage(
                     flag,
@@ -169,13 +181,16 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
                 ));
             }
             let at = at.as_deref().map(parse_backup_time).transpose()?.map(|at| at.0.to_string());
+            let source = from.map(|from| CurrentNode { node: from_node }.qualify(&from));
+            let action = if source.is_some() { "restore-from" } else { "restore" };
             let options = query([
+                ("source", source.as_deref()),
                 ("at", at.as_deref()),
                 ("as", name.as_deref()),
                 ("only", only.then_some("true")),
                 ("new-repository", new_repository.then_some("true")),
             ]);
-            (volume, format!("restore?{options}"))
+            (volume, format!("{action}?{options}"))
         }
         Command::Backups { key: true, .. } => {
             let BackupKey { key } = daemon.get("/shoal/backup-key").await?;
@@ -310,6 +325,13 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
     BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>())
 }
 
+/// The nodes that have a volume with this name. Empty on a worker, or if no leader responds at once.
+pub(super) async fn nodes_with(daemon: &mut Daemon, name: &str) -> Vec<String> {
+    let all = tokio::time::timeout(INFO_TIMEOUT, daemon.get::<Vec<ClusterVolume>>(ALL)).await;
+    let all = all.ok().and_then(Result::ok).unwrap_or_default().into_iter();
+    all.filter(|it| it.name == name && !it.node.is_empty()).map(|it| it.node).collect()
+}
+
 /// The line for `shoal info`. `None` without volumes, or if no leader responds at once.
 pub(crate) async fn info_line(daemon: &mut Daemon) -> Option<String> {
     summary(tokio::time::timeout(INFO_TIMEOUT, daemon.get(ALL)).await.ok()?.ok()?)
@@ -336,7 +358,7 @@ fn summary(mut all: Vec<ClusterVolume>) -> Option<String> {
     (all.len() + kept > 0).then(|| parts.join(", "))
 }
 
-const ALL: &str = "/shoal/volumes";
+pub(super) const ALL: &str = "/shoal/volumes";
 
 const VOLUMES: ListLayout = ListLayout {
     table: "{{.Name}}\t{{.Node}}\t{{.Copy}}\t{{.Backup}}\t{{.Size}}\t{{.Status}}",
