@@ -84,6 +84,8 @@ struct Replacement {
 struct JobSlot {
     starts: u32,
     has_succeeded: bool,
+    /// Its process was told to stop, so an exit with 0 doesn't show that it has done its work.
+    was_interrupted: bool,
 }
 
 impl Observer {
@@ -226,8 +228,9 @@ impl Observer {
         let tried = self.slots_of_run(previous).count() as u64;
         let wanted = cluster.replicas().unwrap_or_default();
         // A run that is failing gives way to the next one.
-        let was_going_well =
-            self.slots_of_run(previous).all(|(_, slot)| slot.has_succeeded && slot.starts == 1);
+        let was_going_well = self
+            .slots_of_run(previous)
+            .all(|(_, slot)| slot.has_succeeded && slot.starts == 1 && !slot.was_interrupted);
         if (1..wanted).contains(&tried) && was_going_well && self.last_stopped == Timestamp::ZERO {
             let detail = format!("only {tried} of {wanted} slots have had a task");
             self.report(cluster, 1, "a scheduled run cuts the previous one short", detail);
@@ -303,6 +306,11 @@ impl Observer {
             }
             Happening::Signalled { was_working: true, .. } if task.run.is_none() => {
                 self.see_working_replica_stop(cluster, host, task);
+            }
+            Happening::Signalled { .. } => {
+                if let Some(run) = task.run {
+                    self.job_slots.entry((run, task.slot)).or_default().was_interrupted = true;
+                }
             }
             Happening::Exited(0) => {
                 self.finished.insert(task.slot, task.version);

@@ -57,7 +57,8 @@ impl Declarations {
             }
         };
         let in_files = Source::Service(Origin::Files);
-        for other in owners(cluster).filter(|other| *other != newcomer) {
+        let present = owners(cluster).chain(unaware_neighbors(cluster, newcomer));
+        for other in present.filter(|other| *other != newcomer) {
             let other_source = self.sources[&other];
             let has_left_files =
                 cluster.second.is_some_and(|(id, it)| Owner::Service(id) == other && it.is_none());
@@ -242,6 +243,17 @@ fn owners(cluster: &Cluster) -> impl Iterator<Item = Owner> {
     let containers = cluster.hosts.iter().filter_map(|host| host.standalone.as_ref());
     let containers = containers.filter(|it| !it.is_exiting());
     services.map(Owner::Service).chain(containers.map(|it| Owner::Container(it.number)))
+}
+
+/// The services that a new container's node still runs. Without managers it can't learn of a
+/// removal, and keeps sharing the data as the service has declared (guarantee 16).
+fn unaware_neighbors(cluster: &Cluster, newcomer: Owner) -> impl Iterator<Item = Owner> {
+    let has_it = move |host: &&Host| {
+        host.standalone.as_ref().is_some_and(|it| Owner::Container(it.number) == newcomer)
+            && (host.is_cut_off || cluster.election_ends.is_some())
+    };
+    let tasks = cluster.hosts.iter().filter(has_it).flat_map(|host| host.tasks.values());
+    tasks.filter(|task| task.is_wanted()).map(owner_of)
 }
 
 fn owner_of(task: &LocalTask) -> Owner {

@@ -2,8 +2,9 @@
 
 use base::Millis;
 
+use crate::checker::company::{Company, ContainerKind};
 use crate::checker::event::{Event, Outage, Request};
-use crate::checker::setup::{Behavior, Data, Origin, Setup, Vocabulary};
+use crate::checker::setup::{Behavior, Data, Mode, Origin, Setup, Vocabulary};
 use crate::checker::world::World;
 
 /// Each event comes with its time in milliseconds.
@@ -60,6 +61,45 @@ fn scaling_down_during_an_update_stops_the_replicas_that_lack_the_data() {
         (40_800, Event::Outage { node: 0, kind: Outage::PowerCut, length: Millis(45_000) }),
         (62_400, Event::Request(Request::Update(Behavior::StartsSlowly))),
         (72_500, Event::Request(Request::Scale(1))),
+    ];
+    play(setup, &history);
+}
+
+#[test]
+fn a_node_that_has_not_heard_of_a_removal_shares_data_as_it_was_declared() {
+    let setup = Setup {
+        nodes: 3,
+        mode: Mode::GlobalJob,
+        restart: "on-failure",
+        attempts: 2,
+        data: Data::SharedDirectory,
+        vocabulary: Vocabulary::Everything,
+        ..Setup::DEFAULT
+    };
+    let history = [
+        (10, Event::Outage { node: 2, kind: Outage::PowerCut, length: Millis(56_000) }),
+        (8_200, Event::Company(Company::Remove)),
+        (8_210, Event::LeaderChange),
+        (8_900, Event::Return(2)),
+        (8_910, Event::Company(Company::StartContainer(2, ContainerKind::ComposeProject))),
+    ];
+    play(setup, &history);
+}
+
+#[test]
+fn a_run_that_a_shutdown_has_interrupted_gives_way_to_the_next() {
+    let setup = Setup {
+        nodes: 1,
+        mode: Mode::Job,
+        replicas: 3,
+        is_scheduled: true,
+        attempts: 2,
+        ..Setup::DEFAULT
+    };
+    let history = [
+        (10, Event::Request(Request::Update(Behavior::StopsSlowly))),
+        (2_200, Event::Request(Request::Run)),
+        (99_900, Event::Outage { node: 0, kind: Outage::Shutdown, length: Millis(56_000) }),
     ];
     play(setup, &history);
 }
