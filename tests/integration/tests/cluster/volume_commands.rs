@@ -55,6 +55,8 @@ fn a_name_reaches_another_node_only_if_it_is_unambiguous() {
 
     assert_eq!(run(manager, "volume move data h3").trim(), "data is on h3");
     assert_eq!(rows(third, "data"), "data of h2");
+    let is_retired = || Ok(manager.volume_column("data", "Node")? == ["h3"]);
+    eventually("the old directory's removal", LONG, is_retired).unwrap();
     run(manager, "volume rm data");
     let is_empty = || Ok(run(manager, "volume ls --cluster -q").is_empty());
     eventually("the record's removal", LONG, is_empty).unwrap();

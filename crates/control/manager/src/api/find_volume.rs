@@ -44,7 +44,7 @@ impl<'a> Selector<'a> {
     }
 
     /// Without a node, the name means the volume that suits the command, or else the one in use.
-    /// For example, a service's `data` wins over a `data` that `shoal run` has left on another node.
+    /// For example, a service's `data` wins over a `data` that `shoal run` has left elsewhere.
     pub(super) fn find(
         self,
         input: VolumeInput<'_>,
@@ -71,9 +71,9 @@ impl<'a> Selector<'a> {
     ) -> Result<Arc<Volume>, Fault> {
         self.find(input, is_suitable)?.record().cloned().ok_or_else(|| {
             let message = format!("volume {} is neither replicated nor backed up", self.name);
-            Fault::new(ErrorCode::FailedPrecondition, message)
-                .hint("set shoal.copies or shoal.backup on a service's mount, or restore another volume's \
-                 backup into it with `volume restore --from`")
+            let hint = "set shoal.copies or shoal.backup on a service's mount, or restore another \
+                        volume's backup into it with `volume restore --from`";
+            Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
         })
     }
 

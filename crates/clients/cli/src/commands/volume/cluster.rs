@@ -325,7 +325,7 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
     BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>())
 }
 
-/// The nodes that have a volume with this name. Empty on a worker, or if no leader responds at once.
+/// The nodes that have a volume with this name. Empty on a worker, or if no leader responds.
 pub(super) async fn nodes_with(daemon: &mut Daemon, name: &str) -> Vec<String> {
     let all = tokio::time::timeout(INFO_TIMEOUT, daemon.get::<Vec<ClusterVolume>>(ALL)).await;
     let all = all.ok().and_then(Result::ok).unwrap_or_default().into_iter();

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use state::{Change, Snapshot};
+use state::{Change, ChangeAuthor, Snapshot};
 use tokio::time::{sleep, timeout};
 use types::{ErrorCode, Fault, Node, NodeId, Volume, VolumeId};
 use volumes::{JobRefusal, JobRequest, ListedVolume, VolumeInput};
@@ -39,8 +39,8 @@ impl ClusterRequest {
         })
     }
 
-    /// Removes the record of a volume whose node has left the cluster, so that its service may start
-    /// empty again.
+    /// Removes the record of a volume whose node has left the cluster, so that its service may
+    /// start empty again.
     pub async fn forget_volume(&self, name: &str, node: NodeId) -> Result<String, Fault> {
         let volume = self.volume(&format!("{name}{NODE_SEPARATOR}{node}"))?;
         // Without the record, nothing would ever list or delete that copy.
@@ -53,8 +53,9 @@ impl ClusterRequest {
             )));
         }
 
-        self.write(vec![Change::RemoveVolume { key: volume.key(), version: volume.version }])
-            .await?;
+        // Every release accepts this change only from the dispatcher.
+        let removal = Change::RemoveVolume { key: volume.key(), version: volume.version };
+        self.api.store_changes(ChangeAuthor::Dispatch, &self.caller.name, vec![removal]).await?;
         Ok(format!("forgot {name}: its node has left the cluster, and may still have the data"))
     }
 
