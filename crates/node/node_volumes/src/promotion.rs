@@ -88,7 +88,11 @@ impl VolumeWorker {
             let mut volume =
                 worker.build_copy(|copy| worker.check_for_damage(copy))?.ok_or_else(absent)?;
             volume.mark = Some(worker.own_mark());
-            volume.set_retained_reason(worker.volume.retained.clone());
+            // The reason may name an expiry, which only applies on the node that retained it.
+            volume.set_retained_reason(worker.volume.retained.clone().map(|mut reason| {
+                reason.text.push_str("; it was moved, and now stays until you remove it");
+                reason
+            }));
             worker.check_current()?;
             let staged = worker.host.staged_dir(worker.shared.id);
             let reason = "was in the way of the volume that came from another node";

@@ -144,6 +144,11 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
             .is_some_and(|item| volume.backups.repository_at(&item.target).is_none());
     let age =
         |at: Option<Timestamp>| at.filter(|_| !has_new_target).map(|at| input.now.since(at).0);
+    let local = input.local(&volume.name, volume.primary);
+    let retained = volume
+        .retained
+        .as_ref()
+        .map(|stored| local.and_then(|local| local.retained_reason.as_ref()).unwrap_or(stored));
     ClusterVolume {
         name: volume.name.clone(),
         node: volume.primary.map(|node| input.view.node_name(node)).unwrap_or_default(),
@@ -154,9 +159,9 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
         backup_target: policy.backup.map(|backup| backup.target),
         backup_age_ms: age(volume.backup_done),
         verify_age_ms: age(volume.backups.verified),
-        size_bytes: input.local(&volume.name, volume.primary).and_then(|local| local.size_bytes),
+        size_bytes: local.and_then(|local| local.size_bytes),
         csi_driver: None,
-        kept: volume.retained.as_ref().map(|reason| reason.text.clone()),
+        kept: retained.map(|reason| reason.text.clone()),
         status: volumes::status(input, volume).join("; "),
     }
 }
