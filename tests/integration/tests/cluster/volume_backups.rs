@@ -62,7 +62,7 @@ fn start(labels_of_data: &[&str]) -> Lab {
     let mounts = [&mount("data", labels_of_data), &mount("log", &[]), &output, MACHINE_MOUNT];
     let head = ["service", "create", "-d", "--name=app", "--no-resolve-image", "--env=WORD=sound"];
     run(manager, "node update --availability pause h1");
-    let rest = [MACHINE_IMAGE, "/bin/sh", "-c", COUNTER];
+    let rest = ["--label=shoal.follow-volume./said=off", MACHINE_IMAGE, "/bin/sh", "-c", COUNTER];
     manager.shoal(&[&head[..], &mounts, &rest].concat()).unwrap().ok().unwrap();
     eventually("the first writes", LONG, || Ok(count(lab.host(2), "log") > 0)).unwrap();
     run(manager, "node update --availability active h1");
