@@ -115,8 +115,8 @@ fn volume_labels(world: &World) -> BTreeMap<&'static str, String> {
     labels
 }
 
-/// All hosts see the witness directory, although it is on a local disk. With `off`, this label keeps
-/// it from tying a service to one node.
+/// All hosts see the witness directory, although it is on a local disk. With `off`, this label
+/// keeps it from tying a service to one node.
 pub(crate) const FREE_WITNESS: &str = "shoal.follow-volume./witness";
 
 fn stack_file(world: &World, release: &Release, servers: &str) -> Json {
