@@ -1,6 +1,6 @@
 //! A scenario in which a user edits a database's stack file, and drains and loses nodes.
 //!
-//! It checks the guarantees about data by what that user can see: the deploy's warnings, `status`,
+//! It checks the guarantees about data by what that user can see: the deploy's refusals, `status`,
 //! and which containers run on which data.
 
 mod observer;

@@ -40,12 +40,9 @@ impl Observer {
         self.is_database_running
     }
 
-    /// A user who is told where the old data stays accepts a new volume.
-    pub(super) fn note_deploy(&mut self, old: &StackFile, new: &StackFile, warnings: &[String]) {
-        let is_told = warnings.iter().any(|it| {
-            it.contains("empty") && it.contains(&format!("stays in volume {} on ", old.volume))
-        });
-        if is_told && old.volume != new.volume {
+    /// Only a label that names the data gives it up.
+    pub(super) fn note_deploy(&mut self, old: &StackFile, new: &StackFile) {
+        if new.left.as_ref() == Some(&old.volume) {
             self.rows = None;
         }
         self.has_extra_replicas |= new.replicas > 1;
@@ -76,7 +73,7 @@ impl Observer {
         };
         if let Some(stray) = current().find(|it| !has_rows(it) && !may_be_empty(it)) {
             let what = if stray.is_database { "the database" } else { "the job" };
-            return Err(format!("{what} runs without its data, and nobody was told"));
+            return Err(format!("{what} runs without its data"));
         }
 
         let running = database().find(has_rows);

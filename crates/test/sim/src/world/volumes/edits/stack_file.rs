@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base::Millis;
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot};
+use types::labels::LEAVE_DATA;
 use types::writable_data::{Sharing, SharingOrigin};
 use types::{Mount, ReplicatedJob, ServiceId, ServiceMode, ServiceSpec, VolumeOptions};
 
@@ -12,6 +13,7 @@ use crate::world::users;
 
 pub(super) const DATABASE_IMAGE: &str = "postgres:17";
 pub(super) const DATA_PATH: &str = "/data";
+const CACHE: &str = "cache";
 
 #[derive(Clone)]
 pub(super) struct StackFile {
@@ -24,6 +26,8 @@ pub(super) struct StackFile {
     pub has_cache: bool,
     /// A job mounts the database's volume, and runs until it is removed.
     pub has_job: bool,
+    /// The volume that the database's `shoal.leave-data` label names.
+    pub left: Option<String>,
 }
 
 impl StackFile {
@@ -35,6 +39,7 @@ impl StackFile {
             replicas: 1,
             has_cache: false,
             has_job: false,
+            left: None,
         }
     }
 
@@ -68,11 +73,12 @@ impl StackFile {
             volume: Some(VolumeOptions { labels, ..VolumeOptions::default() }),
             ..Mount::default()
         };
-        let cache = Mount { source: "cache".into(), target: "/cache".into(), ..Mount::default() };
+        let cache = Mount { source: CACHE.into(), target: "/cache".into(), ..Mount::default() };
 
         let mut database = users::spec(self.service.clone(), self.replicas, DATABASE_IMAGE);
         database.task.container.mounts = vec![data.clone()];
         database.task.container.mounts.extend(self.has_cache.then_some(cache));
+        database.labels.extend(self.left.clone().map(|name| (LEAVE_DATA.to_owned(), name)));
 
         let mut job = users::spec("dump".into(), 1, "dump:1");
         job.mode =
@@ -102,28 +108,36 @@ fn declare_sharing(specs: &mut [ServiceSpec]) {
 }
 
 impl Session<'_> {
-    /// Runs `stack deploy`. If the managers reject the file, the user undoes the edit.
+    /// Runs `stack deploy`. If the managers reject the file, the user adds the label that they name
+    /// for a volume that is meant to go, and otherwise undoes the edit.
     pub(super) async fn deploy(
         &mut self,
         edit: &str,
         file: StackFile,
         prunes: bool,
     ) -> Result<(), String> {
+        let mut file = StackFile { left: None, ..file };
         self.history.push(format!("{edit}{}", if prunes { "" } else { " without --prune" }));
         let id = ServiceId(self.world.random.generate());
-        let verdict = loop {
-            if let Some(verdict) = self.check(&file, prunes, id)? {
-                break verdict;
+        let renamed = Some(self.file.volume.clone()).filter(|old| *old != file.volume);
+        loop {
+            let fault = match self.check(&file, prunes, id)? {
+                Some(Ok(_)) => break,
+                Some(Err(fault)) => fault,
+                None => {
+                    self.run_for(Millis::from_secs(1)).await?;
+                    continue;
+                }
+            };
+            let is_advised = |name: &String| fault.hint.contains(&format!("{LEAVE_DATA}={name} "));
+            match renamed.clone().into_iter().chain([CACHE.to_owned()]).find(is_advised) {
+                Some(name) if file.left.is_none() => file.left = Some(name),
+                _ if prunes => return Err(format!("a harmless edit was rejected: {fault}")),
+                _ => return Ok(()),
             }
-            self.run_for(Millis::from_secs(1)).await?;
-        };
-        let warnings = match verdict {
-            Ok(warnings) => warnings,
-            Err(fault) if prunes => return Err(format!("a harmless edit was rejected: {fault}")),
-            Err(_) => return Ok(()),
-        };
+        }
 
-        self.observer.note_deploy(&self.file, &file, &warnings);
+        self.observer.note_deploy(&self.file, &file);
         self.file = file;
         while let Some(change) = next_change(&self.world.group.committed(), &self.file, prunes, id)
         {
