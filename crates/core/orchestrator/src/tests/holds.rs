@@ -359,6 +359,7 @@ fn only_a_backup_with_a_command_wakes_a_sleeping_service() {
             is_scheduled: true,
             accepts_repository: false,
             is_rescue: false,
+            source: None,
         });
         testkit::apply(&mut scene.view, ChangeAuthor::Api, Change::SetVolume(volume.into()));
         assert_eq!(scene.view.backup_awaits_wake(&scene.web(), scene.now), wakes);
