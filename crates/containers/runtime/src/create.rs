@@ -186,7 +186,7 @@ impl MountSources for NodeSources<'_> {
         if volume.is_expiring() {
             // A service now uses it as a named volume, so it must outlast that service's tasks.
             let step = io_failed("cannot update a volume's record", self.inner.volumes.dir());
-            self.inner.volumes.update_origin(&volume.name, |task| *task = None).map_err(step)?;
+            self.inner.volumes.make_named(&volume.name).map_err(step)?;
         }
         self.inner.volumes.mount(&volume)?;
         let path = self.inner.volumes.path(&volume.name);

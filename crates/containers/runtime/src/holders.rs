@@ -45,6 +45,8 @@ struct Table {
     by_data: BTreeMap<DataId, BTreeMap<String, usize>>,
     /// The claims that the managers have sent for tasks. They replace those made from labels.
     assigned: BTreeMap<String, Claim>,
+    /// The names of the standalone containers that are meant to run, also between two runs.
+    wanted: BTreeMap<String, String>,
 }
 
 #[derive(Debug)]
@@ -140,6 +142,22 @@ impl DataHolders {
         let mut table = self.table.lock();
         table.remove(id);
         table.assigned.remove(id);
+        if table.wanted.remove(id).is_some() {
+            self.changes.send_replace(());
+        }
+    }
+
+    /// Other nodes keep waiting for a container with a `name` while its restart policy delays it.
+    pub(crate) fn set_wanted(&self, id: &str, name: Option<String>) {
+        let mut table = self.table.lock();
+        let name = name.filter(|_| table.entries.contains_key(id));
+        let before = match name.clone() {
+            Some(name) => table.wanted.insert(id.to_owned(), name),
+            None => table.wanted.remove(id),
+        };
+        if before != name {
+            self.changes.send_replace(());
+        }
     }
 
     /// Call this when a container's phase has changed.
@@ -155,14 +173,18 @@ impl DataHolders {
         let table = self.table.lock();
         let mut all = Vec::new();
         for (id, entry) in &table.entries {
-            let Some(holder) = entry.holder() else { continue };
-            let task = id.parse().ok().filter(|_| holder.record.standalone().is_none());
-            if task.is_some_and(is_known) {
-                continue;
-            }
+            let (claim, name, task) = match (entry.holder(), table.wanted.get(id)) {
+                (Some(holder), _) => {
+                    let task = id.parse().ok().filter(|_| holder.record.standalone().is_none());
+                    if task.is_some_and(is_known) {
+                        continue;
+                    }
+                    (table.claim_of(entry, &holder), holder.name(), task)
+                }
+                (None, Some(name)) => (Cow::Borrowed(&entry.labelled), name.clone(), None),
+                (None, None) => continue,
+            };
 
-            let claim = table.claim_of(entry, &holder);
-            let name = holder.name();
             for mount in &entry.mounts {
                 all.extend(mount.names().filter_map(|data| {
                     UnknownWriter::of_claim(&claim, (&name, task), &mount.source, data.clone())

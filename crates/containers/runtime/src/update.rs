@@ -37,6 +37,12 @@ impl ContainerRuntime {
         Ok(())
     }
 
+    /// Says whether a standalone container is meant to run, even if it has just exited.
+    pub fn set_wanted(&self, id: &str, is_wanted: bool) {
+        let name = self.inner.container(id).filter(|_| is_wanted).map(|it| it.name());
+        self.inner.holders.set_wanted(id, name);
+    }
+
     /// Resumes a paused container. Does nothing if it is not paused.
     pub fn unpause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {

@@ -35,6 +35,9 @@ impl Supervisor {
             if now.removal == Some(Ok(())) {
                 return;
             }
+            let is_wanted = now.settings.record.goal == ContainerGoal::Running;
+            self.runtime().set_wanted(&container.id, is_wanted);
+
             let timer = async {
                 match deadline {
                     Some(deadline) => sleep_until(deadline).await,

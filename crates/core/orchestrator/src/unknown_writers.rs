@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use state::Snapshot;
 use types::writable_data::{OwnTasks, UnknownWriter, WritableData, Writer};
-use types::{ConditionCode, NodeId, Service, Task, TaskState};
+use types::{ConditionCode, Node, NodeId, Service, Task, TaskState};
 
 use crate::single_writer::data_of;
 use crate::start::Candidate;
@@ -106,8 +106,13 @@ fn unreported_wait<'a>(
 ) -> Option<Wait<'a>> {
     let may_span_nodes = own.iter().any(|data| data.may_span_nodes);
     let may_meet = |node: NodeId| may_span_nodes || candidate.node() == Some(node);
+    // Its tasks may outlast its daemon, so only a later forced cluster ends the wait for a node
+    // that is down.
+    let is_overruled = |node: &Node| {
+        node.is_lost() && view.last_fork().is_some_and(|fork| fork.at >= node.status.since)
+    };
     let mut ahead = view.nodes_with_conditions().filter(|node| {
-        node.status.has(ConditionCode::ManagersBehind) && !node.is_lost() && may_meet(node.id)
+        node.status.has(ConditionCode::ManagersBehind) && !is_overruled(node) && may_meet(node.id)
     });
     if let Some(node) = ahead.next() {
         return Some(Wait::NodeAhead(node.id));

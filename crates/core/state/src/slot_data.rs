@@ -34,7 +34,7 @@ impl Anchor {
                 format!("scale it to one replica, or leave the data with the label {label}")
             }
             Data::Directory { .. } => format!(
-                "stop the service, copy the directory and run `shoal service accept-data {name} \
+                "copy the directory while no task runs and run `shoal service accept-data {name} \
                  --node NODE`, or leave the data with the label {label}"
             ),
             Data::ImageVolume { name, .. } => format!(

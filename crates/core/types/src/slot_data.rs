@@ -12,6 +12,8 @@ use crate::volume_mounts::expand_source;
 use crate::writable_data::DataName;
 use crate::{ContainerSpec, Mount, MountKind, NodeId, ServiceSpec, VolumeId};
 
+/// The most data that a node can bind one slot to.
+pub const WRITTEN_BINDINGS_MAX: usize = 64;
 /// A slot remembers this much data that its service no longer mounts.
 pub const FORMER_BINDINGS_MAX: usize = 8;
 
@@ -211,9 +213,11 @@ impl ServiceSpec {
             let target = label.strip_prefix(FOLLOW_MOUNT_PREFIX)?;
             (path::clean(target) == path::clean(&mount.target)).then_some(value)
         });
-        let value = of_target
-            .or(mount.volume_labels().get(FOLLOW_VOLUME))
-            .or(self.labels.get(FOLLOW_VOLUME));
+        of_target.map_or_else(|| self.follows_by_default(mount), |value| value != "off")
+    }
+
+    pub(crate) fn follows_by_default(&self, mount: &Mount) -> bool {
+        let value = mount.volume_labels().get(FOLLOW_VOLUME).or(self.labels.get(FOLLOW_VOLUME));
         value.is_none_or(|value| value != "off")
     }
 

@@ -65,10 +65,12 @@ impl ServiceSpec {
         self.followed_volumes(Slot::Replica(1)).next().is_some()
     }
 
-    /// `true` if the service would follow a volume when scaled to one replica.
+    /// `true` if the service would follow a volume when scaled to one replica. `apply` depends on
+    /// this, so it ignores the labels for single mounts, as release 0.5 does.
     pub(crate) fn may_follow_volumes(&self) -> bool {
-        let mut mounts = self.task.container.mounts.iter();
-        mounts.any(|mount| self.validate_followed_mount_for(mount, 1).is_ok())
+        self.task.container.mounts.iter().any(|mount| {
+            self.follows_by_default(mount) && self.validate_followable(mount, 1).is_ok()
+        })
     }
 
     /// Names of the volumes that a single replica would follow, and that several replicas would
@@ -117,6 +119,11 @@ impl ServiceSpec {
         mount: &Mount,
         replicas_max: u64,
     ) -> Result<(), &'static str> {
+        self.validate_followable(mount, replicas_max)?;
+        self.follows(mount).then_some(()).ok_or("needs shoal.follow-volume=on")
+    }
+
+    fn validate_followable(&self, mount: &Mount, replicas_max: u64) -> Result<(), &'static str> {
         if !mount.is_named_volume() {
             return Err("requires a named volume");
         }
@@ -139,9 +146,6 @@ impl ServiceSpec {
                 );
             }
         };
-        if !self.follows(mount) {
-            return Err("needs shoal.follow-volume=on");
-        }
         let first = self
             .volume_name(mount, 1)
             .ok_or("requires a name whose only placeholders are .Service.Name and .Task.Slot")?;

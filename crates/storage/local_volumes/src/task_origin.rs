@@ -98,12 +98,21 @@ impl VolumeStore {
         if volume == before {
             return Ok(());
         }
+        safefs::write_record(&self.volume_dir(name)?.join(RECORD_FILE), &volume)
+    }
 
-        if volume.task.is_none() {
-            // It would otherwise still claim to expire, or be pruned as an anonymous volume.
-            volume.anonymous = false;
+    /// Turns an anonymous volume into an ordinary one, which neither expires nor is pruned as
+    /// anonymous.
+    pub fn make_named(&self, name: &str) -> io::Result<()> {
+        let _guard = self.turn();
+        let found = self.find(name).map_err(io::Error::other)?;
+        let Some(mut volume) = found.filter(|it| it.anonymous || it.task.is_some()) else {
+            return Ok(());
+        };
+        if volume.task.take().is_some() {
             volume.kept = volume.kept.map(|_| "was a task's anonymous volume".to_owned());
         }
+        volume.anonymous = false;
         safefs::write_record(&self.volume_dir(name)?.join(RECORD_FILE), &volume)
     }
 

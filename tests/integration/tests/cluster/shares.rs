@@ -216,3 +216,25 @@ fn a_renamed_service_is_not_adopted_beside_its_old_self() {
     manager.wait_for_running("shop_pg", 1, LONG).unwrap();
     await_writer(&share, 2);
 }
+
+#[test]
+fn a_task_keeps_waiting_while_a_project_on_another_node_restarts_its_container() {
+    let (lab, share) = lab_with_share();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    deploy_writer(&lab, "db", "h1");
+    await_writer(&share, 1);
+    manager.run("node drain h1").unwrap();
+
+    let file = lab.folder().join("stack.yml");
+    let compose = format!("compose -p dev -f {}", file.display());
+    worker.run(&format!("{compose} up -d")).unwrap();
+    await_writer(&share, 2);
+    manager.run("node update --availability active h1").unwrap();
+    await_text(manager, "status", "compose -p dev down");
+
+    worker.run(&format!("{compose} restart")).unwrap();
+    await_text(manager, "status", "compose -p dev down");
+    await_writer(&share, 2);
+    worker.run(&format!("{compose} down")).unwrap();
+    await_writer(&share, 3);
+}

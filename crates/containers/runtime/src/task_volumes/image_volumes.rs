@@ -27,6 +27,12 @@ pub(crate) fn add_image_volumes(
     plan: &mut MountPlan,
     sources: &dyn MountSources,
 ) -> Result<Vec<String>, RuntimeError> {
+    // A service that mounts an anonymous volume by its name needs it to outlast its tasks.
+    for name in &plan.named {
+        let step = io_failed("cannot update a volume's record", inner.volumes.dir());
+        inner.volumes.make_named(name).map_err(step)?;
+    }
+
     let dir = inner.container_dir(&config.id);
     let mut declared: Vec<PathBuf> =
         declared.iter().filter(|path| path.is_absolute()).map(|path| clean_path(path)).collect();
@@ -39,7 +45,7 @@ pub(crate) fn add_image_volumes(
     let layout = Layout::of_plan(inner, &dir, plan);
     let (service, slot) = slot_of(&config.name, &config.labels);
     let task = NewTask { inner, service, slot, layout: &layout, declared: &declared };
-    let inherited = task.inherit(&plan.named)?;
+    let inherited = task.inherit()?;
     for (target, name) in &inherited {
         plan.add_anonymous(target, Some(name), &dir, sources)?;
     }
@@ -72,21 +78,19 @@ struct NewTask<'a> {
 }
 
 impl NewTask<'_> {
-    /// Returns the names of the slot's volumes by target. `named` are the service's own volumes.
-    fn inherit(&self, named: &[String]) -> Result<BTreeMap<PathBuf, String>, RuntimeError> {
+    /// Returns the names of the slot's volumes by target.
+    fn inherit(&self) -> Result<BTreeMap<PathBuf, String>, RuntimeError> {
         let store = &self.inner.volumes;
         let all = self.inner.overlapping_volumes();
         let of_slot = all.iter().filter_map(|volume| Some((volume, volume.task.as_ref()?)));
+        // The replica that is left after scaling down may have any number, and returns as slot 1.
         let (own, others): (Vec<_>, Vec<_>) = of_slot
-            .filter(|(_, task)| task.slot == self.slot)
-            .partition(|(_, task)| task.service == self.service);
+            .filter(|(_, task)| task.slot == self.slot || self.slot == "1")
+            .partition(|(_, task)| task.service == self.service && task.slot == self.slot);
 
         let mut inherited = BTreeMap::new();
         for (volume, task) in &own {
-            if named.contains(&volume.name) {
-                let step = io_failed("cannot update a volume's record", store.dir());
-                store.update_origin(&volume.name, |task| *task = None).map_err(step)?;
-            } else if !inherited.contains_key(&task.target) && self.takes(volume, task)? {
+            if !inherited.contains_key(&task.target) && self.takes(volume, task)? {
                 inherited.insert(task.target.clone(), volume.name.clone());
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::path;
 use state::Change;
 use types::slot_data::{Binding, Data, SlotData};
-use types::{ErrorCode, Fault, NodeId, Record, Service};
+use types::{ErrorCode, Fault, NodeId, Record, Service, TaskState};
 
 use super::ClusterRequest;
 
@@ -51,12 +51,37 @@ impl ClusterRequest {
             return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
         }
 
-        let changed = self.view.slot_records().filter_map(|it| accepted.apply(it, &chosen));
-        let changes = changed.map(|record| Change::SetRecord(Arc::new(Record::SlotData(record))));
+        let records = self.view.slot_records();
+        let changed = Vec::from_iter(records.filter_map(|it| accepted.apply(it, &chosen)));
+        if matches!(accepted, AcceptedData::MovedTo(_)) {
+            let mut others = changed.iter().filter(|record| record.service != *name);
+            others.try_for_each(|record| self.check_not_running(&record.service))?;
+        }
+
+        let changes =
+            changed.into_iter().map(|record| Change::SetRecord(Arc::new(Record::SlotData(record))));
         let changes = Vec::from_iter(changes);
         match changes.is_empty() {
             true => Ok(()),
             false => self.write(changes).await.map(drop),
+        }
+    }
+
+    /// A service that the user hasn't named must not be taken from the data that it is running on.
+    fn check_not_running(&self, name: &str) -> Result<(), Fault> {
+        let view = &self.view;
+        let mut tasks =
+            view.service_by_name(name).into_iter().flat_map(|it| view.tasks_of_service(it.id));
+        let is_running = tasks.any(|task| {
+            task.status.state == TaskState::Running
+                && view.is_anchored(task)
+                && view.node_of(task).is_some_and(|node| !node.is_lost())
+        });
+        let message = format!("service {name} is running on one of those directories");
+        let hint = format!("run `shoal service stop {name}` before you copy them; it moves too");
+        match is_running {
+            true => Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)),
+            false => Ok(()),
         }
     }
 }

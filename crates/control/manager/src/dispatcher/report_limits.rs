@@ -57,7 +57,7 @@ pub(super) fn status(form: Option<v1::TaskStatus>) -> v1::TaskStatus {
         missing.indexes.truncate(limits::LIST_ENTRIES_MAX);
     }
     form.file_binds.truncate(limits::LIST_ENTRIES_MAX);
-    form.written.truncate(limits::LIST_ENTRIES_MAX);
+    form.written.truncate(types::slot_data::WRITTEN_BINDINGS_MAX);
     form.written.retain(|it| it.encoded_len() <= BINDING_BYTES_MAX);
     if form.encoded_len() > REPORT_BYTES_MAX {
         form.ports.clear();

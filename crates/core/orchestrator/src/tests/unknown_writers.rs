@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use state::{Change, ChangeAuthor, Snapshot};
 use testkit::{apply, fixture, node_id};
 use types::writable_data::{DataName, Sharing, UnknownWriter, Writer, WriterGroup};
-use types::{ConditionCode, NodeCondition, TaskId};
+use types::{ConditionCode, NodeCondition, NodeState, NodeStatus, TaskId};
 
 use super::shares::{cluster, plan_without, strangers};
 use crate::start_hold;
@@ -79,6 +79,10 @@ fn only_a_task_whose_data_may_be_in_use_waits_for_a_node_that_is_unheard_or_ahea
     let id = node_id("a");
     let mut status = view.node(id).unwrap().status.clone();
     status.conditions = vec![NodeCondition::new(ConditionCode::ManagersBehind, "ahead")];
-    apply(&mut view, ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
-    assert!(wait(&view, &[]).contains("node a, which has seen changes"));
+    for state in [NodeState::Ready, NodeState::Down] {
+        let status = NodeStatus { state, ..status.clone() };
+        apply(&mut view, ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
+        assert!(wait(&view, &[]).contains("node a, which has seen changes"), "{state:?}");
+    }
+    assert_eq!(wait(&view.forced(node_id("b"), view.index(), view.time()), &[]), "");
 }

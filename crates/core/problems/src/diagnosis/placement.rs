@@ -10,7 +10,26 @@ impl Examiner<'_> {
     pub(super) fn unplaced(&self) -> Option<Symptom> {
         let reason = self.reason(&ReasonCode::NoSuitableNode)?;
         let revision = self.view.revision(self.service.id, self.service.revision)?;
-        Some(self.no_suitable_node(revision, &reason.message))
+        let without_data = self.away_from_anchor(&reason.message);
+        Some(without_data.unwrap_or_else(|| self.no_suitable_node(revision, &reason.message)))
+    }
+
+    /// No other node helps a task whose data can't move.
+    fn away_from_anchor(&self, message: &str) -> Option<Symptom> {
+        let mut waiting = self.tasks().filter(|task| task.is_active() && task.node.is_none());
+        let anchor = waiting.find_map(|task| self.view.anchor_of(task))?;
+        let node = self.view.node(anchor.node);
+        if node.is_some_and(|node| node.is_schedulable()) {
+            return None;
+        }
+
+        let way = anchor.way_to_move(&self.service.spec);
+        let advice = match node {
+            Some(_) => format!("bring that node back or activate it, or {way}"),
+            None => way,
+        };
+        let cause = format!("{} cannot be scheduled: {message}", self.subject());
+        Some(Symptom::new(cause, Remedy::advice(&advice)))
     }
 
     /// A global service gets no task unless a node suits it, so the scheduler has stored no reason.

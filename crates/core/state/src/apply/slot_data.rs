@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::path;
 use types::replay::Gate;
-use types::slot_data::{Binding, Data, FORMER_BINDINGS_MAX, SlotData};
+use types::slot_data::{Binding, Data, FORMER_BINDINGS_MAX, SlotData, WRITTEN_BINDINGS_MAX};
 use types::{
     Mount, NodeId, Record, RecordKind, Service, ServiceId, Slot, Task, TaskId, TaskState,
     TaskStatus, Volume,
@@ -132,8 +132,9 @@ impl Snapshot {
                 continue;
             }
 
+            let has_room = record.bindings.len() < WRITTEN_BINDINGS_MAX;
             match record.bindings.iter_mut().find(|it| it.target == found.target) {
-                None => record.bindings.push(found.clone()),
+                None => record.bindings.extend(has_room.then(|| found.clone())),
                 // An earlier report describes the directory that the user has just replaced.
                 Some(bound) if !known.contains(found) => learn_identity(bound, found),
                 Some(_) => {}

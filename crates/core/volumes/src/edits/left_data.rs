@@ -3,10 +3,12 @@
 //! Renaming the volume `data` to `pgdata` is refused. With `shoal.leave-data=data`, or if `pgdata`
 //! has been restored from a backup, it goes ahead.
 
+use std::path::Path;
+
 use state::Snapshot;
 use types::labels::LEAVE_DATA;
 use types::slot_data::{Binding, Data, SlotData};
-use types::{ErrorCode, Fault, Feature, LocalVolume, NodeId, Service, ServiceMode, Slot};
+use types::{ErrorCode, Fault, Feature, LocalVolume, Mount, NodeId, Service, ServiceMode, Slot};
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
@@ -42,12 +44,19 @@ pub(super) fn check(
         let is_left = !may_leave(had.binding.data.name())
             && exists(before, &had.binding.data)
             && !replaces_image_volume(edit.before, service, &had)
-            && is_left_for_nothing(after, edit.before, new, &had);
+            && (is_left_for_nothing(after, edit.before, new, &had)
+                || had.owner != service.spec.name
+                    && had.binding.is_kept_by(&service.spec.task.container, "", had.slot)
+                    && misses_image_volume(after.view, service, &had.binding.data));
         if is_left {
             return Err(left_data(before.view, new, &had));
         }
     }
+    old.map_or(Ok(()), |old| check_hidden_data(after, edit.before, old, service))?;
     check_anchor(after.view, old, service)?;
+    if old.is_none_or(|old| old.spec.task.container.mounts != service.spec.task.container.mounts) {
+        check_one_node(after.view, service)?;
+    }
 
     let is_added = |name: &str| old.is_none_or(|old| volume_names(&old.spec).all(|it| it != name));
     let added = new.volumes.iter().filter(|it| it.may_follow && is_added(&it.name));
@@ -72,12 +81,27 @@ fn earlier_data(
 ) -> Vec<Had> {
     let is_taken_over = |had: &Had| {
         let mut services = edit.services.iter().filter_map(|name| after.service_by_name(name));
-        services.any(|it| had.binding.is_used_by(&it.spec.task.container, &it.spec.name, had.slot))
+        services.any(|it| {
+            had.binding.is_used_by(&it.spec.task.container, &it.spec.name, had.slot)
+                && !misses_image_volume(after, it, &had.binding.data)
+        })
     };
     let orphans = edit.orphans.iter().filter(|_| before.view.service(service.id).is_none());
     let mut all = data_of(before, &service.spec.name);
     all.extend(orphans.flat_map(|name| data_of(before, name)).filter(|it| !is_taken_over(it)));
     all
+}
+
+/// `true` if a service with another name may run away from an image's volume. On that volume's
+/// node, it would get the volume.
+fn misses_image_volume(after: &Snapshot, service: &Service, data: &Data) -> bool {
+    let Data::ImageVolume { node, .. } = *data else { return false };
+    let mut names = volume_names(&service.spec);
+    let followed = names.find_map(|name| after.followed_volume(service.id, &name)?.primary);
+    match after.first_anchor(service).map(|anchor| anchor.node).or(followed) {
+        Some(own) => own != node,
+        None => crate::records::allowed_nodes(after, service).any(|other| other != node),
+    }
 }
 
 fn data_of(before: VolumeInput<'_>, owner: &str) -> Vec<Had> {
@@ -198,6 +222,39 @@ fn node_with_unused_volume(
     view.nodes().map(|node| node.id).filter(has_data).find(|node| !is_used(*node))
 }
 
+/// A new mount inside the slot's data hides what is at its target, which may be all that matters.
+fn check_hidden_data(
+    after: VolumeInput<'_>,
+    before: &Snapshot,
+    old: &Service,
+    new: &Service,
+) -> Result<(), Fault> {
+    let spec = &new.spec;
+    let is_added = |mount: &&Mount| {
+        let has_files = mount.is_named_volume()
+            && (after.facts.reports.keys())
+                .any(|node| after.local(&mount.source, Some(*node)).is_some_and(is_own_data));
+        !mount.read_only && !has_files && old.spec.task.container.mount_at(&mount.target).is_none()
+    };
+    let added = Vec::from_iter(spec.task.container.mounts.iter().filter(is_added));
+
+    for Had { slot, binding, .. } in data_of(VolumeInput { view: before, ..after }, &spec.name) {
+        let name = binding.data.name();
+        let is_inside = |mount: &&&Mount| Path::new(&mount.target).starts_with(&binding.target);
+        if let Some(mount) = added.iter().find(is_inside)
+            && binding.is_kept_by(&spec.task.container, &spec.name, slot)
+            && !spec.may_leave(name)
+        {
+            let message = format!(
+                "the new mount at {} would hide the files that service {} has there in {}",
+                mount.target, spec.name, binding.data
+            );
+            return Err(refusal(message, "leave that mount out", Some(name)));
+        }
+    }
+    Ok(())
+}
+
 /// New constraints must not exclude the node of data that can't follow.
 fn check_anchor(after: &Snapshot, old: Option<&Service>, new: &Service) -> Result<(), Fault> {
     let is_unchanged = old.is_some_and(|old| old.spec.task.placement == new.spec.task.placement);
@@ -211,6 +268,22 @@ fn check_anchor(after: &Snapshot, old: Option<&Service>, new: &Service) -> Resul
         anchor.data
     );
     Err(refusal(message, &format!("allow that node, or {}", anchor.way_to_move(&new.spec)), None))
+}
+
+/// A task can't start on directories that are on different nodes.
+fn check_one_node(after: &Snapshot, new: &Service) -> Result<(), Fault> {
+    let bindings = after.slot_data(&new.spec.name, 1).into_iter().flat_map(|it| &it.bindings);
+    let mut fixed = bindings.filter_map(|it| Some((it.data.fixed_node()?, &it.data)));
+    let Some((node, first)) = fixed.next() else { return Ok(()) };
+    let Some((other, second)) = fixed.find(|(other, _)| *other != node) else { return Ok(()) };
+
+    let message = format!(
+        "service {} mounts {first}, which is on {}, and {second}, which is on {}",
+        new.spec.name,
+        after.node_name(node),
+        after.node_name(other)
+    );
+    Err(refusal(message, "use a service for each", Some(second.name())))
 }
 
 fn check_unused_directories(
@@ -256,6 +329,9 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
         place.unwrap_or_default()
     );
     let way = match data {
+        Data::ImageVolume { node, .. } if had.owner != *name => {
+            format!("constrain it to {}", before.node_name(*node))
+        }
         Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
         _ => format!("mount {} at {target} again", data.name()),
     };

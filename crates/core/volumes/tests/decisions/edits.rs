@@ -158,6 +158,18 @@ fn an_update_that_parts_a_service_from_its_data_must_name_it() {
 }
 
 #[test]
+fn a_new_mount_must_not_hide_a_part_of_the_data() {
+    for (target, read_only, is_refused) in
+        [("/data/db", false, true), ("/data/db", true, false), ("/database", false, false)]
+    {
+        let mut scene = Scene::database("");
+        let added = Mount { target: target.into(), read_only, ..Mount::default() };
+        let spec = scene.edited(|spec| spec.task.container.mounts.push(added));
+        assert_eq!(scene.deploy(&[spec], false).is_err(), is_refused, "{target} {read_only}");
+    }
+}
+
+#[test]
 fn an_update_may_switch_to_a_volume_with_files_but_not_to_an_empty_one() {
     for is_empty in [false, true] {
         let mut scene = Scene::database("");

@@ -115,6 +115,17 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
              swarm leave` and `shoal swarm join` on that host."
         ));
     }
+    for record in cluster.view.slot_records() {
+        let own = record.bindings.iter().find(|it| it.data.fixed_node() == Some(node.id));
+        warnings.extend(own.map(|binding| {
+            let service = &record.service;
+            format!(
+                "WARNING: {host} has {} of service {service}, which won't start without it. If the \
+                 host joins again, run `shoal service accept-data {service} --node {host}`.",
+                binding.data
+            )
+        }));
+    }
     // A restore names the images that it lacks, and its node takes a moment to report the others.
     let has_connected = node.status.state != types::NodeState::Unknown;
     if let Some(images) = sole_images(&cluster.view, node).filter(|_| has_connected) {
