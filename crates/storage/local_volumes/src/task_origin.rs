@@ -77,6 +77,13 @@ impl Volume {
         self.task.is_some() && self.kept.is_some()
     }
 
+    /// `true` if it has been a slot's data, and no user has given it up. A mount that has got files
+    /// since then takes its place, but those may be only a part of the data.
+    #[must_use]
+    pub fn had_slot_data(&self) -> bool {
+        self.kept.is_none() && self.task.iter().any(|it| it.was_slot_data && it.overlap.is_some())
+    }
+
     /// `true` if its files are in the store's own directory.
     #[must_use]
     pub fn is_plain(&self) -> bool {

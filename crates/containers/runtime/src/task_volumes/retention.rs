@@ -77,6 +77,15 @@ impl Inner {
     fn retain_within_bounds(&self, new: Vec<Volume>) {
         let mut sizes = self.task_volumes.sizes.lock();
         let now = Timestamp(now_ms());
+        let (lasting, new): (Vec<_>, Vec<_>) = new.into_iter().partition(Volume::had_slot_data);
+        for volume in lasting {
+            let retained =
+                self.volumes.make_named(&volume.name).and_then(|()| self.retain(&volume, now));
+            if let Err(error) = retained {
+                tracing::warn!(volume = volume.name, %error, "cannot retain a volume");
+            }
+        }
+
         let mut all = self.volumes.list().unwrap_or_default();
         all.retain(|volume| volume.is_expiring() || new.iter().any(|it| it.name == volume.name));
         all.retain(|volume| self.user_of_volume(&volume.name).is_none());
@@ -128,11 +137,14 @@ impl Inner {
         let directory = target.file_name().unwrap_or_default().to_string_lossy();
         let stem = format!("{service}.{slot}-{directory}");
         let is_valid = types::validate_volume_name("name", &stem).is_ok();
-        let reason = format!(
-            "was {} in a task of {service}, and expires by {}",
-            target.display(),
-            retention::expires_at(Timestamp(now.0 - now.0 % 1_000))
-        );
+        let ending = match volume.had_slot_data() {
+            true => "until a mount had files".to_owned(),
+            false => {
+                let expiry = retention::expires_at(Timestamp(now.0 - now.0 % 1_000));
+                format!("and expires by {expiry}")
+            }
+        };
+        let reason = format!("was {} in a task of {service}, {ending}", target.display());
 
         let check_idle = |name: &str| match self.user_of_volume(name) {
             Some(_) => Err(io::ErrorKind::ResourceBusy.into()),

@@ -153,6 +153,9 @@ async fn data_that_release_0_5_hid_stays() {
     assert_eq!(slot.run("migrated", "cat /pg/data/rows").await, "copied");
     host.runtime.expire_task_volumes();
     assert_eq!(retained_rows(&host), ["older\n", "newer\n"]);
+    // The copy may have been interrupted, so the original never expires.
+    let all = host.runtime.volumes().list().unwrap();
+    assert_eq!(all.iter().filter(|it| it.kept.is_some() && !it.is_expiring()).count(), 1);
 }
 
 async fn written_volumes_are_retained() {

@@ -80,7 +80,8 @@ async fn with_users(node: &Node, volumes: Vec<Volume>) -> Result<Vec<Candidate>,
     let store = Arc::clone(node.runtime.volumes());
     let describe = move |volume: Volume| {
         let mut users = VolumeUsers::default();
-        if let Some(task) = volume.task.as_ref().filter(|_| store.is_slot_data(&volume)) {
+        let is_data = volume.had_slot_data() || store.is_slot_data(&volume);
+        if let Some(task) = volume.task.as_ref().filter(|_| is_data) {
             users.services.insert(task.service.clone());
             let mounts = task.overlap.iter().flat_map(|overlap| overlap.directories());
             users.volumes.extend(mounts.filter_map(|mount| store.name_of(&mount.root)));
