@@ -8,7 +8,10 @@ use std::path::Path;
 use state::Snapshot;
 use types::labels::LEAVE_DATA;
 use types::slot_data::{Binding, Data, SlotData};
-use types::{ErrorCode, Fault, Feature, LocalVolume, Mount, NodeId, Service, ServiceMode, Slot};
+use types::{
+    ErrorCode, Fault, Feature, LocalVolume, Mount, NodeId, Service, ServiceMode, Slot, Task,
+    TaskState,
+};
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
@@ -124,12 +127,15 @@ fn data_of(before: VolumeInput<'_>, owner: &str) -> Vec<Had> {
 fn exists(before: VolumeInput<'_>, data: &Data) -> bool {
     let Data::Volume { name, .. } = data else { return true };
     let Some(volume) = before.view.volume_of(data) else { return false };
-    let Some(report) = volume.primary.map(|node| before.report(node)) else { return false };
-
-    let has_files = |local: &LocalVolume| !local.is_empty;
-    report.is_none_or(|it| {
-        it.volumes.named(name).is_some_and(has_files) || it.volumes.lacks_data(volume)
-    }) || crate::group::tasks(before.view, volume).any(|task| task.status.ran_since.0 > 0)
+    // A task may have written to it before its node has reported anything.
+    let may_write = |task: &Task| task.node.is_some() && task.desired >= TaskState::Running;
+    let has_files = |node: NodeId| {
+        before.report(node).is_none_or(|it| {
+            it.volumes.named(name).is_some_and(|local| !local.is_empty)
+                || it.volumes.lacks_data(volume)
+        })
+    };
+    crate::group::tasks(before.view, volume).any(may_write) || volume.primary.is_some_and(has_files)
 }
 
 /// `true` if the mount moves up to the image's `VOLUME` that had the data in its place. The label
