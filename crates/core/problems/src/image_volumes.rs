@@ -26,7 +26,10 @@ pub(crate) fn find(view: &Snapshot, service: &Service) -> Option<Problem> {
         let way = match mounts().filter(is_above).max_by_key(|mount| mount.target.len()) {
             Some(Mount { source, target: top, .. }) => {
                 let below = Path::new(target).strip_prefix(top).ok()?.display();
-                format!("-v {source}:/to busybox cp -a /from/. /to/{below}`, and scale it up again")
+                format!(
+                    "-v {source}:/to busybox cp -a /from/. /to/{below}`, and scale it up with the \
+                     label {LEAVE_DATA}={volume}"
+                )
             }
             None => format!(
                 "-v {}:/to busybox cp -a /from/. /to`, and deploy it with that mount at {target} \

@@ -22,6 +22,14 @@ const LOCAL_FILE_SYSTEMS: [u64; 7] =
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 /// The kernel stamps files with a clock that lags by up to one tick.
 const CLOCK_TICK_MS: u64 = 10;
+/// A new file system has the first of these, and Git needs one of the others for an empty directory.
+const PLACEHOLDERS: [&str; 4] = ["lost+found", ".gitkeep", ".gitignore", ".keep"];
+
+/// `true` if the directory has any entry that isn't a placeholder.
+pub fn has_files(path: &Path) -> io::Result<bool> {
+    let mut entries = std::fs::read_dir(path)?.flatten();
+    Ok(entries.any(|entry| PLACEHOLDERS.iter().all(|name| entry.file_name() != *name)))
+}
 
 /// Returns `None` if the path is missing, is no directory, or isn't on a known local file system.
 pub fn identify(path: &Path) -> io::Result<Option<DirectoryId>> {

@@ -14,6 +14,7 @@ use safefs::Root;
 use serde::{Deserialize, Serialize};
 
 use self::writes::has_writes;
+use crate::host_directory;
 use crate::store::{RECORD_FILE, Volume, VolumeStore};
 
 /// Where a task had an anonymous volume.
@@ -32,6 +33,8 @@ pub struct TaskOrigin {
     pub is_superseded: bool,
     /// It has been its slot's data, so the managers may expect it.
     pub was_slot_data: bool,
+    /// A task's environment has named a data directory in it, outside the mounts.
+    pub has_data_directory: bool,
 }
 
 /// How the volume for an image's `VOLUME` may take the data that was meant for a user's mount.
@@ -137,6 +140,9 @@ impl VolumeStore {
     /// That is so once it has been written to, for as long as the mount doesn't get the data. For
     /// example, PostgreSQL 18 writes next to a mount at `/var/lib/postgresql/data` and leaves that
     /// empty. WordPress fills a mount at `wp-content`, so the code around it is not data.
+    ///
+    /// A file in the mount may also be a dump, or the start of a copy. So it changes nothing if the
+    /// volume is inside the mount, or has a data directory such as `PGDATA`.
     #[must_use]
     pub fn is_slot_data(&self, volume: &Volume) -> bool {
         let Some(task) = volume.task.as_ref().filter(|_| volume.kept.is_none()) else {
@@ -165,10 +171,8 @@ impl VolumeStore {
     #[must_use]
     pub fn supersedes(&self, overlap: &Overlap, volume: &Volume) -> Option<bool> {
         match overlap {
-            Overlap::Inside(directory) => match self.open_mounted(directory)? {
-                Ok(dir) => has_writes(&dir, volume.created_at_ms, &[]).ok(),
-                Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(false),
-            },
+            Overlap::Inside(_) => Some(false),
+            _ if volume.task.as_ref().is_some_and(|task| task.has_data_directory) => Some(false),
             Overlap::Around(directories) => {
                 let empty: Vec<_> = directories.iter().map(|it| self.has_no_entries(it)).collect();
                 match empty.contains(&Some(true)) {
@@ -181,10 +185,7 @@ impl VolumeStore {
 
     fn has_no_entries(&self, directory: &MountedDirectory) -> Option<bool> {
         match self.open_mounted(directory)? {
-            Ok(dir) => {
-                let entries = std::fs::read_dir(safefs::fd_path(&dir)).ok()?;
-                Some(entries.flatten().all(|entry| entry.file_name() == "lost+found"))
-            }
+            Ok(dir) => Some(!host_directory::has_files(&safefs::fd_path(&dir)).ok()?),
             // A mounted file or socket was never meant to hold the data.
             Err(error) => (error.kind() == io::ErrorKind::NotADirectory).then_some(false),
         }

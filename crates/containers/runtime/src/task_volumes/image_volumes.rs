@@ -7,6 +7,7 @@ use interfaces::runtime::{ContainerConfig, RuntimeError, StepCause};
 use interfaces::runtime_errors::io_failed;
 use local_volumes::{Overlap, TaskOrigin, Volume};
 use shim::launch::InnerDirectory;
+use types::labels::LEAVE_DATA;
 
 use super::layout::{Content, Layout};
 use super::origins::slot_of;
@@ -108,8 +109,8 @@ impl NewTask<'_> {
         Ok(inherited)
     }
 
-    /// `true` if the task gets this volume of its slot. Fails if a mount without the data would
-    /// take the volume's place.
+    /// `true` if the task gets this volume of its slot. Fails if a mount would take the volume's
+    /// place, since only the user knows whether that has a complete copy.
     fn takes(&self, volume: &Volume, task: &TaskOrigin) -> Result<bool, RuntimeError> {
         let store = &self.inner.volumes;
         if !store.is_slot_data(volume) {
@@ -119,11 +120,7 @@ impl NewTask<'_> {
 
         match self.layout.at(&task.target).map(|mount| &mount.content) {
             None => Ok(self.layout.overlap(&task.target).is_some_and(|it| !is_superseded_by(&it))),
-            Some(Content::Data(directory))
-                if !is_superseded_by(&Overlap::Inside(directory.clone())) =>
-            {
-                Err(would_hide(&volume.name, &task.target))
-            }
+            Some(Content::Data(_)) => Err(would_hide(&volume.name, &task.target)),
             Some(_) => {
                 self.inner.release_from_slot(&volume.name);
                 Ok(false)
@@ -135,8 +132,7 @@ impl NewTask<'_> {
 fn would_hide(volume: &str, target: &Path) -> RuntimeError {
     let problem = format!(
         "the data in {} is in the anonymous volume {volume}, and not in the new mount there: scale \
-         the service to 0, then copy the files over, or delete them with \
-         `shoal volume rm {volume}`",
+         the service to 0, copy the files over, and add the label {LEAVE_DATA}={volume}",
         target.display()
     );
     let step = "cannot start without the slot's data";

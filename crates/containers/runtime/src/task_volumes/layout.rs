@@ -13,7 +13,11 @@ use crate::spec::MountPlan;
 
 /// The mounts of one container.
 #[derive(Debug, Default)]
-pub(super) struct Layout(Vec<PlacedMount>);
+pub(super) struct Layout {
+    mounts: Vec<PlacedMount>,
+    /// The values of variables such as `PGDATA` and `DATA_DIR`. Only [`Self::read`] knows them.
+    data_directories: Vec<PathBuf>,
+}
 
 #[derive(Debug)]
 pub(super) struct PlacedMount {
@@ -54,7 +58,10 @@ impl Layout {
         let config: OciConfig = safefs::read_record(&dir.join(files::SPEC)).ok()??;
         let launch: LaunchRecord = safefs::read_record(&dir.join(files::LAUNCH)).ok()??;
         let staged = Staged { dir, volumes: &launch.more.volumes, shared: &launch.more.shared };
-        Some(Self::new(inner, &config.mounts, &staged))
+        let variables = config.process.env.iter().filter_map(|it| it.split_once('='));
+        let values = variables.filter(|(name, _)| name.contains("DATA")).map(|(_, value)| value);
+        let data_directories = values.map(PathBuf::from).collect();
+        Some(Self { data_directories, ..Self::new(inner, &config.mounts, &staged) })
     }
 
     fn new(inner: &Inner, mounts: &[Mount], staged: &Staged<'_>) -> Self {
@@ -62,7 +69,7 @@ impl Layout {
             target: mount.destination.clone(),
             content: content_of(inner, mount, staged),
         };
-        Self(mounts.iter().map(place).collect())
+        Self { mounts: mounts.iter().map(place).collect(), data_directories: Vec::new() }
     }
 
     /// Returns the target of the volume whose files are in `root`.
@@ -71,11 +78,19 @@ impl Layout {
             Content::Scratch(directory) => directory.root == root,
             _ => false,
         };
-        self.0.iter().find(has_root).map(|mount| mount.target.as_path())
+        self.mounts.iter().find(has_root).map(|mount| mount.target.as_path())
     }
 
     pub(super) fn at(&self, path: &Path) -> Option<&PlacedMount> {
-        self.0.iter().find(|mount| mount.target == path)
+        self.mounts.iter().find(|mount| mount.target == path)
+    }
+
+    /// `true` if the mount at `target` is the innermost one of a data directory.
+    pub(super) fn has_data_directory(&self, target: &Path) -> bool {
+        self.data_directories.iter().any(|path| {
+            let innermost = path.ancestors().find(|ancestor| self.at(ancestor).is_some());
+            innermost == Some(target)
+        })
     }
 
     /// Returns the innermost mount above `path`, and the rest of the path.
@@ -89,7 +104,7 @@ impl Layout {
         &'a self,
         path: &'a Path,
     ) -> impl Iterator<Item = (&'a PlacedMount, &'a Path)> {
-        let others = self.0.iter().filter(move |mount| mount.target != path);
+        let others = self.mounts.iter().filter(move |mount| mount.target != path);
         others.filter_map(move |mount| Some((mount, mount.target.strip_prefix(path).ok()?)))
     }
 

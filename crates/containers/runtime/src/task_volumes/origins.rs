@@ -94,6 +94,7 @@ impl Inner {
                 origin.target = target.to_owned();
                 origin.mount_points = layout.below(target).map(|(_, path)| path.into()).collect();
                 origin.overlap = layout.overlap(target);
+                origin.has_data_directory = layout.has_data_directory(target);
             }
             (volume, origin)
         };
@@ -103,7 +104,11 @@ impl Inner {
     pub(super) fn store_origin(&self, volume: &Volume, mut origin: TaskOrigin) {
         let is_overlapping = origin.overlap.is_some();
         let stored = self.volumes.update_origin(&volume.name, |task| {
-            origin.was_slot_data = task.as_ref().is_some_and(|earlier| earlier.was_slot_data);
+            // The task of a rollback needs what an earlier version has written.
+            if let Some(earlier) = task {
+                origin.was_slot_data = earlier.was_slot_data;
+                origin.has_data_directory |= earlier.has_data_directory;
+            }
             *task = Some(origin);
         });
         if let Err(error) = stored {

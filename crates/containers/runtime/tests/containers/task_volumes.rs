@@ -12,6 +12,7 @@ use crate::support::{TestHost, block_on, with};
 pub(crate) const TESTS: &[crate::Test] = &[
     ("an_image_volume_hides_no_mount", || block_on(an_image_volume_hides_no_mount())),
     ("data_around_an_empty_mount_stays", || block_on(data_around_an_empty_mount_stays())),
+    ("a_data_directory_stays", || block_on(a_data_directory_stays())),
     ("code_around_a_mount_is_updated", || block_on(code_around_a_mount_is_updated())),
     ("data_that_release_0_5_hid_stays", || block_on(data_that_release_0_5_hid_stays())),
     ("written_volumes_are_retained", || block_on(written_volumes_are_retained())),
@@ -83,7 +84,7 @@ async fn data_around_an_empty_mount_stays() {
     let image = vec![Entry::Volume("/pg")];
     let mounts = vec![volume("data", "/pg/data")];
     let slot = Slot { host: &host, service: "db", image: image.clone(), mounts: mounts.clone() };
-    slot.run("first", "echo one >/pg/rows").await;
+    slot.run("first", "echo one >/pg/rows; touch /pg/data/.gitkeep").await;
     host.reopen().await;
     host.runtime.expire_task_volumes();
 
@@ -110,6 +111,25 @@ async fn data_around_an_empty_mount_stays() {
     assert!(host.runtime.is_slot_volume_lost("never-removed"));
 }
 
+/// PostgreSQL 18 again, with a dump in the mount, and a detour through version 17.
+async fn a_data_directory_stays() {
+    let host = TestHost::new().await;
+    let mounts = vec![volume("data", "/pg/data")];
+    let slot = Slot { host: &host, service: "db", image: vec![Entry::Volume("/pg")], mounts };
+    let run = async |id: &str, directory: &str, script: &str| {
+        let mut config = slot.config(id, script).await;
+        config.spec.env.push(format!("PGDATA={directory}"));
+        let (_, output) = host.run(&config).await;
+        host.runtime.remove(id).await.unwrap();
+        output
+    };
+
+    run("first", "/pg/18", "mkdir $PGDATA; echo one >$PGDATA/rows; touch /pg/data/dump").await;
+    assert_eq!(run("second", "/pg/18", "cat $PGDATA/rows").await, "one\n");
+    run("older", "/pg/data", "echo other >$PGDATA/rows").await;
+    assert_eq!(run("rollback", "/pg/18", "cat $PGDATA/rows").await, "one\n");
+}
+
 async fn code_around_a_mount_is_updated() {
     let host = TestHost::new().await;
     // WordPress unpacks its code at the first start, and fills its mount.
@@ -124,6 +144,15 @@ async fn code_around_a_mount_is_updated() {
             assert_eq!(slot.run(&format!("{service}{version}"), script).await, version);
         }
     }
+
+    // A volume that has once been the slot's data never expires.
+    let mounts = vec![volume("uploads", "/www/uploads")];
+    let slot = Slot { host: &host, service: "blog", image: vec![Entry::Volume("/www")], mounts };
+    slot.run("empty", "echo one >/www/rows").await;
+    slot.run("upload", "touch /www/uploads/photo").await;
+    host.runtime.expire_task_volumes();
+    let all = host.runtime.volumes().list().unwrap();
+    assert_eq!(all.iter().filter(|it| it.kept.is_some() && !it.is_expiring()).count(), 1);
 }
 
 async fn data_that_release_0_5_hid_stays() {
@@ -150,12 +179,16 @@ async fn data_that_release_0_5_hid_stays() {
     assert_eq!(retained_rows(&host), ["older\n"]);
 
     fs::write(host.runtime.volumes().path("data").join("data/rows"), "copied").unwrap();
+    // The copy may have been interrupted, so only the user can give up the original.
+    let (_, output) = host.run(&slot.config("copying", "cat /pg/data/rows").await).await;
+    assert_eq!(output, "newer\n");
+    let original = host.runtime.slot_volumes("copying").await.remove(0);
+    host.runtime.remove("copying").await.unwrap();
+
+    host.runtime.leave_slot_volumes("db", &[&original.name]);
     assert_eq!(slot.run("migrated", "cat /pg/data/rows").await, "copied");
     host.runtime.expire_task_volumes();
     assert_eq!(retained_rows(&host), ["older\n", "newer\n"]);
-    // The copy may have been interrupted, so the original never expires.
-    let all = host.runtime.volumes().list().unwrap();
-    assert_eq!(all.iter().filter(|it| it.kept.is_some() && !it.is_expiring()).count(), 1);
 }
 
 async fn written_volumes_are_retained() {

@@ -173,6 +173,10 @@ fn is_left_for_nothing(
         return before.service(new.service.id).is_some()
             || binding.is_used_by(container, &spec.name, had.slot);
     };
+    if matches!(binding.data, Data::ImageVolume { .. }) {
+        // The node refuses it too, because the files there may be an interrupted copy.
+        return true;
+    }
     let is_return = |former: &Binding| {
         former.target == binding.target && former.is_kept_by(container, &spec.name, had.slot)
     };
