@@ -105,7 +105,8 @@ async fn store_service(step: &ClusterRequest, mut spec: ServiceSpec) -> Result<(
         }
         None => {
             imports::check_create(&step.view, &spec)?;
-            step.create_service(spec).await.map(drop)
+            let found = crate::routes::host_directories::find(step, &spec).await?;
+            step.create_service_near(spec, &found).await.map(drop)
         }
     }
 }

@@ -2,6 +2,7 @@
 //! and managers use the same table.
 
 pub(crate) mod cluster;
+pub(crate) mod host_directories;
 pub(crate) mod node;
 pub(crate) mod node_queries;
 #[cfg(test)]
@@ -241,6 +242,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/shoal/nodes/{}/df", Leader, View, node_disks::usage)
         .on(POST, "/shoal/nodes/{}/prune", Leader, Admin, node_disks::prune)
         .on(GET, "/shoal/node/has-image", Node, View, images::is_present)
+        .on(GET, "/shoal/node/directories", Node, Admin, host_directories::with_files)
         .on(GET, "/shoal/node/df", Node, View, node_disks::local_usage)
         .on(POST, "/shoal/node/prune", Node, Admin, node_disks::prune_locally)
         .on(POST, "/shoal/nodes/{}/import", Leader, Admin, cluster::imports::forward)

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use futures::Stream;
 pub use lifecycle::Health;
 use types::slot_data::DirectoryId;
-use types::writable_data::{Claim, Conflict, DataName, UnknownWriter};
+use types::writable_data::{Claim, Conflict, DataName, StartingWriter, UnknownWriter};
 use types::{ContainerSpec, Labels, LogDriver, SensitiveBytes, TaskId, TaskResources};
 
 use crate::volumes::VolumeLease;
@@ -269,6 +269,16 @@ pub enum RuntimeError {
     /// Anything else: the text says which step failed on what. Trying again may help.
     #[error("{step}: {problem}")]
     Failed { step: &'static str, problem: String },
+}
+
+/// How the runtime learns of writers on other nodes, before it starts a standalone container.
+pub trait RemoteHolders: Send + Sync {
+    /// Returns a holder of the container's data. If there is none, no task on another node starts
+    /// on that data any more. Fails if the node is in a cluster, but can't reach its leader.
+    fn find_holder<'a>(
+        &'a self,
+        writers: &'a [StartingWriter],
+    ) -> futures::future::BoxFuture<'a, Result<Option<DataHolder>, types::Fault>>;
 }
 
 /// A container that keeps another one from starting, because both would write to the same data.

@@ -7,6 +7,7 @@
 
 mod data_mounts;
 mod labelled_claim;
+mod other_nodes;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use types::writable_data::{Claim, Conflict, UnknownWriter};
 
 use self::data_mounts::{DataId, DataMount};
 use self::labelled_claim::labelled_claim;
+use self::other_nodes::OtherNodes;
 use crate::Inner;
 use crate::container::{Container, Phase};
 
@@ -35,6 +37,7 @@ pub(crate) struct DataHolders {
     table: Mutex<Table>,
     /// Signals a new claim, and a container that starts, starts to leave, or exits.
     changes: watch::Sender<()>,
+    pub(crate) remote: OtherNodes,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +58,9 @@ struct Entry {
     mounts: Vec<DataMount>,
     labelled: Claim,
     start: Weak<StartPermit>,
+    /// The other nodes have been waiting for this standalone container since it first started, so a
+    /// restart needs no leader.
+    is_cleared: bool,
 }
 
 /// Holds a container's data until its shim exists.
@@ -78,7 +84,8 @@ impl Entry {
 impl Table {
     fn insert(&mut self, container: &Arc<Container>, mounts: Vec<DataMount>) {
         let id = &container.record.id;
-        let start = self.remove(id).map(|entry| entry.start).unwrap_or_default();
+        let earlier = self.remove(id).map(|entry| (entry.start, entry.is_cleared));
+        let (start, is_cleared) = earlier.unwrap_or_default();
         for (index, mount) in mounts.iter().enumerate() {
             for data in &mount.ids {
                 self.by_data.entry(data.clone()).or_default().insert(id.clone(), index);
@@ -86,8 +93,14 @@ impl Table {
         }
 
         let labelled = labelled_claim(container, &mounts);
-        let entry = Entry { container: Arc::downgrade(container), mounts, labelled, start };
-        self.entries.insert(id.clone(), entry);
+        let container = Arc::downgrade(container);
+        self.entries.insert(id.clone(), Entry { container, mounts, labelled, start, is_cleared });
+    }
+
+    fn set_cleared(&mut self, id: &str, is_cleared: bool) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.is_cleared = is_cleared;
+        }
     }
 
     fn remove(&mut self, id: &str) -> Option<Entry> {
@@ -153,7 +166,10 @@ impl DataHolders {
         let name = name.filter(|_| table.entries.contains_key(id));
         let before = match name.clone() {
             Some(name) => table.wanted.insert(id.to_owned(), name),
-            None => table.wanted.remove(id),
+            None => {
+                table.set_cleared(id, false);
+                table.wanted.remove(id)
+            }
         };
         if before != name {
             self.changes.send_replace(());
@@ -185,11 +201,7 @@ impl DataHolders {
                 (None, None) => continue,
             };
 
-            for mount in &entry.mounts {
-                all.extend(mount.names().filter_map(|data| {
-                    UnknownWriter::of_claim(&claim, (&name, task), &mount.source, data.clone())
-                }));
-            }
+            all.extend(entry.mounts.iter().flat_map(|it| it.writers(&claim, (&name, task))));
         }
         all
     }
@@ -259,7 +271,8 @@ impl Inner {
         Ok(Some(permit))
     }
 
-    /// Like [`Self::acquire_data`], but waits a while for holders that are leaving.
+    /// Like [`Self::acquire_data`], for a standalone container. No manager has released that, so
+    /// this also checks the other nodes. It waits a while for holders that are leaving.
     pub(crate) async fn acquire_data_patiently(
         self: &Arc<Self>,
         container: &Arc<Container>,
@@ -268,6 +281,10 @@ impl Inner {
         loop {
             let holder = match self.acquire_data(container).await {
                 Err(RuntimeError::DataHeld(it)) if it.conflict == Conflict::Leaving => it,
+                Ok(Some(permit)) => {
+                    self.wait_for_other_nodes(container, deadline).await?;
+                    return Ok(Some(permit));
+                }
                 other => return other,
             };
             let changed = self.holders.wait_for_change(&container.record.id, &holder);
@@ -287,7 +304,11 @@ impl Inner {
 
             match data_mounts::find(self, container).await {
                 Ok(mounts) if mounts.is_empty() => {}
-                Ok(mounts) => self.holders.table.lock().insert(container, mounts),
+                Ok(mounts) => {
+                    let mut table = self.holders.table.lock();
+                    table.insert(container, mounts);
+                    table.set_cleared(&container.record.id, true);
+                }
                 Err(error) => {
                     let id = &container.record.id;
                     tracing::error!(container.id = id, %error, "cannot find a container's data");

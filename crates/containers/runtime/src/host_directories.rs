@@ -1,6 +1,7 @@
 //! Tells the agent which host directories are a task's data.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use interfaces::runtime_errors::{blocking, io_failed};
 use local_volumes::host_directory;
 use types::slot_data::DirectoryId;
 
-use crate::Inner;
+use crate::{ContainerRuntime, Inner};
 
 const STEP: &str = "cannot examine a host directory";
 /// A lookup can hang on a network share.
@@ -49,6 +50,23 @@ pub(crate) async fn examine(
         })
     };
     with_timeout(path, examine).await
+}
+
+impl ContainerRuntime {
+    /// When the directory was last changed, if it has files and could become a slot's data.
+    pub async fn last_change_of_files(
+        &self,
+        path: &str,
+    ) -> Result<Option<Timestamp>, RuntimeError> {
+        let inner = Arc::clone(&self.inner);
+        let look = move |path: &Path| {
+            if identify_now(&inner, path)?.is_none() || !host_directory::has_files(path)? {
+                return Ok(None);
+            }
+            Ok(Some(Timestamp(path.metadata()?.mtime().max(0).unsigned_abs() * 1000)))
+        };
+        with_timeout(path, look).await
+    }
 }
 
 fn identify_now(inner: &Inner, path: &Path) -> io::Result<Option<DirectoryId>> {

@@ -37,6 +37,11 @@ impl ContainerRuntime {
         Ok(())
     }
 
+    /// Makes standalone containers wait for writers on other nodes too. Only the first call counts.
+    pub fn set_remote_holders(&self, remote: Arc<dyn interfaces::runtime::RemoteHolders>) {
+        self.inner.holders.remote.set(&remote);
+    }
+
     /// Says whether a standalone container is meant to run, even if it has just exited.
     pub fn set_wanted(&self, id: &str, is_wanted: bool) {
         let name = self.inner.container(id).filter(|_| is_wanted).map(|it| it.name());

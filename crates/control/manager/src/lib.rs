@@ -9,6 +9,7 @@ mod authorize;
 mod ca;
 mod callbacks;
 pub mod certificates;
+mod data_holders;
 pub mod dispatcher;
 pub mod hook;
 mod images;

@@ -255,6 +255,18 @@ impl Dispatcher for DispatcherService {
         to_response(leads.and_then(|()| crate::volume_users::find(&view, request.into_inner())))
     }
 
+    async fn find_data_holder(
+        &self,
+        request: Request<v1::StartingWriters>,
+    ) -> Result<Response<v1::FoundDataHolder>, Status> {
+        let node = self.caller(&request)?;
+        let found = async {
+            self.connections(node).check_leads()?;
+            crate::data_holders::find(&self.managers.store, node, request.into_inner()).await
+        };
+        to_response(found.await)
+    }
+
     async fn connect_task(
         &self,
         request: Request<v1::ConnectTaskRequest>,

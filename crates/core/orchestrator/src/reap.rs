@@ -53,7 +53,7 @@ pub(crate) fn decide_history(
             }
             // Keep it, because it is what holds back its replacement.
             if let Some(until) =
-                fence::stopped_by(decision, task).filter(|until| *until > decision.now)
+                fence::writes_until(decision, task).filter(|until| *until > decision.now)
             {
                 decision.plan.wake(until);
                 continue;

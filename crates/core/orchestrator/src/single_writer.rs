@@ -195,7 +195,7 @@ fn wait_for<'a>(
     if is_live || is_unplaced {
         return Some(Wait::Exit { task, data: Some(data.name.clone()) });
     }
-    let until = fence::stopped_by(decision, task).filter(|until| *until > decision.now)?;
+    let until = fence::writes_until(decision, task).filter(|until| *until > decision.now)?;
     Some(Wait::Fence { task, until })
 }
 
@@ -212,7 +212,7 @@ fn may_write(decision: &ServiceDecision<'_>, task: &Task) -> bool {
     task.desired >= TaskState::Running
         && (task.is_active()
             || task.holds_resources()
-            || fence::stopped_by(decision, task).is_some())
+            || fence::writes_until(decision, task).is_some())
 }
 
 /// `None` if the task's template doesn't have the data.

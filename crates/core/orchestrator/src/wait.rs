@@ -18,7 +18,8 @@ pub(crate) enum Wait<'a> {
     Predecessor {
         until: Timestamp,
     },
-    /// A task that must never run twice may still run on a node that is down.
+    /// A task that must never run twice may still run on a node that is down, or a writer on one
+    /// that was just removed.
     Fence {
         task: &'a Task,
         until: Timestamp,
@@ -115,6 +116,10 @@ impl Wait<'_> {
             | Self::RestartDelay(_)
             | Self::Predecessor { .. }
             | Self::Replicas => return None,
+            Self::Fence { task, .. } if view.node_of(task).is_none() => (
+                ReasonCode::WaitsForExit,
+                format!("waiting for the grace period of {}", describe(view, task)),
+            ),
             Self::Fence { task, .. } => (
                 ReasonCode::WaitsForExit,
                 format!("waiting for the isolation timeout of {}", describe(view, task)),

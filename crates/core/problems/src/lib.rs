@@ -19,6 +19,7 @@ mod releases;
 mod requests;
 mod restore;
 mod schedules;
+mod second_writers;
 mod secret_drivers;
 mod services;
 mod set_aside;
@@ -324,6 +325,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
         volume_health::add(view, facts, now, found);
     });
     add("data-problems", &|found| found.extend(slot_data::find(view, now)));
+    add("writer-problems", &|found| found.extend(second_writers::find(view)));
     add("csi-problems", &|found| csi::add(view, found));
     add("floating-ip-problems", &|found| found.extend(floating_ips::find(facts)));
     add("certificate-problems", &|found| found.extend(certificates::find(view, facts)));

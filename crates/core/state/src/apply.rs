@@ -391,6 +391,7 @@ impl Snapshot {
         let node = self.take_node(id).ok_or_else(|| missing("node", &id))?;
         self.remove_external_endpoints_of(stamp, id, events);
         self.reindex_keys(Some(&node), None);
+        self.remember_removed_node(&node, stamp.time);
         let past: Vec<NodeId> = self
             .removed
             .iter()

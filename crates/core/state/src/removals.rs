@@ -7,8 +7,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use base::Timestamp;
 use types::replay::Gate;
-use types::{Removals, ServiceId, Task, TaskState, limits};
+use types::{Node, NodeId, Removals, ServiceId, Task, TaskState, limits};
 
 use crate::Snapshot;
 
@@ -32,8 +33,22 @@ impl Snapshot {
     }
 
     pub(crate) fn remember_removed_service(&mut self, id: ServiceId) {
-        if self.last_fork().is_some() {
+        let has_unknown_tasks = self.live_unknown_writers().any(|(_, it)| it.task.is_some());
+        if has_unknown_tasks || self.last_fork().is_some() {
             self.with_removals(|it| push(&mut it.services, id, limits::REMOVED_SERVICES_MAX));
+        }
+    }
+
+    /// When the node was removed, if it was up then. It may still be stopping its tasks.
+    #[must_use]
+    pub fn removed_while_up(&self, node: NodeId) -> Option<Timestamp> {
+        let mut nodes = self.cluster()?.removals.nodes.iter();
+        nodes.find_map(|(id, at)| (*id == node).then_some(*at))
+    }
+
+    pub(crate) fn remember_removed_node(&mut self, node: &Node, now: Timestamp) {
+        if node.is_peer() {
+            self.with_removals(|it| push(&mut it.nodes, (node.id, now), limits::REMOVED_NODES_MAX));
         }
     }
 

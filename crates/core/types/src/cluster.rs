@@ -163,9 +163,10 @@ pub struct ForcedInfo {
 pub struct Removals {
     /// Tasks that were deleted although their node had not reported their end.
     pub tasks: VecDeque<crate::TaskId>,
-    /// Services that were removed after a restore or a forced cluster, and so may have had unknown
-    /// tasks.
+    /// Services that may have had unknown tasks when they were removed.
     pub services: VecDeque<crate::ServiceId>,
+    /// Nodes that were removed while they were up, and when.
+    pub nodes: VecDeque<(crate::NodeId, Timestamp)>,
 }
 
 impl RestoreInfo {

@@ -151,6 +151,8 @@ pub const RESTORE_WINDOW: Millis = Millis::from_secs(6 * 3_600);
 pub const REMOVED_TASKS_MAX: usize = 20_000;
 /// Removed services whose unknown tasks are stopped when their nodes return.
 pub const REMOVED_SERVICES_MAX: usize = 1_000;
+/// The same for nodes that were up. An entry only matters until their tasks have stopped.
+pub const REMOVED_NODES_MAX: usize = 100;
 /// Tasks that one node may report as unknown.
 pub const UNKNOWN_TASKS_PER_NODE_MAX: usize = 10_000;
 /// Keeps one node's record of the data that its unknown tasks and Compose projects write to well

@@ -13,7 +13,7 @@ mod unknown;
 pub use self::claim::{Claim, Conflict, OwnTasks, Writer, WriterGroup};
 pub use self::names::{DOCKER_SOCKETS, DataName, WritableData};
 pub use self::sharing::{Audience, DataSharing, Sharing, SharingOrigin};
-pub use self::unknown::UnknownWriter;
+pub use self::unknown::{StartingWriter, UnknownWriter};
 
 #[cfg(test)]
 mod tests;

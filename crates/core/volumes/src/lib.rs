@@ -11,6 +11,7 @@ mod discovery;
 mod edits;
 mod failover;
 mod former_standby;
+mod found_directories;
 mod group;
 mod jobs;
 mod listed;
@@ -34,6 +35,7 @@ use types::{NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase};
 
 pub use condition::condition;
 pub use edits::{ServiceEdit, check_edit};
+pub use found_directories::{FoundDirectories, bind_found_directories, unclaimed_directories};
 pub use group::{can_have_standby, group_of};
 pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};
 pub use listed::{ListedVolume, check_removal, listed, new_record};

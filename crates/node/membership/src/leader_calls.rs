@@ -79,7 +79,7 @@ fn unreachable(address: &str, fault: &Fault) -> Fault {
     }
 }
 
-fn is_transient(fault: &Fault) -> bool {
+pub(crate) fn is_transient(fault: &Fault) -> bool {
     let lost = fault.cause == FaultCause::ConnectionLost;
     lost || matches!(fault.code, ErrorCode::Unavailable | ErrorCode::NoQuorum | ErrorCode::TimedOut)
 }
@@ -394,6 +394,17 @@ pub(crate) async fn find_network(
     call_as_member(tls, managers, |channel| async move {
         let request = v1::FindNetworkRequest { r#ref: text.to_owned() };
         DispatcherClient::new(channel).find_network(request).await
+    })
+    .await
+}
+
+pub(crate) async fn find_data_holder(
+    tls: &Arc<NodeTls>,
+    managers: &[String],
+    request: &v1::StartingWriters,
+) -> Result<v1::FoundDataHolder, Fault> {
+    call_as_member(tls, managers, |channel| async move {
+        DispatcherClient::new(channel).find_data_holder(request.clone()).await
     })
     .await
 }

@@ -10,6 +10,7 @@ mod checks;
 mod cluster_backup;
 mod cluster_link;
 mod copies;
+mod data_holders;
 mod data_path;
 mod disk_space;
 mod enter;

@@ -51,6 +51,7 @@ const RPCS: &[(Access, &str, &[&str])] = &[
             "Managers",
             "FindNetwork",
             "FindVolumeUsers",
+            "FindDataHolder",
             "ConnectTask",
             "DisconnectTask",
             "SetGuest",

@@ -116,6 +116,7 @@ impl Node {
     ) -> Result<(Arc<Self>, NodeTasks)> {
         let machine = HostInfo::read();
         let status = Arc::new(StatusWatch::default());
+        runtime.set_remote_holders(status.clone());
         let peers = Arc::new(Peers::new(status.clone()).with_tunnel(Arc::new(network.clone())));
         let attacher = Arc::new(NetworkAttacher::new(network.clone(), status.clone(), ids.clone()));
         let volumes = Arc::new(VolumeService::new(runtime.clone(), Arc::clone(&peers)));

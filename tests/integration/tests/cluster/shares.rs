@@ -197,6 +197,22 @@ fn an_unknown_task_without_a_record_keeps_a_task_on_another_node_waiting() {
 }
 
 #[test]
+fn removing_a_service_stops_its_unknown_task_on_a_reverted_manager() {
+    let (lab, share) = lab_with_share();
+    let manager = lab.host(1);
+    deploy_writer(&lab, "db", "h1");
+    await_writer(&share, 1);
+    revert_after(manager, || {
+        manager.run("service restart -q shop_db").unwrap();
+        await_writer(&share, 2);
+    });
+
+    await_text(manager, "status", "no record of tasks of shop_db on h1");
+    manager.run("service rm shop_db").unwrap();
+    eventually("no container", LONG, || Ok(manager.run("ps -q")?.is_empty())).unwrap();
+}
+
+#[test]
 fn a_renamed_service_is_not_adopted_beside_its_old_self() {
     let (lab, share) = lab_with_share();
     let manager = lab.host(1);
@@ -237,4 +253,80 @@ fn a_task_keeps_waiting_while_a_project_on_another_node_restarts_its_container()
     await_writer(&share, 2);
     worker.run(&format!("{compose} down")).unwrap();
     await_writer(&share, 3);
+}
+
+#[test]
+fn a_project_does_not_start_beside_a_task_on_another_node() {
+    let (lab, share) = lab_with_share();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    deploy_writer(&lab, "db", "h1");
+    await_writer(&share, 1);
+
+    let compose = format!("compose -p dev -f {}", lab.folder().join("stack.yml").display());
+    for command in [format!("{compose} up -d"), "start dev-db-1".to_owned()] {
+        let refused = worker.attempt(&command).unwrap();
+        assert!(
+            refused.code != 0 && refused.err.contains("held by container shop_db.1"),
+            "{refused:?}"
+        );
+    }
+
+    // The removed task keeps writing for a second.
+    manager.run("service rm shop_db").unwrap();
+    worker.run("start dev-db-1").unwrap();
+    await_writer(&share, 2);
+}
+
+#[test]
+fn without_managers_a_project_starts_on_a_local_disk_and_status_names_both_writers() {
+    let (lab, share) = lab_with_share();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    deploy_writer(&lab, "db", "h1");
+    await_writer(&share, 1);
+
+    manager.stop().unwrap();
+    let compose = format!("compose -p dev -f {}", lab.folder().join("stack.yml").display());
+    worker.run(&format!("{compose} up -d")).unwrap();
+    manager.start().unwrap();
+    await_text(manager, "status", "which container dev-db-1 on node h2 has too");
+}
+
+#[test]
+fn a_task_waits_for_the_grace_period_of_one_whose_running_node_was_removed() {
+    let (lab, share) = lab_with_share();
+    let manager = lab.host(1);
+    manager.run("node update --availability pause h1").unwrap();
+    let words = format!(
+        "service create -d --name db --no-resolve-image --restart-delay 0s --stop-grace-period 2s \
+         --label shoal.follow-volume=off --mount type=bind,source={},target=/data",
+        share.display()
+    );
+    let rest = [MACHINE_MOUNT, MACHINE_IMAGE, "/bin/bash", "-c", WRITER];
+    manager.shoal(&words.split(' ').chain(rest).collect::<Vec<_>>()).unwrap().ok().unwrap();
+    await_writer(&share, 1);
+
+    manager.run("node update --availability active h1").unwrap();
+    manager.run("node rm --force h2").unwrap();
+    await_writer(&share, 2);
+}
+
+#[test]
+fn a_reverted_manager_also_waits_for_a_node_that_was_down_at_the_time() {
+    let (lab, share) = lab_with_share();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    deploy_writer(&lab, "db", "h1");
+    await_writer(&share, 1);
+    worker.kill().unwrap();
+    await_text(manager, "node ls", "Down");
+    revert_after(manager, || {
+        worker.start().unwrap();
+        deploy_writer(&lab, "db", "h2");
+        await_writer(&share, 2);
+        worker.freeze().unwrap();
+    });
+
+    await_text(manager, "service ps --no-trunc shop_db", "waiting for node h2 to reconnect");
+    worker.thaw().unwrap();
+    await_text(manager, "status", "service shop_db cannot start a task");
+    await_writer(&share, 2);
 }

@@ -141,3 +141,26 @@ fn volumes_stay_with_their_slots_through_drains_losses_and_removals() {
     run(manager, "volume start db --accept-loss");
     eventually("an empty start", LONG, || Ok(starts(1, "db") == 1)).unwrap();
 }
+
+#[test]
+fn a_new_service_starts_where_its_directory_already_has_files() {
+    let lab = lab();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    let [data, own] = ["data", "own"].map(|it| lab.folder().join(it));
+    [&data, &own].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
+    fs::write(data.join(".gitkeep"), "").unwrap();
+    fs::write(own.join("starts"), "compose\n").unwrap();
+    // Only the worker has the files at that path.
+    let script = format!(r#"mount --bind {} {} && exec "$@""#, own.display(), data.display());
+    worker.stop().unwrap();
+    worker.set_wrapper_command(&["unshare", "-m", "sh", "-c", &script, "sh"]);
+    worker.start().unwrap();
+    create_on_worker(manager, "--name busy --mount type=tmpfs,target=/data");
+
+    let options = format!("--name db --mount type=bind,source={},target=/data", data.display());
+    let refused = create(manager, &format!("{options} --constraint node.role==manager"));
+    assert_fails(&refused, &["h2 has files in", "shoal.leave-data"]);
+    create(manager, &options).ok().unwrap();
+    assert_eq!(running(manager, "db", "Node"), "h2");
+    assert!(!data.join("starts").exists());
+}

@@ -220,14 +220,23 @@ fn forced_info(form: v1::ForcedCluster) -> Result<types::ForcedInfo, Fault> {
 
 /// Returns `None` if there are none, because release 0.5 refuses even an empty unknown field.
 fn removals_to_wire(removals: &types::Removals) -> Option<v1::Removals> {
+    let node = |(id, at): &(types::NodeId, base::Timestamp)| v1::RemovedNode {
+        id: crate::id_bytes(id.0),
+        at: at.0,
+    };
     (*removals != types::Removals::default()).then(|| v1::Removals {
+        nodes: removals.nodes.iter().map(node).collect(),
         tasks: removals.tasks.iter().map(|task| crate::id_bytes(task.0)).collect(),
         services: removals.services.iter().map(|service| crate::id_bytes(service.0)).collect(),
     })
 }
 
 fn removals(form: &v1::Removals) -> Result<types::Removals, Fault> {
+    let node = |form: &v1::RemovedNode| {
+        Ok((crate::id(&form.id, "cluster.removals.nodes")?, base::Timestamp(form.at)))
+    };
     Ok(types::Removals {
+        nodes: form.nodes.iter().map(node).collect::<Result<_, Fault>>()?,
         tasks: super::ids(&form.tasks, "cluster.removals.tasks")?.into(),
         services: super::ids(&form.services, "cluster.removals.services")?.into(),
     })

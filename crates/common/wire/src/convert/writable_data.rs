@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use types::writable_data::{
-    Audience, Claim, DataName, DataSharing, OwnTasks, Sharing, SharingOrigin, UnknownWriter,
-    Writer, WriterGroup,
+    Audience, Claim, DataName, DataSharing, OwnTasks, Sharing, SharingOrigin, StartingWriter,
+    UnknownWriter, Writer, WriterGroup,
 };
 use types::{Fault, NodeId};
 
@@ -138,6 +138,21 @@ impl TryFrom<v1::UnknownWriter> for UnknownWriter {
             sharing: form.sharing.unwrap_or_default().try_into()?,
             is_leaving: form.is_leaving,
         })
+    }
+}
+
+impl From<&StartingWriter> for v1::StartingWriter {
+    fn from(starting: &StartingWriter) -> Self {
+        Self { writer: Some((&starting.writer).into()), is_on_share: starting.is_on_share }
+    }
+}
+
+impl TryFrom<v1::StartingWriter> for StartingWriter {
+    type Error = Fault;
+
+    fn try_from(form: v1::StartingWriter) -> Result<Self, Fault> {
+        let writer = required(form.writer, "writer")?.try_into()?;
+        Ok(Self { writer, is_on_share: form.is_on_share })
     }
 }
 

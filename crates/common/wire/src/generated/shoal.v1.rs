@@ -1925,12 +1925,21 @@ pub struct ForcedCluster {
     pub awaited: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Deleted objects whose containers may still be running, oldest first.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Removals {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub tasks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<RemovedNode>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedNode {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FloatingIp {
@@ -3226,6 +3235,29 @@ pub struct VolumeUsers {
     #[prost(string, repeated, tag = "2")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StartingWriters {
+    #[prost(message, repeated, tag = "1")]
+    pub writers: ::prost::alloc::vec::Vec<StartingWriter>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartingWriter {
+    #[prost(message, optional, tag = "1")]
+    pub writer: ::core::option::Option<UnknownWriter>,
+    #[prost(bool, tag = "2")]
+    pub is_on_share: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FoundDataHolder {
+    /// empty if there is none
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// the index in the request
+    #[prost(uint32, tag = "2")]
+    pub writer: u32,
+    #[prost(bool, tag = "3")]
+    pub is_leaving: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindNetworkRequest {
     #[prost(string, tag = "1")]
@@ -4363,6 +4395,32 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "FindVolumeUsers"));
             self.inner.unary(req, path, codec).await
         }
+        /// Names a writer on another node that a starting standalone container must not run beside. If
+        /// there is none, it returns once the container's own report is stored.
+        pub async fn find_data_holder(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartingWriters>,
+        ) -> std::result::Result<
+            tonic::Response<super::FoundDataHolder>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/FindDataHolder",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "FindDataHolder"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lines of a log subscription, pushed by a node.
         pub async fn publish_logs(
             &mut self,
@@ -4463,6 +4521,12 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::VolumeUsers>,
         ) -> std::result::Result<tonic::Response<super::VolumeUsers>, tonic::Status>;
+        /// Names a writer on another node that a starting standalone container must not run beside. If
+        /// there is none, it returns once the container's own report is stored.
+        async fn find_data_holder(
+            &self,
+            request: tonic::Request<super::StartingWriters>,
+        ) -> std::result::Result<tonic::Response<super::FoundDataHolder>, tonic::Status>;
         /// Lines of a log subscription, pushed by a node.
         async fn publish_logs(
             &self,
@@ -4931,6 +4995,51 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FindVolumeUsersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/FindDataHolder" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindDataHolderSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::StartingWriters>
+                    for FindDataHolderSvc<T> {
+                        type Response = super::FoundDataHolder;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StartingWriters>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::find_data_holder(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindDataHolderSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed};
+use local_volumes::host_directory;
 use serde::Deserialize;
 use shim::files;
 use shim::launch::LaunchRecord;
 use shim::oci::Mount;
-use types::Labels;
-use types::writable_data::DataName;
+use types::writable_data::{Claim, DataName, UnknownWriter};
+use types::{Labels, TaskId};
 
 use crate::Inner;
 use crate::container::Container;
@@ -35,6 +36,17 @@ pub(super) enum DataId {
     },
 }
 
+/// Whether other nodes can write to the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// It is a volume in the node's own directory.
+    Node,
+    /// It is on a local disk, which the host may export, or only a plugin knows where it is.
+    Unknown,
+    /// It is on any file system that isn't known to be local.
+    Share,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct DataMount {
     /// The volume's name or the path, as the container's spec has it.
@@ -42,12 +54,23 @@ pub(super) struct DataMount {
     pub(super) name: DataName,
     pub(super) ids: Vec<DataId>,
     pub(super) volume_labels: Labels,
+    pub(super) reach: Reach,
     /// `None` for a plugin's volume, which is only mounted during a run.
     directory: Option<PathBuf>,
 }
 
 impl DataMount {
-    pub(super) fn names(&self) -> impl Iterator<Item = &DataName> {
+    /// How the managers see a container with this claim and name that has the mount.
+    pub(super) fn writers(
+        &self,
+        claim: &Claim,
+        container: (&str, Option<TaskId>),
+    ) -> impl Iterator<Item = UnknownWriter> {
+        let names = self.names().cloned();
+        names.filter_map(move |data| UnknownWriter::of_claim(claim, container, &self.source, data))
+    }
+
+    fn names(&self) -> impl Iterator<Item = &DataName> {
         self.ids.iter().filter_map(|id| match id {
             DataId::Name(name) => Some(name),
             DataId::Inode { .. } => None,
@@ -75,13 +98,25 @@ pub(super) async fn find(
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Adds the directory's inode. Returns `None` for a file, a socket or a missing path.
+/// Adds the directory's inode, and checks for a local disk. Returns `None` for a file, a socket or a missing path.
 async fn identify(mut mount: DataMount) -> Option<DataMount> {
     let Some(path) = mount.directory.clone() else { return Some(mount) };
-    let lookup = tokio::task::spawn_blocking(move || std::fs::metadata(path));
+    let host_path = mount.names().find_map(|name| match name {
+        DataName::Directory(path) => Some(PathBuf::from(path)),
+        _ => None,
+    });
+    let lookup = tokio::task::spawn_blocking(move || {
+        let local = host_path.and_then(|path| host_directory::identify(&path).ok()?);
+        std::fs::metadata(path).map(|found| (found, local.is_some()))
+    });
     match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
-        Ok(Ok(Ok(found))) if !found.is_dir() => return None,
-        Ok(Ok(Ok(it))) => mount.ids.push(DataId::Inode { device: it.dev(), inode: it.ino() }),
+        Ok(Ok(Ok((found, _)))) if !found.is_dir() => return None,
+        Ok(Ok(Ok((found, is_local)))) => {
+            mount.ids.push(DataId::Inode { device: found.dev(), inode: found.ino() });
+            if is_local {
+                mount.reach = Reach::Unknown;
+            }
+        }
         Ok(Ok(Err(error))) if error.kind() == std::io::ErrorKind::NotFound => {
             // The shim may still create a volume's subpath, when it fills the volume.
             return matches!(mount.name, DataName::Volume(_)).then_some(mount);
@@ -130,7 +165,9 @@ fn data_at(inner: &Inner, path: &Path, subpath: &Path) -> Result<Option<DataMoun
         let source = path.display().to_string();
         let name = DataName::Directory(base::path::clean(&source));
         let ids = vec![DataId::Name(name.clone())];
-        return Ok(Some(DataMount { source, name, ids, volume_labels: Labels::new(), directory }));
+        let volume_labels = Labels::new();
+        let reach = Reach::Share;
+        return Ok(Some(DataMount { source, name, ids, volume_labels, reach, directory }));
     };
 
     let is_local = volume.driver.is_empty();
@@ -140,7 +177,13 @@ fn data_at(inner: &Inner, path: &Path, subpath: &Path) -> Result<Option<DataMoun
     let subpath = subpath.to_string_lossy();
     let name = DataName::of_volume(&volume.name, &subpath);
     let behind = DataName::behind_volume(&volume.options, &subpath).filter(|_| is_local);
+    let reach = match behind {
+        Some(_) => Reach::Share,
+        None if is_local => Reach::Node,
+        None => Reach::Unknown,
+    };
     Ok(Some(DataMount {
+        reach,
         ids: [name.clone()].into_iter().chain(behind).map(DataId::Name).collect(),
         source: volume.name,
         name,

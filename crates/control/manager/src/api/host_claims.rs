@@ -35,12 +35,12 @@ impl ClusterRequest {
         &self,
         id: Option<ServiceId>,
         spec: &ServiceSpec,
-        change: Change,
+        changes: Vec<Change>,
     ) -> Result<Vec<String>, Fault> {
         let wanted = self.locks_needed(id, spec);
         if wanted.is_empty() {
             let warnings = self.check_routes(id, spec)?;
-            return self.write(vec![change]).await.map(|()| warnings);
+            return self.write(changes).await.map(|()| warnings);
         }
 
         let locks = self.lock_hosts(wanted).await?;
@@ -54,7 +54,7 @@ impl ClusterRequest {
         };
         let writing = tokio::spawn(async move {
             let _locks = locks;
-            request.write(vec![change]).await
+            request.write(changes).await
         });
         let stopped = |_| Fault::new(ErrorCode::Internal, "the write stopped unexpectedly");
         writing.await.map_err(stopped)?.map(|()| warnings)

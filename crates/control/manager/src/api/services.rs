@@ -2,27 +2,31 @@
 //!
 //! The store rejects an update based on a stale version. Retrying is up to the user.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dispatch::ReachabilityProblems;
-use state::{Change, Snapshot};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
 use types::{
-    ErrorCode, Fault, FaultCause, NetworkId, PortProtocol, Rebalance, Service, ServiceId,
+    ErrorCode, Fault, FaultCause, NetworkId, PortProtocol, Rebalance, Record, Service, ServiceId,
     ServiceMode, ServiceSpec, Task, TaskState, limits,
 };
+use volumes::FoundDirectories;
 
 use super::{ClusterRequest, find};
 
 impl ClusterRequest {
     /// Returns the new service's ID.
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, Fault> {
-        self.create_service_with_warnings(spec).await.map(|(id, _)| id)
+        self.create_service_near(spec, &FoundDirectories::new()).await.map(|(id, _)| id)
     }
 
-    /// Like [`Self::create_service`], and also returns the warnings about the service's routes.
-    pub async fn create_service_with_warnings(
+    /// Like [`Self::create_service`], and starts the service where its host directories have files.
+    /// Also returns the warnings about its routes.
+    pub async fn create_service_near(
         &self,
         spec: ServiceSpec,
+        found: &FoundDirectories,
     ) -> Result<(ServiceId, Vec<String>), Fault> {
         let spec = Arc::new(self.with_sharing(validated(&self.view, spec, None)?));
         spec.validate_delivery(None)?;
@@ -30,8 +34,34 @@ impl ClusterRequest {
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
         // Errors about routes name other services, so permissions are checked first.
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        let warnings = self.write_service(None, &spec, change).await?;
+        let binding = self.bind_found_directories(ServiceId(id), &change, found)?;
+        let changes = [change].into_iter().chain(binding).collect();
+        let warnings = self.write_service(None, &spec, changes).await?;
         Ok((ServiceId(id), warnings))
+    }
+
+    /// `creation` is tried out first, because only a stored service knows which nodes it may use.
+    fn bind_found_directories(
+        &self,
+        id: ServiceId,
+        creation: &Change,
+        found: &FoundDirectories,
+    ) -> Result<Option<Change>, Fault> {
+        if found.values().all(BTreeMap::is_empty) {
+            return Ok(None);
+        }
+        let mut trial = self.view.clone();
+        let sets = vec![ChangeSet::one(ChangeAuthor::Api, creation.clone())];
+        trial.apply_proposal(
+            trial.index() + 1,
+            &Proposal::new(trial.time(), sets),
+            &mut Vec::new(),
+        );
+
+        // The real write reports why the service can't be created.
+        let Some(service) = trial.service(id) else { return Ok(None) };
+        let record = volumes::bind_found_directories(&trial, service, found)?;
+        Ok(record.map(|record| Change::SetRecord(Arc::new(Record::SlotData(record)))))
     }
 
     /// Replaces a service's spec; `expect` is the version that the user has seen.
@@ -62,7 +92,7 @@ impl ClusterRequest {
         let spec = Arc::new(spec);
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        self.write_service(Some(id), &spec, change).await.map(drop)
+        self.write_service(Some(id), &spec, vec![change]).await.map(drop)
     }
 
     /// A trial stores nothing, so it keeps the declarations that its check needs at any level.

@@ -45,6 +45,7 @@ impl Dispatcher {
         let TickEffects { should_judge, unrenewed, needs_keep_alive } =
             self.liveness.tick(&self.view, self.clock.monotonic());
         self.flush_if_suspects_are_stale();
+        self.expire_roll_call();
         if should_judge && !self.awaits_upgrade {
             self.judge_silent_nodes();
         }

@@ -7,7 +7,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::Millis;
 use dispatch::roll_call;
+use interfaces::Clock;
 use prost::Message as _;
 use state::{Change, ChangeSet, Snapshot};
 use types::writable_data::UnknownWriter;
@@ -50,6 +52,17 @@ impl Dispatcher {
             || !self.unstored_writers.is_empty() && self.view.supports(Feature::DataSharing)
     }
 
+    /// Ends the wait for nodes that are down, which no change to the state does.
+    pub(super) fn expire_roll_call(&mut self) {
+        if !self.tasks.unheard.is_empty() && self.term_age() >= roll_call::DOWN_NODE_WAIT {
+            self.flush_soon();
+        }
+    }
+
+    fn term_age(&self) -> Millis {
+        Millis(self.clock.monotonic().0.saturating_sub(self.handle.elected_at.borrow().0))
+    }
+
     /// Appends the reports that the store lacks, and strikes the other nodes off the roll call.
     pub(super) fn record_writers(&mut self, view: &Snapshot, change_sets: &mut Vec<ChangeSet>) {
         if !view.supports(Feature::DataSharing) {
@@ -77,8 +90,12 @@ impl Dispatcher {
         let recorded = view.cluster().into_iter().flat_map(|it| it.unknown_writers.keys());
         recorded.filter(|id| view.node(**id).is_none()).for_each(|id| record(*id, &[]));
 
+        let elapsed = self.term_age();
         let is_unheard = |id: &NodeId| {
-            !heard.contains(id) && view.node(*id).is_some_and(|node| roll_call::is_expected(node))
+            // A node that has just connected is still down in the state.
+            let is_expected =
+                |node| self.sessions.contains_key(id) || roll_call::is_expected(node, elapsed);
+            !heard.contains(id) && view.node(*id).is_some_and(|node| is_expected(node))
         };
         if !self.tasks.unheard.iter().all(is_unheard) {
             self.set_unheard(self.tasks.unheard.iter().copied().filter(is_unheard).collect());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use state::{Change, ChangeAuthor, Snapshot};
 use testkit::{apply, fixture, node_id};
-use types::writable_data::{DataName, Sharing, UnknownWriter, Writer, WriterGroup};
+use types::writable_data::{DataName, Sharing, StartingWriter, UnknownWriter, Writer, WriterGroup};
 use types::{ConditionCode, NodeCondition, NodeState, NodeStatus, TaskId};
 
 use super::shares::{cluster, plan_without, strangers};
@@ -85,4 +85,31 @@ fn only_a_task_whose_data_may_be_in_use_waits_for_a_node_that_is_unheard_or_ahea
         assert!(wait(&view, &[]).contains("node a, which has seen changes"), "{state:?}");
     }
     assert_eq!(wait(&view.forced(node_id("b"), view.index(), view.time()), &[]), "");
+}
+
+#[test]
+fn a_starting_container_finds_the_writers_on_other_nodes() {
+    use types::writable_data::Conflict::{Leaving, Undeclared};
+
+    let mut writer = UnknownWriter { task: None, ..task_of("db") };
+    writer.writer.group = Some(WriterGroup::Project("dev".into()));
+    let conflict = |view: &Snapshot, is_on_share| {
+        let starting = StartingWriter { writer: writer.clone(), is_on_share };
+        view.remote_holder(node_id("b"), &starting).map(|holder| holder.conflict)
+    };
+
+    for (task, expected) in [
+        ("@a running", Some(Undeclared)),
+        ("@a assigned", Some(Undeclared)),
+        ("@a running desired=shutdown", Some(Leaving)),
+        ("@a ready desired=ready", None),
+        ("@a failed", None),
+        ("@b running", None),
+    ] {
+        let view = strangers(&format!("service web SHARE\nservice db\ntask web.1 {task}"));
+        assert_eq!(conflict(&view, false), expected, "{task}");
+    }
+
+    let twin = reporting(&with_service("replicas=1"), "a", writer.clone());
+    assert_eq!([conflict(&twin, false), conflict(&twin, true)], [None, Some(Undeclared)]);
 }

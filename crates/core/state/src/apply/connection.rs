@@ -111,7 +111,7 @@ impl Snapshot {
     }
 
     /// `web.1.<id>`, as its node calls it.
-    fn container_name(&self, task: &Task) -> String {
+    pub(crate) fn container_name(&self, task: &Task) -> String {
         let service = self
             .service(task.service)
             .map_or_else(|| task.service.to_string(), |service| service.spec.name.clone());

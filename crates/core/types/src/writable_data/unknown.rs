@@ -16,6 +16,14 @@ pub struct UnknownWriter {
     pub is_leaving: bool,
 }
 
+/// A standalone container that is about to write to data which other nodes may reach too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StartingWriter {
+    pub writer: UnknownWriter,
+    /// The data isn't on one of the node's disks. If it is, the node may still export it.
+    pub is_on_share: bool,
+}
+
 impl UnknownWriter {
     /// Describes the container with this claim, which has `data` through the mount `source`.
     /// Returns `None` for a standalone container that shares the data with every task.

@@ -49,6 +49,7 @@ const MESSAGES: &[(&str, Attack)] = &[
     ("Managers", |scene| managers(scene).boxed_local()),
     ("FindNetwork", |scene| find_network(scene).boxed_local()),
     ("FindVolumeUsers", |scene| find_volume_users(scene).boxed_local()),
+    ("FindDataHolder", |scene| find_data_holder(scene).boxed_local()),
     ("ConnectTask", |scene| connect_task(scene).boxed_local()),
     ("DisconnectTask", |scene| disconnect_task(scene).boxed_local()),
     ("SetGuest", |scene| set_guest(scene).boxed_local()),
@@ -318,6 +319,15 @@ async fn find_volume_users(scene: &mut Scene) {
     assert_eq!(found.into_inner(), v1::VolumeUsers::default());
     let too_many = ask(types::limits::VOLUME_USERS_ASKED_MAX + 1);
     scene.attacker.client().find_volume_users(too_many).await.unwrap_err();
+}
+
+async fn find_data_holder(scene: &mut Scene) {
+    let ask = |count| v1::StartingWriters { writers: vec![v1::StartingWriter::default(); count] };
+    let found = scene.attacker.client().find_data_holder(ask(0)).await.unwrap();
+    assert_eq!(found.into_inner(), v1::FoundDataHolder::default());
+    for count in [1, types::limits::UNKNOWN_WRITERS_PER_NODE_MAX + 1] {
+        scene.attacker.client().find_data_holder(ask(count)).await.unwrap_err();
+    }
 }
 
 async fn connect_task(scene: &mut Scene) {

@@ -115,7 +115,8 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let mut writers = manager::api::writer_warnings(&cluster.view, &spec);
     writers.extend(cluster.check_service_data(&spec).await?);
 
-    let (id, routes) = cluster.create_service_with_warnings(spec.clone()).await?;
+    let found = crate::routes::host_directories::find(&cluster, &spec).await?;
+    let (id, routes) = cluster.create_service_near(spec.clone(), &found).await?;
     let notes = adapted.into_iter().chain(source).chain(routes).chain(writers);
     let warnings = warnings(&spec, notes.chain(monitor_warning(&spec, None)).collect());
     Ok(docker_api::created(&Created { id: id.to_string(), warnings }))

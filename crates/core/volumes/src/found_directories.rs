@@ -1,0 +1,90 @@
+//! Brings a new service to the host directories that have files from before its first task.
+//!
+//! For example, a Compose project has kept its database in `./pgdata` on the manager. The stack
+//! that replaces it starts there, and is refused if its constraints exclude that node. If every
+//! node that it may use has files at the path, it runs anywhere.
+
+use std::collections::BTreeMap;
+
+use base::{Timestamp, path};
+use state::Snapshot;
+use types::labels::LEAVE_DATA;
+use types::slot_data::{Binding, Data, SlotData, WRITTEN_BINDINGS_MAX};
+use types::writable_data::DataName;
+use types::{ErrorCode, Fault, Feature, NodeId, Service, ServiceMode, ServiceSpec};
+
+/// For each node that has responded, the paths that have files on a local disk, and when each of
+/// those directories was last changed.
+pub type FoundDirectories = BTreeMap<NodeId, BTreeMap<String, Timestamp>>;
+
+/// The paths of a new service that the nodes have to be asked about, because no record or other
+/// service says whose they are.
+#[must_use]
+pub fn unclaimed_directories(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
+    let is_single = matches!(spec.mode, ServiceMode::Replicated(0 | 1));
+    if !is_single || view.node_count() == 1 || !view.supports(Feature::SlotData) {
+        return Vec::new();
+    }
+
+    let is_claimed = |path: &String| {
+        let name = DataName::Directory(path.clone());
+        let mut users = view.services_mounting(&name).into_iter().filter_map(|id| view.service(id));
+        users.any(|service| service.spec.mount_writing_to(&name).is_some())
+            || view.slot_records().flat_map(SlotData::all).any(|it| it.data.name() == path)
+    };
+    let paths = spec.followed_directories(&spec.task.container, 1).map(|(path, _)| path);
+    paths.filter(|it| !spec.may_leave(it) && !is_claimed(it)).take(WRITTEN_BINDINGS_MAX).collect()
+}
+
+/// Returns the record that keeps the service's first task with the files. `view` has the service.
+///
+/// # Errors
+/// When only nodes that the service can't use have files in one of its directories.
+pub fn bind_found_directories(
+    view: &Snapshot,
+    service: &Service,
+    found: &FoundDirectories,
+) -> Result<Option<SlotData>, Fault> {
+    let spec = &service.spec;
+    let (excluded, allowed): (Vec<_>, Vec<_>) =
+        found.iter().partition(|(node, _)| view.excludes(service, **node));
+    let best = allowed.iter().max_by_key(|(_, paths)| (paths.len(), paths.values().max()));
+    let Some((best, _)) = best else { return Ok(None) };
+    // Data that the service already has takes precedence.
+    let node = view.first_anchor(service).map_or(**best, |anchor| anchor.node);
+
+    let name = spec.name.clone();
+    let stored = view.slot_data(&name, 1).cloned();
+    let mut record = stored.unwrap_or(SlotData { service: name, slot: 1, ..SlotData::default() });
+    let bound_before = record.bindings.len();
+    for (path, mount) in spec.followed_directories(&spec.task.container, 1) {
+        let has_files =
+            |(_, paths): &&(&NodeId, &BTreeMap<String, Timestamp>)| paths.contains_key(&path);
+        let target = path::clean(&mount.target);
+        let copies = allowed.iter().filter(has_files).count();
+        if let Some((other, _)) = excluded.iter().find(has_files).filter(|_| copies == 0) {
+            return Err(missed_directory(&spec.name, &path, &view.node_name(**other)));
+        }
+
+        let is_there = found.get(&node).is_some_and(|paths| paths.contains_key(&path));
+        if is_there
+            && copies < allowed.len()
+            && record.bindings.iter().all(|it| it.target != target)
+        {
+            let data = Data::Directory { node, path, identity: None };
+            record.bindings.push(Binding { target, data });
+        }
+    }
+    Ok((record.bindings.len() > bound_before).then_some(record))
+}
+
+fn missed_directory(service: &str, path: &str, node: &str) -> Fault {
+    let message = format!(
+        "service {service} would start on an empty directory, although {node} has files in {path}"
+    );
+    let hint = format!(
+        "to keep the data, let it run on {node}, or copy the directory first; to go on without it, \
+         add the service label {LEAVE_DATA}={path} (under deploy.labels in a stack file)"
+    );
+    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+}
