@@ -297,16 +297,18 @@ fn a_task_waits_for_the_grace_period_of_one_whose_running_node_was_removed() {
     let manager = lab.host(1);
     manager.run("node update --availability pause h1").unwrap();
     let words = format!(
-        "service create -d --name db --no-resolve-image --restart-delay 0s --stop-grace-period 2s \
+        "service create -d --name db --no-resolve-image --restart-delay 0s --stop-grace-period 3s \
          --label shoal.follow-volume=off --mount type=bind,source={},target=/data",
         share.display()
     );
-    let rest = [MACHINE_MOUNT, MACHINE_IMAGE, "/bin/bash", "-c", WRITER];
+    let stubborn = WRITER.replace("left=10", "");
+    let rest = [MACHINE_MOUNT, MACHINE_IMAGE, "/bin/bash", "-c", &stubborn];
     manager.shoal(&words.split(' ').chain(rest).collect::<Vec<_>>()).unwrap().ok().unwrap();
     await_writer(&share, 1);
 
     manager.run("node update --availability active h1").unwrap();
     manager.run("node rm --force h2").unwrap();
+    eventually("the exit", LONG, || Ok(lab.host(2).run("ps -q")?.is_empty())).unwrap();
     await_writer(&share, 2);
 }
 

@@ -491,14 +491,16 @@ impl LocalTask {
         now: Timestamp,
         log: &mut Happenings,
     ) -> bool {
-        // The agent finishes a stop before it asks for the next step.
-        if self.is_exiting() {
+        // The agent finishes a stop before it takes another step. One that has lost its records
+        // first reports why the container has to stop.
+        let step = decide_step(self.wanted, &self.status, &self.observation(now), now);
+        if self.is_exiting() && !matches!(step, TaskStep::Report(_)) {
             return false;
         }
 
         let awaits_port = self.status.stated_cause == Some(TaskCause::AwaitsPorts)
             && neighbors.ports == PortUse::Awaited;
-        let happening = match decide_step(self.wanted, &self.status, &self.observation(now), now) {
+        let happening = match step {
             TaskStep::Wait | TaskStep::Forget => return false,
             TaskStep::Report(status) => self.report(status),
             TaskStep::Prepare => match self.container {
