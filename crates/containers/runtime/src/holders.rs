@@ -197,8 +197,10 @@ impl DataHolders {
                     }
                     (table.claim_of(entry, &holder), holder.name(), task)
                 }
-                (None, Some(name)) => (Cow::Borrowed(&entry.labelled), name.clone(), None),
-                (None, None) => continue,
+                (None, Some(name)) if entry.is_cleared => {
+                    (Cow::Borrowed(&entry.labelled), name.clone(), None)
+                }
+                (None, _) => continue,
             };
 
             all.extend(entry.mounts.iter().flat_map(|it| it.writers(&claim, (&name, task))));

@@ -10,7 +10,7 @@ use base::Timestamp;
 use interfaces::runtime::{DirectoryUse, RuntimeError};
 use interfaces::runtime_errors::{blocking, io_failed};
 use local_volumes::host_directory;
-use types::slot_data::DirectoryId;
+use types::slot_data::{DirectoryId, FoundDirectory};
 
 use crate::{ContainerRuntime, Inner};
 
@@ -53,17 +53,18 @@ pub(crate) async fn examine(
 }
 
 impl ContainerRuntime {
-    /// When the directory was last changed, if it has files and could become a slot's data.
-    pub async fn last_change_of_files(
-        &self,
-        path: &str,
-    ) -> Result<Option<Timestamp>, RuntimeError> {
+    /// Returns `None` unless the path has files that could become a slot's data, or is a share.
+    pub async fn find_files(&self, path: &str) -> Result<Option<FoundDirectory>, RuntimeError> {
         let inner = Arc::clone(&self.inner);
         let look = move |path: &Path| {
-            if identify_now(&inner, path)?.is_none() || !host_directory::has_files(path)? {
+            if !host_directory::has_files(path)? {
                 return Ok(None);
             }
-            Ok(Some(Timestamp(path.metadata()?.mtime().max(0).unsigned_abs() * 1000)))
+            if host_directory::identify(path)?.is_none() {
+                return Ok(Some(FoundDirectory::Share));
+            }
+            let changed = path.metadata()?.mtime();
+            Ok(identify_now(&inner, path)?.map(|_| FoundDirectory::Local(changed)))
         };
         with_timeout(path, look).await
     }

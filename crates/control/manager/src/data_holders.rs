@@ -6,12 +6,16 @@
 
 use std::time::Duration;
 
-use interfaces::AnyStore;
+use base::Timestamp;
 use interfaces::store::Store;
+use interfaces::{AnyClock, AnyStore, Clock};
+use orchestrator::{has_unreported_writers, remote_holder};
 use state::Snapshot;
 use types::writable_data::{Conflict, StartingWriter};
 use types::{ErrorCode, Fault, Feature, NodeId, limits};
 use wire::v1;
+
+use crate::dispatcher::DispatcherHandle;
 
 const REPORT_POLL: Duration = Duration::from_millis(2);
 /// The node then sends its request again.
@@ -19,6 +23,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn find(
     store: &AnyStore,
+    clock: &AnyClock,
+    dispatcher: &DispatcherHandle,
     node: NodeId,
     request: v1::StartingWriters,
 ) -> Result<v1::FoundDataHolder, Fault> {
@@ -29,21 +35,34 @@ pub(crate) async fn find(
     let writers = request.writers.into_iter().map(StartingWriter::try_from);
     let writers = writers.collect::<Result<Vec<_>, Fault>>()?;
 
-    if let Some(found) = find_in(&store.snapshot(), node, &writers) {
+    if let Some(found) = find_in(&store.snapshot(), clock.now(), node, &writers) {
         return Ok(found);
     }
+    let is_on_share = writers.iter().any(|it| it.is_on_share);
+    let knows_all_writers = || {
+        let unheard = dispatcher.roll_call.borrow().unheard.clone();
+        let view = store.snapshot();
+        has_report(&view, node, &writers)
+            && !(is_on_share && has_unreported_writers(&view, &unheard))
+    };
     let reported = async {
-        while !has_report(&store.snapshot(), node, &writers) {
+        while !knows_all_writers() {
             tokio::time::sleep(REPORT_POLL).await;
         }
     };
-    let late = |_| Fault::new(ErrorCode::Unavailable, "this node's report isn't stored yet");
+    let late = |_| Fault::new(ErrorCode::Unavailable, "a node has yet to report its writers");
     tokio::time::timeout(REPORT_TIMEOUT, reported).await.map_err(late)?;
-    Ok(find_in(&store.snapshot(), node, &writers).unwrap_or_default())
+    Ok(find_in(&store.snapshot(), clock.now(), node, &writers).unwrap_or_default())
 }
 
-fn find_in(view: &Snapshot, node: NodeId, all: &[StartingWriter]) -> Option<v1::FoundDataHolder> {
-    let holders = (0..).zip(all).filter_map(|(i, it)| Some((i, view.remote_holder(node, it)?)));
+fn find_in(
+    view: &Snapshot,
+    now: Timestamp,
+    node: NodeId,
+    all: &[StartingWriter],
+) -> Option<v1::FoundDataHolder> {
+    let holders =
+        (0..).zip(all).filter_map(|(i, it)| Some((i, remote_holder(view, now, node, it)?)));
     let (writer, holder) = holders.max_by_key(|(_, holder)| holder.conflict)?;
     let is_leaving = holder.conflict == Conflict::Leaving;
     Some(v1::FoundDataHolder { name: holder.name, writer, is_leaving })

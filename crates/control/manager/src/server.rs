@@ -262,7 +262,15 @@ impl Dispatcher for DispatcherService {
         let node = self.caller(&request)?;
         let found = async {
             self.connections(node).check_leads()?;
-            crate::data_holders::find(&self.managers.store, node, request.into_inner()).await
+            let own = &self.managers;
+            crate::data_holders::find(
+                &own.store,
+                &own.clock,
+                &own.dispatcher,
+                node,
+                request.into_inner(),
+            )
+            .await
         };
         to_response(found.await)
     }

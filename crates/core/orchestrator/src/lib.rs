@@ -21,6 +21,7 @@ mod paused;
 mod preparation;
 mod reap;
 mod reason;
+mod remote_holders;
 mod respread;
 mod restart;
 mod scaling;
@@ -43,11 +44,12 @@ use state::{Decider, DecisionContext, Plan, ServiceClass, Snapshot, StateEvent};
 use types::ServiceId;
 
 pub use drain_and_rebalance::rebalance_moves;
+pub use remote_holders::{RemoteHolder, remote_holder, task_beside};
 pub use stack_rollback::{
     StackRollbackError, StackRollbackPlan, StackRollbackStep, VersionForgotten,
     left_by_unfinished_deploys, plan_stack_restore, plan_stack_rollback,
 };
-pub use unknown_writers::{StartHold, start_hold};
+pub use unknown_writers::{StartHold, has_unreported_writers, start_hold};
 pub use writer_warnings::writer_warnings;
 
 /// The decider for the tasks of each service.

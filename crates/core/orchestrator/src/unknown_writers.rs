@@ -8,7 +8,8 @@
 use std::collections::BTreeSet;
 
 use state::Snapshot;
-use types::writable_data::{OwnTasks, UnknownWriter, WritableData, Writer};
+use types::slot_data::Data;
+use types::writable_data::{DataName, OwnTasks, UnknownWriter, WritableData, Writer};
 use types::{ConditionCode, Node, NodeId, Service, Task, TaskState};
 
 use crate::single_writer::data_of;
@@ -76,7 +77,10 @@ fn wait_for<'a>(
     let mount = &candidate.template.spec.container.mounts[data.mount as usize];
     let may_run_beside = if writer.task.is_none() {
         // A node checks its own containers, and learns first that they have exited.
-        !data.may_span_nodes || candidate.node() == Some(node) || writer.shares_with(spec, mount)
+        !data.may_span_nodes
+            || candidate.node() == Some(node)
+            || writer.shares_with(spec, mount)
+            || candidate.task.is_some_and(|task| has_other_directory(view, task, writer))
     } else if writer.writer.name == Writer::of_service(spec).name {
         let is_replica = match spec.mode.is_global() {
             true => view
@@ -106,16 +110,8 @@ fn unreported_wait<'a>(
 ) -> Option<Wait<'a>> {
     let may_span_nodes = own.iter().any(|data| data.may_span_nodes);
     let may_meet = |node: NodeId| may_span_nodes || candidate.node() == Some(node);
-    // Its tasks may outlast its daemon, so only a later forced cluster ends the wait for a node
-    // that is down.
-    let is_overruled = |node: &Node| {
-        node.is_lost() && view.last_fork().is_some_and(|fork| fork.at >= node.status.since)
-    };
-    let mut ahead = view.nodes_with_conditions().filter(|node| {
-        node.status.has(ConditionCode::ManagersBehind) && !is_overruled(node) && may_meet(node.id)
-    });
-    if let Some(node) = ahead.next() {
-        return Some(Wait::NodeAhead(node.id));
+    if let Some(node) = nodes_ahead(view).find(|node| may_meet(*node)) {
+        return Some(Wait::NodeAhead(node));
     }
 
     let only = unheard.first().copied().filter(|_| unheard.len() == 1);
@@ -124,4 +120,31 @@ fn unreported_wait<'a>(
         false => candidate.node().is_some_and(|node| unheard.contains(&node)),
     };
     is_awaited.then_some(Wait::Unheard(only))
+}
+
+/// `true` if some node may have writers that the managers don't know.
+#[must_use]
+pub fn has_unreported_writers(view: &Snapshot, unheard: &BTreeSet<NodeId>) -> bool {
+    !unheard.is_empty() || nodes_ahead(view).next().is_some()
+}
+
+fn nodes_ahead(view: &Snapshot) -> impl Iterator<Item = NodeId> {
+    // Its tasks may outlast its daemon, so only a later forced cluster ends the wait for a node
+    // that is down.
+    let is_overruled = |node: &Node| {
+        node.is_lost() && view.last_fork().is_some_and(|fork| fork.at >= node.status.since)
+    };
+    let nodes = view.nodes_with_conditions().filter(move |node| !is_overruled(node));
+    nodes.filter(|node| node.status.has(ConditionCode::ManagersBehind)).map(|node| node.id)
+}
+
+/// `true` if the task's slot and the writer have the same path, but each on its own local disk.
+pub(crate) fn has_other_directory(view: &Snapshot, task: &Task, writer: &UnknownWriter) -> bool {
+    let (DataName::Directory(shared), Some(theirs)) = (&writer.data, writer.local_directory) else {
+        return false;
+    };
+    view.bindings_of(task).iter().any(|binding| match &binding.data {
+        Data::Directory { path, identity: Some(own), .. } => path == shared && !own.matches(theirs),
+        _ => false,
+    })
 }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use state::Snapshot;
-use types::TaskState;
 use types::labels::SHARED_DATA;
 
 use crate::{Problem, ProblemKind, Subject};
@@ -15,8 +14,7 @@ pub(crate) fn find(view: &Snapshot) -> impl Iterator<Item = Problem> {
     let mut by_service = BTreeMap::new();
     for (node, writer) in view.live_unknown_writers().filter(|(_, it)| !it.is_leaving) {
         let Some(project) = writer.project() else { continue };
-        let mut tasks = view.tasks_in_conflict_with(node, writer);
-        let task = tasks.find(|it| it.is_active() && it.status.state == TaskState::Running);
+        let task = orchestrator::task_beside(view, node, writer);
         let Some(service) = task.and_then(|task| view.service(task.service)) else { continue };
 
         let name = &service.spec.name;

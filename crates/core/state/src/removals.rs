@@ -33,10 +33,7 @@ impl Snapshot {
     }
 
     pub(crate) fn remember_removed_service(&mut self, id: ServiceId) {
-        let has_unknown_tasks = self.live_unknown_writers().any(|(_, it)| it.task.is_some());
-        if has_unknown_tasks || self.last_fork().is_some() {
-            self.with_removals(|it| push(&mut it.services, id, limits::REMOVED_SERVICES_MAX));
-        }
+        self.with_removals(|it| push(&mut it.services, id, limits::REMOVED_SERVICES_MAX));
     }
 
     /// When the node was removed, if it was up then. It may still be stopping its tasks.

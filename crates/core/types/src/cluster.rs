@@ -163,7 +163,7 @@ pub struct ForcedInfo {
 pub struct Removals {
     /// Tasks that were deleted although their node had not reported their end.
     pub tasks: VecDeque<crate::TaskId>,
-    /// Services that may have had unknown tasks when they were removed.
+    /// Any of these may have had tasks that the managers have lost.
     pub services: VecDeque<crate::ServiceId>,
     /// Nodes that were removed while they were up, and when.
     pub nodes: VecDeque<(crate::NodeId, Timestamp)>,

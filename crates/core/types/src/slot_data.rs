@@ -6,6 +6,7 @@
 use std::fmt;
 
 use base::{Timestamp, path};
+use serde::{Deserialize, Serialize};
 
 use crate::labels::{FOLLOW_MOUNT_PREFIX, FOLLOW_VOLUME, LEAVE_DATA};
 use crate::volume_mounts::expand_source;
@@ -56,6 +57,15 @@ pub struct DirectoryId {
     pub file_system_id: u64,
     pub inode: u64,
     pub born_ns: u64,
+}
+
+/// A host directory that has files, although no task has written to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum FoundDirectory {
+    /// It isn't on a known local file system.
+    Share,
+    /// The time of the directory's last change, in seconds since 1970.
+    Local(i64),
 }
 
 impl DirectoryId {
@@ -219,6 +229,15 @@ impl ServiceSpec {
     pub(crate) fn follows_by_default(&self, mount: &Mount) -> bool {
         let value = mount.volume_labels().get(FOLLOW_VOLUME).or(self.labels.get(FOLLOW_VOLUME));
         value.is_none_or(|value| value != "off")
+    }
+
+    /// `true` if each replica keeps data of its own.
+    #[must_use]
+    pub fn has_data_named_after_slots(&self) -> bool {
+        self.task.container.mounts.iter().any(|mount| {
+            let [first, second] = [1, 2].map(|slot| expand_source(&mount.source, &self.name, slot));
+            mount.may_be_writable_data() && self.follows(mount) && first != second
+        })
     }
 
     /// The paths of the container's mounts that bind a slot to its node once they are written to.

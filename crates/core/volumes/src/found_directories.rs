@@ -6,16 +6,17 @@
 
 use std::collections::BTreeMap;
 
-use base::{Timestamp, path};
+use base::path;
 use state::Snapshot;
 use types::labels::LEAVE_DATA;
-use types::slot_data::{Binding, Data, SlotData, WRITTEN_BINDINGS_MAX};
+use types::slot_data::{Binding, Data, FoundDirectory, SlotData, WRITTEN_BINDINGS_MAX};
 use types::writable_data::DataName;
 use types::{ErrorCode, Fault, Feature, NodeId, Service, ServiceMode, ServiceSpec};
 
-/// For each node that has responded, the paths that have files on a local disk, and when each of
-/// those directories was last changed.
-pub type FoundDirectories = BTreeMap<NodeId, BTreeMap<String, Timestamp>>;
+use crate::records::allowed_nodes;
+
+/// For each node that has responded, the paths that have files.
+pub type FoundDirectories = BTreeMap<NodeId, BTreeMap<String, FoundDirectory>>;
 
 /// The paths of a new service that the nodes have to be asked about, because no record or other
 /// service says whose they are.
@@ -39,38 +40,40 @@ pub fn unclaimed_directories(view: &Snapshot, spec: &ServiceSpec) -> Vec<String>
 /// Returns the record that keeps the service's first task with the files. `view` has the service.
 ///
 /// # Errors
-/// When only nodes that the service can't use have files in one of its directories.
+/// When that task can't get the files of all of its directories.
 pub fn bind_found_directories(
     view: &Snapshot,
     service: &Service,
     found: &FoundDirectories,
 ) -> Result<Option<SlotData>, Fault> {
     let spec = &service.spec;
-    let (excluded, allowed): (Vec<_>, Vec<_>) =
-        found.iter().partition(|(node, _)| view.excludes(service, **node));
-    let best = allowed.iter().max_by_key(|(_, paths)| (paths.len(), paths.values().max()));
-    let Some((best, _)) = best else { return Ok(None) };
+    let is_up = |id: &NodeId| view.node(*id).is_some_and(|node| node.is_peer());
+    let allowed = Vec::from_iter(allowed_nodes(view, service).filter(is_up));
+    let files_at = |node: &NodeId, path: &str| found.get(node)?.get(path);
+    let rank = |node: &NodeId| found.get(node).map(|it| (it.len(), it.values().max()));
     // Data that the service already has takes precedence.
-    let node = view.first_anchor(service).map_or(**best, |anchor| anchor.node);
+    let anchor = view.first_anchor(service).map(|anchor| anchor.node);
+    let chosen = anchor.or_else(|| allowed.iter().copied().max_by_key(rank));
 
     let name = spec.name.clone();
     let stored = view.slot_data(&name, 1).cloned();
     let mut record = stored.unwrap_or(SlotData { service: name, slot: 1, ..SlotData::default() });
     let bound_before = record.bindings.len();
     for (path, mount) in spec.followed_directories(&spec.task.container, 1) {
-        let has_files =
-            |(_, paths): &&(&NodeId, &BTreeMap<String, Timestamp>)| paths.contains_key(&path);
         let target = path::clean(&mount.target);
-        let copies = allowed.iter().filter(has_files).count();
-        if let Some((other, _)) = excluded.iter().find(has_files).filter(|_| copies == 0) {
-            return Err(missed_directory(&spec.name, &path, &view.node_name(**other)));
+        let Some(owner) = found.keys().find(|node| files_at(node, &path).is_some()) else {
+            continue;
+        };
+        // A file server has on its own disk what the other nodes mount.
+        let is_share = found.keys().any(|it| files_at(it, &path) == Some(&FoundDirectory::Share));
+        if is_share || record.bindings.iter().any(|it| it.target == target) {
+            continue;
         }
 
-        let is_there = found.get(&node).is_some_and(|paths| paths.contains_key(&path));
-        if is_there
-            && copies < allowed.len()
-            && record.bindings.iter().all(|it| it.target != target)
-        {
+        let Some(node) = chosen.filter(|node| files_at(node, &path).is_some()) else {
+            return Err(missed_directory(&spec.name, &path, &view.node_name(*owner)));
+        };
+        if allowed.iter().any(|node| files_at(node, &path).is_none()) {
             let data = Data::Directory { node, path, identity: None };
             record.bindings.push(Binding { target, data });
         }

@@ -2,8 +2,8 @@
 
 use futures::future::BoxFuture;
 use interfaces::runtime::{DataHolder, RemoteHolders};
-use types::Fault;
 use types::writable_data::{Conflict, StartingWriter};
+use types::{ErrorCode, Fault, FaultCause};
 use wire::v1;
 
 use crate::{MembershipStatus, StatusWatch, leader_calls};
@@ -23,10 +23,10 @@ impl RemoteHolders for StatusWatch {
 
             let request = v1::StartingWriters { writers: writers.iter().map(Into::into).collect() };
             let found = match leader_calls::find_data_holder(&tls, &managers, &request).await {
-                Err(fault) if leader_calls::is_transient(&fault) => return Err(fault),
-                // The leader is of release 0.5, or has removed this node.
-                Err(_) => return Ok(None),
-                Ok(found) => found,
+                // A leader of release 0.5 doesn't have the call.
+                Err(fault) if fault.code == ErrorCode::Unimplemented => return Ok(None),
+                Err(fault) if fault.cause == FaultCause::NodeRemoved => return Ok(None),
+                other => other?,
             };
             let starting = writers.get(found.writer as usize).filter(|_| !found.name.is_empty());
             Ok(starting.map(|starting| DataHolder {

@@ -79,7 +79,7 @@ fn unreachable(address: &str, fault: &Fault) -> Fault {
     }
 }
 
-pub(crate) fn is_transient(fault: &Fault) -> bool {
+fn is_transient(fault: &Fault) -> bool {
     let lost = fault.cause == FaultCause::ConnectionLost;
     lost || matches!(fault.code, ErrorCode::Unavailable | ErrorCode::NoQuorum | ErrorCode::TimedOut)
 }

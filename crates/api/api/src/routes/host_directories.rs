@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::Timestamp;
+use access::AccessTarget;
 use docker_api::{ApiRequest, ApiResult, percent_encode};
 use futures::StreamExt;
 use manager::ClusterRequest;
 use manager::api::{FoundDirectories, unclaimed_directories};
-use types::slot_data::WRITTEN_BINDINGS_MAX;
-use types::{Fault, ServiceSpec};
+use types::slot_data::{FoundDirectory, WRITTEN_BINDINGS_MAX};
+use types::{Fault, Permission, ServiceSpec};
 
 use super::node_queries::ask_nodes;
 
@@ -19,19 +19,19 @@ pub(crate) async fn find(
     spec: &ServiceSpec,
 ) -> Result<FoundDirectories, Fault> {
     let paths = unclaimed_directories(&cluster.view, spec);
-    if paths.is_empty() {
+    // Only an administrator may mount host directories, so the creation is going to be refused.
+    let is_allowed = access::authorize(&cluster.caller, Permission::Admin, AccessTarget::None);
+    if paths.is_empty() || is_allowed.is_err() {
         return Ok(FoundDirectories::new());
     }
 
     let list = percent_encode(&serde_json::json!(paths).to_string());
     let query = format!("/shoal/node/directories?paths={list}");
-    let responses = ask_nodes::<BTreeMap<String, u64>>(cluster, "", query)?;
+    let responses = ask_nodes::<BTreeMap<String, FoundDirectory>>(cluster, "", query)?;
     let responses = responses.filter_map(|response| std::future::ready(response.ok()));
-    let asked_for = |changed: BTreeMap<String, u64>| {
-        let found = |path: &String| Some((path.clone(), Timestamp(*changed.get(path)?)));
-        paths.iter().filter_map(found).collect()
-    };
-    Ok(responses.map(|(node, changed)| (node, asked_for(changed))).collect().await)
+    let mut found: FoundDirectories = responses.collect().await;
+    found.values_mut().for_each(|own| own.retain(|path, _| paths.contains(path)));
+    Ok(found)
 }
 
 pub(crate) async fn with_files(node: Arc<node::Node>, request: ApiRequest) -> ApiResult {
@@ -43,8 +43,9 @@ pub(crate) async fn with_files(node: Arc<node::Node>, request: ApiRequest) -> Ap
 
     let mut found = BTreeMap::new();
     for path in paths {
-        let changed = node.runtime.last_change_of_files(&path).await;
-        found.extend(changed.ok().flatten().map(|changed| (path, changed.0)));
+        // Most paths are missing on some nodes, or are single files.
+        let files = node.runtime.find_files(&path).await.ok().flatten();
+        found.extend(files.map(|files| (path, files)));
     }
     Ok(docker_api::json(&found))
 }

@@ -107,7 +107,7 @@ fn data_name(form: Option<v1::DataName>) -> Result<DataName, Fault> {
 
 impl From<&UnknownWriter> for v1::UnknownWriter {
     fn from(unknown: &UnknownWriter) -> Self {
-        let UnknownWriter { container, task, writer, data, sharing, is_leaving } = unknown;
+        let UnknownWriter { container, task, writer, data, sharing, is_leaving, .. } = unknown;
         Self {
             data: Some(data.clone().into()),
             service: writer.name.clone(),
@@ -118,6 +118,7 @@ impl From<&UnknownWriter> for v1::UnknownWriter {
             task: task.map(|id| crate::id_bytes(id.0)).unwrap_or_default(),
             sharing: Some(sharing.into()),
             is_leaving: *is_leaving,
+            local_directory: unknown.local_directory.as_ref().map(Into::into),
         }
     }
 }
@@ -137,6 +138,7 @@ impl TryFrom<v1::UnknownWriter> for UnknownWriter {
             data: data_name(form.data)?,
             sharing: form.sharing.unwrap_or_default().try_into()?,
             is_leaving: form.is_leaving,
+            local_directory: form.local_directory.map(Into::into),
         })
     }
 }

@@ -1896,6 +1896,8 @@ pub struct UnknownWriter {
     pub sharing: ::core::option::Option<Sharing>,
     #[prost(bool, tag = "9")]
     pub is_leaving: bool,
+    #[prost(message, optional, tag = "10")]
+    pub local_directory: ::core::option::Option<DirectoryId>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataName {

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use shim::files;
 use shim::launch::LaunchRecord;
 use shim::oci::Mount;
+use types::slot_data::DirectoryId;
 use types::writable_data::{Claim, DataName, UnknownWriter};
 use types::{Labels, TaskId};
 
@@ -41,8 +42,9 @@ pub(super) enum DataId {
 pub(super) enum Reach {
     /// It is a volume in the node's own directory.
     Node,
-    /// It is on a local disk, which the host may export, or only a plugin knows where it is.
-    Unknown,
+    /// It is a directory on a local disk, which the host may export.
+    Disk(DirectoryId),
+    Plugin,
     /// It is on any file system that isn't known to be local.
     Share,
 }
@@ -67,7 +69,14 @@ impl DataMount {
         container: (&str, Option<TaskId>),
     ) -> impl Iterator<Item = UnknownWriter> {
         let names = self.names().cloned();
-        names.filter_map(move |data| UnknownWriter::of_claim(claim, container, &self.source, data))
+        let local_directory = match self.reach {
+            Reach::Disk(identity) => Some(identity),
+            Reach::Node | Reach::Plugin | Reach::Share => None,
+        };
+        names.filter_map(move |data| {
+            let writer = UnknownWriter::of_claim(claim, container, &self.source, data)?;
+            Some(UnknownWriter { local_directory, ..writer })
+        })
     }
 
     fn names(&self) -> impl Iterator<Item = &DataName> {
@@ -98,7 +107,8 @@ pub(super) async fn find(
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Adds the directory's inode, and checks for a local disk. Returns `None` for a file, a socket or a missing path.
+/// Adds the directory's inode, and checks for a local disk. Returns `None` for a file, a socket or a
+/// missing path.
 async fn identify(mut mount: DataMount) -> Option<DataMount> {
     let Some(path) = mount.directory.clone() else { return Some(mount) };
     let host_path = mount.names().find_map(|name| match name {
@@ -107,15 +117,13 @@ async fn identify(mut mount: DataMount) -> Option<DataMount> {
     });
     let lookup = tokio::task::spawn_blocking(move || {
         let local = host_path.and_then(|path| host_directory::identify(&path).ok()?);
-        std::fs::metadata(path).map(|found| (found, local.is_some()))
+        std::fs::metadata(path).map(|found| (found, local))
     });
     match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
         Ok(Ok(Ok((found, _)))) if !found.is_dir() => return None,
-        Ok(Ok(Ok((found, is_local)))) => {
+        Ok(Ok(Ok((found, local)))) => {
             mount.ids.push(DataId::Inode { device: found.dev(), inode: found.ino() });
-            if is_local {
-                mount.reach = Reach::Unknown;
-            }
+            mount.reach = local.map_or(mount.reach, Reach::Disk);
         }
         Ok(Ok(Err(error))) if error.kind() == std::io::ErrorKind::NotFound => {
             // The shim may still create a volume's subpath, when it fills the volume.
@@ -180,7 +188,7 @@ fn data_at(inner: &Inner, path: &Path, subpath: &Path) -> Result<Option<DataMoun
     let reach = match behind {
         Some(_) => Reach::Share,
         None if is_local => Reach::Node,
-        None => Reach::Unknown,
+        None => Reach::Plugin,
     };
     Ok(Some(DataMount {
         reach,

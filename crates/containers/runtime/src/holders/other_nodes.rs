@@ -18,9 +18,10 @@ use super::{Entry, Table};
 use crate::Inner;
 use crate::container::Container;
 
-/// How long to wait for a leader, if all data is on local disks and if some is on a share.
+/// How long to wait for a leader, if all data is on local disks and if some is on a share. The
+/// second outlasts the call's own retries, which end with a better reason.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(3);
-const SHARE_TIMEOUT: Duration = Duration::from_secs(20);
+const SHARE_TIMEOUT: Duration = Duration::from_secs(25);
 const LEAVING_POLL: Duration = Duration::from_millis(200);
 
 /// The reference is weak, because a member's state refers to the runtime.
@@ -33,21 +34,22 @@ impl OtherNodes {
     }
 
     async fn find(&self, writers: &[StartingWriter]) -> Result<Option<DataHolder>, RuntimeError> {
-        let Some(remote) = self.0.get().and_then(Weak::upgrade) else { return Ok(None) };
+        let remote = self.0.get().and_then(Weak::upgrade).filter(|_| !writers.is_empty());
+        let Some(remote) = remote else { return Ok(None) };
         let share = writers.iter().find(|it| it.is_on_share).map(|it| &it.writer.data);
         let timeout = if share.is_some() { SHARE_TIMEOUT } else { LOCAL_TIMEOUT };
 
-        match (tokio::time::timeout(timeout, remote.find_holder(writers)).await, share) {
-            (Ok(Ok(found)), _) => Ok(found),
-            (_, None) => Ok(None),
-            (_, Some(data)) => Err(refused(
-                "cannot start the container",
-                format!(
-                    "another node may be writing to {data}, and the managers are unreachable: try \
-                     again later, or share the data with the label {SHARED_DATA}=true"
-                ),
-            )),
-        }
+        let reason = match tokio::time::timeout(timeout, remote.find_holder(writers)).await {
+            Ok(Ok(found)) => return Ok(found),
+            Ok(Err(fault)) => fault.message,
+            Err(_) => "they haven't responded".to_owned(),
+        };
+        let Some(data) = share else { return Ok(None) };
+        let problem = format!(
+            "the managers can't tell whether another node writes to {data} ({reason}): try again \
+             later, or share the data with the label {SHARED_DATA}=true"
+        );
+        Err(refused("cannot start the container", problem))
     }
 }
 
@@ -76,11 +78,9 @@ impl Inner {
         deadline: Instant,
     ) -> Result<(), RuntimeError> {
         let writers = self.holders.table.lock().starting_writers(container);
-        if writers.is_empty() {
-            return Ok(());
+        if !writers.is_empty() {
+            self.holders.changes.send_replace(());
         }
-
-        self.holders.changes.send_replace(());
         while let Some(holder) = self.holders.remote.find(&writers).await? {
             if holder.conflict == Conflict::Undeclared || Instant::now() >= deadline {
                 return Err(RuntimeError::DataHeld(Box::new(holder)));

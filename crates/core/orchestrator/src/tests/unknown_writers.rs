@@ -24,6 +24,7 @@ fn task_of(service: &str) -> UnknownWriter {
         data: DataName::Directory("/mnt/db".into()),
         sharing: Sharing::default(),
         is_leaving: false,
+        local_directory: None,
     }
 }
 
@@ -95,18 +96,19 @@ fn a_starting_container_finds_the_writers_on_other_nodes() {
     writer.writer.group = Some(WriterGroup::Project("dev".into()));
     let conflict = |view: &Snapshot, is_on_share| {
         let starting = StartingWriter { writer: writer.clone(), is_on_share };
-        view.remote_holder(node_id("b"), &starting).map(|holder| holder.conflict)
+        crate::remote_holder(view, view.time(), node_id("b"), &starting)
+            .map(|holder| holder.conflict)
     };
 
-    for (task, expected) in [
-        ("@a running", Some(Undeclared)),
-        ("@a assigned", Some(Undeclared)),
-        ("@a running desired=shutdown", Some(Leaving)),
-        ("@a ready desired=ready", None),
-        ("@a failed", None),
-        ("@b running", None),
+    for (replicas, task, expected) in [
+        (1, "@a running", Some(Undeclared)),
+        (1, "@a running desired=shutdown", Some(Undeclared)),
+        (1, "@a ready desired=ready", Some(Undeclared)),
+        (0, "@a running desired=remove", Some(Leaving)),
+        (1, "@a failed", None),
     ] {
-        let view = strangers(&format!("service web SHARE\nservice db\ntask web.1 {task}"));
+        let service = format!("service web SHARE replicas={replicas}");
+        let view = strangers(&format!("{service}\nservice db\ntask web.1 {task}"));
         assert_eq!(conflict(&view, false), expected, "{task}");
     }
 

@@ -111,7 +111,8 @@ impl Snapshot {
     }
 
     /// `web.1.<id>`, as its node calls it.
-    pub(crate) fn container_name(&self, task: &Task) -> String {
+    #[must_use]
+    pub fn container_name(&self, task: &Task) -> String {
         let service = self
             .service(task.service)
             .map_or_else(|| task.service.to_string(), |service| service.spec.name.clone());

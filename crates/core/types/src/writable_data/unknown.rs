@@ -2,6 +2,7 @@
 //! containers of Compose projects.
 
 use super::{Audience, Claim, DataName, Sharing, Writer, WriterGroup};
+use crate::slot_data::DirectoryId;
 use crate::{Mount, ServiceSpec, TaskId};
 
 /// Data that a container writes to, although it is no task that the managers have a record of.
@@ -14,6 +15,8 @@ pub struct UnknownWriter {
     pub data: DataName,
     pub sharing: Sharing,
     pub is_leaving: bool,
+    /// Set if the data is a host directory on a local disk.
+    pub local_directory: Option<DirectoryId>,
 }
 
 /// A standalone container that is about to write to data which other nodes may reach too.
@@ -43,6 +46,7 @@ impl UnknownWriter {
             data,
             sharing,
             is_leaving: claim.is_leaving,
+            local_directory: None,
         })
     }
 

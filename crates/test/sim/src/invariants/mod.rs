@@ -8,6 +8,7 @@ mod holds;
 mod jobs;
 mod lost_service;
 mod monotonic;
+mod slot_records;
 mod slots;
 
 pub(crate) use at_most_once::AtMostOnceCheck;
@@ -17,4 +18,5 @@ pub(crate) use holds::HoldCheck;
 pub(crate) use jobs::check_jobs;
 pub(crate) use lost_service::check_services;
 pub(crate) use monotonic::MonotonicCheck;
+pub(crate) use slot_records::check_slot_records;
 pub(crate) use slots::{check_running, check_slots};

@@ -11,7 +11,7 @@ use interfaces::Clock as _;
 use types::{Availability, NodeId};
 
 use self::observer::Observer;
-use self::stack_file::StackFile;
+use self::stack_file::{Naming, StackFile};
 use super::{PeerLinks, World};
 
 const EDITS: usize = 7;
@@ -38,7 +38,9 @@ impl World {
             self.use_default_timing().await;
         }
         let limits = [None, None, Some("6s"), Some("15s"), Some("30s"), Some(ROOMY_MAX_LOSS)];
-        let file = StackFile::new(limits[self.random.random_below(6) as usize]);
+        let max_loss = limits[self.random.random_below(6) as usize];
+        let namings = [Naming::Plain, Naming::Plain, Naming::AfterSlot];
+        let file = StackFile::new(max_loss, namings[self.random.random_below(3) as usize]);
         self.disks.first_sync_time = Millis::from_secs(90 * self.random.random_below(2));
 
         let mut session = Session {
@@ -203,6 +205,7 @@ impl Session<'_> {
         while self.world.clock.monotonic() < end {
             let now = self.world.tick().await;
             self.observer.look(self.world, &self.file)?;
+            crate::invariants::check_slot_records(&self.world.group.committed())?;
             self.world.step_volume_workers(&mut self.lines, now)?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use crate::world::volumes::STEP;
 #[derive(Default)]
 pub(super) struct Observer {
     /// A container may outlive the record of its task.
-    templates: BTreeMap<TaskId, Arc<Revision>>,
+    templates: BTreeMap<TaskId, (Arc<Revision>, u32)>,
     /// The data that the user expects the database to have. `None` until it has run on some.
     rows: Option<VolumeId>,
     last_node: Option<NodeId>,
@@ -42,7 +42,7 @@ impl Observer {
 
     /// Only a label that names the data gives it up.
     pub(super) fn note_deploy(&mut self, old: &StackFile, new: &StackFile) {
-        if new.left.as_ref() == Some(&old.volume) {
+        if new.left.contains(&old.volume) {
             self.rows = None;
         }
         self.has_extra_replicas |= new.replicas > 1;
@@ -88,17 +88,20 @@ impl Observer {
         let view = world.group.committed();
         for task in view.tasks_by_service() {
             let revision = view.revision(task.service, task.revision);
-            self.templates.extend(revision.map(|revision| (task.id, Arc::clone(revision))));
+            let slot = task.slot.number();
+            self.templates.extend(revision.map(|revision| (task.id, (Arc::clone(revision), slot))));
         }
 
         let mut containers = Vec::<Container>::new();
         for host in &world.hosts {
             for (id, pause_at) in host.host.running().iter().zip(host.host.pause_times()) {
                 let template = id.parse().ok().and_then(|id: TaskId| self.templates.get(&id));
-                let template = template.ok_or_else(|| format!("container {id} has no task"))?;
+                let (template, slot) =
+                    template.ok_or_else(|| format!("container {id} has no task"))?;
                 let spec = &template.spec.container;
                 let mount = spec.mounts.iter().find(|mount| mount.target == DATA_PATH);
-                let volume = mount.ok_or("a container has no volume")?.source.clone();
+                let source = &mount.ok_or("a container has no volume")?.source;
+                let volume = source.replace("{{.Task.Slot}}", &slot.to_string());
 
                 // A further replica may find what a finished move has left behind on its node.
                 let has_moved_on = |it: &Arc<Volume>| {

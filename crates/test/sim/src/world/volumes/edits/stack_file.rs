@@ -15,10 +15,19 @@ pub(super) const DATABASE_IMAGE: &str = "postgres:17";
 pub(super) const DATA_PATH: &str = "/data";
 const CACHE: &str = "cache";
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Naming {
+    Plain,
+    /// The file has `{{.Task.Slot}}` in place of the name's last digit.
+    AfterSlot,
+}
+
 #[derive(Clone)]
 pub(super) struct StackFile {
     pub service: String,
+    /// The name of the first replica's volume.
     pub volume: String,
+    pub naming: Naming,
     /// `None` if the volume isn't replicated.
     pub max_loss: Option<&'static str>,
     pub replicas: u64,
@@ -26,20 +35,21 @@ pub(super) struct StackFile {
     pub has_cache: bool,
     /// A job mounts the database's volume, and runs until it is removed.
     pub has_job: bool,
-    /// The volume that the database's `shoal.leave-data` label names.
-    pub left: Option<String>,
+    /// The volumes that the database's `shoal.leave-data` label names.
+    pub left: Vec<String>,
 }
 
 impl StackFile {
-    pub(super) fn new(max_loss: Option<&'static str>) -> Self {
+    pub(super) fn new(max_loss: Option<&'static str>, naming: Naming) -> Self {
         Self {
             service: "db".into(),
-            volume: "data".into(),
+            volume: "data-1".into(),
+            naming,
             max_loss,
             replicas: 1,
             has_cache: false,
             has_job: false,
-            left: None,
+            left: Vec::new(),
         }
     }
 
@@ -48,7 +58,7 @@ impl StackFile {
     }
 
     pub(super) fn with_new_volume_name(&self) -> Self {
-        Self { volume: format!("{}x", self.volume), ..self.clone() }
+        Self { volume: format!("x{}", self.volume), ..self.clone() }
     }
 
     pub(super) fn with_replicas(&self, replicas: u64) -> Self {
@@ -67,8 +77,12 @@ impl StackFile {
         let labels =
             self.max_loss.iter().flat_map(|it| [("shoal.copies", "1"), ("shoal.max-loss", it)]);
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let source = match self.naming {
+            Naming::Plain => self.volume.clone(),
+            Naming::AfterSlot => self.volume.replace('1', "{{.Task.Slot}}"),
+        };
         let data = Mount {
-            source: self.volume.clone(),
+            source,
             target: DATA_PATH.into(),
             volume: Some(VolumeOptions { labels, ..VolumeOptions::default() }),
             ..Mount::default()
@@ -78,7 +92,8 @@ impl StackFile {
         let mut database = users::spec(self.service.clone(), self.replicas, DATABASE_IMAGE);
         database.task.container.mounts = vec![data.clone()];
         database.task.container.mounts.extend(self.has_cache.then_some(cache));
-        database.labels.extend(self.left.clone().map(|name| (LEAVE_DATA.to_owned(), name)));
+        let left = (!self.left.is_empty()).then(|| (LEAVE_DATA.to_owned(), self.left.join(",")));
+        database.labels.extend(left);
 
         let mut job = users::spec("dump".into(), 1, "dump:1");
         job.mode =
@@ -116,7 +131,7 @@ impl Session<'_> {
         file: StackFile,
         prunes: bool,
     ) -> Result<(), String> {
-        let mut file = StackFile { left: None, ..file };
+        let mut file = StackFile { left: Vec::new(), ..file };
         self.history.push(format!("{edit}{}", if prunes { "" } else { " without --prune" }));
         let id = ServiceId(self.world.random.generate());
         let renamed = Some(self.file.volume.clone()).filter(|old| *old != file.volume);
@@ -130,8 +145,9 @@ impl Session<'_> {
                 }
             };
             let is_advised = |name: &String| fault.hint.contains(&format!("{LEAVE_DATA}={name} "));
-            match renamed.clone().into_iter().chain([CACHE.to_owned()]).find(is_advised) {
-                Some(name) if file.left.is_none() => file.left = Some(name),
+            let slots = renamed.iter().flat_map(|first| [first.clone(), first.replace('1', "2")]);
+            match slots.chain([CACHE.to_owned()]).find(is_advised) {
+                Some(name) if !file.left.contains(&name) => file.left.push(name),
                 _ if prunes => return Err(format!("a harmless edit was rejected: {fault}")),
                 _ => return Ok(()),
             }
