@@ -36,19 +36,6 @@ pub(crate) struct TaskVolumes {
 }
 
 impl Inner {
-    /// Gives up the slots' volumes that have the data of this volume, which a user has removed. The
-    /// next task would otherwise still find that data.
-    pub(crate) fn release_volumes_of(&self, removed: &str) {
-        let path = self.volumes.path(removed);
-        for volume in self.overlapping_volumes() {
-            let overlap = volume.task.as_ref().and_then(|task| task.overlap.as_ref());
-            if overlap.is_some_and(|it| it.directories().iter().any(|dir| dir.root == path)) {
-                self.release_from_slot(&volume.name);
-                self.dispose_of(vec![volume.name]);
-            }
-        }
-    }
-
     pub(crate) fn leave_slot_volumes(&self, service: &str, names: &[&str]) {
         for volume in names.iter().filter_map(|name| self.volumes.find(name).ok()?) {
             if volume.task.is_some_and(|task| task.service == service) {

@@ -21,8 +21,11 @@ impl Project {
     /// The declarations of each service that has writable data. `prefix` turns a key in the files
     /// into the service's name.
     ///
-    /// Services that mount the same data share it, also if a profile leaves one of them out. An
-    /// `external` volume and an absolute path are also shared with other stacks and projects.
+    /// Services that mount the same data share it. An `external` volume and an absolute path are
+    /// also shared with other stacks and projects.
+    ///
+    /// A service with a profile or without replicas declares its sharing itself. For example, `pg`
+    /// may be listed beside `db` in that way, and later replace it. `db` must not still name it.
     #[must_use]
     pub fn data_sharing(&self, prefix: &str) -> BTreeMap<&str, DataSharing> {
         self.declarations(prefix, |_| true)
@@ -47,6 +50,11 @@ impl Project {
             }
         }
 
+        let is_optional = |key: &str| {
+            let service = self.any_service(key);
+            let counts = [&service["scale"], &service["deploy"]["replicas"]];
+            !service["profiles"].items().is_empty() || counts.iter().any(|it| it.text() == "0")
+        };
         let mut declared = BTreeMap::<&str, DataSharing>::new();
         for (key, mounts) in services.iter().filter(|(key, _)| is_wanted(key)) {
             for DataMount { source, name, audience } in mounts {
@@ -54,7 +62,9 @@ impl Project {
                 let origin = SharingOrigin::Files;
                 let sharing =
                     entry.or_insert(Sharing { origin, audience: *audience, ..Sharing::default() });
-                let peers = writers[name].iter().filter(|peer| *peer != key);
+                let is_named =
+                    |peer: &&&str| *peer != key && (is_optional(key) || !is_optional(peer));
+                let peers = writers[name].iter().filter(is_named);
                 sharing.peers.extend(peers.map(|peer| format!("{prefix}{peer}")));
             }
         }

@@ -21,6 +21,8 @@ pub(crate) fn find(view: &Snapshot, service: &Service) -> Option<Problem> {
     let mut all = bound.chain(active.flat_map(|task| task.status.written()));
     all.find_map(|Binding { target, data }| {
         let Data::ImageVolume { node, name: volume } = data else { return None };
+        // Nothing can be copied there, and the task's own problem says how to go on.
+        view.node(*node).filter(|node| !node.is_lost())?;
         let is_above = |mount: &&Mount| Path::new(target).starts_with(&mount.target);
         let is_below = |mount: &&Mount| Path::new(&mount.target).starts_with(target);
         let way = match mounts().filter(is_above).max_by_key(|mount| mount.target.len()) {
@@ -45,7 +47,8 @@ pub(crate) fn find(view: &Snapshot, service: &Service) -> Option<Problem> {
              image: copies and backups miss it, and it can't leave {node}"
         );
         let hint = format!(
-            "scale the service to 0, on {node} run `shoal run --rm -v {volume}:/from {way}"
+            "scale the service to 0, on {node} run `shoal run --rm -v {volume}:/from {way}; if \
+             those files aren't data, mount an anonymous volume at {target} and add that label"
         );
         Some(Problem::new(ProblemKind::BackupAtRisk, Subject::service(service), message, hint))
     })

@@ -22,6 +22,22 @@ pub struct Anchor {
 }
 
 impl Anchor {
+    /// Says how the service can go on if the anchor's node doesn't return.
+    #[must_use]
+    pub fn way_to_give_up(&self, spec: &ServiceSpec) -> String {
+        match &self.data {
+            Data::ImageVolume { name, .. } => {
+                format!("give up that data with the service label {LEAVE_DATA}={name}")
+            }
+            Data::Directory { .. } => format!(
+                "restore the directory on another node or give it up, and run `shoal service \
+                 accept-data {} --node NODE`",
+                spec.name
+            ),
+            Data::Volume { .. } => self.way_to_move(spec),
+        }
+    }
+
     /// Says how the user can get the service off the anchor's node.
     #[must_use]
     pub fn way_to_move(&self, spec: &ServiceSpec) -> String {

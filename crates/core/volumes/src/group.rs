@@ -158,7 +158,9 @@ impl VolumeGroup {
     /// Asks the scheduler whether the group's tasks could start on the node now.
     pub(crate) fn check_fit(&self, view: &Snapshot, node: &Node) -> Result<(), &'static str> {
         if self.is_anchored_elsewhere(view, node.id) {
-            return Err("a task also has data that can't move there, such as a host directory");
+            return Err(
+                "a task also has data that can't move, in a host directory or its image's VOLUME",
+            );
         }
         let own = || self.volumes.iter().flat_map(|volume| tasks(view, volume));
         let arriving: Vec<TaskId> = own().map(|task| task.id).collect();

@@ -113,7 +113,10 @@ impl VolumeHost {
             name: volume.name,
             labels: volume.labels,
         };
-        let local = all.into_iter().filter(|volume| !volume.anonymous).map(shown).collect();
+        let local = all.into_iter().filter(|volume| {
+            !volume.anonymous || volume.task.iter().any(|task| task.is_known_as_slot_data())
+        });
+        let local = local.map(shown).collect();
         let free_bytes =
             if is_readable { replication::free_bytes(self.runtime.volumes().dir())? } else { 0 };
         self.report.send_modify(|report| {

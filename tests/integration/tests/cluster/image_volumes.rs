@@ -57,6 +57,10 @@ fn data_beside_its_mount_stays_with_the_slot_until_the_user_moves_it() {
     run(worker, "volume prune --all --force");
     let volumes = run(worker, "volume ls -q");
     let volume = volumes.lines().find(|name| *name != "data").unwrap();
+    eventually("the listed volume", LONG, || {
+        Ok(run(manager, "volume ls --cluster").contains(volume))
+    })
+    .unwrap();
     let aside = worker.data_dir().join("aside");
     let home = worker.data_dir().join("volumes").join(volume);
     fs::rename(&home, &aside).unwrap();

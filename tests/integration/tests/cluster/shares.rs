@@ -332,3 +332,22 @@ fn a_reverted_manager_also_waits_for_a_node_that_was_down_at_the_time() {
     await_text(manager, "status", "service shop_db cannot start a task");
     await_writer(&share, 2);
 }
+
+#[test]
+fn a_service_that_had_no_replicas_does_not_start_beside_the_one_that_it_replaces() {
+    let (lab, share) = lab_with_share();
+    deploy_writer(&lab, "db", "h1");
+    let file = lab.folder().join("stack.yml");
+    let db = fs::read_to_string(&file).unwrap();
+    let pg = db.replace("{db:", "{pg:");
+    let idle = lab.folder().join("idle.yml");
+    fs::write(&idle, pg.replace("deploy: {", "deploy: {replicas: 0, ")).unwrap();
+    let deploy = format!("stack deploy --resolve-image never -c {}", file.display());
+    lab.host(1).run("service rm shop_db").unwrap();
+    lab.host(1).run(&format!("{deploy} -c {} shop", idle.display())).unwrap();
+    await_writer(&share, 2);
+
+    fs::write(&file, pg.replace("deploy: {", "deploy: {replicas: 1, ")).unwrap();
+    let refused = lab.host(1).attempt(&format!("{deploy} shop")).unwrap();
+    assert!(refused.code != 0 && refused.err.contains("beside shop_db"), "{refused:?}");
+}

@@ -101,12 +101,22 @@ impl NewTask<'_> {
             let is_same_place = self.declared.contains(&task.target)
                 && self.layout.at(&task.target).is_none()
                 && self.layout.overlap(&task.target) == task.overlap;
+            if self.has_moved_mount_onto(task) && store.is_slot_data(volume) {
+                return Err(would_hide(&volume.name, &task.target, WayOut::Removal));
+            }
             let has_own = own.iter().any(|(_, own)| own.target == task.target);
             if is_same_place && !has_own && store.is_slot_data(volume) {
                 inherited.entry(task.target.clone()).or_insert_with(|| volume.name.clone());
             }
         }
         Ok(inherited)
+    }
+
+    /// `true` if a mount that the volume's data was meant for is now at that volume's target.
+    fn has_moved_mount_onto(&self, task: &TaskOrigin) -> bool {
+        let mount = self.layout.at(&task.target).map(|mount| &mount.content);
+        let Some(Content::Data(own)) = mount else { return false };
+        matches!(&task.overlap, Some(Overlap::Around(inner)) if inner.contains(own))
     }
 
     /// `true` if the task gets this volume of its slot. Fails if a mount would take the volume's
@@ -119,8 +129,12 @@ impl NewTask<'_> {
         let is_superseded_by = |overlap: &Overlap| store.supersedes(overlap, volume) == Some(true);
 
         match self.layout.at(&task.target).map(|mount| &mount.content) {
-            None => Ok(self.layout.overlap(&task.target).is_some_and(|it| !is_superseded_by(&it))),
-            Some(Content::Data(_)) => Err(would_hide(&volume.name, &task.target)),
+            None => Ok(match self.layout.overlap(&task.target) {
+                Some(overlap) => !is_superseded_by(&overlap),
+                // The mount inside it has become read-only.
+                None => self.layout.below(&task.target).next().is_some(),
+            }),
+            Some(Content::Data(_)) => Err(would_hide(&volume.name, &task.target, WayOut::Label)),
             Some(_) => {
                 self.inner.release_from_slot(&volume.name);
                 Ok(false)
@@ -129,10 +143,21 @@ impl NewTask<'_> {
     }
 }
 
-fn would_hide(volume: &str, target: &Path) -> RuntimeError {
+/// A label only gives up the data of its own service.
+#[derive(Clone, Copy)]
+enum WayOut {
+    Label,
+    Removal,
+}
+
+fn would_hide(volume: &str, target: &Path, way_out: WayOut) -> RuntimeError {
+    let last_step = match way_out {
+        WayOut::Label => format!("add the label {LEAVE_DATA}={volume}"),
+        WayOut::Removal => format!("run `shoal volume rm {volume}`"),
+    };
     let problem = format!(
         "the data in {} is in the anonymous volume {volume}, and not in the new mount there: scale \
-         the service to 0, copy the files over, and add the label {LEAVE_DATA}={volume}",
+         the service to 0, copy the files over, and {last_step}",
         target.display()
     );
     let step = "cannot start without the slot's data";

@@ -102,6 +102,9 @@ impl Inner {
     }
 
     pub(super) fn store_origin(&self, volume: &Volume, mut origin: TaskOrigin) {
+        // A slot's data stays that, even if the mount inside it has become read-only.
+        let earlier = volume.task.as_ref().filter(|earlier| earlier.is_known_as_slot_data());
+        origin.overlap = origin.overlap.or_else(|| earlier?.overlap.clone());
         let is_overlapping = origin.overlap.is_some();
         let stored = self.volumes.update_origin(&volume.name, |task| {
             // The task of a rollback needs what an earlier version has written.

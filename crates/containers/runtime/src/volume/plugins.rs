@@ -53,16 +53,12 @@ impl ContainerRuntime {
         permit: DeletionPermit,
     ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
-            let name = volume.name.clone();
             match volume.is_from_plugin() {
-                true => self.inner.plugin_volumes.remove(volume, force, permit).await?,
+                true => self.inner.plugin_volumes.remove(volume, force, permit).await,
                 false => {
-                    self.inner.volumes.remove(&name, permit).await.or_fault(FaultStyle::Node)?
+                    self.inner.volumes.remove(&volume.name, permit).await.or_fault(FaultStyle::Node)
                 }
             }
-            let inner = Arc::clone(&self.inner);
-            let _ = interfaces::run_blocking(move || inner.release_volumes_of(&name)).await;
-            Ok(())
         })
     }
 

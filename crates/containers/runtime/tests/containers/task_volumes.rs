@@ -101,12 +101,26 @@ async fn data_around_an_empty_mount_stays() {
     let refusal = host.runtime.create(&slot.config("hiding", "true").await).await.unwrap_err();
     assert!(refusal.to_string().contains(&data.name), "{refusal}");
 
-    // Removing the named volume means a fresh start.
-    let named = host.runtime.volumes().find("data").unwrap().unwrap();
-    host.runtime.remove_volume(&named, false, DeletionPermit::named_by_user()).await.unwrap();
+    slot.service = "stranger";
+    let refusal = host.runtime.create(&slot.config("other", "true").await).await.unwrap_err();
+    assert!(refusal.to_string().contains(&format!("volume rm {}", data.name)), "{refusal}");
+
+    // Neither a read-only mount nor the removal of the empty volume names the data.
+    slot.service = "renamed";
+    slot.mounts = vec![Mount { read_only: true, ..volume("data", "/pg/data") }];
+    for id in ["reader", "next-reader"] {
+        assert_eq!(slot.run(id, "cat /pg/rows").await, "one\n");
+    }
+    let remove = async |name: &str| {
+        let volume = host.runtime.volumes().find(name).unwrap().unwrap();
+        host.runtime.remove_volume(&volume, false, DeletionPermit::named_by_user()).await.unwrap();
+    };
+    remove("data").await;
     slot.mounts = vec![volume("data", "/pg/data")];
+    assert_eq!(slot.run("again", "cat /pg/rows").await, "one\n");
+
+    remove(&data.name).await;
     assert_eq!(slot.run("fresh", "ls /pg").await, "data\n");
-    assert_eq!(retained_rows(&host), ["one\n"]);
     assert!(!host.runtime.is_slot_volume_lost(&data.name));
     assert!(host.runtime.is_slot_volume_lost("never-removed"));
 }

@@ -51,6 +51,15 @@ impl ClusterRequest {
             return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
         }
 
+        if let AcceptedData::MovedTo(node) = accepted
+            && self.view.excludes(service, node)
+        {
+            let node = self.view.node_name(node);
+            let message = format!("the constraints of service {name} exclude {node}");
+            let hint = "let it run on both nodes first, or choose another node";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
         let records = self.view.slot_records();
         let changed = Vec::from_iter(records.filter_map(|it| accepted.apply(it, &chosen)));
         if matches!(accepted, AcceptedData::MovedTo(_)) {

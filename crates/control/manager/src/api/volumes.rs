@@ -68,6 +68,22 @@ fn set_aside_reason(view: &Snapshot, volume: &Volume) -> Option<String> {
     }
 }
 
+/// The volume's task couldn't start elsewhere, if it needs other data on a node that is lost.
+fn check_not_anchored(view: &Snapshot, volume: &Volume) -> Result<(), Fault> {
+    for service in view.placing_services(volume) {
+        if let Some(anchor) = view.first_anchor(service)
+            && view.node(anchor.node).is_none_or(|node| node.is_lost())
+        {
+            let node = view.node_name(anchor.node);
+            let message =
+                format!("service {} also needs {} on {node}", service.spec.name, anchor.data);
+            let way = anchor.way_to_give_up(&service.spec);
+            return Err(refusal(message).hint(format!("first {way}, with --detach")));
+        }
+    }
+    Ok(())
+}
+
 /// After a cluster restore, a volume is left alone while a worker that hasn't reconnected may have
 /// its newest data.
 fn check_not_awaited(view: &Snapshot, volume: &Volume) -> Result<(), Fault> {
@@ -232,6 +248,7 @@ impl ClusterRequest {
         check_not_awaited(&self.view, volume)?;
         let name = &volume.name;
         let key = &volume.key();
+        check_not_anchored(&self.view, volume)?;
         let warnings = self.api.with_volumes(|input| volumes::start_warnings(input, volume));
         let before = self
             .edit(key, |input, volume| {

@@ -23,7 +23,10 @@ impl Examiner<'_> {
             return None;
         }
 
-        let way = anchor.way_to_move(&self.service.spec);
+        let way = match node.is_none_or(|node| node.is_lost()) {
+            true => anchor.way_to_give_up(&self.service.spec),
+            false => anchor.way_to_move(&self.service.spec),
+        };
         let advice = match node {
             Some(_) => format!("bring that node back or activate it, or {way}"),
             None => way,

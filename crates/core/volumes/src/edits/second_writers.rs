@@ -81,7 +81,7 @@ impl<'a> OtherWriters<'a> {
                 match own.judge(view, old, other) {
                     Verdict::Declared => {}
                     Verdict::NamedByCommand => named = named.or(Some(other)),
-                    Verdict::Undeclared => return Err(undeclared(&own, other)),
+                    Verdict::Undeclared => return Err(undeclared(&own, old, other)),
                     Verdict::Protected => return Err(protected(&own, other)),
                 }
             }
@@ -183,10 +183,15 @@ fn warning(own: &DataUse<'_>, other: &DataUse<'_>) -> String {
     )
 }
 
-fn undeclared(own: &DataUse<'_>, other: &DataUse<'_>) -> Fault {
+fn undeclared(own: &DataUse<'_>, old: Option<&Service>, other: &DataUse<'_>) -> Fault {
     let [name, holder] = [own, other].map(|it| &it.service.spec.name);
     let data = &own.data.name;
     let (whose, way_out) = match other.service.spec.stack() {
+        // Either of the two may be the one that has left the files.
+        stack if stack == own.service.spec.stack() && old.is_some() => (
+            "is not in the same version of the stack".to_owned(),
+            format!("if {name} replaces {holder}, run `shoal service rm {holder}` first"),
+        ),
         stack if stack == own.service.spec.stack() => (
             "is not in this version of the stack".to_owned(),
             format!(

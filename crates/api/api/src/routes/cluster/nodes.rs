@@ -126,6 +126,13 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
             )
         }));
     }
+    let writers = cluster.view.unknown_writers(node.id).iter().filter(|_| node.is_peer());
+    for project in std::collections::BTreeSet::from_iter(writers.filter_map(|it| it.project())) {
+        warnings.push(format!(
+            "WARNING: the Compose project {project} keeps running on {host}, and tasks no longer \
+             wait for it. If its data is on a share, run `shoal compose -p {project} down` there."
+        ));
+    }
     // A restore names the images that it lacks, and its node takes a moment to report the others.
     let has_connected = node.status.state != types::NodeState::Unknown;
     if let Some(images) = sole_images(&cluster.view, node).filter(|_| has_connected) {
