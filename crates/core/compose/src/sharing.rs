@@ -51,9 +51,7 @@ impl Project {
         }
 
         let is_optional = |key: &str| {
-            let service = self.any_service(key);
-            let counts = [&service["scale"], &service["deploy"]["replicas"]];
-            !service["profiles"].items().is_empty() || counts.iter().any(|it| it.text() == "0")
+            !self.any_service(key)["profiles"].items().is_empty() || self.replicas(key) == Some(0)
         };
         let mut declared = BTreeMap::<&str, DataSharing>::new();
         for (key, mounts) in services.iter().filter(|(key, _)| is_wanted(key)) {

@@ -66,7 +66,7 @@ pub fn remote_holder(
     tasks.chain(others).max_by_key(|holder| holder.conflict)
 }
 
-/// Returns a task on another node that runs on the container's data, although nothing declares that.
+/// Returns a task on another node that runs on the container's data without a declaration.
 #[must_use]
 pub fn task_beside<'a>(
     view: &'a Snapshot,

@@ -116,7 +116,7 @@ impl Wait<'_> {
             | Self::RestartDelay(_)
             | Self::Predecessor { .. }
             | Self::Replicas => return None,
-            Self::Fence { task, .. } if view.node_of(task).is_none() => (
+            Self::Fence { task, .. } if !has_isolation_timeout(view, task) => (
                 ReasonCode::WaitsForExit,
                 format!("waiting for the grace period of {}", describe(view, task)),
             ),
@@ -222,6 +222,11 @@ fn handover_deadline(view: &Snapshot, writer: &Task, data: &DataName) -> Option<
     let update = service.update.as_ref().filter(|update| update.state.is_in_progress())?;
     let gives_up = rollout::data_intent(view, writer, data) == rollout::DataIntent::GivesUp;
     Some(update.started + service.spec.update_deadline().filter(|_| gives_up)?)
+}
+
+fn has_isolation_timeout(view: &Snapshot, task: &Task) -> bool {
+    let revision = view.revision(task.service, task.revision);
+    revision.is_some_and(|it| it.spec.container.isolation_stop().is_some())
 }
 
 fn is_on_old_node(view: &Snapshot, task: &Task) -> bool {

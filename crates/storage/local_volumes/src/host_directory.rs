@@ -22,7 +22,7 @@ const LOCAL_FILE_SYSTEMS: [u64; 7] =
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 /// The kernel stamps files with a clock that lags by up to one tick.
 const CLOCK_TICK_MS: u64 = 10;
-/// A new file system has the first of these, and Git needs one of the others for an empty directory.
+/// A new file system has the first of these. The others keep an empty directory in Git.
 const PLACEHOLDERS: [&str; 4] = ["lost+found", ".gitkeep", ".gitignore", ".keep"];
 
 /// `true` if the directory has any entry that isn't a placeholder.

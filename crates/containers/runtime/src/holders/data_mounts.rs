@@ -107,8 +107,8 @@ pub(super) async fn find(
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Adds the directory's inode, and checks for a local disk. Returns `None` for a file, a socket or a
-/// missing path.
+/// Adds the directory's inode, and checks for a local disk. Returns `None` for a file, a socket or
+/// a missing path.
 async fn identify(mut mount: DataMount) -> Option<DataMount> {
     let Some(path) = mount.directory.clone() else { return Some(mount) };
     let host_path = mount.names().find_map(|name| match name {

@@ -73,7 +73,7 @@ fn a_service_gets_data_that_another_one_has_only_if_that_is_declared() {
         (&["a_db old", "a_pg"], Some(left)),
         (&["a_db command", "a_pg"], Some(left)),
         (&["a_db +a_pg", "a_pg"], Some(left)),
-        (&["a_db stopped", "a_pg", "a_db"], Some(left)),
+        (&["a_db stopped", "a_pg", "a_db"], Some("is not in the same version of the stack")),
         (&["a_db", "b_db"], Some(other)),
         (&["a_db old", "b_db"], Some(other)),
         (&["a_db command", "a_db", "b_db"], Some(other)),
