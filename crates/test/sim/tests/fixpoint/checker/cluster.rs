@@ -280,6 +280,10 @@ impl Cluster {
                 task.is_reported = true;
                 reports.push((*id, task.status.clone()));
             }
+            // Like the dispatcher, this keeps a result that the node has since forgotten.
+            let view = &self.board.view;
+            reports
+                .retain(|(id, _)| view.task(*id).is_none_or(|it| !it.status.state.is_terminal()));
             let interpret =
                 |(id, status)| (id, dispatch::interpret_report(&self.board.view, id, status));
             let reports = Vec::from_iter(reports.into_iter().map(interpret));

@@ -9,7 +9,7 @@ use super::{Observer, others_in_slot, status};
 use crate::checker::cluster::Cluster;
 use crate::checker::command::{Command, Exit};
 use crate::checker::event::Request;
-use crate::checker::host::{Host, LocalTask, Power};
+use crate::checker::host::{Assignment, Host, LocalTask, Power};
 use crate::checker::setup::{Behavior, Port, Version};
 
 const RETRY_DELAY: Millis = Millis::from_secs(5);
@@ -234,6 +234,9 @@ impl Observer {
 
         let is_restarted = cluster.setup.restart != "none" && cluster.setup.attempts == 0;
         let is_complete = is_restarted && fits(cluster) && !self.is_home_drained(cluster);
+        let is_current_or_first = |task: &Assignment| {
+            task.version == self.version || task.slot == SlotKey::Replica(1) || wanted == 1
+        };
         match cluster.update_state() {
             Some(UpdateState::RollbackPaused) => None,
             Some(UpdateState::Paused) => {
@@ -246,6 +249,13 @@ impl Observer {
             }
             // An update that continues after a failure may leave a working task alone.
             _ if !self.version.behavior.keeps_running() => None,
+            // Its successor can't start, because the node with the data accepts no tasks.
+            _ if self.is_home_drained(cluster)
+                && slots.len() == running.len()
+                && running.iter().all(is_current_or_first) =>
+            {
+                None
+            }
             _ if running.iter().any(|task| task.version != self.version) => {
                 Some(("with an old version", format!("not every process runs {}", self.version)))
             }
