@@ -97,15 +97,15 @@ async fn store_service(step: &ClusterRequest, mut spec: ServiceSpec) -> Result<(
 
     let old = step.view.service_by_name(&spec.name).filter(|old| old.spec.stack() == spec.stack());
     spec.respell_labels(old.map(|old| &*old.spec));
+    let found = crate::routes::host_directories::find(step, &spec).await?;
     match old {
         Some(old) => {
             let phase = imports::phase_of(&step.view, &old.spec);
             swarm_import::keep_import_settings(&old.spec, &mut spec, phase)?;
-            step.update_service(old.id, old.meta.spec_version, spec).await
+            step.update_service_near(old.id, old.meta.spec_version, spec, &found).await
         }
         None => {
             imports::check_create(&step.view, &spec)?;
-            let found = crate::routes::host_directories::find(step, &spec).await?;
             step.create_service_near(spec, &found).await.map(drop)
         }
     }

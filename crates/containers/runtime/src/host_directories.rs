@@ -64,7 +64,8 @@ impl ContainerRuntime {
                 return Ok(Some(FoundDirectory::Share));
             }
             let changed = path.metadata()?.mtime();
-            Ok(identify_now(&inner, path)?.map(|_| FoundDirectory::Local(changed)))
+            let names = host_directory::checksum_of_names(path)?;
+            Ok(identify_now(&inner, path)?.map(|_| FoundDirectory::Local { changed, names }))
         };
         with_timeout(path, look).await
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use types::writable_data::{Audience, DataSharing, Sharing, SharingOrigin, Writer};
-use types::{Mount, ServiceMode, ServiceSpec};
+use types::{Mount, ServiceSpec};
 
 use crate::Snapshot;
 
@@ -54,9 +54,7 @@ impl Snapshot {
         // Removing the label is meant to end the sharing that only it allowed.
         let writer = |spec: &ServiceSpec| Writer { shares_all: false, ..Writer::of_service(spec) };
         let old = known.sharing_of(mount);
-        // A service without replicas was only listed beside the others in its stack's old files.
-        let is_idle =
-            old.origin == SharingOrigin::Files && known.mode == ServiceMode::Replicated(0);
+        let is_idle = known.is_only_listed_with_peers(&old);
         let sharers = self.unnamed_writers(known, mount, new.audience).filter(|(other, theirs)| {
             !(is_idle && other.stack() == known.stack())
                 && writer(known).may_share(&old, &writer(other), &other.sharing_of(theirs))

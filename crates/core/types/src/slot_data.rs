@@ -64,8 +64,13 @@ pub struct DirectoryId {
 pub enum FoundDirectory {
     /// It isn't on a known local file system.
     Share,
-    /// The time of the directory's last change, in seconds since 1970.
-    Local(i64),
+    #[serde(rename_all = "PascalCase")]
+    Local {
+        /// In seconds since 1970.
+        changed: i64,
+        /// A checksum of the names in it. Copies of one directory usually have the same.
+        names: u64,
+    },
 }
 
 impl DirectoryId {

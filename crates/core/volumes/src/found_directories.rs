@@ -1,14 +1,14 @@
-//! Brings a new service to the host directories that have files from before its first task.
+//! Brings a service to the files that are already in a host directory when it first mounts that.
 //!
 //! For example, a Compose project has kept its database in `./pgdata` on the manager. The stack
 //! that replaces it starts there, and is refused if its constraints exclude that node. If every
-//! node that it may use has files at the path, it runs anywhere.
+//! node that it may use has the same files at the path, it runs anywhere.
 
 use std::collections::BTreeMap;
 
 use base::path;
 use state::Snapshot;
-use types::labels::LEAVE_DATA;
+use types::labels::{FOLLOW_MOUNT_PREFIX, IMPORT, LEAVE_DATA};
 use types::slot_data::{Binding, Data, FoundDirectory, SlotData, WRITTEN_BINDINGS_MAX};
 use types::writable_data::DataName;
 use types::{ErrorCode, Fault, Feature, NodeId, Service, ServiceMode, ServiceSpec};
@@ -18,16 +18,23 @@ use crate::records::allowed_nodes;
 /// For each node that has responded, the paths that have files.
 pub type FoundDirectories = BTreeMap<NodeId, BTreeMap<String, FoundDirectory>>;
 
-/// The paths of a new service that the nodes have to be asked about, because no record or other
+/// The paths in a new spec that the nodes have to be asked about, because no record or stored
 /// service says whose they are.
 #[must_use]
 pub fn unclaimed_directories(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
     let is_single = matches!(spec.mode, ServiceMode::Replicated(0 | 1));
-    if !is_single || view.node_count() == 1 || !view.supports(Feature::SlotData) {
+    // An import takes a service as it runs in Swarm, and can't follow advice.
+    let is_imported = spec.labels.contains_key(IMPORT);
+    if !is_single || is_imported || view.node_count() == 1 || !view.supports(Feature::SlotData) {
         return Vec::new();
     }
 
+    let known = view.service_by_name(&spec.name);
     let is_claimed = |path: &String| {
+        let mut mounts = known.iter().flat_map(|it| &it.spec.task.container.mounts);
+        if mounts.any(|it| it.host_directory(&spec.name, 1).as_ref() == Some(path)) {
+            return true;
+        }
         let name = DataName::Directory(path.clone());
         let mut users = view.services_mounting(&name).into_iter().filter_map(|id| view.service(id));
         users.any(|service| service.spec.mount_writing_to(&name).is_some())
@@ -52,7 +59,9 @@ pub fn bind_found_directories(
     let files_at = |node: &NodeId, path: &str| found.get(node)?.get(path);
     let rank = |node: &NodeId| found.get(node).map(|it| (it.len(), it.values().max()));
     // Data that the service already has takes precedence.
-    let anchor = view.first_anchor(service).map(|anchor| anchor.node);
+    let mut volumes = spec.unslotted_volumes();
+    let primary = || volumes.find_map(|name| view.followed_volume(service.id, &name)?.primary);
+    let anchor = view.first_anchor(service).map(|anchor| anchor.node).or_else(primary);
     let chosen = anchor.or_else(|| allowed.iter().copied().max_by_key(rank));
 
     let name = spec.name.clone();
@@ -73,6 +82,17 @@ pub fn bind_found_directories(
         let Some(node) = chosen.filter(|node| files_at(node, &path).is_some()) else {
             return Err(missed_directory(&spec.name, &path, &view.node_name(*owner)));
         };
+        let names_at = |node: &NodeId| match files_at(node, &path)? {
+            FoundDirectory::Local { names, .. } => Some(names),
+            FoundDirectory::Share => None,
+        };
+        let differs =
+            |other: &&NodeId| names_at(other).is_some_and(|it| Some(it) != names_at(&node));
+        if let Some(other) = allowed.iter().find(differs).filter(|_| anchor.is_none()) {
+            let nodes = [node, *other].map(|it| view.node_name(it));
+            return Err(unclear_directory(&spec.name, &path, &target, &nodes));
+        }
+
         if allowed.iter().any(|node| files_at(node, &path).is_none()) {
             let data = Data::Directory { node, path, identity: None };
             record.bindings.push(Binding { target, data });
@@ -86,8 +106,21 @@ fn missed_directory(service: &str, path: &str, node: &str) -> Fault {
         "service {service} would start on an empty directory, although {node} has files in {path}"
     );
     let hint = format!(
-        "to keep the data, let it run on {node}, or copy the directory first; to go on without it, \
+        "to keep the data, let it run on {node} or copy the directory first; to go on without it, \
          add the service label {LEAVE_DATA}={path} (under deploy.labels in a stack file)"
+    );
+    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+}
+
+fn unclear_directory(service: &str, path: &str, target: &str, nodes: &[String; 2]) -> Fault {
+    let [first, second] = nodes;
+    let message = format!(
+        "service {service} may start without its data, because {first} and {second} have different \
+         files in {path}"
+    );
+    let hint = format!(
+        "constrain it to the node with its data; if any node's files will do, add the service \
+         label {FOLLOW_MOUNT_PREFIX}{target}=off (under deploy.labels in a stack file)"
     );
     Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
 }

@@ -2,6 +2,7 @@
 //!
 //! All calls block.
 
+use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use base::Timestamp;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{SFlag, fstatat};
 use safefs::{Mounts, Walk};
+use twox_hash::XxHash3_64;
 use types::slot_data::DirectoryId;
 
 use crate::identity::Inode;
@@ -24,11 +26,23 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 const CLOCK_TICK_MS: u64 = 10;
 /// A new file system has the first of these. The others keep an empty directory in Git.
 const PLACEHOLDERS: [&str; 4] = ["lost+found", ".gitkeep", ".gitignore", ".keep"];
+/// Larger directories count as different.
+const NAMES_COMPARED_MAX: usize = 100_000;
 
 /// `true` if the directory has any entry that isn't a placeholder.
 pub fn has_files(path: &Path) -> io::Result<bool> {
-    let mut entries = std::fs::read_dir(path)?.flatten();
-    Ok(entries.any(|entry| PLACEHOLDERS.iter().all(|name| entry.file_name() != *name)))
+    Ok(file_names(path)?.next().is_some())
+}
+
+/// The same for two directories whose entries have the same names, in any order.
+pub fn checksum_of_names(path: &Path) -> io::Result<u64> {
+    let names = file_names(path)?.take(NAMES_COMPARED_MAX);
+    Ok(names.map(|name| XxHash3_64::oneshot(name.as_encoded_bytes())).fold(0, u64::wrapping_add))
+}
+
+fn file_names(path: &Path) -> io::Result<impl Iterator<Item = OsString>> {
+    let names = std::fs::read_dir(path)?.flatten().map(|entry| entry.file_name());
+    Ok(names.filter(|name| PLACEHOLDERS.iter().all(|it| name != it)))
 }
 
 /// Returns `None` if the path is missing, is no directory, or isn't on a known local file system.

@@ -347,7 +347,14 @@ fn a_service_that_had_no_replicas_does_not_start_beside_the_one_that_it_replaces
     lab.host(1).run(&format!("{deploy} -c {} shop", idle.display())).unwrap();
     await_writer(&share, 2);
 
+    let assert_refused = |command: &str| {
+        let refused = lab.host(1).attempt(command).unwrap();
+        assert!(refused.code != 0 && refused.err.contains("beside shop_db"), "{refused:?}");
+    };
     fs::write(&file, pg.replace("deploy: {", "deploy: {replicas: 1, ")).unwrap();
-    let refused = lab.host(1).attempt(&format!("{deploy} shop")).unwrap();
-    assert!(refused.code != 0 && refused.err.contains("beside shop_db"), "{refused:?}");
+    assert_refused(&format!("{deploy} shop"));
+
+    fs::copy(&idle, &file).unwrap();
+    lab.host(1).run(&format!("{deploy} shop")).unwrap();
+    assert_refused("service scale shop_pg=1");
 }

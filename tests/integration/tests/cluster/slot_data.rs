@@ -160,6 +160,17 @@ fn a_new_service_starts_where_its_directory_already_has_files() {
     let options = format!("--name db --mount type=bind,source={},target=/data", data.display());
     let refused = create(manager, &format!("{options} --constraint node.role==manager"));
     assert_fails(&refused, &["h2 has files in", "shoal.leave-data"]);
+    fs::write(data.join("README"), "").unwrap();
+    assert_fails(&create(manager, &options), &["have different files in", "constrain it"]);
+    fs::remove_file(data.join("README")).unwrap();
+
+    let late = "--name late --mount type=tmpfs,target=/data --constraint node.role==manager";
+    create(manager, late).ok().unwrap();
+    let added = format!("--mount-add type=bind,source={},target=/old", data.display());
+    let refused = manager.attempt(&format!("service update -d {added} late")).unwrap();
+    assert_fails(&refused, &["h2 has files in"]);
+    run(manager, "service rm late");
+
     create(manager, &options).ok().unwrap();
     assert_eq!(running(manager, "db", "Node"), "h2");
     assert!(!data.join("starts").exists());

@@ -1,4 +1,4 @@
-//! Finds the nodes on which a new service's host directories already have files.
+//! Finds the nodes on which a service's new host directories already have files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(crate) async fn find(
     spec: &ServiceSpec,
 ) -> Result<FoundDirectories, Fault> {
     let paths = unclaimed_directories(&cluster.view, spec);
-    // Only an administrator may mount host directories, so the creation is going to be refused.
+    // Only an administrator may mount host directories, so anyone else's request is refused.
     let is_allowed = access::authorize(&cluster.caller, Permission::Admin, AccessTarget::None);
     if paths.is_empty() || is_allowed.is_err() {
         return Ok(FoundDirectories::new());

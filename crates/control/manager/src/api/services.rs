@@ -40,18 +40,18 @@ impl ClusterRequest {
         Ok((ServiceId(id), warnings))
     }
 
-    /// `creation` is tried out first, because only a stored service knows which nodes it may use.
+    /// `change` is tried out first, because only a stored service knows which nodes it may use.
     fn bind_found_directories(
         &self,
         id: ServiceId,
-        creation: &Change,
+        change: &Change,
         found: &FoundDirectories,
     ) -> Result<Option<Change>, Fault> {
         if found.values().all(BTreeMap::is_empty) {
             return Ok(None);
         }
         let mut trial = self.view.clone();
-        let sets = vec![ChangeSet::one(ChangeAuthor::Api, creation.clone())];
+        let sets = vec![ChangeSet::one(ChangeAuthor::Api, change.clone())];
         trial.apply_proposal(
             trial.index() + 1,
             &Proposal::new(trial.time(), sets),
@@ -70,6 +70,17 @@ impl ClusterRequest {
         id: ServiceId,
         expect: u64,
         spec: ServiceSpec,
+    ) -> Result<(), Fault> {
+        self.update_service_near(id, expect, spec, &FoundDirectories::new()).await
+    }
+
+    /// Like [`Self::update_service`], and goes to the files in any new host directories.
+    pub async fn update_service_near(
+        &self,
+        id: ServiceId,
+        expect: u64,
+        spec: ServiceSpec,
+        found: &FoundDirectories,
     ) -> Result<(), Fault> {
         let known = self.view.service(id);
         let spec = validated(&self.view, spec, known.map(|known| &*known.spec))?;
@@ -92,7 +103,9 @@ impl ClusterRequest {
         let spec = Arc::new(spec);
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        self.write_service(Some(id), &spec, vec![change]).await.map(drop)
+        let binding = self.bind_found_directories(id, &change, found)?;
+        let changes = [change].into_iter().chain(binding).collect();
+        self.write_service(Some(id), &spec, changes).await.map(drop)
     }
 
     /// A trial stores nothing, so it keeps the declarations that its check needs at any level.

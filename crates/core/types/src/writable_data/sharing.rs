@@ -59,6 +59,12 @@ impl ServiceSpec {
         })
     }
 
+    /// `true` if the service has no replicas, and so only its files connect it with these peers.
+    #[must_use]
+    pub fn is_only_listed_with_peers(&self, sharing: &Sharing) -> bool {
+        sharing.origin == SharingOrigin::Files && self.mode == ServiceMode::Replicated(0)
+    }
+
     /// The data of all of the service's slots, each name once for each mount.
     #[must_use]
     pub fn all_writable_data(&self) -> Vec<WritableData> {

@@ -172,7 +172,8 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         let warning = format!("{name} runs on a schedule: to run it now, use `shoal service run`");
         warnings.get_or_insert_default().push(warning);
     }
-    cluster.update_service(service.id, spec_version, spec).await?;
+    let found = crate::routes::host_directories::find(&cluster, &spec).await?;
+    cluster.update_service_near(service.id, spec_version, spec, &found).await?;
     Ok(docker_api::json(&json!({ "Warnings": warnings })))
 }
 

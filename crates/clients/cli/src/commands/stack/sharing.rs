@@ -18,7 +18,8 @@ pub(super) fn declare(project: &Project, specs: &mut [(&str, ServiceSpec)]) {
 }
 
 /// Updates a service whose files newly share data that it has already. A peer that gets the data
-/// in this deploy declares that itself, which spares the others an update.
+/// in this deploy declares that itself, which spares the others an update. A service without
+/// replicas is also updated if a peer has left the data, so that it can't be scaled up beside that.
 ///
 /// How a path is written is no difference, because `stack config` makes every path absolute.
 pub(super) fn add_differences(changes: &mut [ServiceChange]) {
@@ -38,6 +39,11 @@ pub(super) fn add_differences(changes: &mut [ServiceChange]) {
             };
             let added = new.peers.iter().filter(is_kept_apart);
             differences.extend(added.map(|peer| format!("DataSharing: {source}: + {peer}")));
+
+            let prefix = format!("{}_", old.stack().unwrap_or_default());
+            let left = had.peers.difference(&new.peers).filter(|peer| peer.starts_with(&prefix));
+            let left = left.filter(|_| old.is_only_listed_with_peers(&had));
+            differences.extend(left.map(|peer| format!("DataSharing: {source}: - {peer}")));
         }
     }
 }
