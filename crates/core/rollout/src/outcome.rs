@@ -175,14 +175,19 @@ impl<'a> SlotRules<'a> {
     }
 
     fn may_restart(&self, task: &Task, end: TaskEnd) -> bool {
-        let never_had_process =
-            task.status.ran_since == Timestamp::ZERO && task.status.exit_code.is_none();
+        let was_only_prepared = task.status.ran_since == Timestamp::ZERO
+            && task.status.exit_code.is_none()
+            && !task.status.ended_with_node();
         match end {
             // Losing a task with its node doesn't count as a failure of the task.
             TaskEnd::Orphaned => true,
             // Its node shut down during the preparation. An update would otherwise complete, and
             // leave the old task running.
-            TaskEnd::Stopped if never_had_process && !self.service.spec.mode.is_job() => true,
+            TaskEnd::Stopped | TaskEnd::Interrupted
+                if was_only_prepared && !self.service.spec.mode.is_job() =>
+            {
+                true
+            }
             _ if self.template.spec.restart.condition == RestartCondition::None => false,
             TaskEnd::Interrupted => true,
             TaskEnd::Succeeded | TaskEnd::Failed | TaskEnd::Stopped => self.has_attempts_left(task),

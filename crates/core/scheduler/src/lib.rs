@@ -141,8 +141,10 @@ pub fn decide_queue(ctx: &mut DecisionContext<'_>, limit: usize) -> Plan {
         if let Some((count, misses)) = unplaced {
             // If one replica can't be placed, neither can the others.
             let others = std::iter::from_fn(of_group).count();
-            waiting.insert(service.id);
-            reason::set_unplaced(&mut plan, ctx.now, service, count + others, &misses);
+            // Two versions with different reasons would overwrite each other's for ever.
+            if waiting.insert(service.id) {
+                reason::set_unplaced(&mut plan, ctx.now, service, count + others, &misses);
+            }
         }
     }
     if !plan.more {

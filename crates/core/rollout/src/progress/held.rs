@@ -1,5 +1,7 @@
 //! The verdict on a service whose update is held.
 
+use std::collections::BTreeSet;
+
 use base::{Millis, Timestamp};
 use types::delivery::{Hold, HoldPhase, ProgressState, WaitIntent};
 use types::web::LabelDialect;
@@ -145,9 +147,12 @@ impl Judge<'_> {
         Some(Progress { note: is_done.then_some(note), ready, wanted, summary: None, ..verdict })
     }
 
-    /// The replicas that are running, of any version.
+    /// The replicas that are running, of any version. A slot counts once, even while its task is
+    /// being replaced start-first.
     fn ready_replicas(&self) -> u64 {
-        state::task_counts(self.view, self.service).0
+        let Self { view, service, .. } = *self;
+        let ready = self.tasks().filter(|it| view.is_replica(service, it) && view.is_ready(it));
+        BTreeSet::from_iter(ready.map(|task| task.slot_key())).len() as u64
     }
 
     fn has_stopped(&self) -> bool {

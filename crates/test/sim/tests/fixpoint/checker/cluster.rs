@@ -11,6 +11,7 @@ use lifecycle::unlisted::{Omission, UnlistedStep, decide_unlisted};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot};
 use testkit::{fixture, node_id, service_id};
 use types::limits::DOWN_GRACE_DEFAULT;
+use types::writable_data::DataName;
 use types::{
     ConditionCode, NodeCondition, NodeState, NodeStatus, PublishMode, Service, ServiceId,
     ServiceMode, SlotKey, Task, TaskId, TaskState, UpdateState, Volume, VolumeId,
@@ -38,6 +39,7 @@ pub(super) struct Cluster {
     pub before_second: Option<Snapshot>,
     /// The second service, once a forced cluster has lost it.
     pub forgotten: Option<ServiceId>,
+    forgotten_data: Vec<DataName>,
     /// Also has the names of removed services.
     pub names: BTreeMap<ServiceId, String>,
     /// Draws each task's lag, if tasks have one.
@@ -62,6 +64,7 @@ impl Cluster {
             second: None,
             before_second: None,
             forgotten: None,
+            forgotten_data: Vec::new(),
             names,
             lags: None,
         }
@@ -197,6 +200,10 @@ impl Cluster {
     }
 
     pub(super) fn force_from_outdated_manager(&mut self) {
+        let lost = self.second.and_then(|(id, _)| self.view().service(id));
+        let data = lost.into_iter().flat_map(|service| service.spec.all_writable_data());
+        self.forgotten_data = data.map(|data| data.name).collect();
+
         let old = self.outdated_manager().unwrap();
         self.board.view = old.forced(node_id("manager"), old.index(), self.now());
         self.forgotten = self.second.take().map(|(id, _)| id);
@@ -262,12 +269,14 @@ impl Cluster {
 
             let is_reachable = host.is_reachable();
             let is_unsettled = self.board.view.unsettled_nodes().any(|id| id == host.id);
-            if is_unsettled && (is_reachable || known.state == NodeState::Down) {
-                changes.push(Change::SettleNode {
-                    id: host.id,
-                    in_use: Vec::new(),
-                    writers: Vec::new(),
-                });
+            let stored = self.board.view.unknown_writers(host.id);
+            let writers = match is_reachable {
+                true => host.unknown_writers(&self.board.view, &self.forgotten_data),
+                false => stored.to_vec(),
+            };
+            if writers != stored || is_unsettled && (is_reachable || known.state == NodeState::Down)
+            {
+                changes.push(Change::SettleNode { id: host.id, in_use: Vec::new(), writers });
             }
 
             if self.setup.data == Data::LocalDirectory {

@@ -17,7 +17,7 @@ use lifecycle::{
 };
 use testkit::node_id;
 use types::limits::LISTEN_TIMEOUT;
-use types::writable_data::{Claim, Conflict};
+use types::writable_data::{Claim, Conflict, DataName, UnknownWriter};
 use types::{
     HostPort, NodeId, PortProtocol, RestartCondition, ServiceId, Slot, SlotKey, Task, TaskCause,
     TaskId, TaskState, TaskStatus, task_errors,
@@ -197,6 +197,26 @@ impl Host {
 
     pub(super) fn processes(&self) -> impl Iterator<Item = &LocalTask> {
         self.tasks.values().filter(|task| task.is_live())
+    }
+
+    /// What the agent reports about the processes whose tasks the managers have lost.
+    pub(super) fn unknown_writers(
+        &self,
+        view: &state::Snapshot,
+        data: &[DataName],
+    ) -> Vec<UnknownWriter> {
+        let mut all = Vec::new();
+        for task in self.processes().filter(|it| view.task(it.assignment.id).is_none()) {
+            let Some(claim) = task.claim.as_ref().filter(|_| task.is_wanted()) else { continue };
+            let id = task.assignment.id;
+            let name = id.to_string();
+            for source in claim.sharing.keys() {
+                let describe =
+                    |data| UnknownWriter::of_claim(claim, (&name, Some(id)), source, data);
+                all.extend(data.iter().cloned().filter_map(describe));
+            }
+        }
+        all
     }
 
     pub(super) fn cut_power(&mut self) -> Happenings {
