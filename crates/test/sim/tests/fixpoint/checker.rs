@@ -111,9 +111,7 @@ fn seeded_long_histories_keep_the_guarantees() {
     let seeds = chosen_seeds().unwrap_or(1..if is_long_run() { 2_001 } else { 21 });
     let mut search = Search::default();
     for seed in seeds.clone() {
-        search.play_seed(seed, Vocabulary::OneService);
-        search.play_seed(seed, Vocabulary::Everything);
-        search.play_seed_in(seed, worlds::random_with_directory);
+        play_in_every_world(&mut search, seed);
     }
 
     println!("seeds {seeds:?}: {} histories, {} states", search.histories, search.states);
@@ -144,7 +142,18 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     search.play_seed(514, Vocabulary::Everything);
     // A node loses its task database, and then its power, before a job's task is healthy.
     search.play_seed(200_076, Vocabulary::Everything);
+    // Among others: a node shuts down with a prepared successor, a paused update has two tasks in
+    // one slot, two versions are pending for different reasons, and a node has unknown writers.
+    for seed in [900_524, 910_598, 911_771, 920_089, 920_404, 921_213, 921_985] {
+        play_in_every_world(&mut search, seed);
+    }
     conclude(search);
+}
+
+fn play_in_every_world(search: &mut Search, seed: u128) {
+    search.play_seed(seed, Vocabulary::OneService);
+    search.play_seed(seed, Vocabulary::Everything);
+    search.play_seed_in(seed, worlds::random_with_directory);
 }
 
 fn explore(bounds: Vec<Bound>) {
