@@ -51,6 +51,8 @@ jobs:
             --volume "$PWD:/shoal" --workdir /shoal "rust:$rust-bookworm" sh -ec "
               git config --global safe.directory '*'
               rustup component add clippy rustfmt
+              micromamba create -q -y -p /opt/node -c conda-forge nodejs=26
+              ln -s /opt/node/bin/node /opt/node/bin/npm /usr/local/bin/
               $COMMAND"
 
       - uses: actions/upload-artifact@v4

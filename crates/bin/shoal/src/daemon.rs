@@ -49,6 +49,7 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
     log_to_stderr(&config)?;
     // Containers must be able to enter the volumes and mount points that we and our shims create.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    #[expect(deprecated, reason = "ring is the only TLS provider; see deny.toml")]
     rustls::crypto::ring::default_provider()
         .install_default()
         .map_err(|_| anyhow::anyhow!("a TLS crypto provider is already installed"))?;

@@ -23,7 +23,6 @@ pub enum ExitKind {
 }
 
 impl ExitKind {
-    #[must_use]
     pub fn code(self) -> ExitCode {
         ExitCode::from(match self {
             Self::Success => 0,

@@ -142,7 +142,6 @@ pub fn command(build: BuildInfo) -> clap::Command {
 
 impl Client {
     /// Runs the command and returns the exit code.
-    #[must_use]
     pub fn run(self, build: BuildInfo) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let result = match runtime {

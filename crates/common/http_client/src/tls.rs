@@ -107,6 +107,7 @@ impl TlsSettings {
         self,
         verifier: impl FnOnce(Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier>,
     ) -> Result<ClientConfig, Error> {
+        #[expect(deprecated, reason = "ring is the only TLS provider; see deny.toml")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?

@@ -76,7 +76,7 @@ mod tests {
         let _all = queue.0.acquire_many(HANDSHAKES_PER_PASS as u32).await.unwrap();
         queue.wait(&mut server).await.unwrap_err();
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::verify::provider();
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

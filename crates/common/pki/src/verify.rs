@@ -296,12 +296,13 @@ fn mismatch_of(error: Error, now: UnixTime) -> PeerMismatch {
 }
 
 /// The one cryptography provider of the program.
+#[expect(deprecated, reason = "ring is the only TLS provider; see deny.toml")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
+    provider().signature_verification_algorithms
 }
 
 fn identity(leaf: &CertificateDer<'_>) -> Result<NodeIdentity, Error> {

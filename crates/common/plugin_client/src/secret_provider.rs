@@ -34,7 +34,6 @@ impl PluginRegistry {
     }
 
     /// Fetches one value. The time limit includes finding the plugin and connecting to it.
-    #[must_use]
     pub fn get_secret<'a>(
         &'a self,
         driver: &'a str,

@@ -87,7 +87,7 @@ pub(crate) fn find_stalled() -> Vec<&'static str> {
     let count = |checks: u32| (checks != IDLE).then(|| checks.min(CHECKS_MAX) + 1);
     let mut stalled = Vec::new();
     for probe in running() {
-        if probe.checks.fetch_update(SeqCst, SeqCst, count).is_ok_and(|it| it >= CHECKS_MAX) {
+        if probe.checks.try_update(SeqCst, SeqCst, count).is_ok_and(|it| it >= CHECKS_MAX) {
             stalled.push(probe.name);
         }
     }

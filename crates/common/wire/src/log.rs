@@ -140,11 +140,10 @@ fn pack_tasks(ids: impl Iterator<Item = TaskId>) -> Bytes {
 }
 
 fn unpack<T>(packed: &[u8], item: fn(&[u8]) -> Option<T>) -> Result<Vec<T>, Fault> {
-    let chunks = packed.chunks_exact(16);
-    if !chunks.remainder().is_empty() {
+    let (ids, []) = packed.as_chunks::<16>() else {
         return Err(stored_fault("is not a list of IDs"));
-    }
-    chunks.map(|id| item(id).ok_or(stored_fault("contains an invalid ID"))).collect()
+    };
+    ids.iter().map(|id| item(id).ok_or(stored_fault("contains an invalid ID"))).collect()
 }
 
 /// Returns `None` for a change that the proposal itself encodes.

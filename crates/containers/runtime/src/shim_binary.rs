@@ -138,8 +138,11 @@ fn loaded_end(file: &File) -> io::Result<Option<u64>> {
     }
     let mut segments = vec![0; size * count];
     file.read_exact_at(&mut segments, table)?;
-    let loaded =
-        segments.chunks_exact(PROGRAM_HEADER_BYTES).filter(|segment| segment[..4] == [1, 0, 0, 0]);
+    let loaded = segments
+        .as_chunks::<PROGRAM_HEADER_BYTES>()
+        .0
+        .iter()
+        .filter(|segment| segment[..4] == [1, 0, 0, 0]);
     let ends = loaded.map(|item| word(&item[8..16]).checked_add(word(&item[32..40])));
     let last = ends.chain([table.checked_add(segments.len() as u64)]).collect::<Option<Vec<_>>>();
     Ok(last.and_then(|ends| ends.into_iter().max()))

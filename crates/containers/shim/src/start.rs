@@ -399,7 +399,9 @@ fn read_filter(path: &Path) -> io::Result<Vec<libc::sock_filter>> {
     }
     let bytes = std::fs::read(path)?;
     let instructions: Vec<libc::sock_filter> = bytes
-        .chunks_exact(8)
+        .as_chunks::<8>()
+        .0
+        .iter()
         .map(|eight| libc::sock_filter {
             code: u16::from_ne_bytes([eight[0], eight[1]]),
             jt: eight[2],

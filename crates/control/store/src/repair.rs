@@ -91,7 +91,6 @@ impl TrustedLog {
 }
 
 /// Asks the manager at this address for the state of its store.
-#[must_use]
 pub fn ask_for_log(tls: &Arc<NodeTls>, address: &str) -> BoxFuture<'static, Reply<LogSummary>> {
     // The answer is worth waiting for, unlike a heartbeat's.
     let dialer = GrpcDialer { tls: Arc::clone(tls), timing: RaftTiming::WAN };
@@ -111,7 +110,6 @@ pub(crate) async fn ask(dialer: &dyn Dialer, address: &str) -> Reply<LogSummary>
 ///
 /// # Errors
 /// Returns what the repair is waiting for.
-#[must_use]
 pub fn confirm_repair(
     tls: &Arc<NodeTls>,
     timing: RaftTiming,

@@ -126,11 +126,10 @@ impl Drop for LoopThread {
 
 /// `true` if the caller runs in the simulation, which has no threads.
 pub(crate) fn is_simulated() -> bool {
-    #[cfg(test)]
-    if Process::current().is_some() {
-        return true;
+    cfg_select! {
+        test => Process::current().is_some(),
+        _ => false,
     }
-    false
 }
 
 /// Takes the time that a simulated disk needs. A real disk blocks instead.

@@ -44,7 +44,7 @@ impl PlanningBudget {
     /// Pays for work in a function that cannot fail. The next `spend` reports an overdraft.
     pub(crate) fn record(&self, steps: usize) {
         let rest = |left: usize| Some(left.saturating_sub(steps));
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, rest);
     }
 
     pub(crate) fn is_spent(&self) -> bool {

@@ -188,7 +188,7 @@ impl Planner<'_> {
         }
 
         // A rollback would undo this deploy's earlier requests, and its later ones would hide that.
-        let deploy = Some(self.deploy).filter(|_| !matches!(change, Change::RemoveService(_)));
+        let deploy = (!matches!(change, Change::RemoveService(_))).then_some(self.deploy);
         let is_same_deploy = |other: &Service| {
             let own = view.history(other).current().map(|version| version.deploy.clone());
             deploy.is_some_and(|id| !id.is_empty() && own.as_deref() == Some(id))

@@ -62,21 +62,35 @@ macro_rules! typed_id {
     };
 }
 
-typed_id!(/// Identity of the cluster.
-    ClusterId);
-typed_id!(/// Identity of a node; also the common name of its certificate.
-    NodeId);
-typed_id!(/// Identity of a service.
-    ServiceId);
-typed_id!(/// Identity of a task; also of its container.
-    TaskId);
-typed_id!(/// Identity of a network.
-    NetworkId);
+typed_id!(
+    /// Identity of the cluster.
+    ClusterId
+);
+typed_id!(
+    /// Identity of a node; also the common name of its certificate.
+    NodeId
+);
+typed_id!(
+    /// Identity of a service.
+    ServiceId
+);
+typed_id!(
+    /// Identity of a task; also of its container.
+    TaskId
+);
+typed_id!(
+    /// Identity of a network.
+    NetworkId
+);
 
-typed_id!(/// Identity of a secret or a config.
-    SecretOrConfigId);
-typed_id!(/// Identity of a volume of the cluster; a name that is used again gets another one.
-    VolumeId);
+typed_id!(
+    /// Identity of a secret or a config.
+    SecretOrConfigId
+);
+typed_id!(
+    /// Identity of a volume of the cluster; a name that is used again gets another one.
+    VolumeId
+);
 
 impl NetworkId {
     /// The predefined networks of every node: `host`, `none` and `bridge`. They are not in the

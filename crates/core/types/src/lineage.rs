@@ -93,11 +93,11 @@ impl Lineage {
     /// Ignores an incomplete counter, and any beyond the limit.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        let counter = |bytes: &[u8]| {
+        let counter = |bytes: &[u8; COUNTER_BYTES]| {
             let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
             Counter { tenure: number(0), standby: number(8), syncs: number(16) }
         };
-        Self(bytes.chunks_exact(COUNTER_BYTES).take(COUNTERS_MAX).map(counter).collect())
+        Self(bytes.as_chunks().0.iter().take(COUNTERS_MAX).map(counter).collect())
     }
 
     fn syncs(&self, key: &Counter) -> u64 {

@@ -69,7 +69,7 @@ fn map_ids(metadata: &mut FileMetadata, map: impl Fn(u32) -> io::Result<u32>) ->
 
     // A list has a version of four bytes. Each entry has a tag, permissions and an ID.
     for (_, list) in metadata.xattrs.iter_mut().filter(|(name, _)| name.starts_with(ACL_PREFIX)) {
-        for entry in list.get_mut(4..).unwrap_or_default().chunks_exact_mut(8) {
+        for entry in list.get_mut(4..).unwrap_or_default().as_chunks_mut::<8>().0 {
             if ACL_NAMED_TAGS.contains(&[entry[0], entry[1]]) {
                 let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
                 entry[4..].copy_from_slice(&map(id)?.to_le_bytes());

@@ -253,7 +253,7 @@ pub(crate) fn read_statuses(r: &mut Reader<'_>) -> Result<Vec<TunnelStatus>, Cod
         let key = if r.flag()? { Some(NetworkKey(r.array()?)) } else { None };
         let offload = r.text()?;
         let has_failed = r.flag()?;
-        let failure = Some(r.text()?).filter(|_| has_failed);
+        let failure = has_failed.then_some(r.text()?);
         Ok(TunnelStatus {
             generation,
             key,

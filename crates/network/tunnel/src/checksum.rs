@@ -22,12 +22,11 @@ fn sum_wide(bytes: &[u8]) -> u64 {
 /// Inlined, so that it is compiled with its caller's CPU features.
 #[inline(always)]
 fn sum_by_four(bytes: &[u8]) -> u64 {
-    let mut blocks = bytes.chunks_exact(4);
+    let (blocks, rest) = bytes.as_chunks();
     let mut total: u64 = 0;
-    for block in &mut blocks {
-        total += u64::from(u32::from_ne_bytes([block[0], block[1], block[2], block[3]]));
+    for block in blocks {
+        total += u64::from(u32::from_ne_bytes(*block));
     }
-    let rest = blocks.remainder();
     let mut last = [0; 4];
     last[..rest.len()].copy_from_slice(rest);
     total + u64::from(u32::from_ne_bytes(last))

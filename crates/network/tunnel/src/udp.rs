@@ -220,7 +220,7 @@ impl ReceiveBuffers {
         // SAFETY: all zeros is a valid empty message.
         let mut messages: [libc::mmsghdr; DATAGRAMS] = unsafe { std::mem::zeroed() };
         let mut vectors = [libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; DATAGRAMS];
-        let buffers = self.buffers.chunks_exact_mut(DATAGRAM_MAX);
+        let (buffers, _) = self.buffers.as_chunks_mut::<DATAGRAM_MAX>();
         for (at, (vector, buffer)) in vectors.iter_mut().zip(buffers).enumerate() {
             *vector = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
             let header = &mut messages[at].msg_hdr;

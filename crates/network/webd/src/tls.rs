@@ -21,6 +21,7 @@ const HELLO_BYTES_MAX: usize = 64 << 10;
 /// Most hellos fit into one piece.
 const HELLO_PIECE_BYTES: usize = 2 << 10;
 
+#[expect(deprecated, reason = "ring is the only TLS provider; see deny.toml")]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 /// Without it, sessions just aren't resumed.

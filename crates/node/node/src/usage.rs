@@ -54,7 +54,7 @@ impl UsageSampler {
     pub async fn run(self: Arc<Self>) {
         let mut meter = UsageMeter::default();
         let mut ticks = (0, 0);
-        for round in 1_u64.. {
+        for round in 1..=u64::MAX {
             let at = clock::SystemClock.now();
             let mut containers = BTreeMap::new();
             for facts in self.runtime.containers() {

@@ -164,7 +164,6 @@ impl RunningManager {
     }
 
     /// Stops the manager. Its state stays on disk.
-    #[must_use]
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_all())
     }
@@ -190,7 +189,6 @@ impl RunningManager {
 
     /// Waits until this manager can serve a request and can vote. Without the vote, losing another
     /// manager could lose the quorum. `wait` starts again whenever missed entries arrive.
-    #[must_use]
     pub fn wait_until_ready(&self, wait: Duration) -> BoxFuture<'_, bool> {
         let answers = async {
             while !self.cluster.leader().is_confirmed().await {

@@ -36,7 +36,6 @@ impl RaftFiles {
     ///
     /// # Errors
     /// Fails if the files cannot be read, or if no cluster is left in them.
-    #[must_use]
     pub fn recover(self) -> BoxFuture<'static, Result<Recovered<Snapshot>>> {
         Box::pin(async move {
             let key = self.keys.require_data()?;
@@ -51,7 +50,6 @@ impl RaftFiles {
     }
 
     /// Returns `None` if the files don't show it. See [`store::last_change`].
-    #[must_use]
     pub fn last_change(self) -> BoxFuture<'static, Option<LastChange>> {
         let read = move || {
             let key = self.keys.require_data()?;
@@ -64,7 +62,6 @@ impl RaftFiles {
     }
 
     /// Finds the committed entries that these files have and the other managers lack.
-    #[must_use]
     pub fn own_entries(self, trusted: TrustedLog) -> BoxFuture<'static, OwnEntries> {
         let compare = move || Some(trusted.own_entries(&self.dir, &self.keys.require_data().ok()?));
         Box::pin(async {
@@ -92,7 +89,6 @@ pub fn damage_of(error: &anyhow::Error) -> Option<Damage> {
 ///
 /// # Errors
 /// Fails if the new files cannot be written. The old ones are then still complete.
-#[must_use]
 pub fn reform(parts: ManagerOptions, view: Snapshot, index: u64) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move { write_alone(parts.keys.require_data()?, parts, view, index).await })
 }
@@ -101,7 +97,6 @@ pub fn reform(parts: ManagerOptions, view: Snapshot, index: u64) -> BoxFuture<'s
 ///
 /// # Errors
 /// Fails if the store or its key cannot be written.
-#[must_use]
 pub fn seed(parts: ManagerOptions, view: Snapshot) -> BoxFuture<'static, Result<()>> {
     let index = view.index();
     Box::pin(async move {

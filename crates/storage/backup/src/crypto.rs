@@ -5,7 +5,7 @@
 
 use std::{fmt, io};
 
-use aes::cipher::{BlockEncrypt, KeyInit, KeyIvInit, StreamCipher};
+use aes::cipher::{BlockCipherEncrypt, KeyInit, KeyIvInit, StreamCipher};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::rand::SystemRandom;
@@ -94,7 +94,7 @@ impl MasterKey {
         if !n.is_power_of_two() || n < 1024 || n.saturating_mul(r) > 1 << 21 || p > 64 {
             return Err(unfit());
         }
-        let params = scrypt::Params::new(n.ilog2() as u8, r as u32, p as u32, 64);
+        let params = scrypt::Params::new(n.ilog2() as u8, r as u32, p as u32);
         let mut key = [0; 64];
         let params = params.map_err(|_| unfit())?;
         let salt = decode_base64(&file["salt"]);
@@ -124,13 +124,17 @@ impl MasterKey {
     }
 
     fn crypt(&self, iv: &[u8; 16], bytes: &mut [u8]) {
-        ctr::Ctr128BE::<aes::Aes256>::new(self.0[..32].into(), iv.into()).apply_keystream(bytes);
+        let key = &self.0.as_chunks::<32>().0[0];
+        ctr::Ctr128BE::<aes::Aes256>::new(key.into(), iv.into()).apply_keystream(bytes);
     }
 
     fn mac(&self, iv: &[u8; 16], text: &[u8]) -> [u8; 16] {
-        let mut key = [&self.0[48..], iv].concat();
-        aes::Aes128::new(self.0[32..48].into()).encrypt_block((&mut key[16..]).into());
-        poly1305::Poly1305::new(key[..].into()).compute_unpadded(text).into()
+        let (parts, _) = self.0.as_chunks::<16>();
+        let k = &parts[2];
+        let r = parts[3];
+        let mut nonce = aes::Block::from(*iv);
+        aes::Aes128::new(k.into()).encrypt_block(&mut nonce);
+        poly1305::Poly1305::new(&aes::Block::from(r).concat(nonce)).compute_unpadded(text).into()
     }
 }
 

@@ -115,6 +115,7 @@ fn start(runtime: &Runtime) -> (Arc<Mutex<Server>>, BackupTarget) {
     std::thread::spawn(move || listener.incoming().for_each(|item| serve(&shared, item.unwrap())));
 
     let access = S3Credentials::parse(&secret).unwrap();
+    #[expect(deprecated, reason = "ring is the only TLS provider; see deny.toml")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
     let bucket = S3Bucket::new("vault", access, client, runtime.handle().clone()).unwrap();

@@ -73,7 +73,12 @@ impl Client {
     pub(crate) fn start(&self, ca: &str) -> Result<()> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes())?)?;
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        #[expect(deprecated, reason = "ring is the only TLS provider; see deny.toml")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         self.0.tls.get_or_init(|| Arc::new(config));
 
         let state = Arc::downgrade(&self.0);

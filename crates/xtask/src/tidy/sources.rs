@@ -125,7 +125,8 @@ impl<'a> Source<'a> {
 
     /// `select!` picks at random unless told otherwise, and simulation must be repeatable.
     fn selects(&self, findings: &mut Vec<Finding>) {
-        for (at, _) in self.code.match_indices("select!") {
+        let all = self.code.match_indices("select!");
+        for (at, _) in all.filter(|(at, _)| !self.code[..*at].ends_with("cfg_")) {
             let rest = self.code[at + "select!".len()..].trim_start();
             let body = rest.strip_prefix('{').map(str::trim_start);
             if body.is_some_and(|body| !body.starts_with("biased;")) {

@@ -29,7 +29,10 @@ fn run_script(script: &str) {
     }
 
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../dashboard");
-    assert!(Command::new(dir.join("tools")).status().unwrap().success());
+    match Command::new(dir.join("tools")).status().unwrap().code() {
+        Some(77) => return testkit::skip("Node.js 26 is not installed"),
+        code => assert_eq!(code, Some(0)),
+    }
     let lab = joined(1, 2).unwrap();
     let sockets: Json =
         lab.hosts().iter().map(|host| host.socket().display().to_string()).collect();

@@ -95,7 +95,7 @@ fn the_volumes_of_a_task_are_copied_at_one_moment_and_at_the_shortest_period() {
     primary.pull_plug().unwrap();
     // The standby may still be applying the last sync.
     eventually("the same moment", LONG, || {
-        let [log, data] = [b'l', b'd'].map(length);
+        let [log, data] = b"ld".map(length);
         anyhow::ensure!((data..=data + 1).contains(&log), "log {log}, data {data}");
         Ok(true)
     })

@@ -242,7 +242,7 @@ pub(crate) struct InspectFormat {
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory, Parser as _};
+    use clap::CommandFactory;
 
     use super::*;
 

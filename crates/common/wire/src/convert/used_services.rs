@@ -14,5 +14,5 @@ pub fn used_services_to_wire(services: &[ServiceId]) -> Bytes {
 
 /// Skips invalid IDs.
 pub fn used_services(bytes: &[u8]) -> impl Iterator<Item = ServiceId> {
-    bytes.chunks_exact(ID_BYTES).filter_map(ServiceId::from_bytes)
+    bytes.as_chunks::<ID_BYTES>().0.iter().filter_map(|id| ServiceId::from_bytes(id))
 }

@@ -15,6 +15,7 @@ const KEY: &str = include_str!("../../../../common/http_client/tests/data/server
 fn server_config() -> Arc<ServerConfig> {
     let chain = vec![CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(KEY.as_bytes()).unwrap();
+    #[expect(deprecated, reason = "ring is the only TLS provider; see deny.toml")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

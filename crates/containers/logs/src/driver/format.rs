@@ -210,7 +210,7 @@ impl LogFormatter {
         }
         open.count += 1;
         let piece = PartialMessage { name: open.name.clone(), number: open.count, is_last };
-        self.partial_lines[stream] = Some(open).filter(|_| !is_last);
+        self.partial_lines[stream] = (!is_last).then_some(open);
         self.format(is_error, line.at_ns, text, Some(&piece))
     }
 

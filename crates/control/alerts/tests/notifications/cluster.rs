@@ -73,6 +73,7 @@ pub(crate) fn target(name: &str, url: &str) -> Change {
 impl Cluster {
     pub(crate) async fn start() -> Self {
         // Another test may have installed it.
+        #[expect(deprecated, reason = "ring is the only TLS provider; see deny.toml")]
         drop(rustls::crypto::ring::default_provider().install_default());
         let webhook = Webhook::start().await;
         let mut alerts = fixture("now 12:00:00").view;

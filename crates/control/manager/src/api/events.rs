@@ -87,7 +87,6 @@ impl ClusterEventLog {
     }
 
     /// Returns the recent events and a stream of later ones, without overlap.
-    #[must_use]
     pub fn subscribe(&self) -> (Vec<ClusterEvent>, EventStream) {
         let kept = self.kept();
         let reported = self.tx.subscribe();

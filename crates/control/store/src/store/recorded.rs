@@ -43,11 +43,9 @@ impl Machine for Lengths {
     fn restore(source: &mut dyn Read) -> io::Result<Self> {
         let mut bytes = Vec::new();
         source.read_to_end(&mut bytes)?;
-        let numbers: Vec<u64> = bytes
-            .chunks_exact(8)
-            .map(|part| u64::from_le_bytes(part.try_into().unwrap()))
-            .collect();
-        Ok(Self(numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect()))
+        let numbers: Vec<u64> =
+            bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+        Ok(Self(numbers.as_chunks().0.iter().map(|&[first, second]| (first, second)).collect()))
     }
 }
 

@@ -132,7 +132,7 @@ impl Snapshot {
             // A job has no tasks to replace: it runs again.
             match first_run(stamp, &spec) {
                 Some(run) => s.run = Some(run),
-                None => s.update = Some(status.clone()).filter(|_| !spec.mode.is_job()),
+                None => s.update = (!spec.mode.is_job()).then(|| status.clone()),
             }
         })
     }

@@ -101,7 +101,7 @@ impl Mount {
     /// The directory or share that the mount's driver options lead to.
     #[must_use]
     pub fn data_behind_volume(&self) -> Option<DataName> {
-        let options = Some(self.driver_options()).filter(|_| self.plugin().is_none())?;
+        let options = self.plugin().is_none().then(|| self.driver_options())?;
         DataName::behind_volume(options, self.subpath())
     }
 

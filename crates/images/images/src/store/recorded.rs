@@ -53,7 +53,7 @@ fn record(dir: &Path) {
     let layers = vec![store_layer(&store)];
     store.add_image(StoredImage { layers, ..image_v1() }).unwrap();
     let mut database = store.database.into_inner().unwrap();
-    while database.compact().unwrap() {}
+    while database.compact(redb::CompactionMode::Balanced).unwrap() {}
 }
 
 #[test]

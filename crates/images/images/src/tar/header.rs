@@ -131,7 +131,7 @@ impl sparse::SparseMap {
 
     /// Adds segments of a 12-byte offset and a 12-byte length each, up to the first empty one.
     fn add(&mut self, segments: &[u8]) -> io::Result<()> {
-        for piece in segments.chunks_exact(24) {
+        for piece in segments.as_chunks::<24>().0 {
             if piece[0] == 0 {
                 break;
             }

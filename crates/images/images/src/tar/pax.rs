@@ -112,8 +112,8 @@ impl PaxRecords {
             return Err(invalid_data("a sparse file's map has an odd number of values"));
         }
 
-        let segment = |pair: &[u64]| Segment { offset: pair[0], length: pair[1] };
-        Ok(numbers.chunks_exact(2).map(segment).collect())
+        let segment = |&[offset, length]: &[u64; 2]| Segment { offset, length };
+        Ok(numbers.as_chunks().0.iter().map(segment).collect())
     }
 }
 

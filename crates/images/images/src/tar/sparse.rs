@@ -76,8 +76,8 @@ impl MapParser {
     }
 
     pub(super) fn segments(&self) -> Vec<Segment> {
-        let pairs = self.read[1..].chunks_exact(2);
-        pairs.map(|pair| Segment { offset: pair[0], length: pair[1] }).collect()
+        let (pairs, _) = self.read[1..].as_chunks();
+        pairs.iter().map(|&[offset, length]| Segment { offset, length }).collect()
     }
 }
 

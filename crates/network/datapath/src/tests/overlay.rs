@@ -112,16 +112,16 @@ fn manually_removed_state_is_restored() {
             namespace_of(&lab.hosts[host].dir.path().join("sandboxes").join(name))
         };
         let network: NetworkId = id(1001);
-        for host in 0..2 {
-            let overlay = sandbox(host, network.to_string());
-            let mesh = sandbox(host, "mesh".to_owned());
+        for (number, host) in lab.hosts.iter().enumerate().take(2) {
+            let overlay = sandbox(number, network.to_string());
+            let mesh = sandbox(number, "mesh".to_owned());
             for sandbox in [&overlay, &mesh] {
                 flush(sandbox);
                 run_in(sandbox, "ip link del vx");
             }
-            flush(&lab.hosts[host].namespace);
-            assert!(lab.hosts[host].path.repair().await.unwrap() > 0);
-            assert_eq!(lab.hosts[host].path.repair().await.unwrap(), 0, "nothing is left to do");
+            flush(&host.namespace);
+            assert!(host.path.repair().await.unwrap() > 0);
+            assert_eq!(host.path.repair().await.unwrap(), 0, "nothing is left to do");
         }
         works(lab);
         for (host, id) in [(0, "client"), (1, "far")] {

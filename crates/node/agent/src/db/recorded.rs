@@ -79,7 +79,7 @@ fn record(dir: &Path) {
     let (put, node) = content_v1();
     let db = TaskDb::open(&dir.join(NAME)).unwrap();
     db.write(&Batch { put, node: Some(node), ..Batch::default() }).unwrap();
-    while db.open.lock().db.as_mut().unwrap().compact().unwrap() {}
+    while db.open.lock().db.as_mut().unwrap().compact(redb::CompactionMode::Balanced).unwrap() {}
 }
 
 #[test]

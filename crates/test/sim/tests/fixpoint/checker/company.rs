@@ -220,7 +220,7 @@ impl Deploy {
 
     fn of_second(cluster: &Cluster, origin: Origin, number: u32) -> Self {
         let mut deploy = Self::new(cluster, second_name(origin), number, origin);
-        deploy.peer = Some(cluster.main).filter(|_| origin == Origin::Files);
+        deploy.peer = (origin == Origin::Files).then_some(cluster.main);
 
         let spec = &mut deploy.spec;
         spec.task.container.image = Version { number, behavior: Behavior::StopsSlowly }.to_string();

@@ -26,7 +26,7 @@ impl Observer {
         // Scaling and starting leave an update paused, and promise only the number of tasks.
         let stays_paused = matches!(command.request, Request::Scale(_) | Request::Start)
             && cluster.update_state().is_some_and(UpdateState::is_paused);
-        let version = Some(self.version).filter(|_| !stays_paused);
+        let version = (!stays_paused).then_some(self.version);
         let falsehood = match cluster.setup.is_job() {
             _ if cluster.is_stopped() => remaining_process(cluster),
             true if cluster.setup.is_scheduled && self.has_later_success(cluster, command) => None,
