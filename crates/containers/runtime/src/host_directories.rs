@@ -57,7 +57,7 @@ impl ContainerRuntime {
     pub async fn find_files(&self, path: &str) -> Result<Option<FoundDirectory>, RuntimeError> {
         let inner = Arc::clone(&self.inner);
         let look = move |path: &Path| {
-            if !host_directory::has_files(path)? {
+            if !host_directory::has_files(path)? && !inner.has_container_data_for(path) {
                 return Ok(None);
             }
             if host_directory::identify(path)?.is_none() {

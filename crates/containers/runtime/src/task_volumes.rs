@@ -4,6 +4,7 @@
 //! the user's mounts. It is then the slot's data, and the slot's next task gets it too. All calls
 //! block unless they are `async`.
 
+mod from_containers;
 mod image_volumes;
 mod layout;
 mod origins;
@@ -40,6 +41,8 @@ impl Inner {
         for volume in names.iter().filter_map(|name| self.volumes.find(name).ok()?) {
             if volume.task.is_some_and(|task| task.service == service) {
                 self.release_from_slot(&volume.name);
+            } else if volume.container.is_some() {
+                self.set_container_origin(&volume.name, None);
             }
         }
     }
@@ -49,8 +52,7 @@ impl Inner {
         let mut found = Vec::new();
         self.task_volumes.overlapping.lock().retain(|name| {
             let Ok(volume) = self.volumes.find(name) else { return true };
-            let volume = volume.filter(|it| it.task.iter().any(|task| task.overlap.is_some()));
-            volume.map(|volume| found.push(volume)).is_some()
+            volume.filter(Volume::overlaps_mount).map(|volume| found.push(volume)).is_some()
         });
         found.sort_by_key(|volume| std::cmp::Reverse(volume.created_at_ms));
         found

@@ -87,6 +87,12 @@ impl Volume {
         self.kept.is_none() && self.task.iter().any(|it| it.was_slot_data && it.overlap.is_some())
     }
 
+    /// `true` if it may have the data that was meant for a user's mount.
+    #[must_use]
+    pub fn overlaps_mount(&self) -> bool {
+        self.task.iter().chain(&self.container).any(|origin| origin.overlap.is_some())
+    }
+
     /// `true` if its files are in the store's own directory.
     #[must_use]
     pub fn is_plain(&self) -> bool {
@@ -101,10 +107,19 @@ impl VolumeStore {
         name: &str,
         change: impl FnOnce(&mut Option<TaskOrigin>),
     ) -> io::Result<()> {
+        self.update_record(name, |volume| change(&mut volume.task))
+    }
+
+    /// Sets [`Volume::container`]. Does nothing if the volume is gone.
+    pub fn set_container_origin(&self, name: &str, origin: Option<TaskOrigin>) -> io::Result<()> {
+        self.update_record(name, |volume| volume.container = origin)
+    }
+
+    fn update_record(&self, name: &str, change: impl FnOnce(&mut Volume)) -> io::Result<()> {
         let _guard = self.turn();
         let Some(before) = self.find(name).map_err(io::Error::other)? else { return Ok(()) };
         let mut volume = before.clone();
-        change(&mut volume.task);
+        change(&mut volume);
         if volume == before {
             return Ok(());
         }
@@ -129,7 +144,8 @@ impl VolumeStore {
     /// `true` unless the volume is known to have only the files that it got from its image.
     #[must_use]
     pub fn is_written(&self, volume: &Volume) -> bool {
-        let mount_points = volume.task.as_ref().map_or(&[][..], |task| &task.mount_points);
+        let origin = volume.task.as_ref().or(volume.container.as_ref());
+        let mount_points = origin.map_or(&[][..], |origin| &origin.mount_points);
         let found = Root::open(&self.path(&volume.name))
             .and_then(|root| has_writes(&root, volume.created_at_ms, mount_points));
         found.unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound)
@@ -164,6 +180,14 @@ impl VolumeStore {
             }
         }
         is_data
+    }
+
+    /// `true` if a standalone container has written to the volume, and left its mount empty.
+    #[must_use]
+    pub fn has_container_data(&self, volume: &Volume) -> bool {
+        let overlap = volume.container.iter().filter_map(|origin| origin.overlap.as_ref());
+        let mut directories = overlap.flat_map(Overlap::directories);
+        directories.any(|it| self.has_no_entries(it) == Some(true)) && self.is_written(volume)
     }
 
     /// `true` if the user's mount has the data, instead of `volume`. Returns `None` if that can't

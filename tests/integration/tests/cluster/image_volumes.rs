@@ -122,3 +122,37 @@ fn prune_spares_every_service_and_frees_what_a_removed_stack_has_left() {
     })
     .unwrap();
 }
+
+#[test]
+fn a_service_takes_over_the_data_that_a_container_has_written_beside_their_mount() {
+    let lab = joined(1, 1).unwrap();
+    let manager = lab.host(1);
+    let worker = lab.host(2);
+    import_database(&lab);
+    let start = |name: &str, options: &str, script: &str| {
+        let line = format!("run {options} --name {name} -v data:/pg/data {MACHINE_MOUNT} {IMAGE}");
+        let words = line.split(' ').chain(["/bin/sh", "-c", script]);
+        worker.shoal(&words.collect::<Vec<_>>()).unwrap().ok().unwrap();
+    };
+    start("older", "-i", "echo older >/pg/rows");
+    start("newer", "-d", "echo newer >/pg/rows; exec sleep 999");
+    start("reader", "-i", "true");
+    run(worker, "rm older reader");
+    eventually("the listed volume", LONG, || {
+        Ok(run(manager, "volume ls --cluster").contains("data"))
+    })
+    .unwrap();
+
+    create(manager, "db", "-d --mount source=data,target=/pg/data", IMAGE);
+    eventually("the refusal", LONG, || {
+        Ok(run(manager, "service ps --no-trunc db").contains("container newer is running"))
+    })
+    .unwrap();
+    run(worker, "rm -f newer");
+    manager.wait_for_running("db", 1, LONG).unwrap();
+    assert_eq!(exec(manager, "db", "cat /pg/rows").trim(), "newer");
+
+    eventually("the problem", LONG, || Ok(status(manager).contains("backups miss it"))).unwrap();
+    run(manager, "service restart -q db");
+    assert_eq!(exec(manager, "db", "cat /pg/rows").trim(), "newer");
+}

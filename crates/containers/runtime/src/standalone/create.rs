@@ -56,6 +56,7 @@ pub(super) fn create(
     if config.durable {
         inner.sync_containers().inspect_err(|_| inner.images.discard(&dir))?;
     }
+    inner.record_container_origins(&draft.record);
     inner.add(draft.record);
     Ok(())
 }

@@ -9,6 +9,7 @@ use local_volumes::{Overlap, TaskOrigin, Volume};
 use shim::launch::InnerDirectory;
 use types::labels::LEAVE_DATA;
 
+use super::from_containers::container_origin;
 use super::layout::{Content, Layout};
 use super::origins::slot_of;
 use crate::Inner;
@@ -98,18 +99,51 @@ impl NewTask<'_> {
 
         // A service that was renamed finds its data by the mount that the data was meant for.
         for (volume, task) in others {
-            let is_same_place = self.declared.contains(&task.target)
-                && self.layout.at(&task.target).is_none()
-                && self.layout.overlap(&task.target) == task.overlap;
             if self.has_moved_mount_onto(task) && store.is_slot_data(volume) {
                 return Err(would_hide(&volume.name, &task.target, WayOut::Removal));
             }
             let has_own = own.iter().any(|(_, own)| own.target == task.target);
-            if is_same_place && !has_own && store.is_slot_data(volume) {
+            if self.has_place_of(task) && !has_own && store.is_slot_data(volume) {
                 inherited.entry(task.target.clone()).or_insert_with(|| volume.name.clone());
             }
         }
+        if self.slot == "1" {
+            self.inherit_from_containers(&all, &mut inherited)?;
+        }
         Ok(inherited)
+    }
+
+    /// Adds the newest volume at each target to which a standalone container has written in place
+    /// of one of the task's mounts. The older ones are forgotten, so no later task returns to them.
+    fn inherit_from_containers(
+        &self,
+        all: &[Volume],
+        inherited: &mut BTreeMap<PathBuf, String>,
+    ) -> Result<(), RuntimeError> {
+        let store = &self.inner.volumes;
+        for (volume, origin) in all.iter().filter_map(|it| Some((it, container_origin(it)?))) {
+            if self.has_moved_mount_onto(origin) && store.has_container_data(volume) {
+                return Err(would_hide(&volume.name, &origin.target, WayOut::Removal));
+            }
+            if !self.has_place_of(origin) {
+                continue;
+            }
+            if inherited.contains_key(&origin.target) || !store.has_container_data(volume) {
+                self.inner.set_container_origin(&volume.name, None);
+            } else if let Some(container) = self.inner.running_user_of(volume) {
+                return Err(still_in_use(&volume.name, &origin.target, &container));
+            } else {
+                inherited.insert(origin.target.clone(), volume.name.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// `true` if the image has a `VOLUME` at that target, next to the same mounts.
+    fn has_place_of(&self, origin: &TaskOrigin) -> bool {
+        self.declared.contains(&origin.target)
+            && self.layout.at(&origin.target).is_none()
+            && self.layout.overlap(&origin.target) == origin.overlap
     }
 
     /// `true` if a mount that the volume's data was meant for is now at that volume's target.
@@ -160,6 +194,18 @@ fn would_hide(volume: &str, target: &Path, way_out: WayOut) -> RuntimeError {
          the service to 0, copy the files over, and {last_step}",
         target.display()
     );
+    without_data(problem)
+}
+
+fn still_in_use(volume: &str, target: &Path, container: &str) -> RuntimeError {
+    without_data(format!(
+        "container {container} is running on the data in {}, which is in its anonymous volume \
+         {volume}: stop it, or start empty with the label {LEAVE_DATA}={volume}",
+        target.display()
+    ))
+}
+
+fn without_data(problem: String) -> RuntimeError {
     let step = "cannot start without the slot's data";
     RuntimeError::Classified { step, problem, cause: StepCause::InvalidMount }
 }

@@ -25,7 +25,7 @@ impl Inner {
     /// Records the origins of a new container's anonymous volumes. Call this once the container is
     /// registered, because a volume with an origin and without a container counts as left behind.
     pub(crate) fn record_origins(&self, record: &ContainerRecord, mounts: &[types::Mount]) {
-        for (volume, mut origin) in self.origins(record) {
+        for (volume, mut origin) in self.origins(record, &record.own_volumes) {
             // The user has asked for a volume that belongs to one task.
             let is_explicit =
                 |mount: &types::Mount| clean_path(mount.target.as_ref()) == origin.target;
@@ -41,8 +41,10 @@ impl Inner {
     /// that of the running task, or else the newest that was written to.
     pub(crate) fn adopt_task_volumes(&self, containers: &[Arc<Container>]) {
         let all = self.volumes.list().unwrap_or_default();
-        let overlapping = all.iter().filter(|it| it.task.iter().any(|it| it.overlap.is_some()));
+        let overlapping = all.iter().filter(|it| it.overlaps_mount());
         self.task_volumes.overlapping.lock().extend(overlapping.map(|it| it.name.clone()));
+
+        containers.iter().for_each(|it| self.record_container_origins(&it.record));
 
         let unknown = all.iter().filter(|volume| volume.anonymous && volume.task.is_none());
         let unknown: BTreeSet<&String> = unknown.map(|volume| &volume.name).collect();
@@ -53,7 +55,9 @@ impl Inner {
         let mut taken = BTreeSet::new();
         for container in containers.iter().rev() {
             let declared = self.declared_volumes(&container.record);
-            for (volume, mut origin) in self.origins(&container.record) {
+            for (volume, mut origin) in
+                self.origins(&container.record, &container.record.own_volumes)
+            {
                 let described = Volume { task: Some(origin.clone()), ..volume.clone() };
                 let is_chosen = origin.overlap.is_some()
                     && declared.as_ref().is_none_or(|all| all.contains(&origin.target))
@@ -79,9 +83,13 @@ impl Inner {
         Some(volumes.map(|(path, _)| clean_path(&path)).collect())
     }
 
-    /// Describes the anonymous volumes that the container has on this node's disk.
-    fn origins(&self, record: &ContainerRecord) -> Vec<(Volume, TaskOrigin)> {
-        let volumes = record.own_volumes.iter().filter_map(|name| self.volumes.find(name).ok()?);
+    /// Describes those of the container's volumes that are anonymous, and on this node's disk.
+    pub(super) fn origins(
+        &self,
+        record: &ContainerRecord,
+        names: &[String],
+    ) -> Vec<(Volume, TaskOrigin)> {
+        let volumes = names.iter().filter_map(|name| self.volumes.find(name).ok()?);
         let volumes: Vec<Volume> = volumes.filter(|it| it.anonymous && it.is_plain()).collect();
         if volumes.is_empty() {
             return Vec::new();
@@ -116,6 +124,9 @@ impl Inner {
         });
         if let Err(error) = stored {
             tracing::warn!(volume = volume.name, %error, "cannot record a volume's task");
+        }
+        if volume.container.is_some() {
+            self.set_container_origin(&volume.name, None);
         }
         if is_overlapping {
             self.task_volumes.overlapping.lock().insert(volume.name.clone());
