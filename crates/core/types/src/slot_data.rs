@@ -29,6 +29,16 @@ pub struct SlotData {
     pub former: Vec<Binding>,
     /// When the cluster was upgraded, if the service is older and no deploy has changed it since.
     pub upgraded: Option<Timestamp>,
+    /// Set while no service has the name.
+    pub removed: Option<RemovedOwner>,
+}
+
+/// The facts about a removed service that identify its successor under another name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemovedOwner {
+    /// Empty if it was in no stack.
+    pub stack: String,
+    pub image: String,
 }
 
 /// The data at one writable target.

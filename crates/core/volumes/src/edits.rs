@@ -5,6 +5,7 @@
 
 mod changes;
 mod data;
+mod earlier_data;
 mod left_data;
 mod second_writers;
 

@@ -2,11 +2,12 @@
 
 use base::Timestamp;
 use types::Fault;
-use types::slot_data::{Binding, Data, DirectoryId, SlotData};
+use types::slot_data::{Binding, Data, DirectoryId, RemovedOwner, SlotData};
 
 use crate::{id, id_bytes, v1};
 
 same!(DirectoryId: file_system_type, file_system_id, inode, born_ns);
+same!(RemovedOwner: stack, image);
 
 impl From<&Binding> for v1::Binding {
     fn from(binding: &Binding) -> Self {
@@ -58,6 +59,7 @@ impl From<&SlotData> for v1::SlotData {
             bindings: record.bindings.iter().map(Into::into).collect(),
             former: record.former.iter().map(Into::into).collect(),
             upgraded: record.upgraded.map(|at| at.0),
+            removed: record.removed.as_ref().map(Into::into),
         }
     }
 }
@@ -72,6 +74,7 @@ impl TryFrom<v1::SlotData> for SlotData {
             bindings: bindings(form.bindings)?,
             former: bindings(form.former)?,
             upgraded: form.upgraded.map(Timestamp),
+            removed: form.removed.map(Into::into),
         })
     }
 }

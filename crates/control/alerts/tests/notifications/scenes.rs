@@ -125,8 +125,8 @@ fn tied_to_node(now: Timestamp) -> Scene {
         service: "web".into(),
         slot: 1,
         bindings,
-        former: Vec::new(),
         upgraded: Some(now),
+        ..SlotData::default()
     };
     let bind = Change::SetRecord(Arc::new(types::Record::SlotData(record)));
     scene.with(ChangeAuthor::Api, update).with(ChangeAuthor::Api, bind)

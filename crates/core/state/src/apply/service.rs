@@ -388,6 +388,7 @@ impl Snapshot {
         self.remove_history(id);
         self.remember_removed_stack(stamp.time, &service.spec);
         self.remember_removed_service(id);
+        self.mark_removed_slots(&service.spec, events);
         events.push(StateEvent::Service(id));
         Ok(())
     }

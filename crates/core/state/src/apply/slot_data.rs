@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use base::path;
 use types::replay::Gate;
-use types::slot_data::{Binding, Data, FORMER_BINDINGS_MAX, SlotData, WRITTEN_BINDINGS_MAX};
+use types::slot_data::{
+    Binding, Data, FORMER_BINDINGS_MAX, RemovedOwner, SlotData, WRITTEN_BINDINGS_MAX,
+};
 use types::{
-    Mount, NodeId, Record, RecordKind, Service, ServiceId, Slot, Task, TaskId, TaskState,
-    TaskStatus, Volume,
+    Mount, NodeId, Record, RecordKind, Service, ServiceId, ServiceSpec, Slot, Task, TaskId,
+    TaskState, TaskStatus, Volume,
 };
 
 use super::EntryStamp;
@@ -50,6 +52,17 @@ impl Snapshot {
         };
         for service in Vec::from_iter(self.services().filter(may_be_bound).cloned()) {
             let record = SlotData { upgraded: Some(stamp.time), ..self.record_of(&service, 1) };
+            self.store_slot_data(record, events);
+        }
+    }
+
+    pub(super) fn mark_removed_slots(&mut self, spec: &ServiceSpec, events: &mut Vec<StateEvent>) {
+        for stored in Vec::from_iter(self.slot_records_of(&spec.name).cloned()) {
+            let owner = RemovedOwner {
+                stack: spec.stack().unwrap_or_default().to_owned(),
+                image: spec.task.container.image.clone(),
+            };
+            let record = SlotData { removed: Some(owner), upgraded: None, ..stored };
             self.store_slot_data(record, events);
         }
     }

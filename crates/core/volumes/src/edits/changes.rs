@@ -3,7 +3,7 @@
 use state::Snapshot;
 use types::{Mount, MountKind, Task};
 
-use super::data::{MountedVolume, ServiceData, has_same_target, volume_names};
+use super::data::{MountedVolume, ServiceData, has_same_target, runs_repository_of, volume_names};
 use crate::{VolumeInput, records};
 
 /// `before` is the state without the edit.
@@ -47,7 +47,7 @@ pub(super) fn of_new_service(
                 || new.volumes.iter().any(|it| it.name == had.name)
         };
         !old.service.spec.mode.is_job()
-            && old.has_repository_of(new)
+            && runs_repository_of(new.service, &old.service.spec.task.container.image)
             && old.volumes.iter().any(has_target)
     };
     let warnings = orphans.iter().filter(is_alike).map(|old| {

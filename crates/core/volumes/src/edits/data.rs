@@ -34,15 +34,6 @@ impl<'a> ServiceData<'a> {
         Self { service, volumes }
     }
 
-    /// `true` if both run the same program, in any version.
-    pub(super) fn has_repository_of(&self, other: &Self) -> bool {
-        let [own, other] = [self, other].map(|data| {
-            let image = &data.service.spec.task.container.image;
-            ImageName::parse(image).map_or_else(|_| image.clone(), |name| name.repository())
-        });
-        own == other
-    }
-
     pub(super) fn at_target_of(&self, other: &Mount) -> Option<&MountedVolume<'a>> {
         self.volumes.iter().find(|it| has_same_target(it.mount, other))
     }
@@ -103,4 +94,12 @@ pub(super) fn volume_names(spec: &ServiceSpec) -> impl Iterator<Item = String> {
 
 pub(super) fn has_same_target(a: &Mount, b: &Mount) -> bool {
     a.target.trim_end_matches('/') == b.target.trim_end_matches('/')
+}
+
+/// `true` if the service runs that image, in any version.
+pub(super) fn runs_repository_of(service: &Service, image: &str) -> bool {
+    let [own, other] = [service.spec.task.container.image.as_str(), image].map(|image| {
+        ImageName::parse(image).map_or_else(|_| image.to_owned(), |name| name.repository())
+    });
+    own == other
 }

@@ -15,15 +15,8 @@ use types::{
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
+use super::earlier_data::{Had, data_of, earlier_data, misses_image_volume};
 use crate::VolumeInput;
-
-/// The data of one slot before the edit.
-struct Had {
-    /// The service that had it, which may have been removed or renamed.
-    owner: String,
-    slot: u32,
-    binding: Binding,
-}
 
 /// The view of `after` has the edit, and the records that it leads to.
 pub(super) fn check(
@@ -72,55 +65,6 @@ pub(super) fn check(
         None => check_unused_directories(after.view, edit, service),
         Some(_) => Ok(()),
     }
-}
-
-/// The service's own data. A new service may also be an orphan under another name, so it counts the
-/// orphans' data that no service of the edit takes over.
-fn earlier_data(
-    before: VolumeInput<'_>,
-    after: &Snapshot,
-    edit: ServiceEdit<'_>,
-    service: &Service,
-) -> Vec<Had> {
-    let is_taken_over = |had: &Had| {
-        let mut services = edit.services.iter().filter_map(|name| after.service_by_name(name));
-        services.any(|it| {
-            had.binding.is_used_by(&it.spec.task.container, &it.spec.name, had.slot)
-                && !misses_image_volume(after, it, &had.binding.data)
-        })
-    };
-    let orphans = edit.orphans.iter().filter(|_| before.view.service(service.id).is_none());
-    let mut all = data_of(before, &service.spec.name);
-    all.extend(orphans.flat_map(|name| data_of(before, name)).filter(|it| !is_taken_over(it)));
-    all
-}
-
-/// `true` if a service with another name may run away from an image's volume. On that volume's
-/// node, it would get the volume.
-fn misses_image_volume(after: &Snapshot, service: &Service, data: &Data) -> bool {
-    let Data::ImageVolume { node, .. } = *data else { return false };
-    let mut names = volume_names(&service.spec);
-    let followed = names.find_map(|name| after.followed_volume(service.id, &name)?.primary);
-    match after.first_anchor(service).map(|anchor| anchor.node).or(followed) {
-        Some(own) => own != node,
-        None => crate::records::allowed_nodes(after, service).any(|other| other != node),
-    }
-}
-
-fn data_of(before: VolumeInput<'_>, owner: &str) -> Vec<Had> {
-    let had = |slot, binding| Had { owner: owner.to_owned(), slot, binding };
-    let records = before.view.slot_records_of(owner);
-    let mut all = Vec::from_iter(
-        records.flat_map(|it| it.bindings.iter().map(|binding| had(it.slot, binding.clone()))),
-    );
-
-    // A volume is bound a moment after its first task has started.
-    let service = before.view.service_by_name(owner).filter(|it| !it.spec.mode.is_job());
-    for mounted in service.into_iter().flat_map(|it| ServiceData::of(before, it).volumes) {
-        let Some(record) = mounted.record.filter(|_| !mounted.mount.read_only) else { continue };
-        all.push(had(1, Binding::of_volume(mounted.mount, record.id, mounted.name)));
-    }
-    all
 }
 
 /// `false` if the data is known to have been deleted, or to be empty and unused.

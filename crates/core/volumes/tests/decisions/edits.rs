@@ -282,3 +282,47 @@ fn global_jobs_and_jobs_that_opt_out_follow_nothing() {
     assert_says(&scene.deploy(&[scene.edited(|_| {}), global, opted_out], false).unwrap(), None);
     assert_eq!(scene.followers(), [service_id("db")]);
 }
+
+#[test]
+fn the_successor_of_a_removed_service_must_not_miss_its_data() {
+    let new_volume: Edit = |spec| mount(spec).source = "other".into();
+    let new_target: Edit = |spec| mount(spec).target = "/var".into();
+    let reader: Edit = |spec| (mount(spec).target, mount(spec).read_only) = ("/var".into(), true);
+    let cases: [(&str, &str, Edit, bool); 8] = [
+        ("shop", "postgres:18", |_| {}, false),
+        ("shop", "postgres:18", new_volume, true),
+        ("shop", "postgres:17", new_target, true),
+        ("other", "postgres:17", new_target, true),
+        ("other", "postgres:17", new_volume, false),
+        ("other", "postgres:17", reader, false),
+        ("shop", "redis:8", new_volume, false),
+        ("shop", "redis:8", new_target, false),
+    ];
+    let in_stack = |spec: &mut ServiceSpec, stack: &str| {
+        spec.labels.insert(types::labels::STACK.into(), stack.into());
+    };
+    for (index, (stack, image, edit, is_refused)) in cases.into_iter().enumerate() {
+        for leaves in [false, true] {
+            let mut scene = Scene::database("");
+            scene.deploy(&[scene.edited(|spec| in_stack(spec, "shop"))], false).unwrap();
+            scene.has("a", ReplicaState::Open);
+            scene.settle();
+            let mut spec = scene.renamed(edit);
+            in_stack(&mut spec, stack);
+            spec.task.container.image = image.into();
+            spec.labels.extend(leaves.then(|| (types::labels::LEAVE_DATA.into(), "data".into())));
+
+            scene.deploy(&[], true).unwrap();
+            let result = scene.deploy(&[spec], false);
+            assert_eq!(result.is_err(), is_refused && !leaves, "case {index}: {result:?}");
+        }
+    }
+}
+
+#[test]
+fn a_rename_must_not_move_the_data_to_another_target() {
+    let mut scene = Scene::database("");
+    let moved = scene.renamed(|spec| mount(spec).target = "/var".into());
+    let refusal = scene.deploy(&[moved], true).unwrap_err();
+    assert!(refusal.hint.contains("mount data at /data again"), "{refusal:?}");
+}
