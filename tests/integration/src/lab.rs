@@ -106,10 +106,8 @@ impl Lab {
     /// Copies the hosts' logs to a place that outlives the test, and prints their warnings.
     fn keep_logs(&self) {
         let test = std::thread::current().name().unwrap_or("test").replace("::", "-");
-        let dir = std::env::current_exe().ok().and_then(|own| {
-            let target = own.ancestors().find(|path| path.join("deps").exists())?.parent()?;
-            Some(target.join("test-logs/hosts").join(test))
-        });
+        let target = profile_directory().ok().and_then(|it| Some(it.parent()?.to_owned()));
+        let dir = target.map(|target| target.join("test-logs/hosts").join(test));
         for host in &self.hosts {
             let log = host.log();
             let kept = dir.as_ref().and_then(|dir| {
@@ -161,11 +159,7 @@ pub fn program(name: &str, variable: &str, is_static: bool) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os(variable) {
         return Ok(path.into());
     }
-    let own = std::env::current_exe().context("this program has no path")?;
-    let dir = own.parent().context("this program lies in no folder")?;
-    // Tests lie one directory deeper than programs.
-    let build = if dir.ends_with("deps") { dir.parent() } else { Some(dir) };
-    let build = build.context("this test lies in no build folder")?;
+    let build = profile_directory()?;
     let target = build.parent().context("the build folder has no parent")?;
     let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let profile = build.file_name().context("the build folder has no name")?;
@@ -175,6 +169,14 @@ pub fn program(name: &str, variable: &str, is_static: bool) -> Result<PathBuf> {
         bail!("{} is not built: run `./test build`, or name it with {variable}", path.display());
     }
     Ok(path)
+}
+
+/// Returns the directory, such as `target/debug`, in which cargo has built this program. Cargo
+/// doesn't promise how deep a test lies in it, but keeps its lock file at the top.
+fn profile_directory() -> Result<PathBuf> {
+    let own = std::env::current_exe().context("this program has no path")?;
+    let found = own.ancestors().find(|dir| dir.join(".cargo-lock").exists());
+    Ok(found.context("this program lies in no build folder")?.to_owned())
 }
 
 /// The IPv6 address of a host, beside its other one.
