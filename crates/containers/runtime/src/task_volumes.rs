@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use interfaces::runtime::SlotVolume;
-use local_volumes::Volume;
+use local_volumes::{TaskOrigin, Volume};
 use parking_lot::Mutex;
 
 pub(crate) use self::image_volumes::add_image_volumes;
@@ -41,8 +41,8 @@ impl Inner {
         for volume in names.iter().filter_map(|name| self.volumes.find(name).ok()?) {
             if volume.task.is_some_and(|task| task.service == service) {
                 self.release_from_slot(&volume.name);
-            } else if volume.container.is_some() {
-                self.set_container_origin(&volume.name, None);
+            } else if let Some(origin) = volume.container {
+                self.set_container_origin(&volume.name, TaskOrigin { overlap: None, ..origin });
             }
         }
     }

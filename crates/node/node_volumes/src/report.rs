@@ -105,11 +105,16 @@ impl VolumeHost {
         removed.extend(self.runtime.volumes().tombstones());
         // A long list is cut, and the cluster's volumes must not seem to be missing.
         all.sort_by_key(|volume| volume.mark.is_none());
+        let store = self.runtime.volumes();
+        let overlapping = Vec::from_iter(all.iter().filter(|it| it.overlaps_mount()).cloned());
+        let is_empty = |name: &str| {
+            store.is_empty(name) && !store.has_container_data_for(&store.path(name), &overlapping)
+        };
         let shown = |volume: runtime::Volume| LocalVolume {
             retained_reason: volume.retained_reason(),
             size_bytes: sizes.get(&volume.name).copied(),
             is_external: !volume.options.is_empty() || volume.is_from_plugin(),
-            is_empty: volume.options.is_empty() && self.runtime.volumes().is_empty(&volume.name),
+            is_empty: volume.options.is_empty() && is_empty(&volume.name),
             name: volume.name,
             labels: volume.labels,
         };

@@ -59,8 +59,8 @@ pub struct Volume {
     /// For a task's anonymous volume, even after it has been retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskOrigin>,
-    /// For a standalone container's anonymous volume that overlaps a mount, until a task has that
-    /// mount. Unlike `task`, it has no effect on when the volume is deleted.
+    /// For a standalone container's anonymous volume that overlaps a mount. It loses its overlap
+    /// when the user gives up the data. Unlike `task`, it never makes the volume expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<TaskOrigin>,
 }

@@ -7,7 +7,7 @@ mod writes;
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use safefs::Root;
@@ -87,6 +87,12 @@ impl Volume {
         self.kept.is_none() && self.task.iter().any(|it| it.was_slot_data && it.overlap.is_some())
     }
 
+    /// Returns `None` once a service has mounted the volume by its name.
+    #[must_use]
+    pub fn container_origin(&self) -> Option<&TaskOrigin> {
+        self.container.as_ref().filter(|_| self.anonymous && self.task.is_none())
+    }
+
     /// `true` if it may have the data that was meant for a user's mount.
     #[must_use]
     pub fn overlaps_mount(&self) -> bool {
@@ -111,8 +117,8 @@ impl VolumeStore {
     }
 
     /// Sets [`Volume::container`]. Does nothing if the volume is gone.
-    pub fn set_container_origin(&self, name: &str, origin: Option<TaskOrigin>) -> io::Result<()> {
-        self.update_record(name, |volume| volume.container = origin)
+    pub fn set_container_origin(&self, name: &str, origin: TaskOrigin) -> io::Result<()> {
+        self.update_record(name, |volume| volume.container = Some(origin))
     }
 
     fn update_record(&self, name: &str, change: impl FnOnce(&mut Volume)) -> io::Result<()> {
@@ -182,12 +188,28 @@ impl VolumeStore {
         is_data
     }
 
-    /// `true` if a standalone container has written to the volume, and left its mount empty.
+    /// `true` if a standalone container has written to the volume what was meant for a mount.
+    ///
+    /// Files in the mount show that it has got the data after all. But they may also be a dump, if
+    /// the volume is around the mount and has a data directory such as `PGDATA`.
     #[must_use]
     pub fn has_container_data(&self, volume: &Volume) -> bool {
-        let overlap = volume.container.iter().filter_map(|origin| origin.overlap.as_ref());
-        let mut directories = overlap.flat_map(Overlap::directories);
-        directories.any(|it| self.has_no_entries(it) == Some(true)) && self.is_written(volume)
+        let Some(origin) = volume.container_origin() else { return false };
+        let Some(overlap) = &origin.overlap else { return false };
+        let is_named = origin.has_data_directory && matches!(overlap, Overlap::Around(_));
+        let lacks_files =
+            |directory: &MountedDirectory| self.has_no_entries(directory) != Some(false);
+        (is_named || overlap.directories().iter().any(lacks_files)) && self.is_written(volume)
+    }
+
+    /// `true` if one of these volumes has data that a container has meant for the mount of `root`.
+    #[must_use]
+    pub fn has_container_data_for(&self, root: &Path, volumes: &[Volume]) -> bool {
+        volumes.iter().any(|volume| {
+            let overlap = volume.container_origin().and_then(|origin| origin.overlap.as_ref());
+            overlap.is_some_and(|it| it.directories().iter().any(|mount| mount.root == root))
+                && self.has_container_data(volume)
+        })
     }
 
     /// `true` if the user's mount has the data, instead of `volume`. Returns `None` if that can't

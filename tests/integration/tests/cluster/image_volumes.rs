@@ -124,35 +124,35 @@ fn prune_spares_every_service_and_frees_what_a_removed_stack_has_left() {
 }
 
 #[test]
-fn a_service_takes_over_the_data_that_a_container_has_written_beside_their_mount() {
+fn a_service_waits_for_the_data_that_a_container_has_written_beside_their_mount() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);
     let worker = lab.host(2);
     import_database(&lab);
-    let start = |name: &str, options: &str, script: &str| {
-        let line = format!("run {options} --name {name} -v data:/pg/data {MACHINE_MOUNT} {IMAGE}");
-        let words = line.split(' ').chain(["/bin/sh", "-c", script]);
-        worker.shoal(&words.collect::<Vec<_>>()).unwrap().ok().unwrap();
-    };
-    start("older", "-i", "echo older >/pg/rows");
-    start("newer", "-d", "echo newer >/pg/rows; exec sleep 999");
-    start("reader", "-i", "true");
-    run(worker, "rm older reader");
+    let line = format!("run --name old -v data:/pg/data {MACHINE_MOUNT} {IMAGE} /bin/sh -c");
+    let words = line.split(' ').chain(["echo committed >/pg/rows"]);
+    worker.shoal(&words.collect::<Vec<_>>()).unwrap().ok().unwrap();
+    run(worker, "rm old");
+    let volumes = run(worker, "volume ls -q");
+    let volume = volumes.lines().find(|name| *name != "data").unwrap();
     eventually("the listed volume", LONG, || {
         Ok(run(manager, "volume ls --cluster").contains("data"))
     })
     .unwrap();
 
     create(manager, "db", "-d --mount source=data,target=/pg/data", IMAGE);
+    let label = format!("shoal.leave-data={volume}");
     eventually("the refusal", LONG, || {
-        Ok(run(manager, "service ps --no-trunc db").contains("container newer is running"))
+        Ok(run(manager, "service ps --no-trunc db").contains(&label))
     })
     .unwrap();
-    run(worker, "rm -f newer");
-    manager.wait_for_running("db", 1, LONG).unwrap();
-    assert_eq!(exec(manager, "db", "cat /pg/rows").trim(), "newer");
+    assert!(!run(worker, "volume prune --force").contains(volume));
 
-    eventually("the problem", LONG, || Ok(status(manager).contains("backups miss it"))).unwrap();
-    run(manager, "service restart -q db");
-    assert_eq!(exec(manager, "db", "cat /pg/rows").trim(), "newer");
+    run(manager, "service scale -d db=0");
+    let mounts = format!("{MACHINE_MOUNT} -v {volume}:/from -v data:/to");
+    run(worker, &format!("run --rm {mounts} {MACHINE_IMAGE} /bin/cp -a /from/. /to"));
+    let moved = "--mount-rm /pg/data --mount-add source=data,target=/pg";
+    run(manager, &format!("service update -q --replicas 1 {moved} --label-add {label} db"));
+    assert_eq!(exec(manager, "db", "cat /pg/rows").trim(), "committed");
+    assert!(run(worker, "volume prune --force").contains(volume));
 }

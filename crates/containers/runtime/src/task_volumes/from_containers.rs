@@ -1,12 +1,13 @@
 //! Remembers which anonymous volumes of standalone containers have the data of a user's mount.
 //!
 //! For example, a Compose project has mounted `data` at `/var/lib/postgresql`, so PostgreSQL 17 has
-//! written to the volume at `/var/lib/postgresql/data`. The stack that replaces the project gets
-//! that volume.
+//! written to the volume at `/var/lib/postgresql/data`. The stack that replaces the project doesn't
+//! start until that data is in the mount. It can't just take the volume, because the project may
+//! have left several, and may start on it again.
 
 use std::path::Path;
 
-use local_volumes::{TaskOrigin, Volume};
+use local_volumes::TaskOrigin;
 
 use crate::Inner;
 use crate::record::{ContainerRecord, Owner};
@@ -18,14 +19,15 @@ impl Inner {
             return;
         }
         for (volume, origin) in self.origins(record, &record.volumes) {
-            if volume.task.is_none() && origin.overlap.is_some() {
-                self.set_container_origin(&volume.name, Some(origin));
+            let is_given_up = volume.container.is_some_and(|known| known.overlap.is_none());
+            if volume.task.is_none() && origin.overlap.is_some() && !is_given_up {
+                self.set_container_origin(&volume.name, origin);
                 self.task_volumes.overlapping.lock().insert(volume.name);
             }
         }
     }
 
-    pub(super) fn set_container_origin(&self, name: &str, origin: Option<TaskOrigin>) {
+    pub(super) fn set_container_origin(&self, name: &str, origin: TaskOrigin) {
         if let Err(error) = self.volumes.set_container_origin(name, origin) {
             tracing::warn!(volume = name, %error, "cannot update a volume's record");
         }
@@ -33,21 +35,6 @@ impl Inner {
 
     /// `true` if a container has written next to this host directory, instead of into it.
     pub(crate) fn has_container_data_for(&self, path: &Path) -> bool {
-        self.overlapping_volumes().iter().any(|volume| {
-            let overlap = container_origin(volume).and_then(|origin| origin.overlap.as_ref());
-            overlap.is_some_and(|it| it.directories().iter().any(|mount| mount.root == path))
-                && self.volumes.has_container_data(volume)
-        })
+        self.volumes.has_container_data_for(path, &self.overlapping_volumes())
     }
-
-    /// Returns the name of a running container that has the volume.
-    pub(super) fn running_user_of(&self, volume: &Volume) -> Option<String> {
-        let mut alive = self.all_containers().into_iter().filter(|it| it.phase().is_alive());
-        alive.find(|it| it.record.volumes.contains(&volume.name)).map(|it| it.record.name.clone())
-    }
-}
-
-/// Returns `None` once a task has had the volume, or a service has mounted it by its name.
-pub(super) fn container_origin(volume: &Volume) -> Option<&TaskOrigin> {
-    volume.container.as_ref().filter(|_| volume.anonymous && volume.task.is_none())
 }

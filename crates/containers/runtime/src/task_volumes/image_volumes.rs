@@ -9,7 +9,6 @@ use local_volumes::{Overlap, TaskOrigin, Volume};
 use shim::launch::InnerDirectory;
 use types::labels::LEAVE_DATA;
 
-use super::from_containers::container_origin;
 use super::layout::{Content, Layout};
 use super::origins::slot_of;
 use crate::Inner;
@@ -107,36 +106,34 @@ impl NewTask<'_> {
                 inherited.entry(task.target.clone()).or_insert_with(|| volume.name.clone());
             }
         }
-        if self.slot == "1" {
-            self.inherit_from_containers(&all, &mut inherited)?;
-        }
+        self.check_container_data(&all, &inherited)?;
         Ok(inherited)
     }
 
-    /// Adds the newest volume at each target to which a standalone container has written in place
-    /// of one of the task's mounts. The older ones are forgotten, so no later task returns to them.
-    fn inherit_from_containers(
+    /// Fails if a standalone container has left the data of one of the task's mounts elsewhere.
+    fn check_container_data(
         &self,
         all: &[Volume],
-        inherited: &mut BTreeMap<PathBuf, String>,
+        inherited: &BTreeMap<PathBuf, String>,
     ) -> Result<(), RuntimeError> {
-        let store = &self.inner.volumes;
-        for (volume, origin) in all.iter().filter_map(|it| Some((it, container_origin(it)?))) {
-            if self.has_moved_mount_onto(origin) && store.has_container_data(volume) {
-                return Err(would_hide(&volume.name, &origin.target, WayOut::Removal));
-            }
-            if !self.has_place_of(origin) {
-                continue;
-            }
-            if inherited.contains_key(&origin.target) || !store.has_container_data(volume) {
-                self.inner.set_container_origin(&volume.name, None);
-            } else if let Some(container) = self.inner.running_user_of(volume) {
-                return Err(still_in_use(&volume.name, &origin.target, &container));
-            } else {
-                inherited.insert(origin.target.clone(), volume.name.clone());
-            }
-        }
-        Ok(())
+        let origins = all.iter().filter_map(|volume| Some((volume, volume.container_origin()?)));
+        let missed = Vec::from_iter(origins.filter(|(volume, origin)| {
+            (self.has_place_of(origin) || self.has_moved_mount_onto(origin))
+                && !inherited.contains_key(&origin.target)
+                && self.inner.volumes.has_container_data(volume)
+        }));
+        let Some((newest, origin)) = missed.first() else { return Ok(()) };
+
+        let names = Vec::from_iter(missed.iter().map(|(volume, _)| volume.name.as_str()));
+        let target = origin.target.display();
+        Err(without_data(format!(
+            "container {} has left the data in {target} in its anonymous volume {}, and not in the \
+             mount: copy the files into a mount at {target} while neither runs; then, or to start \
+             empty, add the label {LEAVE_DATA}={}",
+            origin.service,
+            newest.name,
+            names.join(",")
+        )))
     }
 
     /// `true` if the image has a `VOLUME` at that target, next to the same mounts.
@@ -195,14 +192,6 @@ fn would_hide(volume: &str, target: &Path, way_out: WayOut) -> RuntimeError {
         target.display()
     );
     without_data(problem)
-}
-
-fn still_in_use(volume: &str, target: &Path, container: &str) -> RuntimeError {
-    without_data(format!(
-        "container {container} is running on the data in {}, which is in its anonymous volume \
-         {volume}: stop it, or start empty with the label {LEAVE_DATA}={volume}",
-        target.display()
-    ))
 }
 
 fn without_data(problem: String) -> RuntimeError {

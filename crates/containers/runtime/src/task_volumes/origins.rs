@@ -125,9 +125,6 @@ impl Inner {
         if let Err(error) = stored {
             tracing::warn!(volume = volume.name, %error, "cannot record a volume's task");
         }
-        if volume.container.is_some() {
-            self.set_container_origin(&volume.name, None);
-        }
         if is_overlapping {
             self.task_volumes.overlapping.lock().insert(volume.name.clone());
         }

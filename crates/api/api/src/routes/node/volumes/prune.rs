@@ -39,7 +39,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     });
     let mut candidates = with_users(&node, volumes).await?;
     // A slot's data counts as a named volume, although it has no name.
-    candidates.retain(|candidate| all || candidate.users.is_empty());
+    candidates.retain(|candidate| all || candidate.users.services.is_empty());
     // It would be retained if the mount that it was meant for went first.
     candidates.sort_by_key(|candidate| candidate.users.services.is_empty());
     let existing = existing_users(&node, &candidates).await;
@@ -81,9 +81,11 @@ async fn with_users(node: &Node, volumes: Vec<Volume>) -> Result<Vec<Candidate>,
     let describe = move |volume: Volume| {
         let mut users = VolumeUsers::default();
         let is_data = volume.had_slot_data() || store.is_slot_data(&volume);
-        if let Some(task) = volume.task.as_ref().filter(|_| is_data) {
-            users.services.insert(task.service.clone());
-            let mounts = task.overlap.iter().flat_map(|overlap| overlap.directories());
+        let task = volume.task.as_ref().filter(|_| is_data);
+        let container = || volume.container_origin().filter(|_| store.has_container_data(&volume));
+        if let Some(origin) = task.or_else(container) {
+            users.services.extend(task.map(|task| task.service.clone()));
+            let mounts = origin.overlap.iter().flat_map(|overlap| overlap.directories());
             users.volumes.extend(mounts.filter_map(|mount| store.name_of(&mount.root)));
         } else if !volume.anonymous && volume.kept.is_none() {
             users.volumes.insert(volume.name.clone());
