@@ -31,8 +31,9 @@ pub fn unclaimed_directories(view: &Snapshot, spec: &ServiceSpec) -> Vec<String>
 
     let known = view.service_by_name(&spec.name);
     let is_claimed = |path: &String| {
-        let mut mounts = known.iter().flat_map(|it| &it.spec.task.container.mounts);
-        if mounts.any(|it| it.host_directory(&spec.name, 1).as_ref() == Some(path)) {
+        let mut own =
+            known.iter().flat_map(|it| it.spec.followed_directories(&it.spec.task.container, 1));
+        if own.any(|(own, _)| own == *path) {
             return true;
         }
         let name = DataName::Directory(path.clone());

@@ -104,7 +104,8 @@ impl ClusterRequest {
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
         let binding = self.bind_found_directories(id, &change, found)?;
-        let changes = [change].into_iter().chain(binding).collect();
+        // The record may lack what a running task has reported since. The update adds that again.
+        let changes = binding.into_iter().chain([change]).collect();
         self.write_service(Some(id), &spec, changes).await.map(drop)
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::path;
+use types::labels::LEAVE_DATA;
 use types::replay::Gate;
 use types::slot_data::{
     Binding, Data, FORMER_BINDINGS_MAX, RemovedOwner, SlotData, WRITTEN_BINDINGS_MAX,
@@ -238,6 +239,18 @@ impl Snapshot {
             self.bind_running_tasks(&service, events);
         }
         self.inherit_data(&service, events);
+        self.leave_data_of_removed(&service.spec, events);
+    }
+
+    /// Once a label has named a removed service's data, no later service is expected to find it.
+    fn leave_data_of_removed(&mut self, spec: &ServiceSpec, events: &mut Vec<StateEvent>) {
+        let is_left = |binding: &Binding| spec.may_leave(binding.data.name());
+        let records = self.slot_records().take_while(|_| spec.labels.contains_key(LEAVE_DATA));
+        let left = records.filter(|it| it.removed.is_some() && it.bindings.iter().any(is_left));
+        for mut record in Vec::from_iter(left.cloned()) {
+            record.former.extend(record.bindings.extract_if(.., |binding| is_left(binding)));
+            self.store_slot_data(record, events);
+        }
     }
 
     fn rebound(&self, service: &Service, stored: &SlotData) -> SlotData {

@@ -49,7 +49,13 @@ pub(super) fn earlier_data(
                 && !misses_image_volume(after, it, &had.binding.data)
                 && !(it.id == service.id && has_moved_target(before.view, service, had, &left))
         });
-        is_used || !edit.orphans.contains(&had.owner) && is_bound_to_service(before.view, had)
+        // Docker's CLI may create a sibling with a scratch mount there before the data's owner.
+        let mount = service.spec.task.container.mount_at(&had.binding.target);
+        let needs_none =
+            mount.is_some_and(|it| !it.may_be_writable_data() || !service.spec.follows(it));
+        is_used
+            || !edit.orphans.contains(&had.owner)
+                && (needs_none || is_bound_to_service(before.view, had))
     };
     all.extend(left.iter().filter(|had| !is_taken_over(had)).cloned());
     all

@@ -288,10 +288,14 @@ fn the_successor_of_a_removed_service_must_not_miss_its_data() {
     let new_volume: Edit = |spec| mount(spec).source = "other".into();
     let new_target: Edit = |spec| mount(spec).target = "/var".into();
     let reader: Edit = |spec| (mount(spec).target, mount(spec).read_only) = ("/var".into(), true);
-    let cases: [(&str, &str, Edit, bool); 8] = [
+    let scratch: Edit = |spec| {
+        *mount(spec) = Mount { kind: MountKind::Tmpfs, target: "/data".into(), ..Mount::default() };
+    };
+    let cases: [(&str, &str, Edit, bool); 9] = [
         ("shop", "postgres:18", |_| {}, false),
         ("shop", "postgres:18", new_volume, true),
         ("shop", "postgres:17", new_target, true),
+        ("shop", "postgres:17", scratch, false),
         ("other", "postgres:17", new_target, true),
         ("other", "postgres:17", new_volume, false),
         ("other", "postgres:17", reader, false),
@@ -313,8 +317,15 @@ fn the_successor_of_a_removed_service_must_not_miss_its_data() {
             spec.labels.extend(leaves.then(|| (types::labels::LEAVE_DATA.into(), "data".into())));
 
             scene.deploy(&[], true).unwrap();
-            let result = scene.deploy(&[spec], false);
+            let result = scene.deploy(std::slice::from_ref(&spec), false);
             assert_eq!(result.is_err(), is_refused && !leaves, "case {index}: {result:?}");
+
+            if is_refused && leaves {
+                scene.deploy(&[], true).unwrap();
+                spec.name = "later".into();
+                spec.labels.remove(types::labels::LEAVE_DATA);
+                scene.deploy(&[spec], false).unwrap();
+            }
         }
     }
 }
