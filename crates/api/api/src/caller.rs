@@ -60,7 +60,8 @@ pub(crate) fn set_caller(request: &mut Request<Body>, caller: &Arc<Caller>, numb
     let text = encode(caller);
     for (name, text) in [(CALLER_HEADER, text.as_str()), (REQUEST_ID_HEADER, number)] {
         // An empty one is read as a caller without rights.
-        let value = HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
+        let value =
+            HeaderValue::from_bytes(text.as_bytes()).unwrap_or(HeaderValue::from_static(""));
         headers.insert(name, value);
     }
     request.extensions_mut().insert(Arc::clone(caller));

@@ -452,7 +452,7 @@ impl ObjectName {
     }
 
     fn header(&self) -> Option<(HeaderName, HeaderValue)> {
-        let value = HeaderValue::try_from(self.0.get()?.as_str()).ok()?;
+        let value = HeaderValue::from_bytes(self.0.get()?.as_bytes()).ok()?;
         Some((OBJECT, value))
     }
 }

@@ -37,7 +37,9 @@ pub fn with_warning(mut response: Response<Body>, warning: Option<String>) -> Re
     let warning = warning.map(|text| earlier.unwrap_or_default() + &text);
 
     let printable = warning.map(|text| text.replace(char::is_control, " "));
-    if let Some(value) = printable.and_then(|text| http::HeaderValue::try_from(text).ok()) {
+    if let Some(value) =
+        printable.and_then(|text| http::HeaderValue::from_bytes(text.as_bytes()).ok())
+    {
         response.headers_mut().insert(WARNING_HEADER, value);
     }
     response
@@ -274,6 +276,15 @@ impl Iterator for ListChunks {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_warning_keeps_the_letters_of_any_language() {
+        let response = with_warning(Response::default(), Some("/srv/bücher\nis empty".into()));
+        assert_eq!(
+            response.headers()[WARNING_HEADER].as_bytes(),
+            "/srv/bücher is empty".as_bytes()
+        );
+    }
 
     async fn written(response: Response<Body>) -> String {
         let bytes = response.into_body().collect().await.unwrap().to_bytes();

@@ -87,7 +87,10 @@ pub(crate) async fn send(
                 url.query_pairs_mut().append_pair(name, value);
             }
             let request = client.post(url).body(payload.body);
-            payload.headers.into_iter().fold(request, |it, (name, value)| it.header(name, value))
+            payload
+                .headers
+                .into_iter()
+                .fold(request, |it, (name, value)| it.header(name, value.into_bytes()))
         }
     };
     let response = request.timeout(REQUEST_TIMEOUT).send().await;

@@ -88,7 +88,8 @@ impl<'a> Forwarding<'a> {
         head.version = Version::HTTP_11;
         if let Some((name, attributes)) = &self.sticky
             && !preferred.contains(&backend.task.as_str())
-            && let Ok(cookie) = format!("{name}={}; {attributes}", backend.task).parse()
+            && let Ok(cookie) =
+                HeaderValue::try_from(format!("{name}={}; {attributes}", backend.task).into_bytes())
         {
             head.headers.append(header::SET_COOKIE, cookie);
         }

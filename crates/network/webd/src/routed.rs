@@ -168,7 +168,8 @@ impl Routed<'_> {
 }
 
 pub(crate) fn redirect_response(status: StatusCode, url: &str) -> Outcome {
-    let location = url.parse().map_err(|_| (StatusCode::BAD_REQUEST, "the URL is invalid"))?;
+    let location = HeaderValue::from_bytes(url.as_bytes())
+        .map_err(|_| (StatusCode::BAD_REQUEST, "the URL is invalid"))?;
     let mut response = text_response(status, String::new());
     response.headers_mut().insert(header::LOCATION, location);
     Ok(response)

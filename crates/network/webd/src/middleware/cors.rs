@@ -41,7 +41,7 @@ impl CorsPolicy {
         let text = origin.and_then(|it| it.to_str().ok()).unwrap_or_default();
         check_length(text).ok()?;
         match self.origins.iter().map(String::as_str).find(|it| ["*", text].contains(it)) {
-            Some(listed) => listed.parse().ok(),
+            Some(listed) => HeaderValue::from_bytes(listed.as_bytes()).ok(),
             None => origin.filter(|_| self.patterns.iter().any(|it| it.is_match(text))).cloned(),
         }
     }

@@ -98,7 +98,7 @@ impl Login {
             [] | [b'?' | b'#', ..] => format!("http://{host}{path}"),
             _ => format!("http://{host}{}/", path.rsplit_once('/')?.0),
         };
-        (base + location).parse().ok()
+        HeaderValue::from_bytes((base + location).as_bytes()).ok()
     }
 }
 
@@ -191,7 +191,8 @@ impl Passage<'_> {
 
         // Most load balancers pass on a client's values for the remaining headers.
         headers.insert("x-forwarded-method", request.head.method.as_str().parse().ok()?);
-        headers.insert("x-forwarded-uri", request.target().parse().ok()?);
+        headers
+            .insert("x-forwarded-uri", HeaderValue::from_bytes(request.target().as_bytes()).ok()?);
         if !request.route.is_traefik() {
             let host = host.to_str().ok()?.to_ascii_lowercase().replace(".:", ":");
             let unknown = HeaderValue::from_static("unknown");
