@@ -34,8 +34,8 @@ pub(crate) fn find(view: &Snapshot, service: &Service) -> Option<Problem> {
                 )
             }
             None => format!(
-                "-v {}:/to busybox cp -a /from/. /to`, and deploy it with that mount at {target} \
-                 and the label {LEAVE_DATA}={volume}",
+                "-v {}:/to busybox cp -a /from/. /to`, and scale it up with that mount at \
+                 {target} and the label {LEAVE_DATA}={volume}",
                 mounts().find(is_below)?.source
             ),
         };

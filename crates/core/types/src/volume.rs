@@ -155,8 +155,10 @@ pub struct LocalVolume {
     pub size_bytes: Option<u64>,
     /// It is mounted from elsewhere: tmpfs, nfs, cifs, a device or a bind.
     pub is_external: bool,
-    /// Its directory has no entries. An earlier release never says so.
+    /// It has no data, here or elsewhere. An earlier release never says so.
     pub is_empty: bool,
+    /// A standalone container has written its data to an anonymous volume, which can't move.
+    pub has_data_elsewhere: bool,
     /// For a retained volume, why it was set aside.
     pub retained_reason: Option<RetainReason>,
 }

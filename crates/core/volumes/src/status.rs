@@ -39,6 +39,13 @@ pub fn check_target(
     if input.lacks_data(volume) {
         return Err("its data is missing");
     }
+    let local = input.local(&volume.name, volume.primary);
+    if volume.services.is_empty() && local.is_some_and(|it| it.has_data_elsewhere) {
+        return Err(
+            "a container has left the volume's data in an anonymous volume, which would stay \
+             behind; run the service on the volume's node first",
+        );
+    }
     if volume.retained.is_some() && !has_transfers(input, node.id) {
         return Err("it runs an older release, which can't take a retained volume");
     }

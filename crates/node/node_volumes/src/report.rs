@@ -107,16 +107,20 @@ impl VolumeHost {
         all.sort_by_key(|volume| volume.mark.is_none());
         let store = self.runtime.volumes();
         let overlapping = Vec::from_iter(all.iter().filter(|it| it.overlaps_mount()).cloned());
-        let is_empty = |name: &str| {
-            store.is_empty(name) && !store.has_container_data_for(&store.path(name), &overlapping)
-        };
-        let shown = |volume: runtime::Volume| LocalVolume {
-            retained_reason: volume.retained_reason(),
-            size_bytes: sizes.get(&volume.name).copied(),
-            is_external: !volume.options.is_empty() || volume.is_from_plugin(),
-            is_empty: volume.options.is_empty() && is_empty(&volume.name),
-            name: volume.name,
-            labels: volume.labels,
+        let shown = |volume: runtime::Volume| {
+            let has_data_elsewhere =
+                store.has_container_data_for(&store.path(&volume.name), &overlapping);
+            LocalVolume {
+                retained_reason: volume.retained_reason(),
+                size_bytes: sizes.get(&volume.name).copied(),
+                is_external: !volume.options.is_empty() || volume.is_from_plugin(),
+                is_empty: volume.options.is_empty()
+                    && !has_data_elsewhere
+                    && store.is_empty(&volume.name),
+                has_data_elsewhere,
+                name: volume.name,
+                labels: volume.labels,
+            }
         };
         let local = all.into_iter().filter(|volume| {
             !volume.anonymous || volume.task.iter().any(|task| task.is_known_as_slot_data())

@@ -135,13 +135,18 @@ fn a_service_waits_for_the_data_that_a_container_has_written_beside_their_mount(
     run(worker, "rm old");
     let volumes = run(worker, "volume ls -q");
     let volume = volumes.lines().find(|name| *name != "data").unwrap();
-    eventually("the listed volume", LONG, || {
-        Ok(run(manager, "volume ls --cluster").contains("data"))
+    // The report that lists this volume is newer than the container's write.
+    run(worker, "volume create later");
+    eventually("the node's report", LONG, || {
+        Ok(run(manager, "volume ls --cluster").contains("later"))
     })
     .unwrap();
 
+    let moved = manager.attempt("volume move data h1").unwrap();
+    assert!(moved.err.contains("would stay behind"), "{moved:?}");
+
     create(manager, "db", "-d --mount source=data,target=/pg/data", IMAGE);
-    let label = format!("shoal.leave-data={volume}");
+    let label = format!("shoal.leave-data={volume},data");
     eventually("the refusal", LONG, || {
         Ok(run(manager, "service ps --no-trunc db").contains(&label))
     })

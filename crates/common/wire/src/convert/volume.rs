@@ -168,6 +168,7 @@ impl From<NodeVolumes> for v1::NodeVolumes {
             size_bytes: item.size_bytes,
             external: item.is_external,
             empty: item.is_empty,
+            data_elsewhere: item.has_data_elsewhere,
             kept_cause: item.retained_reason.as_ref().map_or(0, |reason| reason.cause as u32),
             kept: item.retained_reason.map(|reason| reason.text),
         };
@@ -192,6 +193,7 @@ impl TryFrom<v1::NodeVolumes> for NodeVolumes {
             size_bytes: item.size_bytes,
             is_external: item.external,
             is_empty: item.empty,
+            has_data_elsewhere: item.data_elsewhere,
             retained_reason: item.kept.map(|text| {
                 RetainReason::from_parts(text, RetainCause::from_number(item.kept_cause))
             }),

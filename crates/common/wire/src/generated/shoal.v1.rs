@@ -2751,6 +2751,8 @@ pub struct LocalVolume {
     pub kept_cause: u32,
     #[prost(bool, tag = "7")]
     pub empty: bool,
+    #[prost(bool, tag = "8")]
+    pub data_elsewhere: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaReport {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use interfaces::runtime::{ContainerConfig, RuntimeError, StepCause};
 use interfaces::runtime_errors::io_failed;
-use local_volumes::{Overlap, TaskOrigin, Volume};
+use local_volumes::{MountedDirectory, Overlap, TaskOrigin, Volume};
 use shim::launch::InnerDirectory;
 use types::labels::LEAVE_DATA;
 
@@ -124,7 +124,13 @@ impl NewTask<'_> {
         }));
         let Some((newest, origin)) = missed.first() else { return Ok(()) };
 
-        let names = Vec::from_iter(missed.iter().map(|(volume, _)| volume.name.as_str()));
+        let mut names = Vec::from_iter(missed.iter().map(|(volume, _)| volume.name.clone()));
+        // The managers refuse to move a mount up to the `VOLUME` unless the label names it too.
+        if let Some(Overlap::Around(mounts)) = &origin.overlap {
+            names.extend(mounts.iter().map(|MountedDirectory { root, .. }| {
+                self.inner.volumes.name_of(root).unwrap_or_else(|| root.display().to_string())
+            }));
+        }
         let target = origin.target.display();
         Err(without_data(format!(
             "container {} has left the data in {target} in its anonymous volume {}, and not in the \
@@ -184,7 +190,7 @@ enum WayOut {
 fn would_hide(volume: &str, target: &Path, way_out: WayOut) -> RuntimeError {
     let last_step = match way_out {
         WayOut::Label => format!("add the label {LEAVE_DATA}={volume}"),
-        WayOut::Removal => format!("run `shoal volume rm {volume}`"),
+        WayOut::Removal => format!("run `shoal volume rm {volume}` on this node"),
     };
     let problem = format!(
         "the data in {} is in the anonymous volume {volume}, and not in the new mount there: scale \

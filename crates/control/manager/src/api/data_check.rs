@@ -21,6 +21,7 @@ impl ClusterApi {
     ) -> Result<Vec<String>, Fault> {
         let is_concerned = |view: &Snapshot, name: &String| {
             view.service_by_name(name).is_some_and(|service| has_data(&service.spec))
+                || view.slot_records_of(name).next().is_some()
         };
         if edit.orphans.is_empty()
             && !edit
@@ -48,7 +49,9 @@ impl ClusterRequest {
     /// See [`ClusterApi::check_data`].
     pub async fn check_service_data(&self, spec: &ServiceSpec) -> Result<Vec<String>, Fault> {
         let old = self.view.service_by_name(&spec.name);
-        let is_concerned = has_data(spec) || old.is_some_and(|old| has_data(&old.spec));
+        let is_concerned = has_data(spec)
+            || old.is_some_and(|old| has_data(&old.spec))
+            || self.view.slot_records_of(&spec.name).next().is_some();
         // A deploy has been checked as a whole.
         if !self.deploy.is_empty() || !is_concerned {
             return Ok(Vec::new());

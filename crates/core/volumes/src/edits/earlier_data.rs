@@ -96,14 +96,16 @@ fn has_moved_target(before: &Snapshot, new: &Service, had: &Had, left: &[Had]) -
 
     container.mounts.iter().any(has_data)
         && !same_data.any(|it| is_kept(&it.binding))
-        && image_of(before, had).is_some_and(|image| runs_repository_of(new, image))
+        && runs_program_of(before, new, had)
 }
 
-fn image_of<'a>(before: &'a Snapshot, had: &Had) -> Option<&'a str> {
-    match before.service_by_name(&had.owner) {
+/// `true` if the new service has the image repository of the data's owner.
+pub(super) fn runs_program_of(before: &Snapshot, new: &Service, had: &Had) -> bool {
+    let image = || match before.service_by_name(&had.owner) {
         Some(owner) => Some(&owner.spec.task.container.image),
         None => Some(&before.slot_data(&had.owner, had.slot)?.removed.as_ref()?.image),
-    }
+    };
+    image().is_some_and(|image| runs_repository_of(new, image))
 }
 
 /// `true` if a service with another name may run away from an image's volume. On that volume's

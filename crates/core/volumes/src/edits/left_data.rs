@@ -15,7 +15,7 @@ use types::{
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
-use super::earlier_data::{Had, data_of, earlier_data, misses_image_volume};
+use super::earlier_data::{Had, data_of, earlier_data, misses_image_volume, runs_program_of};
 use crate::VolumeInput;
 
 /// The view of `after` has the edit, and the records that it leads to.
@@ -58,7 +58,7 @@ pub(super) fn check(
     let added = new.volumes.iter().filter(|it| it.may_follow && is_added(&it.name));
     for volume in added.filter(|it| !may_leave(&it.name) && !has_files(after, it)) {
         if let Some(node) = node_with_unused_volume(after, edit, service, &volume.name) {
-            return Err(missed_volume(after.view, service, &volume.name, node));
+            return Err(missed_volume(after, service, &volume.name, node));
         }
     }
     match old {
@@ -113,8 +113,10 @@ fn is_left_for_nothing(
     }
 
     let Some(mount) = container.mount_at(&binding.target) else {
-        // A name that is used again may be that of another program.
+        // A removed service's sibling, such as a worker, has its image but never had its mount.
+        let is_replaced = had.owner == spec.name || before.service_by_name(&had.owner).is_some();
         return before.service(new.service.id).is_some()
+            || is_replaced && runs_program_of(before, new.service, had)
             || binding.is_used_by(container, &spec.name, had.slot);
     };
     if matches!(binding.data, Data::ImageVolume { .. }) {
@@ -287,19 +289,29 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
             format!("constrain it to {}", before.node_name(*node))
         }
         Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
+        _ if had.owner != *name => {
+            format!("mount {} at {target} if it replaces {}", data.name(), had.owner)
+        }
         _ => format!("mount {} at {target} again", data.name()),
     };
     refusal(message, &way, Some(data.name()))
 }
 
-fn missed_volume(after: &Snapshot, new: &Service, name: &str, node: NodeId) -> Fault {
+fn missed_volume(input: VolumeInput<'_>, new: &Service, name: &str, node: NodeId) -> Fault {
+    let after = input.view;
+    let can_move = input.local(name, Some(node)).is_none_or(|it| !it.has_data_elsewhere);
     let message = format!(
         "service {} would start on an empty volume, although {} has an unused volume {name}",
         new.spec.name,
         after.node_name(node)
     );
     let node = after.unambiguous_node_name(node);
-    let way = format!("let it run on {node}, or run `shoal volume move {name} NODE --node {node}`");
+    let way = match can_move {
+        true => {
+            format!("let it run on {node}, or run `shoal volume move {name} NODE --node {node}`")
+        }
+        false => format!("let it run on {node}"),
+    };
     refusal(message, &way, Some(name))
 }
 

@@ -335,5 +335,26 @@ fn a_rename_must_not_move_the_data_to_another_target() {
     let mut scene = Scene::database("");
     let moved = scene.renamed(|spec| mount(spec).target = "/var".into());
     let refusal = scene.deploy(&[moved], true).unwrap_err();
-    assert!(refusal.hint.contains("mount data at /data again"), "{refusal:?}");
+    assert!(refusal.hint.contains("mount data at /data if it replaces db"), "{refusal:?}");
+}
+
+#[test]
+fn a_service_that_returns_or_is_renamed_must_not_drop_its_mount() {
+    for (name, image, is_removed, is_refused) in [
+        ("db", "postgres:18", true, true),
+        ("db", "redis:8", true, false),
+        ("postgres", "postgres:17", false, true),
+        ("worker", "postgres:17", true, false),
+    ] {
+        let mut scene = Scene::database("");
+        scene.has("a", ReplicaState::Open);
+        scene.settle();
+        let mut spec = scene.edited(|spec| spec.task.container.mounts.clear());
+        spec.name = name.into();
+        spec.task.container.image = image.into();
+        if is_removed {
+            scene.deploy(&[], true).unwrap();
+        }
+        assert_eq!(scene.deploy(&[spec], true).is_err(), is_refused, "{name} {image}");
+    }
 }
