@@ -134,8 +134,8 @@ impl NewTask<'_> {
         let target = origin.target.display();
         Err(without_data(format!(
             "container {} has left the data in {target} in its anonymous volume {}, and not in the \
-             mount: copy the files into a mount at {target} while neither runs; then, or to start \
-             empty, add the label {LEAVE_DATA}={}",
+             mount: while neither runs, copy the files so that a mount provides them at \
+             {target}; then, or to start empty, add the label {LEAVE_DATA}={}",
             origin.service,
             newest.name,
             names.join(",")
@@ -153,7 +153,11 @@ impl NewTask<'_> {
     fn has_moved_mount_onto(&self, task: &TaskOrigin) -> bool {
         let mount = self.layout.at(&task.target).map(|mount| &mount.content);
         let Some(Content::Data(own)) = mount else { return false };
-        matches!(&task.overlap, Some(Overlap::Around(inner)) if inner.contains(own))
+        match &task.overlap {
+            Some(Overlap::Around(inner)) => inner.contains(own),
+            Some(Overlap::Inside(hidden)) => hidden.root == own.root,
+            None => false,
+        }
     }
 
     /// `true` if the task gets this volume of its slot. Fails if a mount would take the volume's

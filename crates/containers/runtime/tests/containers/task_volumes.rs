@@ -192,6 +192,11 @@ async fn data_that_release_0_5_hid_stays() {
     assert_eq!(slot.run("upgraded", "cat /pg/data/rows").await, "newer\n");
     assert_eq!(retained_rows(&host), ["older\n"]);
 
+    let mounts = vec![volume("data", "/pg/data")];
+    let moved = Slot { host: &host, service: "renamed", image: slot.image.clone(), mounts };
+    let refusal = host.runtime.create(&moved.config("moved", "true").await).await.unwrap_err();
+    assert!(refusal.to_string().contains("not in the new mount"), "{refusal}");
+
     fs::write(host.runtime.volumes().path("data").join("data/rows"), "copied").unwrap();
     // The copy may have been interrupted, so only the user can give up the original.
     let (_, output) = host.run(&slot.config("copying", "cat /pg/data/rows").await).await;
