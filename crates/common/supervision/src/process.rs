@@ -61,7 +61,10 @@ pub(crate) fn is_supervised() -> bool {
 
 pub(crate) fn log_error(message: Arguments<'_>) {
     match LOG.get() {
-        Some(LogTarget::Stderr) => drop(writeln!(std::io::stderr(), "{message}")),
+        // Another thread's panic message ignores the lock on stderr, so the line is one write.
+        Some(LogTarget::Stderr) => {
+            drop(std::io::stderr().write_all(format!("{message}\n").as_bytes()));
+        }
         Some(LogTarget::Tracing) | None => tracing::error!("{message}"),
     }
 }
