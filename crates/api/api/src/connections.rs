@@ -23,6 +23,7 @@ use tracing::Instrument as _;
 use types::{Caller, CallerTransport};
 
 use crate::caller::{UserCache, administrator};
+use crate::docker_deploy::StackListing;
 use crate::server::ApiServer;
 use crate::token_connection::TokenConnection;
 use crate::token_rejections::RejectionLog;
@@ -131,11 +132,18 @@ impl ApiServer {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let listing = StackListing::default();
         let response = move |mut request: Request<Body>| {
             request.headers_mut().extend(headers.clone());
+            listing.add_to(&mut request);
             let server = self.clone();
             let caller = Arc::clone(&caller);
-            async move { server.handle(caller, request).await }
+            let listing = listing.clone();
+            async move {
+                let mut response = server.handle(caller, request).await;
+                listing.take_from(&mut response);
+                response
+            }
         };
         if let Err(error) = docker_api::serve(stream, response).await {
             tracing::debug!(%error, "API connection closed");

@@ -11,6 +11,7 @@ mod caller;
 mod confined;
 mod connections;
 mod dashboard;
+mod docker_deploy;
 mod dry_run;
 mod forward;
 mod git_sync;

@@ -3,6 +3,7 @@
 //! The leader does this before it proposes the spec, so the result is stored and replayed as it is.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use types::writable_data::{Audience, DataSharing, Sharing, SharingOrigin, Writer};
 use types::{Mount, ServiceSpec};
@@ -38,6 +39,39 @@ impl Snapshot {
             declared.extend(sharing.map(|sharing| (mount.source.clone(), sharing)));
         }
         spec.data_sharing = declared;
+    }
+
+    /// Like [`Self::declare_sharing`], for a deploy that sends its services one by one, and began at
+    /// the index `began`. Within the stack, it shares data only among the services that it sends.
+    ///
+    /// For example, `cron` is added beside `app`, and whichever is sent second names the other.
+    /// But if `db` is renamed to `pg`, the deploy never sends `db`, so `pg` waits for its removal.
+    pub fn declare_sharing_in_deploy(&self, spec: &mut ServiceSpec, began: u64) {
+        self.declare_sharing(spec);
+        let known = self.service_by_name(&spec.name);
+        let is_sent = |other: &ServiceSpec| {
+            self.service_by_name(&other.name).is_some_and(|it| it.meta.spec_version > began)
+        };
+
+        let mut declared = DataSharing::new();
+        for mount in spec.task.container.mounts.iter().filter(|it| it.may_be_writable_data()) {
+            let mut own = spec.sharing_of(mount);
+            if known.is_none_or(|known| !writes_to_source(&known.spec, mount)) {
+                own.peers.clear();
+                declared.insert(mount.source.clone(), own.clone());
+            }
+
+            let in_stack = self.unnamed_writers(spec, mount, Audience::Outsiders);
+            for (other, theirs) in in_stack.filter(|(other, _)| is_sent(other)) {
+                let [writer, peer] = [&*spec, other]
+                    .map(|spec| Writer { shares_all: false, ..Writer::of_service(spec) });
+                if !writer.may_share(&own, &peer, &other.sharing_of(theirs)) {
+                    own.peers.insert(other.name.clone());
+                    declared.insert(mount.source.clone(), own.clone());
+                }
+            }
+        }
+        spec.data_sharing.extend(declared);
     }
 
     /// A command shares the data with everyone, so it names those whom the audience leaves out.
@@ -90,6 +124,23 @@ impl Snapshot {
         }
         found.into_values().flatten()
     }
+}
+
+/// A rollback keeps the peers that the service has named since, because they may not name it.
+pub(crate) fn with_present_peers(
+    mut restored: Arc<ServiceSpec>,
+    current: &ServiceSpec,
+) -> Arc<ServiceSpec> {
+    let mounts = current.task.container.mounts.iter();
+    for mount in Vec::from_iter(mounts.filter(|it| writes_to_source(&restored, it))) {
+        let peers = current.sharing_of(mount).peers;
+        let mut sharing = restored.sharing_of(mount);
+        if !peers.is_subset(&sharing.peers) {
+            sharing.peers.extend(peers);
+            Arc::make_mut(&mut restored).data_sharing.insert(mount.source.clone(), sharing);
+        }
+    }
+    restored
 }
 
 fn writes_to_source(spec: &ServiceSpec, mount: &Mount) -> bool {

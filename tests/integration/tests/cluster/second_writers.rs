@@ -189,3 +189,34 @@ fn services_that_share_data_update_drain_and_roll_back_with_both_clients() {
     site.shoal("stack rollback docker");
     all_run(1);
 }
+
+#[test]
+fn dockers_deploy_shares_data_only_among_the_services_that_it_sends() {
+    let lab = joined(2, 0).unwrap();
+    let site = site(&lab);
+    let deploy = |names: &[&str], options: &str| {
+        let mut service = writer("data");
+        service["stop_signal"] = json!("KILL");
+        write_file(&site, &Json::from_iter(names.iter().map(|name| (*name, service.clone()))));
+        let line = format!("stack deploy -d --resolve-image never {options}-c compose.yml shop");
+        let line = Vec::from_iter(line.split(' '));
+        lab.host(2).docker_of(Path::new(CURRENT_CLI), &site.dir, &line).unwrap().ok().unwrap();
+    };
+    let await_replicas = |expected: &str| {
+        let format = "service ls --format {{.Name}}={{.Replicas}}";
+        eventually(expected, LONG, || Ok(site.shoal(format).replace('\n', " ").trim() == expected))
+            .unwrap();
+    };
+
+    deploy(&["db"], "");
+    await_replicas("shop_db=1/1");
+    deploy(&["pg"], "");
+    let status = || Ok(lab.host(1).attempt("status")?.out.contains("held by task shop_db.1"));
+    eventually("the holder in status", LONG, status).unwrap();
+    await_replicas("shop_db=1/1 shop_pg=0/1");
+
+    deploy(&["pg"], "--prune ");
+    await_replicas("shop_pg=1/1");
+    deploy(&["pg", "cron", "dump"], "");
+    await_replicas("shop_cron=1/1 shop_dump=1/1 shop_pg=1/1");
+}

@@ -124,6 +124,8 @@ pub struct ClusterRequest {
     pub caller: Caller,
     /// The client's ID for the deploy that this request belongs to, if any.
     pub deploy: String,
+    /// If the request is part of a `docker stack deploy`, the index at which that began.
+    pub docker_deploy: Option<u64>,
     /// In a dry run, the copy of the state that takes the writes.
     dry_state: Option<Box<Mutex<Snapshot>>>,
 }
@@ -276,7 +278,7 @@ impl ClusterApi {
     /// Starts a request by `caller` on this snapshot.
     #[must_use]
     pub fn request(&self, view: Snapshot, caller: Caller) -> ClusterRequest {
-        ClusterRequest { api: self.clone(), view, caller, deploy: String::new(), dry_state: None }
+        ClusterRequest { api: self.clone(), view, caller, deploy: String::new(), docker_deploy: None, dry_state: None }
     }
 }
 

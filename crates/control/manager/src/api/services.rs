@@ -111,9 +111,12 @@ impl ClusterRequest {
 
     /// A trial stores nothing, so it keeps the declarations that its check needs at any level.
     fn with_sharing(&self, mut spec: ServiceSpec) -> ServiceSpec {
-        match self.view.supports(types::Feature::DataSharing) || self.dry_state.is_some() {
-            true => self.view.declare_sharing(&mut spec),
-            false => spec.data_sharing.clear(),
+        match self.docker_deploy {
+            _ if !self.view.supports(types::Feature::DataSharing) && self.dry_state.is_none() => {
+                spec.data_sharing.clear();
+            }
+            Some(began) => self.view.declare_sharing_in_deploy(&mut spec, began),
+            None => self.view.declare_sharing(&mut spec),
         }
         spec
     }

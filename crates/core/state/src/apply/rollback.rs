@@ -10,6 +10,7 @@ use types::{
 
 use super::service::first_run;
 use crate::apply::{ChangeOrigin, EntryStamp};
+use crate::declare_sharing::with_present_peers;
 use crate::history::NewVersion;
 use crate::{ApplyError, Snapshot, StateEvent};
 
@@ -71,7 +72,7 @@ impl Snapshot {
         self.check_service_networking(service.id, &spec)?;
         self.check_file_references(&spec)?;
         let files = self.resolve_files(&spec, files);
-        Ok((spec, files))
+        Ok((with_present_peers(spec, &service.spec), files))
     }
 
     /// `true` if the version was held, and no version with the same tasks was accepted.

@@ -4,6 +4,7 @@
 
 mod apply;
 mod bind_sources;
+mod declare_sharing;
 mod force_new_cluster;
 mod history;
 mod low_disk;

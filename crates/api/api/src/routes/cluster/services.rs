@@ -41,7 +41,11 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
         for_client(shown, &request)
     };
     let services: Vec<_> = cluster.view.services().filter(listed).map(shown).collect();
-    Ok(docker_api::list(services.into_iter()))
+    let mut response = docker_api::list(services.into_iter());
+    if filters.pairs("label").get(types::labels::STACK).is_some_and(|stack| !stack.is_empty()) {
+        crate::docker_deploy::mark_listing(&request, cluster.view.index(), &mut response);
+    }
+    Ok(response)
 }
 
 fn for_caller(
