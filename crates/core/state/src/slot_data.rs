@@ -18,6 +18,8 @@ use crate::Snapshot;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anchor {
     pub node: NodeId,
+    /// The path in the container.
+    pub target: String,
     pub data: Data,
 }
 
@@ -30,9 +32,8 @@ impl Anchor {
                 format!("give up that data with the service label {LEAVE_DATA}={name}")
             }
             Data::Directory { .. } => format!(
-                "restore the directory on another node or give it up, and run `shoal service \
-                 accept-data {} --node NODE`",
-                spec.name
+                "restore the directory on another node or give it up, and run `{}`",
+                self.move_command(spec)
             ),
             Data::Volume { .. } => self.way_to_move(spec),
         }
@@ -41,23 +42,27 @@ impl Anchor {
     /// Says how the user can get the service off the anchor's node.
     #[must_use]
     pub fn way_to_move(&self, spec: &ServiceSpec) -> String {
-        let name = &spec.name;
-        let mut mounts = spec.task.container.mounts.iter();
-        let mount = mounts.find(|mount| self.data.is_source_of(mount, name, 1));
-        let label = format!("{FOLLOW_MOUNT_PREFIX}{}=off", mount.map_or("", |it| &it.target));
+        let label = format!("{FOLLOW_MOUNT_PREFIX}{}=off", self.target);
         match &self.data {
             Data::Volume { .. } => {
                 format!("scale it to one replica, or leave the data with the label {label}")
             }
             Data::Directory { .. } => format!(
-                "copy the directory while no task runs and run `shoal service accept-data {name} \
-                 --node NODE`, or leave the data with the label {label}"
+                "copy the directory while no task runs and run `{}`, or leave the data with the \
+                 label {label}",
+                self.move_command(spec)
             ),
             Data::ImageVolume { name, .. } => format!(
                 "copy its files into a named volume, mount that, and add the label \
                  {LEAVE_DATA}={name}"
             ),
         }
+    }
+
+    /// The path says which replica is meant, if each has data of its own.
+    fn move_command(&self, spec: &ServiceSpec) -> String {
+        let path = spec.has_data_named_after_slots().then(|| format!(" {}", self.data.name()));
+        format!("shoal service accept-data {}{} --node NODE", spec.name, path.unwrap_or_default())
     }
 }
 
@@ -92,10 +97,9 @@ impl Snapshot {
         let Some((service, container)) = self.service_and_container(task) else {
             return Vec::new();
         };
-        if !self.supports(Feature::SlotData) || replica_count(service) != Some(1) {
-            return Vec::new();
-        }
-        let followed = service.spec.followed_directories(container, task.slot.number());
+        let replicas = replica_count(service).filter(|_| self.supports(Feature::SlotData));
+        let Some(replicas @ 1..) = replicas else { return Vec::new() };
+        let followed = service.spec.own_directories(container, task.slot.number(), replicas);
         followed.map(|(_, mount)| base::path::clean(&mount.target)).collect()
     }
 
@@ -109,6 +113,16 @@ impl Snapshot {
     #[must_use]
     pub fn first_anchor(&self, service: &Service) -> Option<Anchor> {
         self.anchor_for(service, &service.spec.task.container, Slot::Replica(1))
+    }
+
+    /// The anchors of all of the service's replicas, under its current spec.
+    pub fn anchors_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = Anchor> + 'a {
+        let replicas = replica_count(service).unwrap_or_default();
+        let slots = self.slot_records_of(&service.spec.name).map(|record| record.slot);
+        let others = slots.filter(move |slot| (2..=replicas).contains(&u64::from(*slot)));
+        [1].into_iter().chain(others).filter_map(|slot| {
+            self.anchor_for(service, &service.spec.task.container, Slot::Replica(slot))
+        })
     }
 
     /// `true` if the task runs next to data that can't follow it to another node.
@@ -197,16 +211,16 @@ impl Snapshot {
             return None;
         }
         let mut bindings = self.bindings_for(service, container, slot).into_iter();
-        let fixed = bindings.find_map(|it| Some((it.data.fixed_node()?, it.data.clone())));
+        let fixed = bindings.find_map(|it| Some((it.data.fixed_node()?, it.clone())));
         let kept = || {
             let mut volumes = self.kept_volumes(service).take_while(|_| slot == Slot::Replica(1));
             volumes.find_map(|(volume, mount)| {
                 let binding = Binding::of_volume(mount, volume.id, volume.name.clone());
                 let is_mounted = binding.is_used_by(container, &service.spec.name, 1);
-                Some((volume.primary.filter(|_| is_mounted)?, binding.data))
+                Some((volume.primary.filter(|_| is_mounted)?, binding))
             })
         };
-        fixed.or_else(kept).map(|(node, data)| Anchor { node, data })
+        fixed.or_else(kept).map(|(node, Binding { target, data })| Anchor { node, target, data })
     }
 
     fn bindings_for(

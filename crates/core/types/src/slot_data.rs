@@ -266,6 +266,19 @@ impl ServiceSpec {
         followed.filter_map(move |mount| Some((mount.host_directory(&self.name, slot)?, mount)))
     }
 
+    /// Like [`Self::followed_directories`], for a service with this many replicas. If there are
+    /// several, only a path such as `/srv/pg-{{.Task.Slot}}` is one slot's own.
+    pub fn own_directories<'a>(
+        &'a self,
+        container: &'a ContainerSpec,
+        slot: u32,
+        replicas: u64,
+    ) -> impl Iterator<Item = (String, &'a Mount)> {
+        self.followed_directories(container, slot).filter(move |(path, mount)| {
+            replicas <= 1 || mount.host_directory(&self.name, slot + 1).as_ref() != Some(path)
+        })
+    }
+
     /// `true` if the service's labels allow it to go on without the volume or directory.
     #[must_use]
     pub fn may_leave(&self, name: &str) -> bool {

@@ -175,3 +175,27 @@ fn a_new_service_starts_where_its_directory_already_has_files() {
     assert_eq!(running(manager, "db", "Node"), "h2");
     assert!(!data.join("starts").exists());
 }
+
+#[test]
+fn each_replica_keeps_the_host_directory_that_is_named_after_its_slot() {
+    let lab = lab();
+    let manager = lab.host(1);
+    let prefix = lab.folder().join("pg-").display().to_string();
+    for slot in [1, 2] {
+        fs::create_dir(format!("{prefix}{slot}")).unwrap();
+    }
+    let options = format!("--replicas 2 --mount type=bind,source={prefix}{{{{.Task.Slot}}}},target=/data");
+
+    create_on_worker(manager, &format!("--name db {options}"));
+    run(manager, "service restart -q db");
+    assert_eq!(running(manager, "db", "Node"), "h2\nh2");
+
+    run(manager, "service rm db");
+    create(manager, &format!("--name pg {options}")).ok().unwrap();
+    assert_eq!(running(manager, "pg", "Node"), "h2\nh2");
+
+    let ambiguous = manager.attempt("service accept-data -q --node h1 pg").unwrap();
+    assert_fails(&ambiguous, &["several replicas", "pg-2"]);
+    run(manager, &format!("service accept-data -q --node h1 pg {prefix}2"));
+    assert_eq!(running(manager, "pg", "Node"), "h2\nh1");
+}

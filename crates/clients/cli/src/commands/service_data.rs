@@ -11,13 +11,13 @@ use crate::error::CliError;
 #[derive(clap::Args, Debug)]
 pub(crate) struct AcceptData {
     /// The node that has the service's directories now, if that is another one
-    #[arg(long, value_name = "NODE", conflicts_with = "path")]
+    #[arg(long, value_name = "NODE")]
     node: Option<String>,
     #[command(flatten)]
     waiting: Waiting,
     /// Service name or ID
     service: String,
-    /// Accept only the directory at this path on the host
+    /// Accept only the directory at this path on the host; with --node, all directories of its replica
     path: Option<String>,
 }
 

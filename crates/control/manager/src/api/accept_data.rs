@@ -16,8 +16,9 @@ pub enum AcceptedData<'a> {
     All,
     /// The one with this path, or the anonymous volume with this name.
     One(&'a str),
-    /// All of them are on this node now.
-    MovedTo(NodeId),
+    /// All of one replica's are on this node now. If several replicas have their own, the path of
+    /// one directory says which is meant.
+    MovedTo(NodeId, Option<&'a str>),
 }
 
 impl ClusterRequest {
@@ -29,12 +30,21 @@ impl ClusterRequest {
         accepted: AcceptedData<'_>,
     ) -> Result<(), Fault> {
         let name = &service.spec.name;
-        let bindings = self.view.slot_records_of(name).flat_map(|record| &record.bindings);
+        let records = Vec::from_iter(self.view.slot_records_of(name).filter(|it| accepted.is_about(it)));
+        if let (AcceptedData::MovedTo(..), [_, second, ..]) = (accepted, &records[..]) {
+            let message = format!("several replicas of service {name} have data of their own");
+            let example = second.bindings.iter().find(|it| it.data.fixed_node().is_some());
+            let example = example.map_or("", |it| it.data.name());
+            let hint = format!("add the path that has moved, such as {example}");
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
+        let bindings = records.into_iter().flat_map(|record| &record.bindings);
         let fixed = bindings.map(|it| &it.data).filter(|data| data.fixed_node().is_some());
         let chosen = Vec::from_iter(fixed.filter(|data| accepted.covers(data)));
         if chosen.is_empty() {
             let which = match accepted {
-                AcceptedData::One(path) => format!("the host directory {path}"),
+                AcceptedData::One(path) | AcceptedData::MovedTo(_, Some(path)) => format!("the host directory {path}"),
                 _ => "a host directory".to_owned(),
             };
             let message = format!("service {name} is not bound to {which}");
@@ -43,7 +53,7 @@ impl ClusterRequest {
         }
 
         let mut nodes = chosen.iter().filter_map(|data| data.fixed_node());
-        if !matches!(accepted, AcceptedData::MovedTo(_))
+        if !matches!(accepted, AcceptedData::MovedTo(..))
             && nodes.any(|node| self.view.node(node).is_none_or(|it| it.is_lost()))
         {
             let message = format!("the node with the data of service {name} is down or removed");
@@ -51,7 +61,7 @@ impl ClusterRequest {
             return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
         }
 
-        if let AcceptedData::MovedTo(node) = accepted
+        if let AcceptedData::MovedTo(node, _) = accepted
             && self.view.excludes(service, node)
         {
             let node = self.view.node_name(node);
@@ -62,7 +72,7 @@ impl ClusterRequest {
 
         let records = self.view.slot_records();
         let changed = Vec::from_iter(records.filter_map(|it| accepted.apply(it, &chosen)));
-        if matches!(accepted, AcceptedData::MovedTo(_)) {
+        if matches!(accepted, AcceptedData::MovedTo(..)) {
             let mut others = changed.iter().filter(|record| record.service != *name);
             others.try_for_each(|record| self.check_not_running(&record.service))?;
         }
@@ -96,13 +106,22 @@ impl ClusterRequest {
 }
 
 impl AcceptedData<'_> {
+    fn is_about(self, record: &SlotData) -> bool {
+        let all = record.bindings.iter().map(|binding| &binding.data);
+        let mut fixed = all.filter(|data| data.fixed_node().is_some());
+        match self {
+            Self::MovedTo(_, Some(path)) => fixed.any(|data| Self::One(path).covers(data)),
+            _ => fixed.next().is_some(),
+        }
+    }
+
     /// An anonymous volume can't be copied by hand, so accepting it means giving it up. That takes
     /// its name, or a move.
     fn covers(self, data: &Data) -> bool {
         match self {
             Self::One(name) => data.name() == name || data.name() == path::clean(name),
-            Self::MovedTo(node) if data.fixed_node() != Some(node) => true,
-            Self::All | Self::MovedTo(_) => matches!(data, Data::Directory { .. }),
+            Self::MovedTo(node, _) if data.fixed_node() != Some(node) => true,
+            Self::All | Self::MovedTo(..) => matches!(data, Data::Directory { .. }),
         }
     }
 
@@ -115,7 +134,7 @@ impl AcceptedData<'_> {
             match data {
                 _ if !chosen.iter().any(is_same) => Some(binding.clone()),
                 Data::Directory { node, path, .. } => {
-                    let node = if let Self::MovedTo(other) = self { other } else { *node };
+                    let node = if let Self::MovedTo(other, _) = self { other } else { *node };
                     let data = Data::Directory { node, path: path.clone(), identity: None };
                     Some(Binding { target: binding.target.clone(), data })
                 }

@@ -48,8 +48,9 @@ impl Snapshot {
     pub(super) fn mark_upgraded_slots(&mut self, stamp: EntryStamp, events: &mut Vec<StateEvent>) {
         let may_be_bound = |service: &&Arc<Service>| {
             let spec = &service.spec;
-            replica_count(service).is_some_and(|replicas| replicas <= 1)
-                && spec.followed_directories(&spec.task.container, 1).next().is_some()
+            replica_count(service).is_some_and(|replicas| {
+                spec.own_directories(&spec.task.container, 1, replicas).next().is_some()
+            })
         };
         for service in Vec::from_iter(self.services().filter(may_be_bound).cloned()) {
             let record = SlotData { upgraded: Some(stamp.time), ..self.record_of(&service, 1) };
@@ -115,7 +116,21 @@ impl Snapshot {
         known: &[Binding],
         events: &mut Vec<StateEvent>,
     ) {
-        let Some(slot) = self.slot_to_bind(service, task) else { return };
+        let written = task.status.written().iter();
+        let slots = written.filter_map(|found| self.slot_for(service, task, found));
+        for slot in BTreeSet::from_iter(slots.chain(self.slot_to_bind(service, task))) {
+            self.bind_slot(service, slot, task, known, events);
+        }
+    }
+
+    fn bind_slot(
+        &mut self,
+        service: &Service,
+        slot: u32,
+        task: &Task,
+        known: &[Binding],
+        events: &mut Vec<StateEvent>,
+    ) {
         let spec = &service.spec;
         let container = &spec.task.container;
         let mut record = self.record_of(service, slot);
@@ -140,6 +155,7 @@ impl Snapshot {
                 _ => container.mount_at(&found.target).is_some_and(|mount| spec.follows(mount)),
             };
             if !is_followed
+                || self.slot_for(service, task, found) != Some(slot)
                 || !found.is_kept_by(container, &spec.name, task.slot.number())
                 || self.leaves_node(service, &found.data)
             {
@@ -157,7 +173,18 @@ impl Snapshot {
         self.store_slot_data(record, events);
     }
 
-    /// The number of the record that the task's data belongs to, if it has one.
+    /// A directory that is named after the task's slot is that slot's, at any replica count.
+    fn slot_for(&self, service: &Service, task: &Task, found: &Binding) -> Option<u32> {
+        let spec = &service.spec;
+        let number = task.slot.number();
+        let is_in = |slot| found.is_kept_by(&spec.task.container, &spec.name, slot);
+        match is_directory(found) && is_in(number) && !is_in(number + 1) {
+            true => replica_count(service).map(|_| number),
+            false => self.slot_to_bind(service, task),
+        }
+    }
+
+    /// The number of the record that the task's other data belongs to, if it has one.
     fn slot_to_bind(&self, service: &Service, task: &Task) -> Option<u32> {
         let number = task.slot.number();
         let is_other =
@@ -312,16 +339,24 @@ impl Snapshot {
     /// Brings a service to the data that it mounts, if another service has left that data or is in
     /// the same stack. For example, a database that is renamed keeps `./pgdata`.
     fn inherit_data(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
-        let spec = &service.spec;
-        let mut record = self.record_of(service, 1);
         // Its running tasks may have other data under these names.
         if self.tasks_of_service(service.id).any(|task| task.is_active()) {
             return;
         }
+        let has_slots = service.spec.has_data_named_after_slots();
+        let known = self.slot_records().take_while(|_| has_slots).map(|record| record.slot);
+        for slot in BTreeSet::from_iter(known.chain([1])) {
+            self.inherit_slot(service, slot, events);
+        }
+    }
 
-        let is_single = replica_count(service) <= Some(1);
-        let directories = spec.followed_directories(&spec.task.container, 1).filter(|_| is_single);
-        let volumes = spec.unslotted_mounts().filter(|_| !is_single);
+    fn inherit_slot(&mut self, service: &Service, slot: u32, events: &mut Vec<StateEvent>) {
+        let spec = &service.spec;
+        let mut record = self.record_of(service, slot);
+        // A further slot only gets a task once there are that many replicas.
+        let replicas = replica_count(service).unwrap_or_default().max(slot.into());
+        let directories = spec.own_directories(&spec.task.container, slot, replicas);
+        let volumes = spec.unslotted_mounts().filter(|_| slot == 1 && replicas > 1);
         for (name, mount) in directories.chain(volumes) {
             let target = path::clean(&mount.target);
             if spec.may_leave(&name) || record.bindings.iter().any(|it| it.target == target) {

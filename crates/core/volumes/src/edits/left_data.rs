@@ -3,13 +3,14 @@
 //! Renaming the volume `data` to `pgdata` is refused. With `shoal.leave-data=data`, or if `pgdata`
 //! has been restored from a backup, it goes ahead.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use state::Snapshot;
 use types::labels::LEAVE_DATA;
 use types::slot_data::{Binding, Data, SlotData};
 use types::{
-    ErrorCode, Fault, Feature, LocalVolume, Mount, NodeId, Service, ServiceMode, Slot, Task,
+    ErrorCode, Fault, Feature, LocalVolume, Mount, NodeId, Service, ServiceMode, Task,
     TaskState,
 };
 
@@ -214,7 +215,7 @@ fn check_hidden_data(
 /// New constraints must not exclude the node of data that can't follow.
 fn check_anchor(after: &Snapshot, old: Option<&Service>, new: &Service) -> Result<(), Fault> {
     let is_unchanged = old.is_some_and(|old| old.spec.task.placement == new.spec.task.placement);
-    let anchor = after.first_anchor(new).filter(|it| !is_unchanged && after.excludes(new, it.node));
+    let anchor = after.anchors_of(new).find(|it| !is_unchanged && after.excludes(new, it.node));
     let Some(anchor) = anchor else { return Ok(()) };
 
     let message = format!(
@@ -248,18 +249,20 @@ fn check_unused_directories(
     new: &Service,
 ) -> Result<(), Fault> {
     let spec = &new.spec;
-    let bound = after.slot_data(&spec.name, 1).map_or(&[][..], |record| &record.bindings);
-    let paths = spec.followed_directories(&spec.task.container, 1).map(|(path, _)| path);
-    let is_single = matches!(spec.mode, ServiceMode::Replicated(0 | 1));
+    let ServiceMode::Replicated(replicas) = spec.mode else { return Ok(()) };
+    let bound = || after.slot_records_of(&spec.name).flat_map(|record| &record.bindings);
+    let known = after.slot_records().map(|record| record.slot);
+    let slots = BTreeSet::from_iter(known.filter(|it| u64::from(*it) <= replicas).chain([1]));
+    let own = slots.into_iter().flat_map(|it| spec.own_directories(&spec.task.container, it, replicas));
 
-    for path in paths.filter(|path| is_single && !spec.may_leave(path)) {
+    for (path, _) in own.filter(|(path, _)| !spec.may_leave(path)) {
         let is_unused = |owner: &str| {
             after.service_by_name(owner).is_none() || edit.orphans.iter().any(|it| it == owner)
         };
         let mut unused = after.inheritable_data(new, &path).filter(|(owner, _)| is_unused(owner));
         if let Some((owner, data)) = unused.next()
             && let Some(node) = data.fixed_node()
-            && bound.iter().all(|binding| binding.data.name() != path)
+            && bound().all(|binding| binding.data.name() != path)
         {
             let node = after.node_name(node);
             let message = format!(
@@ -335,8 +338,8 @@ pub(super) fn directory_warnings(
 ) -> Vec<String> {
     let paths = |service: &Service| {
         let spec = &service.spec;
-        let all = spec.followed_directories(&spec.task.container, Slot::Replica(1).number());
-        let all = all.filter(|_| matches!(spec.mode, ServiceMode::Replicated(0 | 1)));
+        let ServiceMode::Replicated(replicas) = spec.mode else { return Vec::new() };
+        let all = spec.own_directories(&spec.task.container, 1, replicas);
         Vec::from_iter(all.map(|(path, mount)| (path, mount.target.clone())))
     };
     let has_choice = crate::records::allowed_nodes(after, new).nth(1).is_some();

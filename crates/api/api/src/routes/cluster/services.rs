@@ -219,8 +219,10 @@ pub(crate) async fn accept_data(cluster: ClusterRequest, request: ApiRequest) ->
     let accepted = match (request.query.get("node"), request.query.get("path")) {
         ("", "") => AcceptedData::All,
         ("", path) => AcceptedData::One(path),
-        (node, "") => AcceptedData::MovedTo(find::node(&cluster.view, node)?.id),
-        _ => return Err(Fault::invalid("path", "a service's directories can only move together")),
+        (node, path) => {
+            let node = find::node(&cluster.view, node)?.id;
+            AcceptedData::MovedTo(node, Some(path).filter(|path| !path.is_empty()))
+        }
     };
     cluster.accept_data(service, accepted).await?;
     Ok(docker_api::empty())
