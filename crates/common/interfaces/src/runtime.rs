@@ -319,6 +319,8 @@ pub enum StepCause {
     PullFailed,
     InvalidUser,
     InvalidMount,
+    /// A task would not find its slot's data.
+    WithoutData,
 }
 
 /// One effect of removing an image. It is displayed as the line that Docker prints.

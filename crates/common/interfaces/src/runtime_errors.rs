@@ -33,6 +33,7 @@ impl RuntimeError {
             Self::Invalid { field: "workdir", .. } => TaskCause::InvalidWorkdir,
             Self::Invalid { field: "--mount", .. }
             | Self::Classified { cause: StepCause::InvalidMount, .. } => TaskCause::InvalidMount,
+            Self::Classified { cause: StepCause::WithoutData, .. } => TaskCause::WithoutData,
             _ => TaskCause::Other,
         }
     }

@@ -89,6 +89,8 @@ causes! {
         AwaitsWriter = 18, "awaits-writer";
         /// Another container holds the task's data, and stays until the user intervenes.
         DataHeld = 19, "data-held";
+        /// The task would not find its slot's data. Its error names the ways forward.
+        WithoutData = 20, "without-data";
     }
 }
 

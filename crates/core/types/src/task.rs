@@ -167,7 +167,12 @@ impl TaskStatus {
                 self.stated_cause = Some(TaskCause::Other);
             }
         }
-        self.written.take_if(|_| !crate::Feature::SlotData.is_in(level));
+        if !crate::Feature::SlotData.is_in(level) {
+            self.written = None;
+            if self.stated_cause == Some(TaskCause::WithoutData) {
+                self.stated_cause = Some(TaskCause::InvalidMount);
+            }
+        }
         self
     }
 

@@ -155,7 +155,9 @@ impl NewTask<'_> {
         let Some(Content::Data(own)) = mount else { return false };
         match &task.overlap {
             Some(Overlap::Around(inner)) => inner.contains(own),
-            Some(Overlap::Inside(hidden)) => hidden.root == own.root,
+            Some(Overlap::Inside(hidden)) => {
+                hidden.root == own.root && hidden.subpath.starts_with(&own.subpath)
+            }
             None => false,
         }
     }
@@ -206,5 +208,5 @@ fn would_hide(volume: &str, target: &Path, way_out: WayOut) -> RuntimeError {
 
 fn without_data(problem: String) -> RuntimeError {
     let step = "cannot start without the slot's data";
-    RuntimeError::Classified { step, problem, cause: StepCause::InvalidMount }
+    RuntimeError::Classified { step, problem, cause: StepCause::WithoutData }
 }

@@ -101,6 +101,7 @@ impl Examiner<'_> {
             TaskCause::InvalidMount => {
                 edit("create the source on that node, or correct the mount", Setting::MOUNTS)
             }
+            TaskCause::WithoutData => Remedy::advice("follow the steps in that error"),
             TaskCause::DiskFull => Remedy::advice(
                 "free up disk space on that node, for example with `shoal system prune`",
             ),

@@ -189,5 +189,5 @@ fn wrong_directory(service: &str, path: &str, problem: &str) -> RuntimeError {
         "{path} {problem}: mount or move the original back, or run `shoal service accept-data \
          {service} {path}` to use what is there"
     );
-    RuntimeError::Classified { step: "cannot start", problem, cause: StepCause::InvalidMount }
+    RuntimeError::Classified { step: "cannot start", problem, cause: StepCause::WithoutData }
 }

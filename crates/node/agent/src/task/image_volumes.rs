@@ -35,7 +35,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 return Err(RuntimeError::Classified {
                     step,
                     problem,
-                    cause: StepCause::InvalidMount,
+                    cause: StepCause::WithoutData,
                 });
             }
         }

@@ -36,7 +36,10 @@ impl RemainingData {
         for mount in mounts.filter(|mount| mount["ReadOnly"] != true) {
             let source = mount["Source"].as_str().unwrap_or_default();
             if !source.is_empty() && matches!(mount["Type"].as_str(), Some("volume" | "cluster")) {
-                lines.insert(format!("volume {source}"), "Kept until you remove it".to_owned());
+                // One line stands for the volumes of all slots.
+                let parts = source.split("{{").map(|part| part.rsplit("}}").next().unwrap_or(part));
+                let name = Vec::from_iter(parts).join("*");
+                lines.insert(format!("volume {name}"), "Kept until you remove it".to_owned());
             }
         }
 
