@@ -90,9 +90,9 @@ pub(crate) fn must_withdraw(
     current: &Task,
 ) -> bool {
     let Some(paused) = &decision.paused else { return false };
-    let is_old = |task: &Task| {
-        task.revision <= paused.good.number && task.status.state >= TaskState::Running
-    };
+    // The old task may be of an update that the paused one has superseded.
+    let is_old =
+        |task: &Task| task.revision < current.revision && task.status.state >= TaskState::Running;
     current.revision > paused.good.number
         && !slot.is_running()
         && slot.surplus().any(|task| is_old(task))

@@ -118,7 +118,8 @@ impl Judge<'_> {
 
         let ready = self.ready_replicas();
         let least = u64::from(!is_stopped);
-        let wanted = service.wanted_replicas().unwrap_or(self.tally.active.max(least));
+        let slots = self.tally.active + self.tally.ended;
+        let wanted = service.wanted_replicas().unwrap_or(slots.max(least));
         let has_count = ready >= wanted && self.tally.active <= wanted;
         let is_done = match is_stopped {
             true => self.has_stopped(),

@@ -147,6 +147,10 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     for seed in [900_524, 910_598, 911_771, 920_089, 920_404, 921_213, 921_985] {
         play_in_every_world(&mut search, seed);
     }
+    // A global task fails for good during `service start`, and a node returns to a paused update.
+    for seed in [940_668, 941_450] {
+        play_in_every_world(&mut search, seed);
+    }
     conclude(search);
 }
 
