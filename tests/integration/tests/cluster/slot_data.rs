@@ -184,7 +184,8 @@ fn each_replica_keeps_the_host_directory_that_is_named_after_its_slot() {
     for slot in [1, 2] {
         fs::create_dir(format!("{prefix}{slot}")).unwrap();
     }
-    let options = format!("--replicas 2 --mount type=bind,source={prefix}{{{{.Task.Slot}}}},target=/data");
+    let options =
+        format!("--replicas 2 --mount type=bind,source={prefix}{{{{.Task.Slot}}}},target=/data");
 
     create_on_worker(manager, &format!("--name db {options}"));
     run(manager, "service restart -q db");

@@ -30,7 +30,8 @@ impl ClusterRequest {
         accepted: AcceptedData<'_>,
     ) -> Result<(), Fault> {
         let name = &service.spec.name;
-        let records = Vec::from_iter(self.view.slot_records_of(name).filter(|it| accepted.is_about(it)));
+        let records =
+            Vec::from_iter(self.view.slot_records_of(name).filter(|it| accepted.is_about(it)));
         if let (AcceptedData::MovedTo(..), [_, second, ..]) = (accepted, &records[..]) {
             let message = format!("several replicas of service {name} have data of their own");
             let example = second.bindings.iter().find(|it| it.data.fixed_node().is_some());
@@ -44,7 +45,9 @@ impl ClusterRequest {
         let chosen = Vec::from_iter(fixed.filter(|data| accepted.covers(data)));
         if chosen.is_empty() {
             let which = match accepted {
-                AcceptedData::One(path) | AcceptedData::MovedTo(_, Some(path)) => format!("the host directory {path}"),
+                AcceptedData::One(path) | AcceptedData::MovedTo(_, Some(path)) => {
+                    format!("the host directory {path}")
+                }
                 _ => "a host directory".to_owned(),
             };
             let message = format!("service {name} is not bound to {which}");

@@ -278,7 +278,14 @@ impl ClusterApi {
     /// Starts a request by `caller` on this snapshot.
     #[must_use]
     pub fn request(&self, view: Snapshot, caller: Caller) -> ClusterRequest {
-        ClusterRequest { api: self.clone(), view, caller, deploy: String::new(), docker_deploy: None, dry_state: None }
+        ClusterRequest {
+            api: self.clone(),
+            view,
+            caller,
+            deploy: String::new(),
+            docker_deploy: None,
+            dry_state: None,
+        }
     }
 }
 

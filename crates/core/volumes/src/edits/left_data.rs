@@ -10,8 +10,7 @@ use state::Snapshot;
 use types::labels::LEAVE_DATA;
 use types::slot_data::{Binding, Data, SlotData};
 use types::{
-    ErrorCode, Fault, Feature, LocalVolume, Mount, NodeId, Service, ServiceMode, Task,
-    TaskState,
+    ErrorCode, Fault, Feature, LocalVolume, Mount, NodeId, Service, ServiceMode, Task, TaskState,
 };
 
 use super::ServiceEdit;
@@ -253,7 +252,8 @@ fn check_unused_directories(
     let bound = || after.slot_records_of(&spec.name).flat_map(|record| &record.bindings);
     let known = after.slot_records().map(|record| record.slot);
     let slots = BTreeSet::from_iter(known.filter(|it| u64::from(*it) <= replicas).chain([1]));
-    let own = slots.into_iter().flat_map(|it| spec.own_directories(&spec.task.container, it, replicas));
+    let own =
+        slots.into_iter().flat_map(|it| spec.own_directories(&spec.task.container, it, replicas));
 
     for (path, _) in own.filter(|(path, _)| !spec.may_leave(path)) {
         let is_unused = |owner: &str| {
