@@ -41,8 +41,8 @@ impl Snapshot {
         spec.data_sharing = declared;
     }
 
-    /// Like [`Self::declare_sharing`], for a deploy that sends its services one by one, and began at
-    /// the index `began`. Within the stack, it shares data only among the services that it sends.
+    /// Like [`Self::declare_sharing`], for a deploy that sends its services one by one, and began
+    /// at the index `began`. Within the stack, only the services that it sends share data.
     ///
     /// For example, `cron` is added beside `app`, and whichever is sent second names the other.
     /// But if `db` is renamed to `pg`, the deploy never sends `db`, so `pg` waits for its removal.

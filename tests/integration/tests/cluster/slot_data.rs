@@ -115,6 +115,12 @@ fn volumes_stay_with_their_slots_through_drains_losses_and_removals() {
     eventually("both replicas on their data", LONG, have_moved).unwrap();
     run(manager, "node update --availability active h2");
 
+    let mount = |source: &str| {
+        manager.attempt(&format!("service update -d --mount-add source={source},target=/data kv"))
+    };
+    assert_fails(&mount("new-{{.Task.Slot}}").unwrap(), &["mount kv-{{.Task.Slot}} at /data"]);
+    assert_fails(&mount("kv-1").unwrap(), &["volume kv-2 on h1"]);
+
     run(manager, "service rm kv");
     let pinned = "-d --name other --constraint node.hostname==h2";
     let refused = create(manager, "-d --name kv --mount source=fresh,target=/data");
@@ -195,8 +201,9 @@ fn each_replica_keeps_the_host_directory_that_is_named_after_its_slot() {
     create(manager, &format!("--name pg {options}")).ok().unwrap();
     assert_eq!(running(manager, "pg", "Node"), "h2\nh2");
 
-    let ambiguous = manager.attempt("service accept-data -q --node h1 pg").unwrap();
-    assert_fails(&ambiguous, &["several replicas", "pg-2"]);
+    for command in ["service accept-data -q pg", "service accept-data -q --node h1 pg"] {
+        assert_fails(&manager.attempt(command).unwrap(), &["several replicas", "pg-2"]);
+    }
     run(manager, &format!("service accept-data -q --node h1 pg {prefix}2"));
     assert_eq!(running(manager, "pg", "Node"), "h2\nh1");
 }

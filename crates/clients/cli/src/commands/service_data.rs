@@ -17,7 +17,8 @@ pub(crate) struct AcceptData {
     waiting: Waiting,
     /// Service name or ID
     service: String,
-    /// Accept only the directory at this path on the host; with --node, all directories of its replica
+    /// Accept only the directory at this path on the host; with --node, all directories of its
+    /// replica; required if several replicas have their own
     path: Option<String>,
 }
 

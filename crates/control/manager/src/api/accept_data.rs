@@ -12,7 +12,7 @@ use super::ClusterRequest;
 /// Which of a service's directories have changed.
 #[derive(Clone, Copy, Debug)]
 pub enum AcceptedData<'a> {
-    /// All of them, on the node that has them.
+    /// All of them, on the node that has them. Only one replica may have any.
     All,
     /// The one with this path, or the anonymous volume with this name.
     One(&'a str),
@@ -32,11 +32,14 @@ impl ClusterRequest {
         let name = &service.spec.name;
         let records =
             Vec::from_iter(self.view.slot_records_of(name).filter(|it| accepted.is_about(it)));
-        if let (AcceptedData::MovedTo(..), [_, second, ..]) = (accepted, &records[..]) {
+        // Accepting a directory that the user hasn't checked could start another replica empty.
+        if let [_, second, ..] = &records[..]
+            && !matches!(accepted, AcceptedData::One(_))
+        {
             let message = format!("several replicas of service {name} have data of their own");
             let example = second.bindings.iter().find(|it| it.data.fixed_node().is_some());
             let example = example.map_or("", |it| it.data.name());
-            let hint = format!("add the path that has moved, such as {example}");
+            let hint = format!("add the path of the directory that you mean, such as {example}");
             return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
         }
 

@@ -355,20 +355,32 @@ impl Snapshot {
         let mut record = self.record_of(service, slot);
         // A further slot only gets a task once there are that many replicas.
         let replicas = replica_count(service).unwrap_or_default().max(slot.into());
-        let directories = spec.own_directories(&spec.task.container, slot, replicas);
-        let volumes = spec.unslotted_mounts().filter(|_| slot == 1 && replicas > 1);
+        let container = &spec.task.container;
+        let own =
+            BTreeSet::from_iter(spec.own_directories(container, slot, replicas).map(|it| it.0));
+        let directories = spec.followed_directories(container, slot);
+        let volumes = spec.unslotted_mounts().filter(|_| replicas > 1);
         for (name, mount) in directories.chain(volumes) {
             let target = path::clean(&mount.target);
-            if spec.may_leave(&name) || record.bindings.iter().any(|it| it.target == target) {
+            if spec.may_leave(&name)
+                || slot > 1 && !own.contains(&name)
+                || record.bindings.iter().any(|it| it.target == target)
+            {
                 continue;
             }
-            let is_allowed = |data: &&Data| {
-                // A volume that a service follows has to stay free to move with it.
-                self.volume_of(data).is_none_or(|volume| volume.services.is_empty())
-                    && self.node_with(data).is_some_and(|node| !self.excludes(service, node))
+            let is_gone = |id: &ServiceId| self.service(*id).is_none();
+            let is_allowed = |(owner, data): &(&str, &Data)| {
+                // Of several replicas, the first takes the place of a service that has had one.
+                let is_free = match self.volume_of(data) {
+                    _ if own.contains(&name) => true,
+                    // A volume that a service follows has to stay free to move with it.
+                    Some(volume) => volume.services.iter().all(is_gone),
+                    None => self.service_by_name(owner).is_none(),
+                };
+                is_free && self.node_with(data).is_some_and(|node| !self.excludes(service, node))
             };
-            let mut left = self.inheritable_data(service, &name).map(|(_, data)| data);
-            record.bindings.extend(left.find(is_allowed).map(|data| match data {
+            let mut left = self.inheritable_data(service, &name);
+            record.bindings.extend(left.find(is_allowed).map(|(_, data)| match data {
                 Data::Volume { id, .. } => Binding::of_volume(mount, *id, name.clone()),
                 other => Binding { target, data: other.clone() },
             }));

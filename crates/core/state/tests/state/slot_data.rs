@@ -118,3 +118,22 @@ fn a_new_service_gets_the_directory_that_a_removed_one_has_left() {
         assert_eq!(anchor(&view, name), is_bound.then(|| directory("a")), "{name} {constraint}");
     }
 }
+
+#[test]
+fn the_first_of_several_replicas_gets_a_directory_only_if_its_service_is_gone() {
+    for is_removed in [false, true] {
+        let mut view = cluster(&["a"]);
+        edit(&mut view, |spec| drop(spec.labels.insert(types::labels::STACK.into(), "s".into())));
+        report(&mut view, 1, TaskState::Complete, directory("a"));
+        let mut spec = ServiceSpec::clone(&view.service_by_name("db").unwrap().spec);
+        if is_removed {
+            apply(&mut view, ChangeAuthor::Api, Change::RemoveService(service_id("db")));
+        }
+
+        spec.name = "pg".into();
+        spec.mode = ServiceMode::Replicated(2);
+        let create = Change::CreateService { id: service_id("new"), spec: spec.into() };
+        apply(&mut view, ChangeAuthor::Api, create);
+        assert_eq!(anchor(&view, "pg"), is_removed.then(|| directory("a")));
+    }
+}

@@ -133,7 +133,12 @@ fn is_left_for_nothing(
 
     let name = spec.volume_name(mount, had.slot).filter(|_| mount.is_named_volume());
     let other = name.filter(|name| name != binding.data.name() && mount.subpath().is_empty());
-    let has_other_data = other.is_some_and(|name| {
+    // With `data-1` in place of `data-{{.Task.Slot}}`, further replicas would get the first one's.
+    let is_replica = matches!(spec.mode, ServiceMode::Replicated(it) if it >= had.slot.into());
+    let is_of_first = |name: &String| {
+        had.slot > 1 && is_replica && spec.volume_name(mount, 1).as_ref() == Some(name)
+    };
+    let has_other_data = other.filter(|name| !is_of_first(name)).is_some_and(|name| {
         let record = after.view.followed_volume(new.service.id, &name);
         let nodes = after.facts.reports.keys().copied();
         let mut nodes = nodes.filter(|node| record.is_none_or(|it| it.primary == Some(*node)));
@@ -293,11 +298,29 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
         }
         Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
         _ if had.owner != *name => {
-            format!("mount {} at {target} if it replaces {}", data.name(), had.owner)
+            format!("mount {} at {target} if it replaces {}", source_of(before, had), had.owner)
         }
-        _ => format!("mount {} at {target} again", data.name()),
+        _ => format!("mount {} at {target} again", source_of(before, had)),
     };
     refusal(message, &way, Some(data.name()))
+}
+
+/// The source that gives each of the owner's slots its data, such as `data-{{.Task.Slot}}`.
+fn source_of(before: &Snapshot, had: &Had) -> String {
+    let name = had.binding.data.name();
+    let number = had.slot.to_string();
+    let others = before.slot_records_of(&had.owner).filter(|record| record.slot != had.slot);
+    let others = Vec::from_iter(others);
+
+    let mut places =
+        name.match_indices(&number).map(|(at, _)| (&name[..at], &name[at + number.len()..]));
+    let place = places.find(|(start, end)| {
+        others.iter().any(|record| {
+            let expected = format!("{start}{}{end}", record.slot);
+            record.bindings.iter().any(|binding| binding.data.name() == expected)
+        })
+    });
+    place.map_or_else(|| name.to_owned(), |(start, end)| format!("{start}{{{{.Task.Slot}}}}{end}"))
 }
 
 fn missed_volume(input: VolumeInput<'_>, new: &Service, name: &str, node: NodeId) -> Fault {

@@ -358,3 +358,14 @@ fn a_service_that_returns_or_is_renamed_must_not_drop_its_mount() {
         assert_eq!(scene.deploy(&[spec], true).is_err(), is_refused, "{name} {image}");
     }
 }
+
+#[test]
+fn the_first_replica_gets_the_volume_of_a_service_that_is_renamed_and_scaled_up_at_once() {
+    let mut scene = Scene::database("");
+    scene.has("a", ReplicaState::Open);
+    scene.settle();
+    scene.deploy(&[scene.renamed(|spec| spec.mode = ServiceMode::Replicated(2))], true).unwrap();
+
+    let service = scene.view.service_by_name("postgres").unwrap();
+    assert_eq!(scene.view.first_anchor(service).map(|it| it.node), Some(node_id("a")));
+}
