@@ -70,6 +70,8 @@ pub struct ManagerMetrics {
     pub problems: BTreeMap<(&'static str, &'static str, String), u64>,
     /// The running and the desired tasks of each service, by name. Only the leader reports them.
     pub service_tasks: BTreeMap<String, (u64, u64)>,
+    /// The crashes of each service's current version, likewise.
+    pub service_crashes: BTreeMap<String, u64>,
 }
 
 /// A volume of the cluster. Times are milliseconds.

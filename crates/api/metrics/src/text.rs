@@ -162,7 +162,10 @@ impl Writer<'_> {
             services.map(move |(name, counts)| (vec![("service", name.clone())], pick(counts)))
         };
         self.gauges("shoal_service_running_tasks", "Running tasks of a service", tasks(|it| it.0))?;
-        self.gauges("shoal_service_desired_tasks", "Desired tasks of a service", tasks(|it| it.1))
+        self.gauges("shoal_service_desired_tasks", "Desired tasks of a service", tasks(|it| it.1))?;
+        let crashes = facts.service_crashes.iter();
+        let crashes = crashes.map(|(name, count)| (vec![("service", name.clone())], *count));
+        self.gauges("shoal_service_crashes", "Crashes of a service's current version", crashes)
     }
 
     fn volumes(&mut self, volumes: &[VolumeMetrics]) -> fmt::Result {

@@ -149,9 +149,12 @@ fn add_problems(facts: &mut ManagerMetrics, cluster: &ClusterApi) {
         let key = (kind, problem.subject.kind, problem.subject.name.clone());
         *facts.problems.entry(key).or_default() += 1;
     }
-    let counts = |service: &types::Service| (service.spec.name.clone(), task_counts(view, service));
-    let services = view.services().filter(|service| !service.spec.mode.is_job());
-    facts.service_tasks = services.map(|service| counts(service)).collect();
+    for service in view.services().filter(|service| !service.spec.mode.is_job()) {
+        let name = &service.spec.name;
+        let crashes = view.crashes(service).map_or(0, |crashes| crashes.total);
+        facts.service_tasks.insert(name.clone(), task_counts(view, service));
+        facts.service_crashes.insert(name.clone(), crashes);
+    }
 }
 
 fn volumes(cluster: &ClusterApi) -> Vec<metrics::VolumeMetrics> {

@@ -329,6 +329,7 @@ fn restart_history_to_wire(
         attempts: tally.attempts,
         times: tally.times.iter().map(|at| at.0).collect(),
         resume_at: tally.resume_at.0,
+        periodic: tally.is_periodic,
     });
     form::SetTally { service: id_bytes(service.0), slot, node, tally }
 }
@@ -345,6 +346,7 @@ fn restart_history_from_wire(form: form::SetTally) -> Result<RestartHistoryParts
         attempts: tally.attempts,
         times: tally.times.into_iter().map(Timestamp).collect(),
         resume_at: Timestamp(tally.resume_at),
+        is_periodic: tally.periodic,
     });
     Ok((identity(&form.service, "service")?, slot, tally))
 }

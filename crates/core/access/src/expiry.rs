@@ -93,16 +93,15 @@ pub fn leftovers(view: &Snapshot, stack: &str) -> Vec<Change> {
     let mut changes = Vec::new();
     for file in view.secrets_and_configs().filter(|it| belongs_to(&it.spec.labels, stack)) {
         let is_used = other_reader(view, file.kind, &file.spec.name).is_some()
-            || view.services().any(|service| {
-                service.spec.task.container.files().any(|it| it.id == file.id)
-                    || names_secret(&service.spec, &file.spec.name)
-            });
+            || view.services_needing_file(file.id).next().is_some()
+            || view.services().any(|service| names_secret(&service.spec, &file.spec.name));
         changes.extend((!is_used).then_some(Change::RemoveSecretOrConfig(file.id)));
     }
 
     for network in view.networks().filter(|it| belongs_to(&it.spec.labels, stack)) {
         let mut attached = view.services().flat_map(|service| &service.spec.task.networks);
-        let is_used = attached.any(|it| it.network() == Some(network.id));
+        let is_used = attached.any(|it| it.network() == Some(network.id))
+            || view.services_returning_to(network.id).next().is_some();
         changes.extend((!is_used).then_some(Change::RemoveNetwork(network.id)));
     }
     changes

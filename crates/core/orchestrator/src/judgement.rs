@@ -4,7 +4,7 @@
 use base::{Millis, Timestamp};
 use rollout::{SlotOutcome, SlotView};
 use state::{TaskEnd, TaskPhase};
-use types::{RestartCondition, Task, TaskState, UpdateStatus};
+use types::{Task, TaskState, UpdateStatus};
 
 use crate::decision::ServiceDecision;
 use crate::parallelism::active_config;
@@ -63,7 +63,12 @@ impl UpdateJudge {
             return Judgement::Failed(failure);
         }
 
+        let is_retried = self.is_retried(decision, slot);
         let is_proven = match decision.outcome(slot) {
+            SlotOutcome::Running(task) if is_retried => {
+                return Judgement::Watched(task.status.at + self.monitor);
+            }
+            _ if is_retried => false,
             SlotOutcome::Running(task) => {
                 let until = task.status.at + self.monitor;
                 // With many replicas that exit regularly, one of them is always new.
@@ -86,6 +91,30 @@ impl UpdateJudge {
         if is_proven { Judgement::Proven } else { Judgement::Pending }
     }
 
+    /// `true` if the slot failed in an earlier attempt of this update, and no task of it has lasted
+    /// the monitor period since.
+    pub(crate) fn is_retried(&self, decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
+        let number = decision.revision.number;
+        for task in slot.tasks.iter().rev().filter(|task| task.revision == number) {
+            let status = &task.status;
+            if self.has_exited_too_soon(decision, task) {
+                return task.meta.created < self.started;
+            }
+            let is_running = decision.view.phase(task) == TaskPhase::Ready;
+            let has_passed = match is_running {
+                true => status.at + self.monitor <= decision.now,
+                false => status.state == TaskState::Complete || status.has_failed(),
+            };
+            if has_passed {
+                return false;
+            }
+        }
+
+        // With a short task history, only the restarts are left.
+        let history = decision.restart_history(slot.key).filter(|it| it.revision == number);
+        history.is_some_and(|it| it.attempts > 0 && it.times.last() < Some(&self.started))
+    }
+
     fn find_failure(
         &self,
         decision: &mut ServiceDecision<'_>,
@@ -103,7 +132,14 @@ impl UpdateJudge {
         let number = decision.revision.number;
         let is_new = |task: &Task| task.revision == number && task.meta.created >= self.started;
         let mut full_disks = 0;
-        for task in slot.tasks.iter().filter(|task| is_new(task)) {
+        // A task of an earlier attempt fails this one too if it exits only now.
+        let is_judged = |task: &Task| {
+            is_new(task)
+                || task.revision == number
+                    && task.meta.updated >= self.started
+                    && (task.status.state.is_terminal() && task.desired <= TaskState::Running)
+        };
+        for task in slot.tasks.iter().filter(|task| is_judged(task)) {
             if task.status.is_out_of_disk_space() && full_disks < FULL_DISKS_PER_SLOT_MAX {
                 full_disks += 1;
             } else if self.has_exited_too_soon(decision, task) {
@@ -126,9 +162,7 @@ impl UpdateJudge {
     fn has_exited_too_soon(&self, decision: &ServiceDecision<'_>, task: &Task) -> bool {
         let has_exited = match decision.view.phase(task) {
             TaskPhase::Ended(TaskEnd::Failed) => true,
-            TaskPhase::Ended(TaskEnd::Succeeded) => {
-                decision.revision.spec.restart.condition == RestartCondition::Any
-            }
+            TaskPhase::Ended(TaskEnd::Succeeded) => decision.service.spec.is_crash(&task.status),
             _ => task.status.is_unhealthy(),
         };
 

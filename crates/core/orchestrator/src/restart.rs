@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::{Millis, Timestamp};
 use rollout::{STABLE_RUN, SlotOutcome, SlotView};
 use state::{TaskEnd, TaskPhase};
-use types::{NodeId, RestartHistory, RestartPolicy, SlotKey, Task, TaskState, limits};
+use types::{Feature, NodeId, RestartHistory, RestartPolicy, SlotKey, Task, TaskState, limits};
 
 use crate::decision::ServiceDecision;
 use crate::drain_and_rebalance::drain_deadline;
@@ -50,7 +50,8 @@ pub(crate) fn decide_slot(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_
             decide_restart(decision, slot, ended);
         }
     } else if replicated
-        && is_displaced(decision.view, current.node, revision)
+        && (is_displaced(decision.view, current.node, revision)
+            || update::is_evicted(decision, current))
         && !volumes::leaves_with_volume(decision, current)
         && !volumes::stays_with_anchor(decision.view, current)
         && !decision.rules(slot.key).is_only_attempt(current)
@@ -190,7 +191,7 @@ fn decide_restart(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>, ended
     }
     let history = match is_exit_of_older_version(decision, ended) {
         true => RestartHistory { resume_at: decision.now + policy.delay.as_millis(), ..history },
-        false => count_restart(policy, history, ended, decision.now),
+        false => count_restart(decision, policy, history, ended),
     };
     if decision.can_replace() {
         decision.plan.wake(history.resume_at);
@@ -215,16 +216,22 @@ fn waits_for_node(decision: &ServiceDecision<'_>, slot: SlotKey) -> bool {
 
 /// Returns the restart history with one more restart, decided now.
 fn count_restart(
+    decision: &ServiceDecision<'_>,
     policy: &RestartPolicy,
     mut history: RestartHistory,
     ended: &Task,
-    now: Timestamp,
 ) -> RestartHistory {
+    let now = decision.now;
     let status = &ended.status;
+    let is_periodic = decision.service.spec.is_periodic_run(status);
     if status.ran_since > Timestamp::ZERO && status.at.since(status.ran_since) >= STABLE_RUN {
         history.attempts = 0;
     }
     history.attempts = history.attempts.saturating_add(1);
+    if is_periodic {
+        history.attempts = 0;
+    }
+    history.is_periodic = is_periodic && decision.view.supports(Feature::RunOutcomes);
     history.times.push(now);
     let past = history.times.len().saturating_sub(limits::RESTART_TIMES_MAX);
     history.times.drain(..past);

@@ -8,6 +8,7 @@ mod lost_nodes;
 mod outcomes;
 mod paused;
 mod preparation;
+mod retries;
 mod secret_drivers;
 mod secrets;
 mod shares;

@@ -3,12 +3,14 @@
 //! All progress is read from the stored tasks and status, so a new leader continues where the old
 //! one stopped.
 
+use std::collections::BTreeSet;
+
 use base::Timestamp;
-use rollout::SlotView;
+use rollout::{SlotOutcome, SlotView};
 use state::{ChangeAuthor, RollbackTarget};
 use types::{
-    ConditionCode, FailureAction, SlotKey, Task, TaskCause, TaskState, UpdateCause, UpdateConfig,
-    UpdateDetail, UpdateOrder, UpdateState, UpdateStatus,
+    ConditionCode, FailureAction, SlotKey, Task, TaskCause, TaskSpec, TaskState, UpdateCause,
+    UpdateConfig, UpdateDetail, UpdateOrder, UpdateState, UpdateStatus,
 };
 
 use crate::decision::{KeptSlots, ServiceDecision};
@@ -44,18 +46,8 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
         )
     });
     let config = active_config(&decision.service.spec, Some(status.state));
-    let judge = UpdateJudge::new(decision, &status);
-    let mut failures = Vec::new();
-    let mut is_pending = false;
-    let mut watched = Timestamp::ZERO;
-    for slot in kept {
-        match judge.judge(decision, slot) {
-            Judgement::Pending => is_pending = true,
-            Judgement::Watched(until) => watched = watched.max(until),
-            Judgement::Proven => {}
-            Judgement::Failed(failure) => failures.push(failure),
-        }
-    }
+    let Judgements { failures, is_pending, watched, retried } =
+        judge_slots(decision, kept, &status);
 
     // The ratio is over all slots, not just those that have been updated so far.
     let ratio = failures.len() as f64 / kept.len().max(1) as f64;
@@ -66,6 +58,11 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
     {
         fail(decision, status, &config, first);
         return;
+    }
+    if !retried.is_empty() {
+        decision.set_update(Some(status));
+        decision.has_come(watched);
+        return retry(decision, kept, &retried, &config);
     }
     if dirty.is_empty() {
         if failures.is_empty() && respread::decide_move(decision, kept, &config) {
@@ -83,6 +80,58 @@ pub(crate) fn decide_update(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
     let waiting = dirty.iter().all(is_held).then(|| slot_text(decision, dirty[0]));
     decision.set_update(Some(with_waiting_note(status, waiting)));
     replace_some(decision, kept, dirty, &config);
+}
+
+/// The judgements of all slots.
+#[derive(Default)]
+struct Judgements {
+    failures: Vec<UpdateFailure>,
+    is_pending: bool,
+    /// Until when any task is watched.
+    watched: Timestamp,
+    /// The slots that failed in an earlier attempt, and have yet to pass or fail again.
+    retried: BTreeSet<SlotKey>,
+}
+
+fn judge_slots(
+    decision: &mut ServiceDecision<'_>,
+    kept: &KeptSlots<'_>,
+    status: &UpdateStatus,
+) -> Judgements {
+    let judge = UpdateJudge::new(decision, status);
+    let mut all = Judgements::default();
+    for slot in kept {
+        let judgement = judge.judge(decision, slot);
+        if !matches!(judgement, Judgement::Failed(_)) && judge.is_retried(decision, slot) {
+            all.retried.insert(slot.key);
+        }
+        match judgement {
+            Judgement::Pending => all.is_pending = true,
+            Judgement::Watched(until) => all.watched = all.watched.max(until),
+            Judgement::Proven => {}
+            Judgement::Failed(failure) => all.failures.push(failure),
+        }
+    }
+    all
+}
+
+/// A repeated update tries the slots that have failed, and touches no serving task until they have
+/// passed. For example, a pipeline's retry of a version that crashes costs no further replica.
+fn retry(
+    decision: &mut ServiceDecision<'_>,
+    kept: &KeptSlots<'_>,
+    retried: &BTreeSet<SlotKey>,
+    config: &UpdateConfig,
+) {
+    let needs_task = |slot: &&&SlotView<'_>| match retried.contains(&slot.key) {
+        // The restart policy may give such a slot no further task.
+        true => {
+            is_outdated(decision, slot) || matches!(decision.outcome(slot), SlotOutcome::Failed(_))
+        }
+        false => is_outdated(decision, slot) && !slot.may_run(),
+    };
+    let slots = kept.iter().filter(needs_task).collect();
+    replace_some(decision, kept, slots, config);
 }
 
 /// Says in the status message if the update waits for space on a node.
@@ -232,7 +281,23 @@ fn is_baseline_asleep(decision: &ServiceDecision<'_>) -> bool {
 
 /// `true` if the slot's task differs from the service's template in a way that matters.
 fn is_outdated(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
-    slot.current().is_some_and(|task| !is_up_to_date(decision, task))
+    slot.current().is_some_and(|task| !is_up_to_date(decision, task) && !is_evicted(decision, task))
+}
+
+/// `true` if the task's node has stopped meeting constraints that were added after the task
+/// started. The task then leaves as it would have with those constraints from the start, even if
+/// no other node suits it. A new constraint that the node doesn't meet is an ordinary update.
+pub(crate) fn is_evicted(decision: &ServiceDecision<'_>, task: &Task) -> bool {
+    let ServiceDecision { view, service, revision, .. } = *decision;
+    let has_changed = view.node_of(task).is_some_and(|it| it.meta.spec_version > revision.number);
+    has_changed
+        && !service.has_unfinished_update()
+        && !service.spec.mode.is_global()
+        && crate::scaling::is_displaced(view, task.node, revision)
+        && view.revision(task.service, task.revision).is_some_and(|old| {
+            let placement = revision.spec.placement.clone();
+            TaskSpec { placement, ..TaskSpec::clone(&old.spec) }.satisfies(&revision.spec)
+        })
 }
 
 /// `true` if an older task still runs and matches the spec again, so only its replacement has to

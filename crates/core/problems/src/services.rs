@@ -114,10 +114,17 @@ impl ServiceCheck<'_> {
     }
 
     fn crash_loop(&self) -> Option<Problem> {
-        let task =
-            rollout::crash_loops(self.view, self.service, Timestamp::ZERO, self.now).next()?;
-        let cause = cause_of(rollout::last_exit(self.view, task));
-        let message = format!("service {} keeps failing{cause}", self.name);
+        let Self { view, service, name, now, .. } = *self;
+        let message = match rollout::crash_loops(view, service, Timestamp::ZERO, now).next() {
+            Some(task) => {
+                format!("service {name} keeps failing{}", cause_of(rollout::last_exit(view, task)))
+            }
+            None => {
+                let total = rollout::repeated_crashes(view, service, now)?.total;
+                let cause = cause_of(last_crash(view, service));
+                format!("service {name} keeps failing, with {total} crashes of this version{cause}")
+            }
+        };
         Some(self.problem(ProblemKind::CrashLoop, message, self.explain()).about(AVAILABILITY))
     }
 
@@ -149,6 +156,11 @@ impl ServiceCheck<'_> {
             && self.now.since(task.meta.created) < REPLACEMENT_ALLOWANCE;
         match self.rules.outcome_of(task) {
             SlotOutcome::Succeeded(_) => true,
+            SlotOutcome::Starting(_) | SlotOutcome::Restarting(_)
+                if rollout::is_periodic(self.view, self.service, task, self.now) =>
+            {
+                true
+            }
             // The silent port is a problem of its own.
             SlotOutcome::Starting(_) if self.view.phase(task) == TaskPhase::NotListening => true,
             SlotOutcome::Starting(_) => is_updating && is_new,
@@ -265,6 +277,11 @@ impl ServiceCheck<'_> {
         let hint = format!("read `shoal service logs {name}`, then try `shoal service run {name}`");
         self.problem(ProblemKind::JobFailed, message, hint)
     }
+}
+
+pub(crate) fn last_crash<'a>(view: &'a Snapshot, service: &Service) -> Option<&'a Task> {
+    let tasks = view.tasks_of_service(service.id).map(|task| &**task);
+    tasks.filter(|task| service.spec.is_crash(&task.status)).max_by_key(|task| task.meta.updated)
 }
 
 /// Returns why a task ended, with a leading colon.

@@ -65,6 +65,7 @@ impl<'a> Draft<'a> {
         // The change may have cleared the status that shows that the baseline's update is over.
         self.service.delivery.baseline = change.old.baseline().cloned();
         self.record_outcome(change);
+        self.record_trial(change);
 
         let event = change.event();
         let action = table::next(self.phase(), event.clone(), &self.facts(change.old));
@@ -127,7 +128,7 @@ impl<'a> Draft<'a> {
         Facts {
             is_prepared: hold.is_prepared,
             has_command: spec.pre_deploy().is_some(),
-            is_command_lost: service.is_command_lost(),
+            awaits_lost_command: view.awaits_lost_command(service),
             has_trial: trial.is_some(),
             trial: trial.filter(|_| has_stable_tasks),
             is_manual: spec.blue_green().is_some_and(|it| it.is_manual),

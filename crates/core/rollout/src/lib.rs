@@ -22,10 +22,11 @@ pub use outcome::{SlotOutcome, SlotRules};
 pub use progress::{
     Progress, ProgressCause, Wait, hold_failure, progress, progress_by_census, superseding_warning,
 };
-pub use restrictions::rollback_warning;
+pub use restrictions::{check_restrictions_stay, rollback_warning};
 pub use slots::{SlotView, slots_of};
 pub use tasks::{
-    STABLE_RUN, crash_loops, exit_deadline, is_crash_looping, is_up_to_date, last_exit,
+    STABLE_RUN, crash_loops, exit_deadline, is_crash_looping, is_periodic, is_up_to_date,
+    last_exit, repeated_crashes,
 };
 pub use versions::{has_failed, is_rolling_out, was_stack_rolled_back};
 pub use writers::{DataIntent, HeldData, data_intent, held_data};

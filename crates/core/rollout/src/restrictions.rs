@@ -1,7 +1,8 @@
-//! Keeps a rollback from opening a service to clients that have been shut out.
+//! Keeps a rollback or a deploy from opening a service to clients that have been shut out.
 //!
 //! Labels and published ports take effect at once, whichever tasks are running. An automatic
-//! rollback therefore keeps those that aren't part of the failure, and a user's rollback warns.
+//! rollback therefore keeps those that aren't part of the failure, and a user's rollback warns. A
+//! deploy can't lift one by accident either.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +12,10 @@ use types::web::{
     HTTP_ALLOW, HTTP_AUTH, HTTP_CLIENTS, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS,
     HTTP_MAINTENANCE, HTTP_RATE_LIMIT, items, parse_subnet,
 };
-use types::{FileRevisions, PortSpec, Service, ServiceSpec, ServiceVersion, UpdateState};
+use types::{
+    ErrorCode, Fault, FileRevisions, OFF, PortSpec, Service, ServiceHistory, ServiceSpec,
+    ServiceVersion, UpdateState, VersionCause,
+};
 
 use crate::event::has_tasks_of;
 
@@ -76,6 +80,58 @@ pub fn rollback_warning(service: &Service, target: &ServiceSpec) -> Option<Strin
             lost.join(", "),
             service.spec.name
         )
+    })
+}
+
+/// A deploy lifts a restriction only if its files had it before, or turn it off by name. For
+/// example, a password that was added with `service update` survives the pipeline's next run.
+///
+/// # Errors
+/// Names the label, and the value that lifts it.
+pub fn check_restrictions_stay(
+    view: &Snapshot,
+    service: &Service,
+    new: &ServiceSpec,
+    turned_off: &[String],
+) -> Result<(), Fault> {
+    // The managers can't tell which versions Docker's CLI has sent from files.
+    if service.spec.stack().and_then(|name| view.stack(name)?.current.as_ref()).is_none() {
+        return Ok(());
+    }
+
+    let history = view.history(service);
+    let mut lifted = service.spec.labels.iter().filter_map(|(key, value)| {
+        let off = match key.as_str() {
+            HTTP_FORWARD_AUTH_HEADERS => return None,
+            HTTP_MAINTENANCE if types::parse_switch(value) == Some(false) => return None,
+            key if RESTRICTIONS.contains(&key) => OFF,
+            key if key.ends_with(".middlewares") && !value.is_empty() => "\"\"",
+            _ => return None,
+        };
+        let is_lifted = restricts(key, new)
+            && !new.labels.contains_key(key)
+            && !is_from_files(&history, key)
+            && !turned_off.contains(key);
+        is_lifted.then_some((key, off))
+    });
+    let Some((key, off)) = lifted.next() else { return Ok(()) };
+
+    let message = format!("the deploy would lift {key}, which was added outside the stack's files");
+    let hint =
+        format!("to keep it, add it to deploy.labels; to lift it, write `{key}: {off}` there");
+    Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
+}
+
+/// `true` if the last deploy had the label, or a stack's rollback has returned to one that had it.
+fn is_from_files(history: &ServiceHistory, key: &str) -> bool {
+    let mut deployed = history.versions.iter().rev().filter(|version| {
+        // New content for a secret or config creates a version with the spec that is running.
+        !version.deploy.is_empty()
+            && history.before(version.number).is_none_or(|before| before.spec != version.spec)
+    });
+    let has_label = |version: &Arc<ServiceVersion>| version.spec.labels.contains_key(key);
+    deployed.next().is_some_and(|last| {
+        has_label(last) && (last.cause != VersionCause::Rollback || deployed.any(has_label))
     })
 }
 

@@ -13,7 +13,8 @@ pub(crate) struct Facts {
     /// The dependencies and the pre-deploy command have succeeded.
     pub is_prepared: bool,
     pub has_command: bool,
-    pub is_command_lost: bool,
+    /// The node of the command is down, and may still return with its result.
+    pub awaits_lost_command: bool,
     /// The service has a canary or blue-green label.
     pub has_trial: bool,
     /// The first phase of its trial, if it also has stable tasks to compare with.
@@ -103,8 +104,8 @@ fn follow_change(phase: HoldPhase, event: &Event, facts: &Facts) -> Action {
             Action::Supersede
         }
         (_, Deploy | NewCommand) | (Paused, Restart) => Action::Retry,
-        // A command that may have succeeded only runs again if the user insists.
-        (Paused, Repeat) if !facts.is_command_lost => Action::Retry,
+        // A command that may yet succeed only runs again if the user insists.
+        (Paused, Repeat) if !facts.awaits_lost_command => Action::Retry,
         (Paused | PreDeploy, _) => Action::Stay,
         (_, Restart | TrialChanged | TrialRemoved) => Action::Interrupt,
         _ => Action::Stay,

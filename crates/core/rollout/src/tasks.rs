@@ -3,13 +3,58 @@
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
-use state::Snapshot;
-use types::{FileReference, Revision, Service, ServiceSpec, Task, TaskState, limits};
+use state::{Snapshot, TaskPhase};
+use types::{
+    Crashes, FileReference, RestartHistory, Revision, Service, ServiceSpec, Task, TaskState, limits,
+};
 
 /// This many short runs in a row are a crash loop, until a task has run for [`STABLE_RUN`].
 const CRASH_LOOP_FAILURES: usize = 3;
 /// A run this long ends a series of failures.
 pub const STABLE_RUN: Millis = Millis::from_secs(60);
+
+/// Crashes that are further apart have nothing to do with each other.
+const CRASH_WINDOW: Millis = Millis::from_secs(3_600);
+/// A task that has no node after this long has no suitable one.
+const PLACEMENT_TIME: Millis = Millis::from_secs(2);
+const RECOVERY_MAX: Millis = Millis::from_secs(600);
+
+/// Returns the current version's crashes if they keep coming, in whichever slots. That takes two
+/// for each replica within an hour, and lasts until the tasks have run twice as long as the last
+/// one that crashed.
+///
+/// For example, three replicas that each exit after 35 s are reported at the sixth crash, and until
+/// 70 s have passed without another.
+#[must_use]
+pub fn repeated_crashes<'a>(
+    view: &'a Snapshot,
+    service: &Service,
+    now: Timestamp,
+) -> Option<&'a Crashes> {
+    let crashes = view.crashes(service)?;
+    let recovery = crashes.last_run.saturating_mul(2).clamp(STABLE_RUN, RECOVERY_MAX);
+    let recent = crashes.recent.iter().filter(|at| now.since(**at) < CRASH_WINDOW).count();
+    let replicas = usize::try_from(state::task_counts(view, service).1).unwrap_or(usize::MAX);
+    let needed = replicas.saturating_mul(2).clamp(CRASH_LOOP_FAILURES, Crashes::RECENT_MAX);
+    (replicas > 0 && recent >= needed && now.since(*crashes.recent.last()?) < recovery)
+        .then_some(crashes)
+}
+
+/// `true` if the task is a periodic run that has ended, or follows one and isn't stuck. Its slot
+/// counts as ready.
+#[must_use]
+pub fn is_periodic(view: &Snapshot, service: &Service, task: &Task, now: Timestamp) -> bool {
+    let history = || view.restart_history(task.service, task.slot_key()?);
+    let is_on_time = |history: &RestartHistory| match view.phase(task) {
+        TaskPhase::Ready => true,
+        TaskPhase::Starting => now < history.resume_at + STABLE_RUN,
+        TaskPhase::Unplaced => now < task.meta.created + PLACEMENT_TIME,
+        _ => false,
+    };
+    service.spec.is_periodic_run(&task.status)
+        || history()
+            .is_some_and(|it| it.is_periodic && it.revision == task.revision && is_on_time(it))
+}
 
 pub(crate) fn monitor_period(spec: &ServiceSpec) -> Millis {
     spec.update.clone().unwrap_or_default().monitor.as_millis()

@@ -27,7 +27,11 @@ pub fn has_failed(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
     // of a scheduled run.
     let is_on_trial = match service.spec.mode.is_job() {
         true => !service.spec.is_scheduled(),
-        false => service.baseline().is_some() || version.cause == VersionCause::Create,
+        false => {
+            service.baseline().is_some()
+                || version.cause == VersionCause::Create
+                || service.delivery.untried_versions.contains(&version.number)
+        }
     };
     let is_rolling_out = is_rolling_out(view, service);
     if !was_failing && !is_on_trial && !is_rolling_out {

@@ -529,6 +529,7 @@ impl Snapshot {
         if news {
             // Cannot fail: the task has just been looked up.
             let _ = self.with_task(stamp, id, events, |task| task.status = status);
+            self.count_crash(stamp.time, id);
         }
     }
 

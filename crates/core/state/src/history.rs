@@ -221,6 +221,7 @@ impl Snapshot {
         let first =
             usize::from(history.versions.first().is_some_and(|it| Some(it.number) == stable));
         history.versions.drain(first..first + surplus);
+        history.crashes.retain(|number, _| history.versions.iter().any(|it| it.number == *number));
         let kept: BTreeSet<ContentKey> = history.file_revisions().collect();
         self.history.services.insert(id, Arc::new(history));
         self.history.release(before.file_revisions().filter(|key| !kept.contains(key)));

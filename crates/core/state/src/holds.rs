@@ -12,6 +12,13 @@ use types::{
 use crate::{Change, ChangeSet, Snapshot};
 
 impl Snapshot {
+    /// `true` if the update is paused for a pre-deploy command that may still report a result.
+    #[must_use]
+    pub fn awaits_lost_command(&self, service: &Service) -> bool {
+        let command = service.hold().and_then(|hold| self.task(hold.command?));
+        service.is_command_lost() && command.is_some_and(|task| !task.status.state.is_terminal())
+    }
+
     /// `true` if the change set must be committed before anything is decided from its result. A
     /// working copy only guesses its Raft index. If a deploy takes that index instead, the later
     /// decisions would apply to the deployed version and bypass its hold.

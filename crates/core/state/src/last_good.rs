@@ -76,7 +76,11 @@ impl Snapshot {
             // A baseline may have failed too, if no version has ever worked.
             return baseline.version == number && !self.is_recorded_as_failed(service, number);
         }
+        // A service without tasks can't show that any version works.
+        let is_untried = service.delivery.untried_versions.contains(&number)
+            && service.wanted_replicas() != Some(0);
         service.delivery.went_live(number)
+            && !is_untried
             && !service.delivery.unproven_versions.contains(&number)
             && !self.is_recorded_as_failed(service, number)
     }

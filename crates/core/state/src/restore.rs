@@ -117,10 +117,12 @@ impl SnapshotBuilder {
         &mut self,
         service: ServiceId,
         version: types::ServiceVersion,
+        crashes: Option<types::Crashes>,
         previous_files: types::FileRevisions,
         unversioned_deploy: Option<types::DeployMark>,
     ) {
         let history = Arc::make_mut(self.state.history.services.entry(service).or_default());
+        history.crashes.extend(crashes.map(|crashes| (version.number, crashes)));
         history.versions.push(Arc::new(version));
         history.previous_files = previous_files;
         history.unversioned_deploy = unversioned_deploy;

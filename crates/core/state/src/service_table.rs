@@ -24,10 +24,12 @@ pub enum ServiceClass {
     OneOff,
     /// Its update is held.
     Held,
+    /// Its update is held, in progress or paused.
+    Updating,
 }
 
 impl ServiceClass {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::WatchesNodes,
         Self::HasReasons,
         Self::AwaitsOtherTask,
@@ -35,6 +37,7 @@ impl ServiceClass {
         Self::FollowsTag,
         Self::OneOff,
         Self::Held,
+        Self::Updating,
     ];
 
     fn includes(self, service: &Service) -> bool {
@@ -49,6 +52,7 @@ impl ServiceClass {
             Self::FollowsTag => spec.labels.contains_key(labels::FOLLOW_TAG),
             Self::OneOff => spec.is_one_off(),
             Self::Held => service.hold().is_some(),
+            Self::Updating => service.has_unfinished_update(),
         }
     }
 }

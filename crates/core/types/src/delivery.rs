@@ -45,6 +45,9 @@ pub struct DeliveryState {
     pub failed_versions: BTreeSet<u64>,
     /// The versions that another deploy replaced before they had served. Needs format level 7.
     pub unproven_versions: BTreeSet<u64>,
+    /// The versions that were deployed while no task ran, until a task has lasted its monitor
+    /// period. Needs format level 8.
+    pub untried_versions: BTreeSet<u64>,
 }
 
 impl DeliveryState {

@@ -20,6 +20,8 @@ pub enum Feature {
     /// A restore can read another volume's backups, a retained volume can move, and a move's target
     /// reports that it is still fetching an image.
     VolumeTransfers,
+    /// The managers record periodic runs, and the versions that no task has tried yet.
+    RunOutcomes,
 }
 
 impl Feature {
@@ -31,7 +33,8 @@ impl Feature {
             | Self::Removals
             | Self::DataSharing
             | Self::SlotData
-            | Self::VolumeTransfers => level >= 8,
+            | Self::VolumeTransfers
+            | Self::RunOutcomes => level >= 8,
         }
     }
 }

@@ -24,6 +24,8 @@ pub struct ServiceHistory {
     /// The last deploy that scaled this service or removed another one of its stack. Such a deploy
     /// has no version, and a stack's rollback must not mistake an older one for the last.
     pub unversioned_deploy: Option<DeployMark>,
+    /// By version. Needs format level 8.
+    pub crashes: BTreeMap<u64, crate::Crashes>,
 }
 
 /// The ID and the time of a `stack deploy`.

@@ -15,6 +15,7 @@ mod cluster_ca;
 mod constraint;
 mod container;
 mod container_id;
+mod crashes;
 pub mod csi;
 pub mod daemon;
 pub mod delivery;
@@ -103,6 +104,7 @@ pub use container::{
 pub use container_id::{
     container_id, container_id_for_name, endpoint_id, short_container_id, task_of_container,
 };
+pub use crashes::Crashes;
 pub use device::DeviceRequest;
 pub use diagnosis::{Diagnosis, NextStep};
 pub use duration::{format_go_duration, parse_decimal, parse_duration, parse_go_duration};

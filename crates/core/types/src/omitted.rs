@@ -49,6 +49,24 @@ impl OmittedFields {
     }
 }
 
+impl TaskSpec {
+    /// `None` leaves the delay to the default. A default window is omitted in any case.
+    pub fn set_restart_delay(&mut self, delay: Option<Nanos>) {
+        self.restart.delay = delay.unwrap_or(RestartPolicy::default().delay);
+        self.absent.0 |= OmittedFields::RESTART_WINDOW;
+        match delay {
+            Some(_) => self.absent.0 &= !OmittedFields::RESTART_DELAY,
+            None => self.absent.0 |= OmittedFields::RESTART_DELAY,
+        }
+    }
+
+    /// A client that omits nothing has filled in the default itself, as the CLI of 0.5 did.
+    pub(crate) fn has_explicit_restart_delay(&self) -> bool {
+        self.restart.delay != RestartPolicy::default().delay
+            || self.absent.0 != 0 && self.absent.0 & OmittedFields::RESTART_DELAY == 0
+    }
+}
+
 /// `TaskTemplate` in Docker's JSON.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

@@ -99,6 +99,10 @@ gates! {
         Removals,
         /// The store records which data each slot has.
         SlotData,
+        /// A service's history counts the crashes of each version.
+        CrashCounts,
+        /// What a live task or an unfinished update needs can't be removed.
+        NeededObjects,
     }
 }
 

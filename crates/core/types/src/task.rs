@@ -251,4 +251,6 @@ pub struct RestartHistory {
     pub times: Vec<Timestamp>,
     /// The replacement may start from then on.
     pub resume_at: Timestamp,
+    /// The last exit was a periodic run. Needs format level 8.
+    pub is_periodic: bool,
 }

@@ -161,6 +161,7 @@ impl Builder {
                         Some(vec![self.now; count.parse().ok()?])
                     })?,
                     resume_at: pairs.get("resume").map_or(Some(Timestamp::ZERO), |v| clock(v))?,
+                    is_periodic: false,
                 };
                 self.tallies.push((service, slot, tally));
             }
@@ -446,6 +447,7 @@ fn spec(words: &[&str]) -> Option<ServiceSpec> {
         endpoint: None,
         data_sharing: Default::default(),
     };
+    spec.task.set_restart_delay(None);
     words[1..].iter().try_for_each(|word| set(&mut spec, word))?;
     Some(spec)
 }

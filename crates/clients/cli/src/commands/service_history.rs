@@ -101,17 +101,23 @@ fn row(version: &ServiceVersion, is_current: bool, in_full: bool) -> Row {
         (false, outcome) => format!(" ({outcome})"),
         (true, outcome) => format!(" (failed: {outcome})"),
     };
+    let crashes = match version.crashes {
+        0 => String::new(),
+        1 => ", 1 crash".to_owned(),
+        count => format!(", {count} crashes"),
+    };
     row_of(json!({
         "Version": version.number,
         "Current": is_current,
         "CreatedAt": known.map(|at| at.to_string()).unwrap_or_default(),
         "CreatedAtMs": known.map(|at| at.0),
         "Failed": version.failed,
+        "Crashes": version.crashes,
         "CreatedSince": known.map_or_else(|| "unknown".to_owned(), |at| human::ago(now(), at)),
         "Caller": version.caller,
         "Image": image,
         "Files": version.files.iter().map(file).collect::<Vec<_>>().join(", "),
-        "Changes": format!("{}{outcome}", version.changes),
+        "Changes": format!("{}{outcome}{crashes}", version.changes),
     }))
 }
 

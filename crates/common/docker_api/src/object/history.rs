@@ -33,6 +33,8 @@ pub struct ServiceVersion {
     pub changes: String,
     /// Its update was paused or rolled back automatically, or its tasks never worked.
     pub failed: bool,
+    /// How often its tasks have exited although they should have kept running.
+    pub crashes: u64,
     /// For a version that was held: its current phase, or the reason for the decision.
     #[serde(skip_serializing_if = "is_default")]
     pub outcome: String,

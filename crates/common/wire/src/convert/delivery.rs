@@ -25,6 +25,7 @@ impl From<&DeliveryState> for v1::DeliveryState {
             }),
             failed_versions: state.failed_versions.iter().copied().collect(),
             unproven_versions: state.unproven_versions.iter().copied().collect(),
+            untried_versions: state.untried_versions.iter().copied().collect(),
         }
     }
 }
@@ -45,6 +46,7 @@ impl TryFrom<v1::DeliveryState> for DeliveryState {
             }),
             failed_versions: state.failed_versions.into_iter().collect(),
             unproven_versions: state.unproven_versions.into_iter().collect(),
+            untried_versions: state.untried_versions.into_iter().collect(),
         })
     }
 }

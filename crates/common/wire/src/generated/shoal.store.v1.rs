@@ -642,6 +642,9 @@ pub struct Tally {
     pub times: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, tag = "4")]
     pub resume_at: u64,
+    /// needs format level 8
+    #[prost(bool, tag = "5")]
+    pub periodic: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotHead {
@@ -806,6 +809,18 @@ pub struct VersionRecord {
     /// in its last record
     #[prost(message, optional, tag = "10")]
     pub unversioned_deploy: ::core::option::Option<DeployMark>,
+    /// needs format level 8
+    #[prost(message, optional, tag = "11")]
+    pub crashes: ::core::option::Option<VersionCrashes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionCrashes {
+    #[prost(uint64, tag = "1")]
+    pub total: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub recent: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "3")]
+    pub last_run_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeployMark {

@@ -259,6 +259,9 @@ pub struct DeliveryState {
     /// needs format level 7
     #[prost(uint64, repeated, tag = "6")]
     pub unproven_versions: ::prost::alloc::vec::Vec<u64>,
+    /// needs format level 8
+    #[prost(uint64, repeated, tag = "7")]
+    pub untried_versions: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Baseline {

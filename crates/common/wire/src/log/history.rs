@@ -32,6 +32,11 @@ pub(super) fn to_records(
         unversioned_deploy: (history.unversioned_deploy.as_ref())
             .filter(|_| Some(version.number) == current)
             .map(|mark| form::DeployMark { id: mark.id.clone(), time: mark.time.0 }),
+        crashes: history.crashes.get(&version.number).map(|crashes| form::VersionCrashes {
+            total: crashes.total,
+            recent: crashes.recent.iter().map(|at| at.0).collect(),
+            last_run_ms: crashes.last_run.0,
+        }),
     })
 }
 
@@ -52,7 +57,13 @@ pub(super) fn restore(
     let previous_files = files_from_wire(&record.previous_files)?;
     let mark = record.unversioned_deploy;
     let mark = mark.map(|mark| types::DeployMark { id: mark.id, time: Timestamp(mark.time) });
-    builder.service_version(id(&record.service, "service")?, version, previous_files, mark);
+    let crashes = record.crashes.map(|crashes| types::Crashes {
+        total: crashes.total,
+        recent: crashes.recent.into_iter().map(Timestamp).collect(),
+        last_run: base::Millis(crashes.last_run_ms),
+    });
+    let service = id(&record.service, "service")?;
+    builder.service_version(service, version, crashes, previous_files, mark);
     Ok(())
 }
 

@@ -71,6 +71,7 @@ fn the_delivery_state_round_trips() {
             baseline: None,
             failed_versions: [10].into(),
             unproven_versions: [11, 12].into(),
+            untried_versions: [13].into(),
         };
         assert_eq!(DeliveryState::try_from(v1::DeliveryState::from(&state)), Ok(state));
     }

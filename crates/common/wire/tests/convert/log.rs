@@ -472,7 +472,11 @@ pub(super) fn every_change(view: &Snapshot) -> Proposal {
         Change::SetRestartHistory {
             service: service.id,
             slot: SlotKey::Node(id),
-            tally: Some(types::RestartHistory { attempts: 2, ..types::RestartHistory::default() }),
+            tally: Some(types::RestartHistory {
+                attempts: 2,
+                is_periodic: true,
+                ..types::RestartHistory::default()
+            }),
         },
     ];
     let alerts = alert_changes().map(Change::Alert).to_vec();

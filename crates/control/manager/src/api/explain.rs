@@ -169,6 +169,11 @@ fn service_lines(
         None if spec.is_scheduled() => lines.push(format!("{name} has not run yet")),
         _ => lines.push(format!("{name}: {running} of {desired} tasks running")),
     }
+    if let Some(crashes) = view.crashes(service)
+        && let Some(last) = crashes.recent.last()
+    {
+        lines.push(format!("crashes of this version: {}, the last at {last}", crashes.total));
+    }
     if spec.is_stopped() {
         lines.push(format!("it is stopped: run `shoal service start {name}` to start it"));
     }

@@ -75,6 +75,13 @@ impl ClusterRequest {
         access::authorize_changes(&self.view, &self.caller, &changes)?;
         self.check_route_secret(id, None)?;
         self.check_unused_by_follows(id)?;
+        if let Some(secret) = self.view.data(id)
+            && let Some(backup) = access::backup_using(&self.view, secret)
+        {
+            let message = format!("secret {} is in use by {backup}", secret.spec.name);
+            let hint = "turn those backups off first; to change it, use `shoal secret update`";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
         self.write(changes).await.map(drop)
     }
 }

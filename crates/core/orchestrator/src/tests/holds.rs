@@ -79,6 +79,19 @@ fn a_lost_command_pauses_the_update_until_its_result_arrives() {
 }
 
 #[test]
+fn deploying_again_repeats_a_command_that_has_ended_without_a_result() {
+    let mut scene = Scene::new(&[MIGRATION]);
+    scene.deploy("v2");
+    let lost = scene.commands()[0];
+    scene.end(lost, TaskState::Shutdown);
+    assert!(scene.web().is_command_lost());
+
+    scene.edit(|_| {});
+    assert_eq!(scene.phase(), Some(HoldPhase::PreDeploy));
+    assert_ne!(scene.commands()[0], lost);
+}
+
+#[test]
 fn another_deploy_waits_for_the_running_command() {
     let mut scene = Scene::new(&[MIGRATION]);
     scene.deploy("v2");

@@ -13,7 +13,8 @@ impl Examiner<'_> {
         let rules = SlotRules::of(view, service, now)?;
         let own_exit = |current: &Task| {
             let exit = rollout::last_exit(view, current)?;
-            (exit.revision == current.revision && !exit.was_interrupted()).then_some(exit)
+            let is_expected = exit.was_interrupted() || service.spec.is_periodic_run(&exit.status);
+            (exit.revision == current.revision && !is_expected).then_some(exit)
         };
         let looping = rollout::crash_loops(view, service, Timestamp::ZERO, now).next();
         if let Some(task) = looping.and_then(own_exit) {
@@ -22,14 +23,19 @@ impl Examiner<'_> {
 
         // Without this reason, the last exit in a slot that runs again is only history.
         let is_failing = self.reason(&ReasonCode::TaskFailing).is_some();
-        rules.outcomes(rules.template.number).into_iter().find_map(|outcome| match outcome {
+        let of_slot = rules.outcomes(rules.template.number).into_iter().find_map(|it| match it {
             SlotOutcome::Failed(task) => self.ended_task(own_exit(task)?, "will not be restarted"),
             SlotOutcome::Restarting(task) => self.ended_task(own_exit(task)?, "will be restarted"),
             SlotOutcome::Starting(task) | SlotOutcome::Running(task) if is_failing => {
                 self.ended_task(own_exit(task)?, "is being restarted")
             }
             _ => None,
-        })
+        });
+        let Some(crashes) = rollout::repeated_crashes(view, service, now) else { return of_slot };
+        let last = || crate::services::last_crash(view, service);
+        let mut symptom = of_slot.or_else(|| self.ended_task(last()?, "was the last to crash"))?;
+        symptom.evidence.push(format!("this version has crashed {} times", crashes.total));
+        Some(symptom)
     }
 
     /// Says why the task has ended. `fate` completes the sentence "task web.1 …".
@@ -127,7 +133,10 @@ impl Examiner<'_> {
 
 fn health(spec: &TaskSpec) -> Remedy {
     let action = match spec.container.healthcheck {
-        Some(_) => "use a check that the image can run, and that passes once the service is ready",
+        Some(_) => {
+            "use a check that the image can run, and that passes once the service is ready; if it \
+             starts slowly, raise the check's `start_period`"
+        }
         None => "fix what the image's health check reports, or override that check",
     };
     Remedy::edit(action, vec![Setting::HEALTH_CHECK])

@@ -85,6 +85,13 @@ impl Examiner<'_> {
 
         let is_command = task.is_some_and(|task| self.view.is_pre_deploy(task));
         let remedy = match verdict.cause {
+            HoldCause::CommandLost if self.view.awaits_lost_command(self.service) => {
+                Remedy::command(
+                    "check whether the command has finished. If not, bring its node back or \
+                 remove it, and deploy again; to continue without it",
+                    &["service", "promote", name],
+                )
+            }
             HoldCause::CommandLost if self.service.is_command_lost() => Remedy::command(
                 "check whether the command has finished. If not, deploy again; to continue \
                  without it",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use state::{KeptTasks, Transition};
 use types::delivery::{Baseline, Hold, HoldCause, HoldPhase, StableVersion, Verdict};
-use types::{Service, Task, TaskState, UpdateState};
+use types::{Feature, Service, Task, TaskState, UpdateState, VersionCause};
 
 use super::{Draft, is_rolled_back};
 use crate::event::{Event, SpecChange};
@@ -53,6 +53,8 @@ impl Draft<'_> {
             }
             if self.keeps_failed_update(change) {
                 self.service.update.clone_from(&change.old.update);
+            } else if self.resumes_update(change) {
+                self.start_rolling();
             }
             return;
         };
@@ -75,6 +77,14 @@ impl Draft<'_> {
         let has_same_tasks = self.service.revision == change.old.revision;
         update.state.is_paused() && change.only_scales()
             || update.has_completed_with_failure() && has_same_tasks
+    }
+
+    /// The orchestrator would only start an update for outdated tasks, but the slots that have
+    /// failed must be tried and judged again even if they are the only ones.
+    fn resumes_update(&self, change: &SpecChange<'_>) -> bool {
+        change.old.update.as_ref().is_some_and(|update| update.state == UpdateState::Paused)
+            && self.service.update.is_none()
+            && self.tasks().any(|task| task.desired <= TaskState::Running)
     }
 
     /// Records that another version has taken over the hold. A paused one keeps its verdict.
@@ -120,6 +130,39 @@ impl Draft<'_> {
         if self.is_dormant(old) {
             self.start_rolling();
         }
+    }
+
+    /// A version that was deployed while no task ran has had no update to pass. It is untried until
+    /// a task has lasted its monitor period, so a later failure doesn't fall back to it.
+    pub(super) fn record_trial(&mut self, change: &SpecChange<'_>) {
+        let old = change.old;
+        let has_lasted = |task: &Task| {
+            let is_steady = self.view.is_ready(task)
+                && self.now.since(task.meta.updated) >= monitor_period(&old.spec);
+            let has_completed =
+                task.status.state == TaskState::Complete && !old.spec.is_crash(&task.status);
+            (is_steady || has_completed) && runs_version(self.view, task, old)
+        };
+        let has_worked = !change.has_failed && self.tasks().any(has_lasted);
+        let is_idle = self.tasks().all(|task| task.desired > TaskState::Running)
+            && (old.wanted_replicas() == Some(0) || old.spec.is_stopped())
+            && !old.is_asleep();
+
+        let mut untried = self.service.delivery.untried_versions.clone();
+        if has_worked {
+            untried.remove(&change.before.number);
+        }
+        let is_untried = match change.replaces(change.before) {
+            true => is_idle && change.cause == VersionCause::Update,
+            false => untried.contains(&change.before.number),
+        };
+        if is_untried && self.view.supports(Feature::RunOutcomes) {
+            untried.insert(self.version());
+        }
+
+        let history = self.view.history(self.stored);
+        untried.retain(|number| history.version(*number).is_some());
+        self.service.delivery.untried_versions = untried;
     }
 
     /// The baseline ends with its update, but later rollbacks must skip the same versions.

@@ -8,7 +8,7 @@ use types::delivery::WaitIntent;
 use types::{Node, ReasonCode, Service, ServiceMode, SlotKey, Task, TaskId, TaskState};
 
 use crate::outcome::{SlotOutcome, SlotRules};
-use crate::tasks::runs_version;
+use crate::tasks::{is_periodic, runs_version};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
@@ -56,6 +56,13 @@ impl Tally {
             let is_current = || is_current(view, service, task);
             if phase == TaskPhase::Stopping {
                 exiting.extend(task.slot_key().map(|key| (key, task.id)));
+            } else if task.desired <= TaskState::Running
+                && is_periodic(view, service, task, now)
+                && is_current()
+            {
+                // Its starts must not keep extending the time for which it is watched.
+                tally.active += 1;
+                tally.ready += 1;
             } else if task.is_active() {
                 tally.count_active(view, service, task, is_current(), is_ready);
             } else if let Some(SlotOutcome::Succeeded(_)) = rules.map(|it| it.outcome_of(task)) {

@@ -80,7 +80,7 @@ fn all_facts() -> impl Iterator<Item = Facts> {
         Facts {
             is_prepared: bit(0),
             has_command: bit(1),
-            is_command_lost: bit(2),
+            awaits_lost_command: bit(2),
             has_trial: bit(3),
             trial: bit(4).then_some(HoldPhase::PreviewStarting),
             is_manual: bit(5),

@@ -19,7 +19,7 @@ use crate::apply::conflicts::{conflict, conflict_with_hint, network_in_use};
 use crate::apply::{EntryStamp, missing, new_meta, touch};
 use crate::network_index::nets_of;
 use crate::snapshot::Tables;
-use crate::{AddressOwner, ApplyError, Change, Quarantined, ServiceClass, Snapshot, StateEvent};
+use crate::{AddressOwner, ApplyError, Change, Quarantined, Snapshot, StateEvent};
 
 /// Where the next address search starts: network, subnet index and offset.
 pub(crate) type Cursors = BTreeMap<(NetworkId, usize), u64>;
@@ -139,11 +139,7 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let network = Arc::clone(self.network(id).ok_or_else(|| missing("network", &id))?);
         let name = &network.spec.name;
-        let held = self.services_in(ServiceClass::Held).filter(|service| {
-            let stable = self.stable_version(service);
-            stable.is_some_and(|it| it.spec.networks().any(|(network, _)| network == id))
-        });
-        let user = self.services_on_network(id).chain(held).next();
+        let user = self.services_on_network(id).chain(self.services_returning_to(id)).next();
         if let Some(service) = user {
             let service = &service.spec.name;
             let message = match network.spec.ingress {

@@ -183,21 +183,11 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let object = Arc::clone(self.data.get(&id).ok_or_else(|| missing(id))?);
-        let word = object.kind.name();
         let name = &object.spec.name;
         self.check_unused_by_csi(id)?;
-        let users: Vec<&str> =
-            self.services_using(id).map(|service| service.spec.name.as_str()).collect();
+        let users = Vec::from_iter(self.services_needing_file(id));
         if !users.is_empty() {
-            let plural = if users.len() == 1 { "service" } else { "services" };
-            let users = users.join(", ");
-            let message = format!("{word} '{name}' is in use by the following {plural}: {users}");
-            let option = format!("--{word}-rm");
-            let hint = format!(
-                "to remove it from a service, use `shoal service update {option}`; to change its \
-                 content, use `shoal {word} update`"
-            );
-            return Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, message).hint(hint)));
+            return Err(ApplyError::Invalid(in_use(&object, &users)));
         }
         self.data.remove(&id);
         self.imports.remove(&id);
@@ -205,13 +195,6 @@ impl Snapshot {
         self.data_names.remove(&(object.kind, name.as_str().into()));
         events.push(StateEvent::SecretOrConfig(id));
         Ok(())
-    }
-
-    fn services_using(&self, id: SecretOrConfigId) -> impl Iterator<Item = &Arc<Service>> {
-        let uses = move |spec: &ServiceSpec| spec.task.container.files().any(|file| file.id == id);
-        self.services.values().filter(move |service| {
-            uses(&service.spec) || self.stable_version(service).is_some_and(|it| uses(&it.spec))
-        })
     }
 
     /// Rejects a service that refers to a missing secret or config, or to one that it can't use.
@@ -229,6 +212,29 @@ impl Snapshot {
 
         self.check_driver_secrets(spec).map_err(ApplyError::Invalid)
     }
+}
+
+fn in_use(object: &SecretOrConfig, users: &[&Arc<Service>]) -> Fault {
+    let word = object.kind.name();
+    let plural = if users.len() == 1 { "service" } else { "services" };
+    let names = Vec::from_iter(users.iter().map(|service| service.spec.name.as_str())).join(", ");
+    let name = &object.spec.name;
+    let message = format!("{word} '{name}' is in use by the following {plural}: {names}");
+
+    let mut files = users.iter().flat_map(|service| service.spec.task.container.files());
+    let option = format!("--{word}-rm");
+    let hint = match files.any(|file| file.id == object.id) {
+        true => format!(
+            "to remove it from a service, use `shoal service update {option}`; to change its \
+             content, use `shoal {word} update`"
+        ),
+        false => {
+            "an earlier version still needs it: try again once the unfinished update has replaced \
+                  all of its tasks"
+                .to_owned()
+        }
+    };
+    Fault::new(ErrorCode::Invalid, message).hint(hint)
 }
 
 fn missing(id: SecretOrConfigId) -> ApplyError {

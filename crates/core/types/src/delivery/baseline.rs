@@ -36,6 +36,13 @@ impl Service {
         self.delivery.baseline.as_ref().filter(|_| is_open)
     }
 
+    /// `true` while an update or a rollback is held, in progress or paused.
+    #[must_use]
+    pub fn has_unfinished_update(&self) -> bool {
+        let state = self.update.as_ref().map(|update| update.state);
+        self.hold().is_some() || state.is_some_and(|it| it.is_in_progress() || it.is_paused())
+    }
+
     /// If new tasks only count as running once they listen, returns the last old revision.
     #[must_use]
     pub fn must_listen_after(&self) -> Option<u64> {

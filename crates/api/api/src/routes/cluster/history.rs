@@ -38,6 +38,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
             files: files(version),
             changes: version_changes(&history, version),
             failed,
+            crashes: history.crashes.get(&version.number).map_or(0, |crashes| crashes.total),
             outcome: outcome.map(|it| it.verdict.to_string()).or(phase).unwrap_or_default(),
             decision: decision.map(Decision::from),
         }

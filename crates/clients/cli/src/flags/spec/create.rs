@@ -31,6 +31,7 @@ pub(crate) fn create(args: &Create) -> Result<ServiceSpec, CliError> {
         ..ContainerSpec::default()
     };
     let mut task = TaskSpec { container, ..TaskSpec::default() };
+    task.set_restart_delay(None);
     task.placement.constraints.clone_from(&args.constraint);
     task.placement.spread.clone_from(&args.placement_pref);
     task.networks.clone_from(&args.network);

@@ -25,7 +25,9 @@ fn apply_common(spec: &mut ServiceSpec, common: &Common) -> Result<(), CliError>
     set(&mut task.resources.reservations.cpu_nanos, common.reserve_cpu);
     set(&mut task.resources.reservations.memory_bytes, common.reserve_memory);
     set(&mut task.restart.condition, common.restart_condition.map(condition));
-    set(&mut task.restart.delay, common.restart_delay.map(Into::into));
+    if let Some(delay) = common.restart_delay {
+        task.set_restart_delay(Some(delay.into()));
+    }
     set(&mut task.restart.max_attempts, common.restart_max_attempts);
     set(&mut task.restart.window, common.restart_window.map(Into::into));
     set(&mut task.container.command, common.entrypoint.as_ref().map(|words| words.0.clone()));
