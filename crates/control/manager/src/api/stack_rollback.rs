@@ -183,6 +183,10 @@ impl ClusterRequest {
             return Ok(target);
         }
 
+        if let Some(number) = self.release_before_failure(record) {
+            return self.target_entry(record, number);
+        }
+
         // Removed services don't come back, so the stack won't match the earlier files.
         target.is_modified = record.is_modified || undone.iter().any(is_marked);
         let found =
@@ -190,6 +194,20 @@ impl ClusterRequest {
         target.is_modified |= found.is_some_and(|deploy| !deploy.is_finished);
         target.restored = Some(found.or(record.previous.as_ref()).cloned().unwrap_or_default());
         Ok(target)
+    }
+
+    /// After a failed deploy, the services' last good versions may be of different releases. So if
+    /// deploy 2 has failed, undoing deploy 3 returns every service to deploy 1.
+    fn release_before_failure(&self, record: &StackRecord) -> Option<u64> {
+        let earlier = record.history().into_iter().rev().skip(1);
+        let mut has_failure = false;
+        for (deploy, entry) in earlier {
+            match stack_history::result(&self.view, deploy, entry, self.api.now()) {
+                DeployResult::Failed => has_failure = true,
+                _ => return has_failure.then_some(entry.number),
+            }
+        }
+        None
     }
 
     /// The entry that `--to` could name to change the same services in the same way.

@@ -82,7 +82,7 @@ fn a_rollback_warns_if_it_opens_a_route_or_its_name_is_taken() {
 }
 
 #[test]
-fn a_stack_rollback_names_what_an_unfinished_deploy_has_changed() {
+fn a_stack_rollback_also_undoes_what_a_failed_deploy_has_changed() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);
     let file = lab.folder().join("shop.yaml");
@@ -101,8 +101,8 @@ fn a_stack_rollback_names_what_an_unfinished_deploy_has_changed() {
     assert_fails(deploy("none"), &changes);
     deploy("81").ok().unwrap();
 
-    let warning = host.attempt("stack rollback -d shop").unwrap().err;
-    assert!(warning.contains("didn't finish") && warning.contains("for shop_a"), "{warning}");
+    host.run("stack rollback -d shop").unwrap();
+    assert!(host.run("service inspect -f {{.Spec}} shop_a").unwrap().contains("V=0"));
     assert!(host.run("service inspect -f {{.Spec}} shop_b").unwrap().contains("PORT=80"));
     let history = host.run("service history --format {{.Failed}} shop_b").unwrap();
     assert_eq!(history, "false\nfalse\ntrue\nfalse\n");
