@@ -325,6 +325,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let spec = &self.spec;
         let mut config = container_config(task, spec, hostname, &self.claims, attached.clone());
         config.spec.image = image;
+        for mount in config.spec.mounts.iter_mut().filter(|it| it.kind == types::MountKind::Image) {
+            mount.source = self.fetch_image(mount.source.clone()).await?;
+        }
         self.check_bind_sources(&mut config.spec.mounts).await?;
         csi::substitute(&mut config.spec, &mounted);
         self.check_image_volumes()?;
@@ -360,8 +363,15 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
     }
 
     async fn image(&self) -> Result<String, RuntimeError> {
-        let reference = self.spec.container.image.clone();
+        self.fetch_image(self.spec.container.image.clone()).await
+    }
+
+    /// The service's login is only sent to the registry of its own image.
+    async fn fetch_image(&self, reference: String) -> Result<String, RuntimeError> {
+        let [own, wanted] = [&self.spec.container.image, &reference]
+            .map(|image| types::ImageName::parse(image).ok().map(|name| name.registry));
         let login = secrets::login(self.identity.id, self.identity.service, &self.secrets.borrow());
+        let login = login.filter(|_| own == wanted);
         self.node.provide_image(reference, login).await.map_err(|error| match error {
             RuntimeError::Failed { step, problem } => {
                 RuntimeError::Classified { step, problem, cause: StepCause::PullFailed }
