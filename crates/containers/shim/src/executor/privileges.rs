@@ -175,8 +175,12 @@ fn set_rlimit(limit: &Rlimit) -> Result<(), SpawnError> {
     let value =
         libc::rlimit { rlim_cur: limit.soft.min(ceiling), rlim_max: limit.hard.min(ceiling) };
     // SAFETY: the structure is live, and the kernel only reads it.
-    check(unsafe { libc::setrlimit(*number, &raw const value) })
-        .map_err(SpawnError::at(format_args!("cannot set the limit {}", name.to_lowercase())))
+    check(unsafe { libc::setrlimit(*number, &raw const value) }).map_err(SpawnError::at(
+        format_args!(
+            "cannot set the limit {} from `ulimits`, which may exceed the daemon's own",
+            name.to_lowercase()
+        ),
+    ))
 }
 
 /// Only the machine's root can raise a hard limit.
