@@ -31,8 +31,12 @@ pub(crate) async fn check(
     }
     for (spec, is_changed) in &plan.services {
         if *is_changed {
+            let turned_off = plan.turned_off.get(&spec.name).map_or(&[][..], Vec::as_slice);
             let stored = store_service(request.next_dry_step(), spec.clone()).await;
-            stored.map_err(|it| {
+            let restricted = before.service_by_name(&spec.name).map_or(Ok(()), |old| {
+                rollout::check_restrictions_stay(&before, old, spec, turned_off)
+            });
+            stored.and(restricted).map_err(|it| {
                 let message = format!("service {}: {it}", spec.name);
                 Fault { field: String::new(), message, ..it.in_object("services", &spec.name) }
             })?;
@@ -97,6 +101,7 @@ async fn store_service(step: &ClusterRequest, mut spec: ServiceSpec) -> Result<(
 
     let old = step.view.service_by_name(&spec.name).filter(|old| old.spec.stack() == spec.stack());
     spec.respell_labels(old.map(|old| &*old.spec));
+    docker_api::check_new_labels(&spec, old.map(|old| &*old.spec))?;
     let found = crate::routes::host_directories::find(step, &spec).await?;
     match old {
         Some(old) => {

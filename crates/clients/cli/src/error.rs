@@ -128,6 +128,10 @@ impl CliError {
         self.code == Some(ErrorCode::NotFound)
     }
 
+    pub(crate) fn is_forbidden(&self) -> bool {
+        self.code == Some(ErrorCode::PermissionDenied)
+    }
+
     /// Tells a calling script why the command failed, so that it needn't parse the message.
     pub(crate) fn write_cause_file(&self) {
         let Some(path) = std::env::var_os("SHOAL_CAUSE_FILE").filter(|path| !path.is_empty())

@@ -1,8 +1,9 @@
 //! Warns about `shoal.*` labels that have no effect: they are unknown, are set in the wrong place,
-//! or have a value that is ignored. They can't be rejected, because stored specs must stay valid.
+//! or have a value that is ignored. A service's new label of the first two kinds is refused, but a
+//! stored spec may have any.
 
 use types::labels::{self, ISOLATION_STOP, Label, LabelNeed, LabelObject, PREFIX, SCALE};
-use types::{Labels, MountKind, ServiceSpec};
+use types::{Fault, Labels, MountKind, ServiceSpec};
 
 /// These limit the work that one request can cause, and the size of the response's header.
 const WARNINGS_MAX: usize = 20;
@@ -37,11 +38,7 @@ pub fn service_label_warnings(spec: &ServiceSpec) -> Vec<String> {
     warnings.extend(labels::all().filter_map(|label| unmet_need(spec, label)));
 
     let faults = spec.delivery_faults().into_iter().take(WARNINGS_MAX);
-    let volumes = container.mounts.iter().flat_map(|mount| {
-        let is_csi = mount.kind == MountKind::Cluster;
-        let object = if is_csi { LabelObject::CsiVolume } else { LabelObject::Volume };
-        label_warnings(object, mount.volume_labels())
-    });
+    let volumes = volume_labels(spec).flat_map(|(object, labels)| label_warnings(object, labels));
     let more = faults.map(|it| ignored(&it.field, &it.message)).chain(volumes.take(WARNINGS_MAX));
 
     // An invalid value is found twice, and several mounts may have the same label.
@@ -51,6 +48,53 @@ pub fn service_label_warnings(spec: &ServiceSpec) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Refuses a new or changed label that would have no effect, because it is misspelled or misplaced.
+/// For example, `shoal.http-allow` on a service's containers would leave its site open.
+///
+/// # Errors
+/// Names the label, and its nearest name or its proper place.
+pub fn check_new_labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(), Fault> {
+    for (object, labels) in all_labels(spec) {
+        for (key, value) in labels.iter().filter(|(key, _)| has_prefix(key)) {
+            let problem = match labels::find(key) {
+                None => format!(
+                    "unknown label {:?}: did you mean {}?",
+                    shortened(key),
+                    nearest_name(key)
+                ),
+                Some(label) if label.is_reserved() || label.objects.contains(&object) => continue,
+                // One file may serve both `compose up` and `stack deploy`.
+                Some(label)
+                    if all_labels(spec).any(|(place, others)| {
+                        label.objects.contains(&place) && others.get(key) == Some(value)
+                    }) =>
+                {
+                    continue;
+                }
+                Some(label) => misplaced(object, label),
+            };
+
+            let mut known = stored.into_iter().flat_map(all_labels);
+            if !known.any(|(place, known)| place == object && known.get(key) == Some(value)) {
+                return Err(Fault::new(types::ErrorCode::Invalid, problem));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn all_labels(spec: &ServiceSpec) -> impl Iterator<Item = (LabelObject, &Labels)> {
+    let container = (LabelObject::TaskContainer, &spec.task.container.labels);
+    [(LabelObject::Service, &spec.labels), container].into_iter().chain(volume_labels(spec))
+}
+
+fn volume_labels(spec: &ServiceSpec) -> impl Iterator<Item = (LabelObject, &Labels)> {
+    spec.task.container.mounts.iter().map(|mount| {
+        let is_csi = mount.kind == MountKind::Cluster;
+        (if is_csi { LabelObject::CsiVolume } else { LabelObject::Volume }, mount.volume_labels())
+    })
 }
 
 /// The warning for a user who sets the replica count of an autoscaled service.
@@ -109,13 +153,25 @@ fn misplaced(object: LabelObject, label: &Label) -> String {
 }
 
 fn unknown(key: &str) -> Option<String> {
-    let key: String = key.chars().take(KEY_CHARS_MAX).collect();
-    let lower = key.to_ascii_lowercase();
-    lower.strip_prefix(PREFIX)?;
+    has_prefix(key).then(|| {
+        let nearest = nearest_name(key);
+        format!("ignoring the unknown label {:?}: did you mean {nearest}?", shortened(key))
+    })
+}
 
+fn has_prefix(key: &str) -> bool {
+    key.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
+}
+
+fn shortened(key: &str) -> String {
+    key.chars().take(KEY_CHARS_MAX).collect()
+}
+
+fn nearest_name(key: &str) -> String {
+    let lower = shortened(key).to_ascii_lowercase();
     let names = labels::all().map(Label::shown_name);
-    let nearest = names.min_by_key(|name| strsim::osa_distance(&lower, name))?;
-    Some(format!("ignoring the unknown label {key:?}: did you mean {nearest}?"))
+    let nearest = names.min_by_key(|name| strsim::osa_distance(&lower, name));
+    nearest.map(|name| name.to_string()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -166,6 +222,27 @@ mod tests {
         ] {
             assert_eq!(warnings(object, label), "");
         }
+    }
+
+    #[test]
+    fn only_a_new_or_changed_label_without_an_effect_is_refused() {
+        let spec = |own: &[(&str, &str)], of_containers: &[(&str, &str)]| {
+            let labels = |pairs: &[(&str, &str)]| {
+                pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+            };
+            let mut spec = ServiceSpec { labels: labels(own), ..ServiceSpec::default() };
+            spec.task.container.labels = labels(of_containers);
+            spec
+        };
+        let allow = [("shoal.http-allow", "10.0.0.0/8")];
+        for wrong in [spec(&[], &allow), spec(&[("shoal.htp-auth", "users")], &[])] {
+            assert!(check_new_labels(&wrong, None).is_err(), "{wrong:?}");
+            assert!(check_new_labels(&wrong, Some(&wrong)).is_ok(), "{wrong:?}");
+        }
+
+        let narrowed = spec(&[], &[("shoal.http-allow", "10.1.0.0/16")]);
+        assert!(check_new_labels(&narrowed, Some(&spec(&[], &allow))).is_err());
+        assert!(check_new_labels(&spec(&allow, &allow), None).is_ok());
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub use frame::{BadFrame, StdStream, StreamDemuxer, frame, output, output_conten
 pub use hijack::{Hijack, HijackedStream};
 pub use human::human_duration;
 pub use label_warnings::{
-    autoscaling_warning, label_warning, label_warnings, service_label_warnings,
+    autoscaling_warning, check_new_labels, label_warning, label_warnings, service_label_warnings,
 };
 pub use limits::{API_VERSION, API_VERSION_MIN};
 pub use log_position::LogPosition;

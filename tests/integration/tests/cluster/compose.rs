@@ -245,7 +245,7 @@ fn a_stack_remembers_its_rules_and_which_bind_sources_hold_data() {
     let output = site.run(Tool::Shoal, &format!("{deploy} -d --swarm-rules=false"));
     assert!(output.code == 0 && !output.err.contains("Swarm"), "{output:?}");
     let output = site.run(Tool::Shoal, &format!("{deploy} -d"));
-    assert!(output.err.contains("PASSWORD") && !output.err.contains("Tq9"), "{output:?}");
+    assert!(output.err.contains("shoal stack check") && !output.err.contains("Tq9"), "{output:?}");
     assert_eq!(site.shoal("stack diff --resolve-image never"), "No changes.");
     let explain = || site.run(Tool::Shoal, "explain shop_db").out;
     eventually("the missing source", LONG, || Ok(explain().contains("shop/src"))).unwrap();

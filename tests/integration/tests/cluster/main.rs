@@ -82,6 +82,7 @@ mod push;
 mod recorded_clusters;
 mod recorded_formats;
 mod registry;
+mod releases;
 mod request_log;
 mod restore;
 mod restore_from_backups;

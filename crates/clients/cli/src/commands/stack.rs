@@ -9,6 +9,7 @@ mod deploy;
 mod files;
 mod follow;
 mod history;
+mod lost_variables;
 mod plan;
 mod record;
 mod redeploy;

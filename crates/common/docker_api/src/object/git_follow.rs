@@ -82,6 +82,9 @@ pub struct DeploySteps {
     /// The stack's services that the files no longer define, whether or not they are pruned.
     #[serde(default)]
     pub orphans: Vec<String>,
+    /// The labels that the files set to `off`, by service. The specs don't have them any more.
+    #[serde(default)]
+    pub turned_off: std::collections::BTreeMap<String, Vec<String>>,
     /// The result of the managers' check, which they keep with the plan.
     #[serde(skip)]
     pub warnings: Vec<String>,

@@ -113,6 +113,7 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
     set_object_name(&request, &spec.name);
     imports::check_create(&cluster.view, &spec)?;
     spec.respell_labels(None);
+    docker_api::check_new_labels(&spec, None)?;
     let adapted = spec.adapt_swarm_settings();
     store_credentials(&mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
@@ -142,7 +143,11 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         && !request.headers().contains_key("x-registry-auth")
     {
         swarm_import::start_if_scaled_again(&service.spec, &mut spec);
+        if is_scale_of_paused_service(&cluster, &request, &service, &spec) {
+            return Ok(docker_api::json(&json!({ "Warnings": null })));
+        }
     }
+    docker_api::check_new_labels(&spec, Some(&service.spec))?;
     swarm_import::keep_import_settings(&service.spec, &mut spec, phase)?;
 
     store_credentials(&mut spec, request.headers());
@@ -179,6 +184,26 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let found = crate::routes::host_directories::find(&cluster, &spec).await?;
     cluster.update_service_near(service.id, spec_version, spec, &found).await?;
     Ok(docker_api::json(&json!({ "Warnings": warnings })))
+}
+
+/// The same spec resumes a paused update, but `docker service scale` doesn't mean that.
+fn is_scale_of_paused_service(
+    cluster: &ClusterRequest,
+    request: &ApiRequest,
+    service: &Service,
+    spec: &ServiceSpec,
+) -> bool {
+    // With a token, `docker stack deploy` looks the same.
+    let is_scale = docker_api::is_docker_cli(request.headers())
+        && cluster.docker_deploy.is_none()
+        && cluster.caller.token_name().is_none();
+    let is_same = || {
+        // A client never sees the stored credentials.
+        let mut stored = service.spec.normalized();
+        stored.task.container.registry_auth = RedactedString::default();
+        stored == spec.normalized()
+    };
+    is_scale && service.update.as_ref().is_some_and(|it| it.state.is_paused()) && is_same()
 }
 
 async fn roll_back(cluster: &ClusterRequest, service: &Service, version: u64) -> ApiResult {

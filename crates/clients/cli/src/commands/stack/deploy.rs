@@ -15,7 +15,7 @@ use super::bind_sources::NewBindSources;
 use super::check::{self, Skipped};
 use super::plan::{DeployPlan, PlanOptions, ResourceChange, ServiceChange, name_of};
 use super::record::{self, RecordOptions};
-use super::{Files, wait};
+use super::{Files, lost_variables, wait};
 use crate::args::ReportFormat;
 use crate::args::service_options::Waiting;
 use crate::client::{Daemon, Host, connect};
@@ -120,11 +120,13 @@ impl DeployPlan {
 }
 
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
-    let mut project = args.files.open(daemon).await?.load()?;
+    let reader = args.files.open(daemon).await?;
+    let mut project = reader.load()?;
     if args.plan.keep_missing {
         super::redeploy::keep_missing(daemon, &mut project).await?;
     }
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
+    lost_variables::check(daemon, &reader, &project, &plan).await?;
     let skipped = check::on_managers(daemon, &project, &plan.steps(&args.plan)).await?;
     skipped.iter().for_each(|reason| check::warn_of_skipped(reason));
 
@@ -199,8 +201,7 @@ async fn warn_of_unbuilt(daemon: &mut Daemon, project: &Project, plan: &DeployPl
             );
         }
     }
-    let is_same = |change: &ServiceChange| change.old.is_some() && change.differences.is_empty();
-    if !built.is_empty() && plan.resources.is_empty() && plan.services.iter().all(is_same) {
+    if !built.is_empty() && plan.changes_nothing() {
         eprintln!("WARNING: no images were rebuilt: to deploy changed code, use --build");
     }
 }
@@ -212,7 +213,8 @@ async fn prepare(
     args: &Deploy,
     progress: Progress,
 ) -> Result<(Project, DeployPlan), CliError> {
-    let mut project = args.files.open(daemon).await?.load_for_deploy()?;
+    let reader = args.files.open(daemon).await?;
+    let mut project = reader.load_for_deploy()?;
     if args.plan.keep_missing {
         super::redeploy::keep_missing(daemon, &mut project).await?;
     }
@@ -226,6 +228,7 @@ async fn prepare(
     }
 
     let plan = DeployPlan::new(daemon, &project, &args.plan, &built).await?;
+    lost_variables::check(daemon, &reader, &project, &plan).await?;
     if !args.build {
         warn_of_unbuilt(daemon, &project, &plan).await;
     }

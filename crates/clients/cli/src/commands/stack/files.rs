@@ -135,22 +135,31 @@ impl StackReader {
         Ok(project)
     }
 
-    /// Like [`Self::load`], but also warns of the values that Swarm would read differently.
-    pub(super) fn load_for_deploy(self) -> Result<Project, CliError> {
+    /// Like [`Self::load`], but also says if Swarm would read any value differently.
+    pub(super) fn load_for_deploy(&self) -> Result<Project, CliError> {
         let project = self.load()?;
-        if self.has_chosen_rules {
-            return Ok(project);
-        }
-
-        let differences = self.differences()?;
-        differences.iter().for_each(|difference| eprintln!("WARNING: {difference}"));
-        if !differences.is_empty() {
+        if !self.has_chosen_rules && !self.differences()?.is_empty() {
             eprintln!(
-                "WARNING: if these files were written for Swarm, use --swarm-rules; otherwise, \
-                 --swarm-rules=false turns these warnings off"
+                "WARNING: Swarm would read these files differently: see `shoal stack check`, and \
+                 choose with --swarm-rules or --swarm-rules=false"
             );
         }
         Ok(project)
+    }
+
+    /// `true` if the files mean the same when this variable is set too.
+    pub(super) fn is_same_with(&self, name: &str, value: &str) -> bool {
+        let load = |options: &LoadOptions| {
+            compose::load(options, &|path| self.read(path)).map(|it| it.root.to_json()).ok()
+        };
+        let mut options = self.options_by_rules();
+        let without = load(&options);
+        options.environment.insert(name.to_owned(), value.to_owned());
+        load(&options) == without
+    }
+
+    fn options_by_rules(&self) -> LoadOptions {
+        if self.options.uses_swarm_rules { self.swarm_options() } else { self.options.clone() }
     }
 
     fn differences(&self) -> Result<Vec<ComposeError>, CliError> {
@@ -159,8 +168,7 @@ impl StackReader {
     }
 
     fn load_as_written(&self) -> Result<Project, CliError> {
-        let options =
-            if self.options.uses_swarm_rules { self.swarm_options() } else { self.options.clone() };
+        let options = self.options_by_rules();
         let mut project = compose::load(&options, &|path| self.read(path))?;
         if !options.keeps_variables {
             project.drop_unused();
@@ -273,15 +281,26 @@ pub(super) async fn check(host: &Host, args: &Check) -> Result<(), CliError> {
     }
 
     check_offline(&project)?;
-    match tokio::time::timeout(LOOKUP_TIMEOUT, connect_to_cluster(host, &project.name)).await {
+    let connected = tokio::time::timeout(LOOKUP_TIMEOUT, connect_to_cluster(host, &project.name));
+    let skipped = match connected.await {
         Ok(Ok(mut daemon)) => check_in_cluster(&mut daemon, reader, args).await?,
-        Ok(Err(error)) => check::warn_of_skipped(&error),
-        Err(_) => check::warn_of_skipped(&"the daemon didn't respond"),
+        Ok(Err(error)) => Some(error.to_string()),
+        Err(_) => Some("the daemon didn't respond".to_owned()),
+    };
+    if let Some(reason) = skipped {
+        // Only the managers know which labels a running service has already.
+        for (name, spec) in plan::specs(&project)? {
+            let checked = docker_api::check_new_labels(&spec, None);
+            checked.map_err(|fault| project.locate("services", name, &fault))?;
+        }
+        check::warn_of_skipped(&reason);
     }
-    if found.is_empty() && args.format.format.is_none() {
-        print_line("No differences from Swarm.")?;
+
+    match (&args.format.format, found.is_empty()) {
+        (Some(_), _) => Ok(()),
+        (None, true) => print_line("The check has passed. No differences from Swarm."),
+        (None, false) => print_line("The check has passed. The lines above differ from Swarm."),
     }
-    Ok(())
 }
 
 fn check_offline(project: &Project) -> Result<(), CliError> {
@@ -296,18 +315,18 @@ async fn connect_to_cluster(host: &Host, stack: &str) -> Result<Daemon, CliError
     Ok(daemon)
 }
 
+/// Returns the reason if the managers haven't checked the stack.
 async fn check_in_cluster(
     daemon: &mut Daemon,
     mut reader: StackReader,
     args: &Check,
-) -> Result<(), CliError> {
+) -> Result<Option<String>, CliError> {
     // The files may be running under another name, and would then conflict with themselves.
     let filter = stack_filter(&reader.options.name);
     if !args.files.is_named()
         && daemon.list::<object::Service>("/services", &filter).await?.is_empty()
     {
-        check::warn_of_skipped(&"pass the name of the stack");
-        return Ok(());
+        return Ok(Some("pass the name of the stack".to_owned()));
     }
 
     if args.files.swarm_rules.is_none() {
@@ -318,9 +337,9 @@ async fn check_in_cluster(
 
     let options = plan::PlanOptions::without_registry(args.prune);
     let plan = plan::DeployPlan::new(daemon, &project, &options, &[]).await?;
+    super::lost_variables::check(daemon, &reader, &project, &plan).await?;
     let skipped = check::on_managers(daemon, &project, &plan.steps(&options)).await?;
-    skipped.iter().for_each(|reason| check::warn_of_skipped(reason));
-    Ok(())
+    Ok(skipped.map(|reason| reason.to_string()))
 }
 
 /// A service that is only built gets the image name that Compose gives it.

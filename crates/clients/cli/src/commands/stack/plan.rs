@@ -11,7 +11,8 @@ use docker_api::{object, percent_encode};
 use http::HeaderValue;
 use serde_json::{Value as Json, json};
 use types::labels::{STACK_RULES, STACK_RULES_COMPOSE, STACK_RULES_SWARM};
-use types::{Fault, ServiceMode, ServiceSpec};
+use types::web::{HTTP_AUTH, HTTP_CLIENTS};
+use types::{Fault, OFF, ServiceMode, ServiceSpec};
 
 use crate::client::Daemon;
 use crate::commands::{image, pin_image};
@@ -54,6 +55,8 @@ pub(super) struct DeployPlan {
     /// IDs of the services that stay although the deploy leaves them out, and have other rules.
     pub(super) relabelled: Vec<String>,
     pub(super) ids: Ids,
+    /// The labels that the files set to `off`, by service.
+    turned_off: BTreeMap<String, Vec<String>>,
 }
 
 pub(super) struct ResourceChange {
@@ -142,6 +145,7 @@ impl DeployPlan {
         let has_only_jobs = specs.iter().all(|(_, spec)| spec.mode.is_job());
         let mut digests = BTreeMap::new();
         for (name, mut spec) in specs {
+            plan.turn_labels_off(project, name, &mut spec);
             let old = old.extract_if(.., |item| item.spec.name == spec.name).next();
             let old_spec = old.as_ref().map(|old| &*old.spec);
             let login = image::login(&spec.task.container.image).await?;
@@ -188,6 +192,30 @@ impl DeployPlan {
         Ok(plan.with_data_rules())
     }
 
+    /// Two labels name a secret, so `off` only turns them off if no secret has that name.
+    fn turn_labels_off(&mut self, project: &Project, name: &str, spec: &mut ServiceSpec) {
+        let labels = project.root["services"][name]["deploy"]["labels"].entries();
+        let off = labels.filter(|(_, value)| value.text() == OFF).map(|(key, _)| key.to_owned());
+        let off = Vec::from_iter(off);
+
+        let is_secret = project.root["secrets"].get(OFF).is_some()
+            || self.ids.contains_key(&("secrets", OFF.to_owned()));
+        for key in [HTTP_AUTH, HTTP_CLIENTS] {
+            if !is_secret && off.iter().any(|it| it == key) {
+                spec.labels.remove(key);
+            }
+        }
+        if !off.is_empty() {
+            self.turned_off.insert(spec.name.clone(), off);
+        }
+    }
+
+    /// `true` if the deploy would leave every object as it is.
+    pub(super) fn changes_nothing(&self) -> bool {
+        let is_same = |it: &ServiceChange| it.old.is_some() && it.differences.is_empty();
+        self.resources.is_empty() && self.services.iter().all(is_same)
+    }
+
     fn with_data_rules(mut self) -> Self {
         super::sharing::add_differences(&mut self.services);
         super::data_order::create_services_before_their_jobs(&mut self.services);
@@ -206,6 +234,7 @@ impl DeployPlan {
                 .collect(),
             services: self.services.iter().map(|it| (it.spec.clone(), is_changed(it))).collect(),
             orphans: self.orphans.clone(),
+            turned_off: self.turned_off.clone(),
             ..object::DeploySteps::default()
         }
     }

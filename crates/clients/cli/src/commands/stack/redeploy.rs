@@ -7,6 +7,7 @@ use compose::{Project, YamlNode, YamlValue};
 use serde_json::Value as Json;
 use types::stack::StackSource;
 
+use super::lost_variables::unset_variables;
 use super::record::{self, relative_name};
 use super::{plan, stack_filter};
 use crate::client::Daemon;
@@ -72,12 +73,7 @@ fn missing_inputs(project: &Project, last: Option<&StackSource>) -> BTreeSet<Str
     let mut missing: BTreeSet<_> = inputs.unset_places.iter().map(ToString::to_string).collect();
     missing.extend(inputs.unset.iter().map(|name| format!("variable {name}")));
 
-    let referenced = inputs.variables.iter().filter(|(_, is_set)| !**is_set);
-    let mut optional: Vec<&str> = referenced.map(|(name, _)| name.as_str()).collect();
-    for (name, value) in project.services().flat_map(|(_, it)| it["environment"].entries()) {
-        let is_inherited = !value.is_present() || (project.uses_swarm_rules && !value.is_set());
-        optional.extend((is_inherited && !project.environment.contains_key(name)).then_some(name));
-    }
+    let mut optional = unset_variables(project);
     optional.retain(|name| match last {
         Some(last) => last.variables.iter().any(|it| it == name),
         // Anything else may be part of a password, which must not be printed.

@@ -43,13 +43,15 @@ async fn run_job(host: &Host, args: &Deploy) -> Result<(), CliError> {
     }
 
     let daemon = &mut connect(host).await?;
-    let project = args.files.open(daemon).await?.load()?;
+    let reader = args.files.open(daemon).await?;
+    let project = reader.load()?;
     // The search for a default file continues in the parents, which may hold another stack's.
     if args.files.is_default() && !Path::new(&project.dir).starts_with(std::env::current_dir()?) {
         return Err(CliError::failed(format!("no compose.yaml found in {}", job.directory)));
     }
     let digest = checked_digest(&project)?;
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
+    crate::commands::stack::lost_variables::check(daemon, &reader, &project, &plan).await?;
     let mut steps = DeploySteps { digest, ..plan.steps(&args.plan) };
     steps.pruned_last = super::prune::take_deferred(daemon, &plan, &mut steps.pruned).await?;
     steps.missing_images = missing_images(daemon, &project, &plan, args.build).await;
