@@ -90,9 +90,18 @@ pub(crate) fn must_withdraw(
     current: &Task,
 ) -> bool {
     let Some(paused) = &decision.paused else { return false };
-    // The old task may be of an update that the paused one has superseded.
-    let is_old =
-        |task: &Task| task.revision < current.revision && task.status.state >= TaskState::Running;
+    // The old task may be of an update that the paused one has superseded. If it has to leave its
+    // node, its replacement would be of the paused update again.
+    let may_stay = |task: &Task| {
+        let node = decision.view.node_of(task).filter(|node| node.is_available());
+        let revision = decision.view.revision(task.service, task.revision);
+        node.zip(revision).is_some_and(|(node, revision)| revision.allows(node))
+    };
+    let is_old = |task: &Task| {
+        task.status.state >= TaskState::Running
+            && (task.revision <= paused.good.number
+                || task.revision < current.revision && may_stay(task))
+    };
     current.revision > paused.good.number
         && !slot.is_running()
         && slot.surplus().any(|task| is_old(task))

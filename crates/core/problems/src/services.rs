@@ -255,7 +255,9 @@ impl ServiceCheck<'_> {
     /// Finds a slot that the run can't complete, although its task didn't fail.
     fn unfinished_job(&self) -> Option<Problem> {
         let name = self.name;
-        let run = self.service.run.as_ref().filter(|run| !run.has_ended())?;
+        // A node that joins or returns gets a global job's task even after the run has ended.
+        let is_global = self.service.spec.mode.is_global();
+        let run = self.service.run.as_ref().filter(|run| is_global || !run.has_ended())?;
         let node = |task: &Task| task.node.map(|id| self.view.node_name(id)).unwrap_or_default();
 
         self.rules.outcomes(run.revision).into_iter().find_map(|outcome| match outcome {

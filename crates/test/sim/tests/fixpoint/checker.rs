@@ -148,7 +148,8 @@ fn seeds_with_rare_races_keep_the_guarantees() {
         play_in_every_world(&mut search, seed);
     }
     // A global task fails for good during `service start`, and a node returns to a paused update.
-    for seed in [940_668, 941_450] {
+    // A drain stops a finished job's late task, outlasts a crash loop, or meets a paused rollback.
+    for seed in [940_668, 941_450, 960_156, 960_920, 961_334] {
         play_in_every_world(&mut search, seed);
     }
     conclude(search);

@@ -246,6 +246,15 @@ impl World {
             || cluster.update_state().is_some_and(|state| state.is_in_progress())
             || self.observer.awaits_scheduled_run(cluster)
             || self.observer.awaits_second(cluster)
+            || self.is_draining()
+    }
+
+    fn is_draining(&self) -> bool {
+        let view = self.cluster.view();
+        view.nodes().filter(|node| node.is_drained()).any(|node| {
+            self.cluster.now() < node.available_since + node.spec.drain_deadline()
+                && view.tasks_on_node(node.id).any(|task| task.is_active())
+        })
     }
 
     fn check_end(&mut self, is_changing: bool) {
