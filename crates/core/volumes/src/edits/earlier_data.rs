@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use state::Snapshot;
 use types::slot_data::{Binding, Data, SlotData};
-use types::{Mount, Service};
+use types::{Mount, NodeId, Service, ServiceMode};
 
 use super::ServiceEdit;
 use super::data::{ServiceData, runs_repository_of, volume_names};
@@ -46,7 +46,7 @@ pub(super) fn earlier_data(
         let mut services = edit.services.iter().filter_map(|name| after.service_by_name(name));
         let is_used = services.any(|it| {
             had.binding.is_used_by(&it.spec.task.container, &it.spec.name, had.slot)
-                && !misses_image_volume(after, it, &had.binding.data)
+                && !misses_data(after, it, &had.binding.data)
                 && !(it.id == service.id && has_moved_target(before.view, service, had, &left))
         });
         // Docker's CLI may create a sibling with a scratch mount there before the data's owner.
@@ -108,10 +108,29 @@ pub(super) fn runs_program_of(before: &Snapshot, new: &Service, had: &Had) -> bo
     image().is_some_and(|image| runs_repository_of(new, image))
 }
 
-/// `true` if a service with another name may run away from an image's volume. On that volume's
-/// node, it would get the volume.
-pub(super) fn misses_image_volume(after: &Snapshot, service: &Service, data: &Data) -> bool {
-    let Data::ImageVolume { node, .. } = *data else { return false };
+/// `true` if a service with another name has the data's mount, but may not get that data there.
+pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> bool {
+    match data {
+        Data::ImageVolume { node, .. } => may_run_elsewhere(after, service, *node),
+        Data::Volume { .. } => gets_namesake(after, service, data),
+        Data::Directory { .. } => false,
+    }
+}
+
+/// `true` if the service gets another node's volume with that name, such as one that a second
+/// replica has left. A volume that was another slot's data makes it that slot's successor instead.
+fn gets_namesake(after: &Snapshot, service: &Service, data: &Data) -> bool {
+    let Some(volume) = after.volume_of(data) else { return false };
+    let Some(own) = after.followed_volume(service.id, data.name()) else {
+        return matches!(service.spec.mode, ServiceMode::Replicated(2..))
+            && volume.primary.is_some_and(|node| after.excludes(service, node));
+    };
+    let is_own = |it: &Binding| matches!(it.data, Data::Volume { id, .. } if id == own.id);
+    let mut others = after.slot_records().filter(|record| record.service != service.spec.name);
+    own.id != volume.id && own.has_data && !others.any(|record| record.bindings.iter().any(is_own))
+}
+
+fn may_run_elsewhere(after: &Snapshot, service: &Service, node: NodeId) -> bool {
     let mut names = volume_names(&service.spec);
     let followed = names.find_map(|name| after.followed_volume(service.id, &name)?.primary);
     match after.first_anchor(service).map(|anchor| anchor.node).or(followed) {

@@ -15,7 +15,7 @@ use types::{
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
-use super::earlier_data::{Had, data_of, earlier_data, misses_image_volume, runs_program_of};
+use super::earlier_data::{Had, data_of, earlier_data, misses_data, runs_program_of};
 use crate::VolumeInput;
 
 /// The view of `after` has the edit, and the records that it leads to.
@@ -43,7 +43,7 @@ pub(super) fn check(
             && (is_left_for_nothing(after, edit.before, new, &had)
                 || had.owner != service.spec.name
                     && had.binding.is_kept_by(&service.spec.task.container, "", had.slot)
-                    && misses_image_volume(after.view, service, &had.binding.data));
+                    && misses_data(after.view, service, &had.binding.data));
         if is_left {
             return Err(left_data(before.view, new, &had));
         }
@@ -283,7 +283,9 @@ fn check_unused_directories(
 fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
     let Binding { target, data } = &had.binding;
     let name = &new.service.spec.name;
-    let place = before.node_with(data).map(|node| format!(" on {}", before.node_name(node)));
+    let node = before.node_with(data).map(|node| before.node_name(node));
+    let place = node.as_ref().map(|node| format!(" on {node}"));
+    let is_mounted = had.binding.is_kept_by(&new.service.spec.task.container, name, had.slot);
     let whose = match had.owner == *name {
         true => "its data".to_owned(),
         false => format!("the data of {}", had.owner),
@@ -297,6 +299,7 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
             format!("constrain it to {}", before.node_name(*node))
         }
         Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
+        _ if is_mounted => format!("let it run on {}", node.unwrap_or_default()),
         _ if had.owner != *name => {
             format!("mount {} at {target} if it replaces {}", source_of(before, had), had.owner)
         }

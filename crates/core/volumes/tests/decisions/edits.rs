@@ -369,3 +369,19 @@ fn the_first_replica_gets_the_volume_of_a_service_that_is_renamed_and_scaled_up_
     let service = scene.view.service_by_name("postgres").unwrap();
     assert_eq!(scene.view.first_anchor(service).map(|it| it.node), Some(node_id("a")));
 }
+
+#[test]
+fn a_renamed_service_must_not_get_another_nodes_volume_with_that_name() {
+    for replicas in [1, 2] {
+        let mut scene = Scene::database("");
+        scene.has("a", ReplicaState::Open);
+        scene.settle();
+        let leftover = LocalVolume { name: "data".into(), ..LocalVolume::default() };
+        scene.report("b").volumes.local.push(leftover);
+
+        let mut spec = scene.renamed(pin_to_b);
+        spec.mode = ServiceMode::Replicated(replicas);
+        let refusal = scene.deploy(&[spec], true).unwrap_err();
+        assert!(refusal.hint.contains("let it run on a;"), "{refusal:?}");
+    }
+}
