@@ -282,7 +282,12 @@ fn add_rival<'a>(
             DataIntent::GivesUp | DataIntent::Stalled => !(has_shared && is_wanted),
         };
         if counts {
-            let is_leaving = intent == DataIntent::GivesUp || !is_wanted;
+            let is_leaving = match intent {
+                DataIntent::GivesUp => true,
+                // Its exit frees nothing, because the next task of its service takes the data.
+                DataIntent::Keeps if decision.is_live(task) => false,
+                DataIntent::Keeps | DataIntent::Stalled => !is_wanted,
+            };
             rivals.writers.push(Writer { is_leaving, ..writer });
         }
     }
