@@ -146,6 +146,9 @@ pub fn decode_snapshot(source: &mut dyn std::io::Read) -> Result<Snapshot, Stora
 
 fn restore_record(restore: &mut SnapshotBuilder, record: Record) -> Result<(), StorageFormatError> {
     match record {
+        Record::Cluster(cluster) if cluster.format_level > FORMAT_LEVEL => {
+            return Err(StorageFormatError::Format { found: cluster.format_level });
+        }
         Record::Cluster(cluster) => restore.cluster(cluster.try_into()?),
         Record::Node(node) => restore.node(node.try_into()?),
         Record::RemovedNode(f) => restore.removed(identity(&f.id, "id")?, Timestamp(f.until)),
