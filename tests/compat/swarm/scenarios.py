@@ -72,7 +72,8 @@ def failures(stack: Stack) -> None:
     stack.wait_for_update("pauses", "paused")
     stack.observe("break", progress)
 
-    stack.deploy()
+    # Shoal's CLI refuses a deploy that lacks a variable of the one before it.
+    stack.deploy(VERSION="")
     stack.wait_for_tasks(running=2, ended=4)
     stack.wait_for_update("pauses", "completed")
     stack.observe("repair", progress)
