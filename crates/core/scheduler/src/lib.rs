@@ -196,5 +196,6 @@ fn place_group(
     if group.service.spec.follows_volumes() || volumes::has_anchored_task(view, group) {
         return volumes::place(view, group, nodes, filters, allowed, taken, pairs);
     }
-    place::spread(view, group, nodes, filters, allowed, taken, pairs)
+    let free = volumes::without_reserved(view, group, nodes, allowed);
+    place::spread(view, group, nodes, filters, free.as_ref().unwrap_or(allowed), taken, pairs)
 }

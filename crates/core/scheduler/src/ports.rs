@@ -49,7 +49,7 @@ impl HostPorts {
 type UsedPorts = BTreeMap<(PortProtocol, u16), BTreeMap<usize, Vec<String>>>;
 
 /// The ports with a fixed number. A dynamic port is always available.
-fn fixed(ports: &[PortSpec]) -> impl Iterator<Item = &PortSpec> {
+pub(crate) fn fixed(ports: &[PortSpec]) -> impl Iterator<Item = &PortSpec> {
     ports.iter().filter(|port| port.published != 0)
 }
 

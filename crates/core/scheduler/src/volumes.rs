@@ -10,7 +10,7 @@ use types::{Mount, NodeId, Service, Slot, Task, TaskId, Volume, VolumePhase};
 
 use crate::filter::{AllowedNodes, FilterCache, FilterMisses};
 use crate::nodes::NodeTable;
-use crate::{ScarceResources, TaskGroup, place};
+use crate::{ScarceResources, TaskGroup, fit, place, ports};
 
 enum VolumePlacement {
     /// On any node but these, where one of the task's volumes can't be created.
@@ -44,7 +44,10 @@ pub(crate) fn place(
     let mut unplaced = Vec::new();
     for task in tasks {
         let narrowed = match place_of(view, group, task, pairs) {
-            VolumePlacement::AnywhereExcept(taken) => without(nodes, allowed, &taken),
+            VolumePlacement::AnywhereExcept(taken) => {
+                let free = without_reserved(view, group, nodes, allowed);
+                without(nodes, free.as_ref().unwrap_or(allowed), &taken).or(free)
+            }
             VolumePlacement::Primary(primary, data) => {
                 Some(only(view, nodes, allowed, primary, &data))
             }
@@ -74,6 +77,29 @@ pub(crate) fn has_anchored_task(view: &Snapshot, group: &TaskGroup<'_>) -> bool 
     let mut tasks = group.tasks.iter().filter_map(|id| view.task(*id));
     !group.revision.spec.container.mounts.is_empty()
         && tasks.any(|task| view.anchor_of(task).is_some())
+}
+
+/// If a node fits only one replica, it is reserved for the one whose data it has. For example,
+/// `db.2` doesn't take the host port that `db.1` frees for an update. Returns `None` if that
+/// excludes no allowed node.
+pub(crate) fn without_reserved(
+    view: &Snapshot,
+    group: &TaskGroup<'_>,
+    nodes: &NodeTable<'_>,
+    allowed: &AllowedNodes,
+) -> Option<AllowedNodes> {
+    let spec = &group.revision.spec;
+    let has_port = ports::fixed(&group.revision.host_ports).next().is_some();
+    let fits_one = has_port || fit::is_full(group.revision, 1);
+    if !fits_one || spec.container.mounts.is_empty() || spec.is_pre_deploy() {
+        return None;
+    }
+
+    let reserved = view.anchors_of(group.service).filter_map(|it| nodes.index_of(it.node));
+    let mut free = allowed.without(&Vec::from_iter(BTreeSet::from_iter(reserved)))?;
+    let misses = if has_port { &mut free.misses.host_ports } else { &mut free.misses.max_replicas };
+    *misses += allowed.count - free.count;
+    Some(free)
 }
 
 /// Keeps the further replicas of a service that has its own data off the nodes where that name is

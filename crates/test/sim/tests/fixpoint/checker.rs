@@ -152,6 +152,8 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     for seed in [940_668, 941_450, 960_156, 960_920, 961_334, 970_623] {
         play_in_every_world(&mut search, seed);
     }
+    // Another replica wants the host port on the node that has the first one's directory.
+    play_in_every_world(&mut search, 980_003);
     conclude(search);
 }
 
