@@ -99,12 +99,15 @@ impl<'a> Draft<'a> {
         let mut newest_first = history.versions.iter().rev();
         if let Some(current) = newest_first.next().filter(|it| it.cause != VersionCause::Update)
             && let Some(restored) = newest_first.find(|it| !change.replaces(it))
-            && delivery.failed_versions.contains(&restored.number)
             && current.number != change.before.number
         {
-            delivery.failed_versions.insert(current.number);
+            let has_failed = delivery.failed_versions.contains(&restored.number);
+            delivery.failed_versions.extend(has_failed.then_some(current.number));
             // The next fallback would be the version that it has interrupted.
-            delivery.unproven_versions.extend(change.old.baseline().map(|_| change.before.number));
+            if has_failed || delivery.unproven_versions.contains(&restored.number) {
+                let interrupted = change.old.baseline().map(|_| change.before.number);
+                delivery.unproven_versions.extend(interrupted);
+            }
         }
 
         for versions in [&mut delivery.failed_versions, &mut delivery.unproven_versions] {

@@ -154,6 +154,8 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     }
     // Another replica wants the host port on the node that has the first one's directory.
     play_in_every_world(&mut search, 980_003);
+    // A rollback interrupts an update, and returns to a version that was interrupted too.
+    play_in_every_world(&mut search, 991_261);
     conclude(search);
 }
 
