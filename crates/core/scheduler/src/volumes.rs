@@ -41,13 +41,13 @@ pub(crate) fn place(
     let mut tasks = Vec::from_iter(group.tasks.iter().filter_map(|id| view.task(*id)));
     tasks.sort_by_cached_key(|task| view.anchor_of(task).is_none());
 
+    let free = without_reserved(view, group, nodes, allowed);
+    let free = free.as_ref().unwrap_or(allowed);
+
     let mut unplaced = Vec::new();
     for task in tasks {
         let narrowed = match place_of(view, group, task, pairs) {
-            VolumePlacement::AnywhereExcept(taken) => {
-                let free = without_reserved(view, group, nodes, allowed);
-                without(nodes, free.as_ref().unwrap_or(allowed), &taken).or(free)
-            }
+            VolumePlacement::AnywhereExcept(taken) => without(nodes, free, &taken),
             VolumePlacement::Primary(primary, data) => {
                 Some(only(view, nodes, allowed, primary, &data))
             }
@@ -58,7 +58,7 @@ pub(crate) fn place(
             }
         };
         let item = TaskGroup { tasks: &[task.id], ..*group };
-        let allowed = narrowed.as_ref().unwrap_or(allowed);
+        let allowed = narrowed.as_ref().unwrap_or(free);
         let missed = place::spread(
             view,
             &item,
