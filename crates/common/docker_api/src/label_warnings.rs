@@ -59,11 +59,7 @@ pub fn check_new_labels(spec: &ServiceSpec, stored: Option<&ServiceSpec>) -> Res
     for (object, labels) in all_labels(spec) {
         for (key, value) in labels.iter().filter(|(key, _)| has_prefix(key)) {
             let problem = match labels::find(key) {
-                None => format!(
-                    "unknown label {:?}: did you mean {}?",
-                    shortened(key),
-                    nearest_name(key)
-                ),
+                None => misspelled(key),
                 Some(label) if label.is_reserved() || label.objects.contains(&object) => continue,
                 // One file may serve both `compose up` and `stack deploy`.
                 Some(label)
@@ -153,25 +149,19 @@ fn misplaced(object: LabelObject, label: &Label) -> String {
 }
 
 fn unknown(key: &str) -> Option<String> {
-    has_prefix(key).then(|| {
-        let nearest = nearest_name(key);
-        format!("ignoring the unknown label {:?}: did you mean {nearest}?", shortened(key))
-    })
+    has_prefix(key).then(|| format!("ignoring the {}", misspelled(key)))
 }
 
 fn has_prefix(key: &str) -> bool {
     key.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
 }
 
-fn shortened(key: &str) -> String {
-    key.chars().take(KEY_CHARS_MAX).collect()
-}
-
-fn nearest_name(key: &str) -> String {
-    let lower = shortened(key).to_ascii_lowercase();
+fn misspelled(key: &str) -> String {
+    let key: String = key.chars().take(KEY_CHARS_MAX).collect();
+    let lower = key.to_ascii_lowercase();
     let names = labels::all().map(Label::shown_name);
-    let nearest = names.min_by_key(|name| strsim::osa_distance(&lower, name));
-    nearest.map(|name| name.to_string()).unwrap_or_default()
+    let nearest = names.min_by_key(|name| strsim::osa_distance(&lower, name)).unwrap_or_default();
+    format!("unknown label {key:?}: did you mean {nearest}?")
 }
 
 #[cfg(test)]
