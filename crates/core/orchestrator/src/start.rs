@@ -65,6 +65,13 @@ pub(crate) fn start_blocker<'a>(
     decision: &ServiceDecision<'a>,
     candidate: Candidate<'a, '_>,
 ) -> Option<Wait<'a>> {
+    let command = candidate.task.filter(|task| decision.view.is_pre_deploy(task));
+    let own_wait = || fence_wait(decision, candidate).or_else(|| return_wait(decision, candidate));
+    // A restart delay stores no reason, so no other service's change would update one during it.
+    if let Some(delay) = delay_wait(decision, candidate).filter(|_| command.is_none()) {
+        return own_wait().or(Some(delay));
+    }
+
     let other_writer = single_writer::other_services_wait(decision, candidate);
     if matches!(other_writer, Some(Wait::Holder { .. })) {
         return other_writer;
@@ -74,14 +81,12 @@ pub(crate) fn start_blocker<'a>(
         Some(wait) if wait.end(view, now) == WaitEnd::ByUser => return Some(wait),
         other => other_writer.or(other),
     };
-    if let Some(command) = candidate.task.filter(|task| decision.view.is_pre_deploy(task)) {
+    if let Some(command) = command {
         let must_wait = || hold::command::awaits_replicas(decision, command);
         return other_writer.or_else(|| must_wait().then_some(Wait::Replicas));
     }
 
-    fence_wait(decision, candidate)
-        .or_else(|| return_wait(decision, candidate))
-        .or_else(|| delay_wait(decision, candidate))
+    own_wait()
         .or_else(|| preparation_wait(decision, candidate))
         .or(other_writer)
         .or_else(|| single_writer::own_tasks_wait(decision, candidate))

@@ -16,8 +16,7 @@ pub(crate) fn find(view: &Snapshot, now: Timestamp) -> impl Iterator<Item = Prob
 
 fn tied_service(view: &Snapshot, record: &SlotData) -> Option<Problem> {
     let service = view.service_by_name(&record.service)?;
-    let anchor =
-        view.first_anchor(service).filter(|it| matches!(it.data, Data::Directory { .. }))?;
+    let anchor = view.anchors_of(service).find(|it| matches!(it.data, Data::Directory { .. }))?;
     let revision = view.revision(service.id, service.revision)?;
     view.nodes().find(|node| node.id != anchor.node && revision.allows(node))?;
 

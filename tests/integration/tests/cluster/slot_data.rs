@@ -206,4 +206,5 @@ fn each_replica_keeps_the_host_directory_that_is_named_after_its_slot() {
     }
     run(manager, &format!("service accept-data -q --node h1 pg {prefix}2"));
     assert_eq!(running(manager, "pg", "Node"), "h2\nh1");
+    await_text(manager, "explain pg", "pg-2 keeps a replica on node h1");
 }

@@ -88,8 +88,10 @@ impl ClusterRequest {
         let set_aside = set_aside.filter(|line| !lines.contains(line) && !covered.has_text(line));
         lines.extend(set_aside);
         lines.extend(self.explain_volumes(|volume| volume.services.contains(&service.id)));
-        lines.extend(self.view.first_anchor(service).map(|anchor| {
-            format!("its {} keeps it on node {}", anchor.data, self.view.node_name(anchor.node))
+        let kept = if service.spec.has_data_named_after_slots() { "a replica" } else { "it" };
+        lines.extend(self.view.anchors_of(service).map(|anchor| {
+            let node = self.view.node_name(anchor.node);
+            format!("its {} keeps {kept} on node {node}", anchor.data)
         }));
         lines.extend(self.explain_csi_service(service));
         let apart =

@@ -14,13 +14,15 @@ use interfaces::runtime::{ContainerBackend, DirectoryUse, RuntimeError, StepCaus
 use types::slot_data::{Binding, Data, DirectoryId};
 use types::{Mount, TaskStatus};
 
-use super::TaskLoop;
+use super::{TaskLoop, is_wanted};
 
 /// The pause between two searches doubles from the first of these to the second.
 const PAUSE_MIN: Millis = Millis(200);
 const PAUSE_MAX: Millis = Millis::from_secs(5);
 /// Searches of a large directory take at most this fraction of the time.
 const PAUSE_PER_SEARCH: u64 = 50;
+/// Long enough for the managers to elect a new leader.
+const MOVE_WAIT_MAX: Millis = Millis::from_secs(30);
 
 /// The search for a task's first write to each of its host directories.
 #[derive(Default)]
@@ -57,6 +59,26 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             return Err(wrong_directory(&self.identity.service_name, &path, problem));
         }
         Ok(())
+    }
+
+    /// Returns `true` once the managers have withdrawn a task whose slot has data on another node.
+    ///
+    /// A task may be placed just before its predecessor's first write is reported. The managers
+    /// then replace it, and its failure here would pause the update for no fault of that version.
+    pub(super) async fn is_moved_to_data(&self) -> bool {
+        let is_elsewhere =
+            |it: &Binding| it.data.fixed_node().is_some_and(|node| node != self.identity.node);
+        if !self.bind_rules.borrow().bindings.iter().any(is_elsewhere) {
+            return false;
+        }
+
+        let mut wanted = self.wanted.clone();
+        let until = Millis(self.node.clock.monotonic().0 + MOVE_WAIT_MAX.0);
+        tokio::select! {
+            biased;
+            withdrawn = wanted.wait_for(|wanted| !is_wanted(*wanted)) => withdrawn.is_ok(),
+            () = self.node.clock.sleep_until(until) => false,
+        }
     }
 
     /// Reports the directories that the slot takes as they are, such as a restored one.
