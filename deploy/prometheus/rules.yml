@@ -222,6 +222,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The stack {{ $labels.object }} is not in sync with its Git repository"
+      - alert: ShoalDeployFailed
+        expr: max by (job, object) (shoal_problem{kind="deploy-failed"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The deploy of stack {{ $labels.object }} has stopped or was rolled back"
       - alert: ShoalUnknownTasks
         expr: max by (job, object) (shoal_problem{kind="unknown-tasks"}) > 0
         for: 30s

@@ -14,7 +14,7 @@ const changeResponses = (problem) => {
   window.fetch = async (path, options) => {
     if (path.includes('/explain/')) return Response.json({ Lines: ['the old line'] });
     const response = await fetch(path, options);
-    if (path.endsWith('/overview')) return Response.json({ ...await response.json(), Problems: [problem] });
+    if (path.endsWith('/overview')) return Response.json({ ...await response.json(), Problems: [problem], Stacks: { notes: 'unhealthy' } });
     return path.endsWith('/source') ? Response.json({ ...await response.json(), HasInputs: undefined }) : response;
   };
 };

@@ -29,6 +29,7 @@ const AWAITS_UPGRADE_HEADER: &str = "shoal-awaits-upgrade";
 /// The routes that name the nodes which such a leader waits for, and that give up on them.
 const PROBLEMS_PATH: &str = "/shoal/problems";
 const REPLACE_TASKS_PATH: &str = "/shoal/replace-tasks";
+const STACK_STATUS_PATH: &str = "/shoal/stacks/{}/status";
 /// The routes that make a single change, so that a rejected request has had no effect.
 const REPEATABLE_ROOTS: [&str; 6] =
     ["/services", "/secrets", "/configs", "/nodes", "/networks/create", "/swarm/update"];
@@ -66,7 +67,7 @@ pub(crate) async fn handle_locally(
         false => (cluster.snapshot(), Freshness::CURRENT),
     };
     let mut cluster_request = cluster.request(view, caller_of(request.extensions()));
-    cluster_request.deploy = deploy_of(&request)?;
+    cluster_request.deploy = deploy_of(request.headers())?;
     cluster_request.docker_deploy = crate::docker_deploy::start_of(request.headers());
     let none = || Fault::new(ErrorCode::NotFound, "page not found");
     let handler = found.route.leader.as_ref().ok_or_else(none)?;
@@ -102,6 +103,14 @@ async fn read(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Bod
             {
                 return handle_locally(cluster, found, again).await;
             }
+            // It lacks this route too.
+            Some(ForwardOutcome::Answered(response))
+                if found.route.pattern == STACK_STATUS_PATH
+                    && response.status() == StatusCode::NOT_FOUND
+                    && !cluster.snapshot().supports(types::Feature::Releases) =>
+            {
+                return handle_locally(cluster, found, again).await;
+            }
             Some(ForwardOutcome::Answered(response)) => return Ok(response),
             Some(ForwardOutcome::Unreachable | ForwardOutcome::Lost) => {
                 request = clone_request(&again);
@@ -112,8 +121,8 @@ async fn read(cluster: &ClusterApi, found: &RouteMatch<'_>, request: Request<Bod
     handle_locally(cluster, found, request).await
 }
 
-fn deploy_of(request: &Request<Body>) -> Result<String, Fault> {
-    let Some(value) = request.headers().get(DEPLOY_HEADER) else { return Ok(String::new()) };
+pub(crate) fn deploy_of(headers: &http::HeaderMap) -> Result<String, Fault> {
+    let Some(value) = headers.get(DEPLOY_HEADER) else { return Ok(String::new()) };
     let id = value.to_str().ok().filter(|id| id.len() <= DEPLOY_ID_BYTES_MAX);
     let invalid = || Fault::invalid(DEPLOY_HEADER, "must be at most 64 ASCII characters");
     id.map(str::to_owned).ok_or_else(invalid)

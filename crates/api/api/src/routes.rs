@@ -20,6 +20,7 @@ use node::{archive, builds, stats, top};
 use node::{container_fs, disk_usage, events, images, membership, networks, system, volumes};
 use types::Permission::{Admin, Deploy, Open, View};
 
+use crate::deploy;
 use crate::router::RouteScope::{Both, Container, Here, Leader, Node, Read, Write};
 use crate::router::RouteTable;
 
@@ -230,6 +231,9 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/shoal/stacks/{}/source", Read, Deploy, cluster::stacks::source)
         .on(GET, "/shoal/stacks/{}/specs", Read, Deploy, cluster::stacks::specs)
         .on(POST, "/shoal/stacks/{}/check", Leader, View, cluster::stacks::check)
+        .on(GET, "/shoal/stacks/{}/status", Read, View, cluster::stack_health::status)
+        .on(POST, "/shoal/stacks/{}/deploy", Here, Deploy, (deploy::receive, deploy::carry_out))
+        .on(POST, "/shoal/stacks/{}/outcome", Write, Deploy, deploy::outcome)
         .on(POST, "/shoal/stacks/{}/begin", Write, Deploy, cluster::stacks::begin)
         .on(POST, "/shoal/stacks/{}/finish", Write, Deploy, cluster::stacks::finish)
         .on(DELETE, "/shoal/stacks/{}", Write, Deploy, cluster::stacks::remove)

@@ -313,7 +313,8 @@ mod tests {
         deploy DELETE /shoal/stacks/{}
         view GET /shoal/stacks/{}/follow /shoal/stacks/{}/history
         deploy GET /shoal/stacks/{}/inputs /shoal/stacks/{}/rollback
-        deploy POST /shoal/stacks/{}/restore
+        deploy POST /shoal/stacks/{}/restore /shoal/stacks/{}/deploy /shoal/stacks/{}/outcome
+        view GET /shoal/stacks/{}/status
         deploy POST /shoal/stacks/{}/sync /shoal/stacks/{}/unfollow
         deploy PUT /containers/{}/archive
         deploy POST /containers/{}/exec /exec/{}/start /exec/{}/resize

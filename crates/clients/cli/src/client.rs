@@ -274,14 +274,8 @@ impl Daemon {
         }
     }
 
-    /// Makes the following changes one deploy, which gives each service at most one new version.
-    pub(crate) fn begin_deploy(&mut self) {
-        let id = format!("{}-{}", crate::commands::now().0, std::process::id());
-        self.continue_deploy(&id);
-    }
-
     /// Makes the following changes part of the deploy with this ID.
-    pub(crate) fn continue_deploy(&mut self, id: &str) {
+    pub(crate) fn set_deploy(&mut self, id: &str) {
         self.deploy = HeaderValue::try_from(id).ok();
     }
 

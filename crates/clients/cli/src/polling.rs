@@ -41,9 +41,29 @@ impl Poller {
     where
         T: DeserializeOwned + Default,
     {
+        self.repeat(async || daemon.get(path).await).await
+    }
+
+    /// Like [`Self::get`], for a request that may safely be carried out twice.
+    pub(crate) async fn post<T>(
+        self,
+        daemon: &mut Daemon,
+        path: &str,
+        body: &impl serde::Serialize,
+    ) -> Result<T, CliError>
+    where
+        T: DeserializeOwned + Default,
+    {
+        self.repeat(async || daemon.post(path, body).await).await
+    }
+
+    async fn repeat<T>(
+        self,
+        mut request: impl AsyncFnMut() -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
         let first = Instant::now();
         loop {
-            match daemon.get(path).await {
+            match request().await {
                 Err(CliError {
                     code: Some(ErrorCode::Unavailable | ErrorCode::NoQuorum), ..
                 }) if first.elapsed() < ELECTION_MAX && self.exceeded().is_none() => {}

@@ -22,7 +22,7 @@ const NO_SERVICES = 'This stack has no services.';
 
 /** @type {(cluster: Cluster, stack: StackRow) => Child} */
 const servicesTab = (cluster, stack) => [
-  stack.isImpaired && explanation(cluster, 'stack', stack),
+  stack.health === 'unhealthy' && explanation(cluster, 'stack', stack),
   stack.Git && gitPanel(stack.Name, stack.Git),
   panel('Services', command(['stack', 'services', stack.Name]),
     serviceTable(stack.services, loadUsage().value, NO_SERVICES)),

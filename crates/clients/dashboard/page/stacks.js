@@ -16,28 +16,19 @@ export const loadRecords = () => load('/shoal/stacks');
 export function findStacks(cluster, records = []) {
   const members = Map.groupBy(cluster.Services, ({ Stack }) => Stack);
   const known = new Map(records.map((record) => [record.Name, record]));
-  const troubled = cluster.Problems.filter(({ ObjectType }) => ObjectType === 'stack');
+  const health = new Map(Object.entries(cluster.Stacks ?? {}));
   const names = [...new Set([...members.keys(), ...known.keys()])].filter(Boolean);
 
   return names.map((Name) => {
     const services = members.get(Name) ?? [];
-    const isImpaired = troubled.some((problem) => problem.Object === Name)
-      || services.some(({ HasProblem, Reasons }) => HasProblem || Reasons.length);
-    return { ...known.get(Name), ID: Name, Name, services, isImpaired };
+    return { ...known.get(Name), ID: Name, Name, services, health: health.get(Name) ?? 'unknown' };
   }).sort(byName);
 }
 
 /** @param {StackRow} stack */
-export function stackState({ services, isImpaired }) {
-  /** @param {Service} service */
-  const isUpdating = ({ Update, Phase }) => Phase || /^(updating|rollback_started)$/.test(Update);
-  /** @param {Service} service */
-  const isStarting = ({ Completed, Running, Desired }) => Completed === null && Running < Desired;
-
-  if (isImpaired) return tag('impaired', 'warn');
-  if (services.some(isUpdating)) return tag('updating', 'warn');
-  if (services.some(isStarting)) return tag('starting', 'warn');
-  return services.some(({ Running }) => Running) ? tag('running') : tag('no tasks', 'idle');
+export function stackState({ health }) {
+  if (health === 'healthy') return tag(health);
+  return tag(health, health === 'unknown' ? 'idle' : 'warn');
 }
 
 /** @param {StackRow} stack */

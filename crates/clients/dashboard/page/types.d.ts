@@ -1,6 +1,6 @@
 // The daemon's answers, as api/src/routes/cluster/overview.rs and node_queries.rs write them.
 
-interface Cluster { Now: number; Problems: Problem[]; Services: Service[]; Nodes: ClusterNode[]; Networks: Network[]; Files: DataFile[] }
+interface Cluster { Now: number; Problems: Problem[]; Services: Service[]; Nodes: ClusterNode[]; Networks: Network[]; Files: DataFile[]; Stacks?: Record<string, string> }
 interface Problem { Kind: string; ObjectType: string; Object: string; ObjectID: string; Message: string; Hint: string; Cause: string; Diagnosis?: Diagnosis }
 interface Diagnosis { Cause: string; Evidence: string[]; NextStep: { Text: string; Command: string[] } }
 interface Explanation { Lines: string[]; Diagnoses?: (Diagnosis & { Object: string })[]; Details?: string[] }
@@ -82,7 +82,7 @@ interface Column<T> { head: string; cell: (row: T) => Child; class?: string }
 interface Run { output: string; code: number | null; isUnknown?: boolean }
 interface Inputs { input?: string; files?: { name: string; content: string }[]; variables?: Record<string, string>; keep?: { stack: string } }
 /** A stack that Docker's CLI deployed has no record. */
-interface StackRow extends Partial<Stack> { ID: string; Name: string; services: Service[]; isImpaired: boolean }
+interface StackRow extends Partial<Stack> { ID: string; Name: string; services: Service[]; health: string }
 interface Session { token: string; title: string; prefix: string; name: string; role: string; stacks: string[] | null }
 type Texts = Map<string, string>;
 /** The editable parts of an object. `spec` is set if a change of status alone also raises the version. */

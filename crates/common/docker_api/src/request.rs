@@ -111,7 +111,7 @@ impl ApiRequest {
     /// It is of another type, too large, too slow or no JSON.
     pub async fn document(&mut self) -> Result<Value, Fault> {
         let kind = self.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_vec());
-        let bytes = self.bytes().await?;
+        let bytes = self.bytes(DOCUMENT_BYTES_MAX).await?;
         let kind = kind.unwrap_or_default();
         let essence = kind.split(|byte| *byte == b';').next().unwrap_or_default();
         if !bytes.is_empty() && !essence.trim_ascii().eq_ignore_ascii_case(b"application/json") {
@@ -123,7 +123,11 @@ impl ApiRequest {
         Ok(parse_document(&bytes)?)
     }
 
-    async fn bytes(&mut self) -> Result<Bytes, Fault> {
+    /// Reads the whole body.
+    ///
+    /// # Errors
+    /// It has more than `max` bytes, or is too slow.
+    pub async fn bytes(&mut self, max: usize) -> Result<Bytes, Fault> {
         let body = std::mem::take(self.request.body_mut());
         let mut chunks = Watched::new(body.into_data_stream(), DOCUMENT_TIMEOUT);
         let wrong = |message: String| Fault::new(ErrorCode::Invalid, message);
@@ -133,8 +137,7 @@ impl ApiRequest {
         let mut bytes = BytesMut::new();
         while let Some(chunk) = chunks.try_next().await.map_err(late)? {
             bytes.extend_from_slice(&chunk.map_err(broken)?);
-            if bytes.len() > DOCUMENT_BYTES_MAX {
-                let max = DOCUMENT_BYTES_MAX;
+            if bytes.len() > max {
                 return Err(wrong(format!(
                     "the request body is too large: the limit is {max} bytes"
                 )));

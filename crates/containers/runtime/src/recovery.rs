@@ -46,7 +46,8 @@ pub(crate) fn recover_phase(
     if let Some(ended) = read_exit(record, dir, run_dir) {
         return ended;
     }
-    if record.boot_id != boot_id {
+    // A container can't start without the run directory that it was created with.
+    if record.boot_id != boot_id || !run_dir.exists() {
         return Phase::Lost;
     }
     let lock = run_dir.join(files::LOCK);

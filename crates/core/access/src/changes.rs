@@ -96,11 +96,13 @@ impl<'a> Deployer<'a> {
 
     fn check(&self, change: &Change) -> Checked {
         match change {
-            Change::CreateService { spec, .. } => {
+            Change::CreateService { spec, .. } | Change::RestoreService { expect: 0, spec, .. } => {
                 self.check_new("service", &spec.name, &spec.labels)?;
                 self.check_spec(None, spec)
             }
-            Change::UpdateService { id, spec, .. } => self.check_update(*id, spec),
+            Change::UpdateService { id, spec, .. } | Change::RestoreService { id, spec, .. } => {
+                self.check_update(*id, spec)
+            }
             Change::RollBack { id, forget: false, .. } => {
                 self.check_rollback(*id, RollbackTarget::Previous)
             }
@@ -147,14 +149,14 @@ impl<'a> Deployer<'a> {
 
             Change::SetRecord(record) => match &**record {
                 Record::Stack(stack) if covers(self.stacks, &stack.name) => Ok(()),
+                Record::DeployRun(run) if covers(self.stacks, &run.stack) => Ok(()),
                 Record::Certificate(certificate) => self.check_renewal(&certificate.name),
                 _ => Err("cannot make this change".to_owned()),
             },
-            Change::RemoveRecord((RecordKind::Stack | RecordKind::GitFollow, name))
-                if covers(self.stacks, name) =>
-            {
-                Ok(())
-            }
+            Change::RemoveRecord((
+                RecordKind::Stack | RecordKind::GitFollow | RecordKind::DeployRun,
+                name,
+            )) if covers(self.stacks, name) => Ok(()),
             _ => Err("cannot make this change".to_owned()),
         }
     }

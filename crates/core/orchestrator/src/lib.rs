@@ -21,6 +21,7 @@ mod paused;
 mod preparation;
 mod reap;
 mod reason;
+pub mod release;
 mod remote_holders;
 mod respread;
 mod restart;

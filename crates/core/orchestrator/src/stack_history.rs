@@ -1,5 +1,6 @@
 //! Starts the entries of a stack's history, and works out what each one changed and whether it
-//! worked. Both follow from the histories of the stack's services.
+//! worked. Apart from a success that the leader has stored, both follow from the histories of the
+//! stack's services.
 
 use std::sync::Arc;
 
@@ -8,10 +9,13 @@ use rollout::Wait;
 use state::Snapshot;
 use types::delivery::ProgressState;
 use types::stack::{
-    ALL_SOURCES_BYTES_MAX, DeployEntry, DeployResult, DeployedService, SOURCE_BYTES_MAX,
-    ServiceMark, StackDeploy, StackRecord,
+    ALL_SOURCES_BYTES_MAX, DeployEntry, DeployResult, DeployState, DeployedService,
+    SOURCE_BYTES_MAX, ServiceMark, StackDeploy, StackRecord,
 };
-use types::{Service, ServiceId, ServiceVersion, VersionCause, describe_version_changes};
+use types::{
+    FileRevisions, Service, ServiceId, ServiceSpec, ServiceVersion, VersionCause,
+    describe_version_changes,
+};
 
 use crate::{StackRollbackPlan, StackRollbackStep};
 
@@ -33,6 +37,9 @@ pub fn updated(view: &Snapshot, stored: &StackRecord, now: Timestamp) -> StackRe
         Some(entry) => DeployEntry::clone(entry),
         None => DeployEntry { number, ..entry_of_older_release(view, &stored.name, current) },
     };
+    // The leader stores a success in the deploy's own record, which the next deploy replaces.
+    let run = view.deploy_run(&stored.name).filter(|_| entry.release.is_some());
+    entry.has_succeeded |= run.is_some_and(|run| run.outcome.state == DeployState::Succeeded);
     entry.has_failed |= has_failed(view, current, &entry, now);
     current.entry = Some(Arc::new(entry));
     record
@@ -73,6 +80,9 @@ pub fn result(
     entry: &DeployEntry,
     now: Timestamp,
 ) -> DeployResult {
+    if entry.has_succeeded {
+        return DeployResult::Succeeded;
+    }
     if has_failed(view, deploy, entry, now) {
         return DeployResult::Failed;
     }
@@ -127,11 +137,9 @@ pub fn describe_step(
 ) -> Vec<String> {
     let mut changes = Vec::new();
     if before.version != after.version {
-        let history = view.service(id).map(|service| view.history(service)).unwrap_or_default();
-        if let Some((old, new)) =
-            history.version(before.version).zip(history.version(after.version))
-        {
-            changes = describe_versions(old, new);
+        let [old, new] = [before, after].map(|mark| view.version_of(id, mark.version));
+        if let Some((old, new)) = old.zip(new) {
+            changes = describe_versions((&old.spec, &old.files), (&new.spec, &new.files));
         }
         if changes.is_empty() {
             changes.push("updated".to_owned());
@@ -185,7 +193,8 @@ fn has_failed(view: &Snapshot, deploy: &StackDeploy, entry: &DeployEntry, now: T
     let is_gone = |(id, _): (ServiceId, ServiceMark)| view.service(id).is_none();
     let has_stayed_failed =
         entry.has_failed && (!deploy.is_finished || entry.outcome().any(is_gone));
-    has_stayed_failed || judged_versions(view, deploy, entry).any(has_failed)
+    !entry.has_succeeded
+        && (has_stayed_failed || judged_versions(view, deploy, entry).any(has_failed))
 }
 
 /// The versions that decide a deploy's result. Until it has succeeded, that includes those which it
@@ -204,9 +213,14 @@ fn judged_versions<'a>(
     })
 }
 
-fn describe_versions(old: &ServiceVersion, new: &ServiceVersion) -> Vec<String> {
-    let mut changes = describe_version_changes((&old.spec, &old.files), (&new.spec, &new.files));
-    let [from, to] = [old, new].map(|version| version.spec.task.container.image.as_str());
+/// Describes the changes between two versions, without the values of variables.
+#[must_use]
+pub fn describe_versions(
+    old: (&ServiceSpec, &FileRevisions),
+    new: (&ServiceSpec, &FileRevisions),
+) -> Vec<String> {
+    let mut changes = describe_version_changes(old, new);
+    let [from, to] = [old, new].map(|(spec, _)| spec.task.container.image.as_str());
     if from != to {
         // The image comes first. Its digest only matters if the tag is the same.
         let has_same_tag = from.split('@').next() == to.split('@').next();

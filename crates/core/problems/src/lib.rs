@@ -42,7 +42,7 @@ use types::{
 
 pub use diagnosis::{Finding, Topic, diagnose};
 pub use notify::ProblemTimeline;
-pub use stacks::{expiry_obstacle, runs_pre_deploy};
+pub use stacks::{expiry_obstacle, running_work, runs_pre_deploy};
 
 /// A message that has waited this long is a problem of its own.
 const DELIVERY_PATIENCE: Millis = Millis::from_secs(60);
@@ -86,6 +86,7 @@ pub enum ProblemKind {
     TokenExpiring,
     ExpiryOverdue,
     SyncFailed,
+    DeployFailed,
     UnknownTasks,
     ImportUnfinished,
     MaintenanceUnfinished,
@@ -93,7 +94,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 41] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::ReplacementDelayed,
@@ -130,6 +131,7 @@ impl ProblemKind {
         Self::TokenExpiring,
         Self::ExpiryOverdue,
         Self::SyncFailed,
+        Self::DeployFailed,
         Self::UnknownTasks,
         Self::ImportUnfinished,
         Self::MaintenanceUnfinished,
@@ -176,6 +178,7 @@ impl ProblemKind {
             Self::TokenExpiring => "token-expiring",
             Self::ExpiryOverdue => "expiry-overdue",
             Self::SyncFailed => "sync-failed",
+            Self::DeployFailed => "deploy-failed",
             Self::UnknownTasks => "unknown-tasks",
             Self::ImportUnfinished => "import-unfinished",
             Self::MaintenanceUnfinished => "maintenance-unfinished",
@@ -336,6 +339,7 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     add("stack-problems", &|found| {
         found.extend(view.stacks().filter_map(|stack| stacks::overdue(view, stack, now)));
         found.extend(view.git_follows().filter_map(|it| stacks::sync_failure(view, it, now)));
+        found.extend(view.deploy_runs().filter_map(|it| stacks::deploy_failure(view, it, now)));
     });
     add("import-problems", &|found| imports::add(view, found));
     add("maintenance-problems", &|found| found.extend(maintenance::find(view, now)));

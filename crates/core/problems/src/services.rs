@@ -13,7 +13,7 @@ use crate::{LiveFacts, Problem, ProblemKind, Subject};
 /// A rolling update always lacks the tasks that it is replacing. Each gets this long to start.
 const REPLACEMENT_ALLOWANCE: Millis = Millis::from_secs(60);
 /// The service works again after a rollback, so it stops being a problem eventually.
-const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
+pub(crate) const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
 /// The problems that mean that the service has too few tasks. They are one alert.
 pub(crate) const AVAILABILITY: &str = "availability";
 

@@ -1,4 +1,5 @@
-//! Reports stacks that still exist although they have expired, or that can't follow Git.
+//! Reports stacks that still exist although they have expired, that can't follow Git, or whose
+//! deploy the leader has rolled back.
 
 use std::collections::BTreeSet;
 
@@ -6,9 +7,10 @@ use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::delivery::HoldPhase;
 use types::git_follow::GitFollow;
-use types::stack::StackRecord;
+use types::stack::{DeployOutcome, DeployRun, DeployState, StackRecord};
 use types::{Service, Task, TaskState, labels};
 
+use crate::services::{ROLLBACK_NOTICE, is_recently_rolled_back};
 use crate::{Problem, ProblemKind, Subject};
 
 /// Longer than a new leader's grace period plus a normal removal.
@@ -26,6 +28,47 @@ pub fn runs_pre_deploy(view: &Snapshot, service: &Service) -> bool {
     };
     service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy)
         || view.tasks_of_service(service.id).any(|task| is_running(task))
+}
+
+/// Says what a deploy would cut off if it replaced or removed the service now.
+#[must_use]
+pub fn running_work(view: &Snapshot, service: &Service) -> Option<&'static str> {
+    if !service.spec.mode.is_job() {
+        return runs_pre_deploy(view, service).then_some("its pre-deploy command is running");
+    }
+    let mut tasks = view.tasks_of_service(service.id);
+    tasks.any(|it| view.phase(it).is_running()).then_some("the job is running")
+}
+
+/// A rollback is reported for a day or until the next change, unless a service reports it. A stack that it has left on two
+/// releases is reported until the next deploy or rollback.
+pub(crate) fn deploy_failure(view: &Snapshot, run: &DeployRun, now: Timestamp) -> Option<Problem> {
+    let stack = &run.stack;
+    let DeployOutcome { state, service, cause, notes, .. } = &run.outcome;
+    let is_reported =
+        || view.service_by_name(service).is_some_and(|it| is_recently_rolled_back(view, it, now));
+    let is_changed = || view.members_of_stack(stack).any(|it| it.meta.spec_version > run.version);
+    let is_news = || now.since(run.started) < ROLLBACK_NOTICE && !is_reported() && !is_changed();
+    let (message, hint) = match state {
+        DeployState::Stopped => (
+            format!(
+                "the deploy of stack {stack} has stopped after service {service} failed: {}",
+                notes.join("; ")
+            ),
+            format!(
+                "deploy a fixed release, or run `shoal stack rollback {stack}` if the earlier one \
+                 can still use the data"
+            ),
+        ),
+        DeployState::RolledBack if is_news() => (
+            format!("the deploy of stack {stack} was rolled back: {cause}"),
+            format!(
+                "deploy a fixed release, or accept the rollback with `shoal stack rollback {stack}`"
+            ),
+        ),
+        _ => return None,
+    };
+    Some(Problem::new(ProblemKind::DeployFailed, Subject::named("stack", stack), message, hint))
 }
 
 /// Returns the reason why the removal of an expired stack must not begin yet.

@@ -1,6 +1,6 @@
 //! Adds the rollouts' transitions to a change set, before the leader proposes it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Timestamp;
 use state::{ApplyError, Change, ChangeSet, EntryStamp, Snapshot, StateEvent, Transition};
@@ -35,8 +35,17 @@ pub fn decide(
     }
 
     let stamp = EntryStamp { index: view.index() + 1, time: now.max(view.time()) };
-    let mut planner = Planner { view: view.clone(), stamp, deploy, changes: Vec::new() };
+    let rewritten = change_set.changes.iter().filter_map(rewritten_service).collect();
+    let mut planner = Planner {
+        view: view.clone(),
+        stamp,
+        deploy,
+        changes: Vec::new(),
+        rewritten,
+        changed: BTreeMap::new(),
+    };
     change_set.changes.into_iter().try_for_each(|change| planner.add(change))?;
+    planner.add_transitions()?;
 
     let has_transitions = planner.changes.iter().any(|it| matches!(it, Change::SetRollout(_)));
     let change_set = ChangeSet { author: change_set.author, changes: planner.changes };
@@ -70,7 +79,16 @@ fn cause_of(change: &Change) -> Option<VersionCause> {
             Some(VersionCause::Update)
         }
         Change::RollBack { forget: true, .. } => Some(VersionCause::AutomaticRollback),
-        Change::RollBack { .. } | Change::RestoreVersion { .. } => Some(VersionCause::Rollback),
+        Change::RollBack { .. } | Change::RestoreVersion { .. } | Change::RestoreService { .. } => {
+            Some(VersionCause::Rollback)
+        }
+        _ => None,
+    }
+}
+
+fn rewritten_service(change: &Change) -> Option<ServiceId> {
+    match change {
+        Change::UpdateService { id, .. } | Change::RestoreService { id, .. } => Some(*id),
         _ => None,
     }
 }
@@ -81,6 +99,18 @@ struct Planner<'a> {
     stamp: EntryStamp,
     deploy: &'a str,
     changes: Vec<Change>,
+    /// The services that get a new spec anywhere in the change set.
+    rewritten: BTreeSet<ServiceId>,
+    /// The services that still need their transition.
+    changed: BTreeMap<ServiceId, ChangedService>,
+}
+
+struct ChangedService {
+    /// The state before its first change.
+    before: Snapshot,
+    cause: VersionCause,
+    /// The position of its last change.
+    position: usize,
 }
 
 impl Planner<'_> {
@@ -99,7 +129,20 @@ impl Planner<'_> {
             StateEvent::Service(id) => Some(id),
             _ => None,
         };
-        for id in events.into_iter().filter_map(service).collect::<BTreeSet<_>>() {
+        let position = self.changes.len();
+        for id in events.into_iter().filter_map(service) {
+            let before = self.changed.remove(&id).map_or_else(|| before.clone(), |it| it.before);
+            self.changed.insert(id, ChangedService { before, cause, position });
+        }
+        Ok(())
+    }
+
+    /// Each service gets one transition, in the order of the changes. For example, a deploy changes
+    /// a config and then its service, and the state in between is never rolled out.
+    fn add_transitions(&mut self) -> Result<(), ApplyError> {
+        let mut changed = Vec::from_iter(std::mem::take(&mut self.changed));
+        changed.sort_by_key(|(_, service)| service.position);
+        for (id, ChangedService { before, cause, .. }) in changed {
             if let Some(transition) = self.follow_change(&before, id, cause)? {
                 self.push(Change::SetRollout(Box::new(transition)))?;
             }
@@ -202,7 +245,11 @@ impl Planner<'_> {
         let detail = format!("{} was {action} before it finished", service.spec.name);
         let verdict = Verdict { detail, ..Verdict::new(HoldCause::DependencyFailed) };
         let held = view.services_in(state::ServiceClass::Held);
-        for other in held.filter(|it| is_waiting(it) && !is_same_deploy(it)) {
+        // An update that this change set replaces has nothing left to wait for.
+        let is_replaced =
+            |it: &Service| self.rewritten.contains(&it.id) || self.changed.contains_key(&it.id);
+        let failed = held.filter(|it| is_waiting(it) && !is_same_deploy(it) && !is_replaced(it));
+        for other in Vec::from_iter(failed) {
             let transition =
                 self.draft(other.id, |_| true)?.handle(Event::Fail(verdict.clone()))?;
             self.push(Change::SetRollout(Box::new(transition)))?;
@@ -220,6 +267,10 @@ fn interruption<'a>(view: &'a Snapshot, change: &Change) -> Option<(&'a Service,
             let service = view.service(*id)?;
             let action = stops_work(&service.spec, spec).or_else(|| scales_down(service, spec))?;
             return Some((service, action));
+        }
+        Change::RestoreService { id, spec, .. } => {
+            let service = view.service(*id)?;
+            return Some((service, stops_work(&service.spec, spec)?));
         }
         Change::RollBack { id, .. } => (id, state::RollbackTarget::Previous),
         Change::RestoreVersion { id, number, .. } => (id, state::RollbackTarget::Version(*number)),

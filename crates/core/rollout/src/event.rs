@@ -94,11 +94,8 @@ impl SpecChange<'_> {
 }
 
 /// `true` if the tasks of `version` suit this spec and these files, apart from a restart.
-pub(crate) fn has_tasks_of(
-    spec: &ServiceSpec,
-    files: &FileRevisions,
-    version: &ServiceVersion,
-) -> bool {
+#[must_use]
+pub fn has_tasks_of(spec: &ServiceSpec, files: &FileRevisions, version: &ServiceVersion) -> bool {
     let task = TaskSpec { force_update: spec.task.force_update, ..version.spec.task.clone() };
     version.files == *files
         && task.satisfies(&spec.task)

@@ -9,24 +9,12 @@ use base::Timestamp;
 use state::Snapshot;
 use types::delivery::{HoldCause, ProgressState};
 use types::git_follow::GitFollow;
+use types::stack::DeployState;
 use types::{Service, ServiceVersion, VersionCause};
 
 use crate::event::has_tasks_of;
 use crate::progress::is_switch_pending;
 use crate::{Progress, Wait, progress};
-
-/// Names the services that anyone else has changed or rolled back since the deploy began. A leader
-/// that continues the deploy must leave them alone.
-#[must_use]
-pub fn overridden(view: &Snapshot, follow: &GitFollow) -> Vec<String> {
-    let is_overridden = |service: &&Arc<Service>| {
-        let history = view.history(service);
-        let mut since = history.versions.iter().filter(|it| it.created > follow.deploy.started);
-        since.any(|version| version.deploy != follow.deploy.id)
-    };
-    let services = view.services_of_stack(&follow.name).filter(|it| !it.spec.is_one_off());
-    services.filter(is_overridden).map(|service| service.spec.name.clone()).collect()
-}
 
 /// Says why the deployed commit is no longer serving, although its deploy has succeeded.
 #[must_use]
@@ -84,8 +72,12 @@ pub fn pending_steps(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> Vec
     };
     let mut steps = Vec::from_iter(services(view, follow).filter(is_updating).filter_map(step));
 
+    let run = view.deploy_run(&follow.name).filter(|run| run.outcome.state.is_open());
+    let held = run.filter(|run| run.outcome.state == DeployState::Held);
+    steps.extend(held.into_iter().flat_map(|run| run.outcome.notes.clone()));
     if services(view, follow).any(|service| is_updating(&service)) {
-        let names = unpruned(view, follow).map(|service| &service.spec.name);
+        let unpruned = run.into_iter().flat_map(|run| &run.pruned_last);
+        let names = unpruned.filter_map(|id| view.service(*id)).map(|service| &service.spec.name);
         steps.extend(
             names.map(|name| format!("service {name} is pruned once all updates have succeeded")),
         );
@@ -93,58 +85,10 @@ pub fn pending_steps(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> Vec
     steps
 }
 
-/// `true` if all services of a deploy run as it has left them, so it could now be completed.
-#[must_use]
-pub fn has_recovered(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> bool {
-    let is_done = |service: &Arc<Service>| {
-        let state = verdict(view, service, now).state;
-        matches!(state, ProgressState::Done | ProgressState::AwaitingPromotion)
-    };
-    let is_deployed = |service: &Arc<Service>| {
-        view.history(service).current().is_some_and(|it| it.deploy == follow.deploy.id)
-    };
-    is_untouched(view, follow)
-        && services(view, follow).any(is_deployed)
-        && services(view, follow).all(is_done)
-}
-
-/// `true` if a deploy has kept services for the sake of held updates, which have now succeeded.
-#[must_use]
-pub fn is_prune_due(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> bool {
-    let is_done = |service: &Arc<Service>| {
-        service.hold().is_none() && verdict(view, service, now).state == ProgressState::Done
-    };
-    unpruned(view, follow).next().is_some()
-        && is_untouched(view, follow)
-        && services(view, follow).all(is_done)
-}
-
 /// `true` if a version has taken all traffic, but a deploy would still discard it as unproven.
 #[must_use]
 pub fn has_unconfirmed_switch(view: &Snapshot, stack: &str, now: Timestamp) -> bool {
     view.services_of_stack(stack).any(|service| is_switch_pending(service, now))
-}
-
-/// Scaling or removing a service adds no version, but may be how a user has ended its failure.
-fn is_untouched(view: &Snapshot, follow: &GitFollow) -> bool {
-    let is_same = follow.services.iter().all(|(name, synced)| {
-        view.service_by_name(name).is_some_and(|it| it.meta.spec_version == synced.spec_version)
-    });
-    is_same && overridden(view, follow).is_empty()
-}
-
-/// The services that the last deploy was to remove, but that still exist.
-fn unpruned<'a>(
-    view: &'a Snapshot,
-    follow: &'a GitFollow,
-) -> impl Iterator<Item = &'a Arc<Service>> {
-    let has_ended = follow.settings.prunes && !follow.deploy.is_running;
-    view.services_of_stack(&follow.name).filter(move |service| {
-        has_ended
-            && service.meta.created < follow.deploy.started
-            && !service.spec.is_one_off()
-            && !follow.services.contains_key(&service.spec.name)
-    })
 }
 
 fn verdict(view: &Snapshot, service: &Service, now: Timestamp) -> Progress {

@@ -5,6 +5,7 @@
 //! waiting commands, `status`, `explain`, Git and the dashboard show.
 
 mod decide;
+mod deploys;
 mod draft;
 mod event;
 pub mod git;
@@ -18,11 +19,13 @@ mod versions;
 mod writers;
 
 pub use decide::{Decided, decide};
+pub use deploys::{DeployPatience, DeployVerdict, deploy_wait, judge_deploy};
+pub use event::has_tasks_of;
 pub use outcome::{SlotOutcome, SlotRules};
 pub use progress::{
     Progress, ProgressCause, Wait, hold_failure, progress, progress_by_census, superseding_warning,
 };
-pub use restrictions::{check_restrictions_stay, rollback_warning};
+pub use restrictions::{check_restrictions_stay, keep_restrictions, rollback_warning};
 pub use slots::{SlotView, slots_of};
 pub use tasks::{
     STABLE_RUN, crash_loops, exit_deadline, is_crash_looping, is_periodic, is_up_to_date,

@@ -1,8 +1,8 @@
 //! Keeps a rollback or a deploy from opening a service to clients that have been shut out.
 //!
 //! Labels and published ports take effect at once, whichever tasks are running. An automatic
-//! rollback therefore keeps those that aren't part of the failure, and a user's rollback warns. A
-//! deploy can't lift one by accident either.
+//! rollback therefore keeps those that aren't part of the failure, a stack's rollback keeps all
+//! restrictions, and `service rollback` warns. A deploy can't lift one by accident either.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -83,6 +83,29 @@ pub fn rollback_warning(service: &Service, target: &ServiceSpec) -> Option<Strin
     })
 }
 
+/// Gives `restored` every restriction of `current`, unless its own is certainly stricter, and
+/// returns their labels. For example, a password that the newest release has added stays.
+pub fn keep_restrictions(restored: &mut ServiceSpec, current: &ServiceSpec) -> Vec<String> {
+    let mut spec = with_restrictions(restored, current);
+    for key in changed_restrictions(&spec, current) {
+        let value = &current.labels[&key];
+        let own = spec.labels.get(&key);
+        let is_covered = match key.as_str() {
+            HTTP_ALLOW => own.is_some_and(|own| is_within(own, value)),
+            HTTP_MAINTENANCE => types::parse_switch(value) == Some(false),
+            // The router's list already has the middlewares that restrict.
+            key => key.to_ascii_lowercase().ends_with(".middlewares"),
+        };
+        if !is_covered {
+            spec.labels.insert(key, value.clone());
+        }
+    }
+
+    let kept = changed_restrictions(restored, &spec);
+    *restored = spec;
+    kept
+}
+
 /// A deploy lifts a restriction only if its files had it before, or turn it off by name. For
 /// example, a password that was added with `service update` survives the pipeline's next run.
 ///
@@ -131,7 +154,9 @@ fn is_from_files(history: &ServiceHistory, key: &str) -> bool {
     });
     let has_label = |version: &Arc<ServiceVersion>| version.spec.labels.contains_key(key);
     deployed.next().is_some_and(|last| {
-        has_label(last) && (last.cause != VersionCause::Rollback || deployed.any(has_label))
+        // A rollback keeps restrictions that no file has had.
+        let mut earlier = deployed.filter(|it| it.cause != VersionCause::Rollback);
+        has_label(last) && (last.cause != VersionCause::Rollback || earlier.any(has_label))
     })
 }
 
@@ -293,6 +318,29 @@ mod tests {
         spec.labels.insert(types::web::HTTP.into(), "a.test".into());
         spec.labels.insert("traefik.http.routers.a.rule".into(), "Host(`a.test`)".into());
         spec
+    }
+
+    #[test]
+    fn a_stack_s_rollback_lifts_no_restriction() {
+        let wide = "shoal.http-allow=10.0.0.0/8";
+        let narrow = "shoal.http-allow=10.1.0.0/16";
+        let other = "shoal.http-allow=192.168.0.0/16";
+        let [old_login, new_login] = ["shoal.http-auth=old", "shoal.http-auth=new"];
+        let [old_users, new_users] =
+            ["x", "y"].map(|it| format!("ROUTER.middlewares=l MW.l.basicauth.users={it}"));
+        for (old, current, expected) in [
+            ("", wide, wide),
+            (wide, narrow, narrow),
+            (narrow, wide, narrow),
+            (narrow, other, other),
+            (wide, "", wide),
+            (old_login, new_login, new_login),
+            (&old_users, &new_users, &new_users),
+        ] {
+            let mut restored = spec(old);
+            keep_restrictions(&mut restored, &spec(current));
+            assert_eq!(restored.labels, spec(expected).labels, "from {current} to {old}");
+        }
     }
 
     #[test]

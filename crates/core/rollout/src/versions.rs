@@ -83,12 +83,13 @@ fn is_starting_first_version(view: &Snapshot, service: &Service) -> bool {
         && !tasks.any(|it| has_worked(it))
 }
 
-/// `true` if the service's stack was rolled back after its last update began. That restores the
-/// stack's files, and leaves a service alone that has already been rolled back automatically.
+/// `true` if a user has rolled the service's stack back since its last update began. That leaves a
+/// service alone that has already been rolled back automatically.
 #[must_use]
 pub fn was_stack_rolled_back(view: &Snapshot, service: &Service) -> bool {
-    let record = service.spec.stack().and_then(|name| view.stack(name));
-    let entry = record.and_then(|it| it.current.as_ref()?.entry.as_ref());
+    // A user's rollback deletes the record of the failed deploy, but the leader's keeps it.
+    let stack = service.spec.stack().filter(|name| view.deploy_run(name).is_none());
+    let entry = stack.and_then(|name| view.stack(name)?.current.as_ref()?.entry.as_ref());
     let rollback = entry.filter(|it| it.restored.is_some());
     rollback.zip(service.update.as_ref()).is_some_and(|(it, update)| it.created >= update.started)
 }

@@ -9,6 +9,7 @@ pub(crate) mod conflicts;
 mod connection;
 pub(crate) mod encryption;
 mod hold_steps;
+mod inherited_data;
 pub(crate) mod network;
 mod plugins;
 mod recovery;

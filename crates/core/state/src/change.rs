@@ -106,6 +106,15 @@ pub enum Change {
         number: u64,
         status: UpdateStatus,
     },
+    /// Gives a service the spec and the files of one of its stack's earlier releases. With an
+    /// `expect` of 0, it creates the service again. From level 8 on.
+    RestoreService {
+        id: ServiceId,
+        expect: u64,
+        spec: Arc<ServiceSpec>,
+        files: types::FileRevisions,
+        status: UpdateStatus,
+    },
     /// Stores a rollout decision. It follows the change that has caused it, if any. From level 6
     /// on.
     SetRollout(Box<Transition>),
@@ -321,6 +330,7 @@ impl ChangeAuthor {
             | Change::UpdateService { .. }
             | Change::RemoveService(_)
             | Change::RestoreVersion { .. }
+            | Change::RestoreService { .. }
             | Change::CreateNetwork { .. }
             | Change::RemoveNetwork(_)
             | Change::CreateSecretOrConfig { .. }

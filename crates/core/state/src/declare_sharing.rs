@@ -127,7 +127,8 @@ impl Snapshot {
 }
 
 /// A rollback keeps the peers that the service has named since, because they may not name it.
-pub(crate) fn with_present_peers(
+#[must_use]
+pub fn with_present_peers(
     mut restored: Arc<ServiceSpec>,
     current: &ServiceSpec,
 ) -> Arc<ServiceSpec> {

@@ -105,6 +105,15 @@ impl Snapshot {
         Arc::new(ServiceHistory { versions, ..ServiceHistory::default() })
     }
 
+    /// A version of a service, which may have been removed if its stack's history still has it.
+    #[must_use]
+    pub fn version_of(&self, id: ServiceId, number: u64) -> Option<Arc<ServiceVersion>> {
+        match self.service(id) {
+            Some(service) => self.history(service).version(number).cloned(),
+            None => self.history.services.get(&id)?.version(number).cloned(),
+        }
+    }
+
     /// The stored histories, for snapshots.
     pub fn histories(&self) -> impl Iterator<Item = (ServiceId, &Arc<ServiceHistory>)> {
         self.history.services.iter().map(|(id, history)| (*id, history))
@@ -142,7 +151,8 @@ impl Snapshot {
     /// `true` if a service was rolled back to an old content of this secret or config.
     #[must_use]
     pub fn has_user_of_old_content(&self, object: &SecretOrConfig) -> bool {
-        let mut current = self.history.services.values().filter_map(|history| history.current());
+        let histories = self.histories().filter(|(id, _)| self.service(*id).is_some());
+        let mut current = histories.filter_map(|(_, history)| history.current());
         current.any(|version| {
             version.files.get(&object.id).is_some_and(|revision| *revision != object.revision())
                 && !self.treats_as_one_off(&version.spec)

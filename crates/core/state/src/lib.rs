@@ -65,6 +65,7 @@ pub use census::{Census, TaskClass};
 pub use change::{Change, ChangeAuthor, ChangeSet, Proposal};
 pub use csi::{CsiObstacle, CsiPlacement};
 pub use decide::{Decider, DecisionContext, DecisionNote, Plan};
+pub use declare_sharing::with_present_peers;
 pub use definitions::Definitions;
 pub use error::ApplyError;
 pub use event::StateEvent;

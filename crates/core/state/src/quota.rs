@@ -35,6 +35,7 @@ impl Snapshot {
             | Change::UpdateService { id, .. }
             | Change::RollBack { id, .. }
             | Change::RestoreVersion { id, .. }
+            | Change::RestoreService { id, .. }
             | Change::RunJob(id)) = change
             else {
                 continue;

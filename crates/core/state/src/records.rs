@@ -119,6 +119,7 @@ impl Snapshot {
             Record::GitFollow(follow) => return self.set_git_follow(index, follow, events),
             Record::CsiVolume(volume) => return self.set_csi_volume(volume, events),
             Record::Stack(stack) => return self.set_stack(index, stack, events),
+            Record::DeployRun(run) => return self.set_deploy_run(index, run, events),
             Record::SlotData(record) => {
                 self.store_slot_data(record.clone(), events);
                 return Ok(());
@@ -150,6 +151,10 @@ impl Snapshot {
         if let Some(Record::CsiVolume(volume)) = removed.as_deref() {
             events.extend(volume.nodes().into_iter().map(StateEvent::Node));
             events.push(StateEvent::Volume(None));
+        }
+        if let Some(Record::Stack(stack)) = removed.as_deref() {
+            self.records.remove(&(RecordKind::DeployRun, stack.name.clone()));
+            self.forget_removed_services(stack.known_services());
         }
         events.extend(removed.map(|_| StateEvent::Records));
     }

@@ -166,10 +166,10 @@ impl Snapshot {
         })
     }
 
-    /// The volume with this name that the service's first slot is bound to.
+    /// The volume with this name that one of the service's slots is bound to.
     #[must_use]
     pub fn bound_volume(&self, service: &Service, name: &str) -> Option<&Arc<Volume>> {
-        let bindings = self.slot_data(&service.spec.name, 1)?.all();
+        let bindings = self.slot_records_of(&service.spec.name).flat_map(SlotData::all);
         bindings.filter(|it| it.data.name() == name).find_map(|it| self.volume_of(&it.data))
     }
 

@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use types::stack::{RECORDS_MAX, ServiceMark, StackExpiry, StackRecord};
-use types::{ErrorCode, Fault, Record, RecordKind, Service, ServiceMode, VersionCause, labels};
+use types::replay::Gate;
+use types::stack::{DeployRun, RECORDS_MAX, ServiceMark, StackExpiry, StackRecord};
+use types::{
+    ErrorCode, Fault, Record, RecordKind, Service, ServiceId, ServiceMode, VersionCause, labels,
+};
 
 use crate::apply::{ChangeOrigin, check_version};
 use crate::{ApplyError, Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, StateEvent};
@@ -14,6 +17,12 @@ impl Change {
     #[must_use]
     pub fn set_stack(record: StackRecord) -> Self {
         Self::SetRecord(Arc::new(Record::Stack(Box::new(record))))
+    }
+
+    /// Stores a new deploy, or an edit of the stored one if that still has the same version.
+    #[must_use]
+    pub fn set_deploy_run(run: DeployRun) -> Self {
+        Self::SetRecord(Arc::new(Record::DeployRun(Box::new(run))))
     }
 }
 
@@ -29,6 +38,58 @@ impl Snapshot {
     pub fn stack(&self, name: &str) -> Option<&StackRecord> {
         let Record::Stack(stack) = self.record(RecordKind::Stack, name)? else { return None };
         Some(stack.as_ref())
+    }
+
+    /// The latest deploy of each stack, if the leader has carried that out.
+    pub fn deploy_runs(&self) -> impl Iterator<Item = &DeployRun> {
+        self.records_of(RecordKind::DeployRun).filter_map(|record| self.as_latest_run(record))
+    }
+
+    #[must_use]
+    pub fn deploy_run(&self, stack: &str) -> Option<&DeployRun> {
+        self.as_latest_run(self.record(RecordKind::DeployRun, stack)?)
+    }
+
+    fn as_latest_run<'a>(&self, record: &'a Record) -> Option<&'a DeployRun> {
+        let Record::DeployRun(run) = record else { return None };
+        run.is_latest_of(self.stack(&run.stack)?).then_some(run)
+    }
+
+    pub(crate) fn set_deploy_run(
+        &mut self,
+        index: u64,
+        run: &DeployRun,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let mut new = DeployRun { version: index, ..run.clone() };
+        match self.record(RecordKind::DeployRun, &run.stack) {
+            _ if run.version == 0 => new.committed = index,
+            Some(Record::DeployRun(old)) if old.version == run.version => {}
+            _ => {
+                let what = format!("the deploy of stack {}", run.stack);
+                return Err(ApplyError::OutOfDate { what });
+            }
+        }
+
+        let record = Record::DeployRun(Box::new(new));
+        self.records.insert(record.key(), Arc::new(record));
+        events.push(StateEvent::Records);
+        Ok(())
+    }
+
+    /// `true` if a rollback of its stack could bring the service back after its removal.
+    pub(crate) fn is_in_stack_history(&self, service: &Service) -> bool {
+        let record = service.spec.stack().and_then(|name| self.stack(name));
+        self.follows(Gate::RemovedVersions) && record.is_some_and(|it| it.knows_service(service.id))
+    }
+
+    /// Deletes the versions of those services that no longer exist.
+    pub(crate) fn forget_removed_services(&mut self, ids: impl IntoIterator<Item = ServiceId>) {
+        for id in ids {
+            if self.service(id).is_none() {
+                self.remove_history(id);
+            }
+        }
     }
 
     /// A restore pauses every expiry, since it may have been cancelled after the backup was made.
@@ -63,6 +124,8 @@ impl Snapshot {
             return Err(ApplyError::Full { what: "stacks", max: RECORDS_MAX });
         }
 
+        let known = self.stack(&stack.name).map(StackRecord::known_services).unwrap_or_default();
+        self.forget_removed_services(&known - &stack.known_services());
         self.store_stack(StackRecord { version: index, ..stack.clone() }, events);
         Ok(())
     }
@@ -189,7 +252,9 @@ impl Snapshot {
 /// The stack whose services a change may have given other versions, even with the same specs.
 fn touched_stack(old: &Snapshot, new: &Snapshot, change: &Change) -> Option<String> {
     let name = match change {
-        Change::RestoreVersion { id, .. } => new.service(*id)?.spec.stack(),
+        Change::RestoreVersion { id, .. } | Change::RestoreService { id, .. } => {
+            new.service(*id)?.spec.stack()
+        }
         _ => changed_stack(old, new, change),
     };
     name.map(str::to_owned)
@@ -202,6 +267,7 @@ fn changed_stack<'a>(old: &'a Snapshot, new: &'a Snapshot, change: &'a Change) -
         | Change::UpdateService { id, .. }
         | Change::RollBack { id, .. }
         | Change::RestoreVersion { id, .. }
+        | Change::RestoreService { id, .. }
         | Change::RemoveService(id) => {
             let before = old.service(*id).map(|service| &service.spec);
             let after = new.service(*id).map(|service| &service.spec);

@@ -26,7 +26,9 @@ pub use record::{
     ImageSource, ImportRecord, ImportedImage, ImportedObject, ImportedService, ImportedVolume,
     NodePair, ObjectKind,
 };
-pub use updates::{check_rollback, keep_import_settings, start_if_scaled_again};
+pub use updates::{
+    check_rollback, is_stopped_by_import, keep_import_settings, start_if_scaled_again,
+};
 
 /// Where the command and the nodes reach Docker.
 pub const DOCKER_SOCKET: &str = "/var/run/docker.sock";

@@ -46,6 +46,12 @@ pub fn keep_import_settings(
     Ok(())
 }
 
+/// `true` if a stop may be an import's: the service is being imported, or had completed in Swarm.
+#[must_use]
+pub fn is_stopped_by_import(spec: &ServiceSpec) -> bool {
+    spec.labels.contains_key(IMPORT) || spec.labels.contains_key(COMPLETED)
+}
+
 /// Starts a service that had completed in Swarm, if the update would have run it again there.
 /// Outside schedulers such as swarm-cronjob do that with a forced update.
 fn start_next_run(old: &ServiceSpec, new: &mut ServiceSpec) -> bool {

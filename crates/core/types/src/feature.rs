@@ -22,6 +22,9 @@ pub enum Feature {
     VolumeTransfers,
     /// The managers record periodic runs, and the versions that no task has tried yet.
     RunOutcomes,
+    /// The leader commits a deploy as a whole and stores its result, and a rollback restores a
+    /// whole release.
+    Releases,
 }
 
 impl Feature {
@@ -34,7 +37,8 @@ impl Feature {
             | Self::DataSharing
             | Self::SlotData
             | Self::VolumeTransfers
-            | Self::RunOutcomes => level >= 8,
+            | Self::RunOutcomes
+            | Self::Releases => level >= 8,
         }
     }
 }

@@ -23,6 +23,8 @@ pub const LIST_ENTRIES_MAX: usize = 4_096;
 pub const TEXT_BYTES_MAX: usize = 128 * 1024;
 /// Bytes of a whole service spec: small enough for one log entry.
 pub const SPEC_BYTES_MAX: usize = 1024 * 1024;
+/// The plan of one `stack deploy` as JSON, with its new secrets and configs.
+pub const DEPLOY_PLAN_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Smallest CPU limit: a thousandth of a core, as Docker's.
 pub const CPU_NANOS_MIN: u64 = 1_000_000;
 /// Smallest limit of a container's own layer: a file system counts in blocks.

@@ -8,7 +8,7 @@ use base::Timestamp;
 use crate::csi::CsiVolume;
 use crate::git_follow::GitFollow;
 use crate::slot_data::SlotData;
-use crate::stack::{RemovedStack, StackQuota, StackRecord};
+use crate::stack::{DeployRun, RemovedStack, StackQuota, StackRecord};
 use crate::{AccessRole, RedactedString, ServiceId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +23,7 @@ pub enum Record {
     CsiVolume(Box<CsiVolume>),
     RemovedStack(RemovedStack),
     SlotData(SlotData),
+    DeployRun(Box<DeployRun>),
 }
 
 /// The numbers are stored.
@@ -38,10 +39,11 @@ pub enum RecordKind {
     CsiVolume = 8,
     RemovedStack = 9,
     SlotData = 10,
+    DeployRun = 11,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -52,6 +54,7 @@ impl RecordKind {
         Self::CsiVolume,
         Self::RemovedStack,
         Self::SlotData,
+        Self::DeployRun,
     ];
 }
 
@@ -70,6 +73,7 @@ impl Record {
             Self::Stack(stack) => (RecordKind::Stack, stack.name.clone()),
             Self::CsiVolume(volume) => (RecordKind::CsiVolume, volume.id.to_string()),
             Self::RemovedStack(stack) => (RecordKind::RemovedStack, stack.name.clone()),
+            Self::DeployRun(run) => (RecordKind::DeployRun, run.stack.clone()),
             Self::SlotData(it) => (RecordKind::SlotData, SlotData::key_of(&it.service, it.slot)),
         }
     }

@@ -103,6 +103,8 @@ gates! {
         CrashCounts,
         /// What a live task or an unfinished update needs can't be removed.
         NeededObjects,
+        /// A removed service keeps its versions while its stack's history has it.
+        RemovedVersions,
     }
 }
 

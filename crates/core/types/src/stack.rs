@@ -2,6 +2,7 @@
 //! deployed from, its history, and when it expires.
 
 mod history;
+mod run;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,8 +11,9 @@ use base::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::history::{
-    DeployEntry, DeployResult, DeployedService, HISTORY_ENTRIES_MAX, ServiceMark,
+    DeployEntry, DeployResult, DeployedService, HISTORY_ENTRIES_MAX, Release, ServiceMark,
 };
+pub use self::run::{DeployOutcome, DeployRun, DeployState};
 use crate::{NodeId, RedactedString};
 
 pub const RECORDS_MAX: usize = 10_000;
@@ -47,7 +49,7 @@ pub struct StackDeploy {
     pub source: Arc<StackSource>,
     /// `None` if they were too large, or if an older release has made the deploy.
     pub inputs: Option<Arc<StackInputs>>,
-    /// The client has reported success.
+    /// It has succeeded, or was accepted with `--detach`.
     pub is_finished: bool,
     /// `None` if an older release has stored the deploy.
     pub entry: Option<Arc<DeployEntry>>,
@@ -149,6 +151,11 @@ impl StackRecord {
     /// The deploys whose files `stack config` can print, the latest first.
     pub fn deploys(&self) -> impl Iterator<Item = &StackDeploy> {
         [&self.pending, &self.current, &self.previous].into_iter().flatten()
+    }
+
+    /// The deploys of the history, and the pending one.
+    pub fn all_deploys(&self) -> impl Iterator<Item = &StackDeploy> {
+        self.deploys().chain(&self.earlier)
     }
 
     #[must_use]

@@ -17,7 +17,9 @@ pub fn check_withdrawn_middlewares(view: &Snapshot, change: &Change) -> Result<(
     let (id, target) = match change {
         Change::UpdateCluster { spec, .. } => return check_settings(view, spec),
         Change::RemoveService(id) => return check(view, *id, None),
-        Change::UpdateService { id, spec, .. } => return check(view, *id, Some(spec)),
+        Change::UpdateService { id, spec, .. } | Change::RestoreService { id, spec, .. } => {
+            return check(view, *id, Some(spec));
+        }
         Change::RollBack { id, forget: false, .. } => (*id, RollbackTarget::Previous),
         Change::RollBack { id, forget: true, .. } => (*id, RollbackTarget::BeforeFailure),
         Change::RestoreVersion { id, number, .. } => (*id, RollbackTarget::Version(*number)),

@@ -133,6 +133,7 @@ async fn run_leader_work(node: Arc<Node>) {
                 csi_controller::run(cluster.clone(), node.runtime.options().plugins.clone()),
                 cluster.remove_abandoned_commands(),
                 cluster.remove_expired_stacks(),
+                cluster.conclude_deploys(),
                 cluster.follow_load(),
                 cluster.follow_tags(node.runtime.images().registry()),
             );

@@ -399,7 +399,7 @@ fn a_broken_commit_prunes_nothing_and_does_not_delay_its_fix() {
 }
 
 #[test]
-fn a_rollback_reports_pruned_services_and_an_old_secret_is_drift() {
+fn a_rollback_restores_pruned_services_and_an_old_secret_is_drift() {
     if !testkit::is_long_run() {
         return testkit::skip(SKIPPED);
     }
@@ -413,8 +413,8 @@ fn a_rollback_reports_pruned_services_and_an_old_secret_is_drift() {
     wait_for_state(host, "synced", &site.push(&text));
     assert_eq!(status(host)["Drift"], json!({}));
 
-    assert!(host.attempt("stack rollback -d shop").unwrap().err.contains("aren't restored"));
-    assert_eq!(status(host)["Drift"], json!({ "shop_web": "changed" }));
+    assert!(host.attempt("stack rollback -d shop").unwrap().err.contains("Created again"));
+    assert_eq!(status(host)["Drift"], json!({ "shop_extra": "added", "shop_web": "changed" }));
 }
 
 #[test]

@@ -102,6 +102,7 @@ mod slow_links;
 mod slow_manager;
 mod ssh;
 mod stack_history;
+mod stack_releases;
 mod standalone;
 mod standalone_networks;
 mod store_repair;

@@ -101,8 +101,11 @@ fn a_deploy_neither_ignores_a_restriction_nor_lifts_one_that_its_files_never_had
 fn a_rollback_skips_all_of_a_release_that_has_failed() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);
-    let release =
-        |web: &str, worker: &str| json!({ "web": service(web), "worker": service(worker) });
+    let release = |web: &str, worker: &str| {
+        let mut services = json!({ "web": service(web), "worker": service(worker) });
+        services["web"]["deploy"]["update_config"]["failure_action"] = json!("pause");
+        services
+    };
     deploy(&lab, &release("81", "81")).ok().unwrap();
     deploy(&lab, &release("none", "82")).failure().unwrap();
     let state = "service inspect -f {{.UpdateStatus.State}} shop_worker";

@@ -80,7 +80,7 @@ fn a_drained_unhealthy_or_removed_task_exits_before_the_next_one_starts_elsewher
 }
 
 #[test]
-fn if_the_service_that_gave_up_a_share_rolls_back_only_the_new_one_runs() {
+fn a_service_that_gave_up_a_share_only_returns_to_it_once_the_new_writer_has_gone() {
     let (lab, share) = lab_with_share();
     let manager = lab.host(1);
     let service = |node: &str, shell: &str, mounts: &str| {
@@ -103,14 +103,23 @@ fn if_the_service_that_gave_up_a_share_rolls_back_only_the_new_one_runs() {
     deploy(format!("db: {}", service("h1", "/bin/bash", mount))).ok().unwrap();
     await_writer(&share, 1);
 
+    let idle = service("h1", "/bin/bash", "");
+    deploy(format!("db: {idle}, pg: {}", service("h2", "/bin/bash", mount))).ok().unwrap();
+    await_writer(&share, 2);
+    let refused = manager.attempt("service rollback -d shop_db").unwrap();
+    assert!(refused.code != 0 && refused.err.contains("shop_pg"), "{refused:?}");
+
+    manager.run("stack rollback shop").unwrap();
+    await_writer(&share, 3);
+
+    // The stack follows the rollback of `db`, which removes `pg` whether or not it has started.
     let broken = service("h1", "/bin/false", "");
     let moved = deploy(format!("db: {broken}, pg: {}", service("h2", "/bin/bash", mount)));
-    assert!(moved.code != 0 && moved.err.contains("held by task shop_pg.1"), "{moved:?}");
-    await_writer(&share, 2);
-    assert!(manager.attempt("status").unwrap().out.contains("held by task shop_pg.1"));
-
-    manager.run("service rm shop_pg").unwrap();
-    await_writer(&share, 3);
+    assert!(moved.code != 0 && moved.err.contains("shop_pg was removed"), "{moved:?}");
+    let text = fs::read_to_string(share.join("writers")).unwrap();
+    let mut turns = Vec::from_iter(text.lines());
+    turns.dedup();
+    assert_eq!(turns.len(), std::collections::BTreeSet::from_iter(&turns).len(), "{turns:?}");
 }
 
 /// Deploys one service that writes to the share from this node, in place of any other.

@@ -49,8 +49,8 @@ fn a_rollback_does_what_its_preview_showed_and_only_once() {
     assert_eq!(history(host), deploys);
 
     let preview = host.attempt("stack rollback --to 1 --dry-run shop").unwrap();
-    assert!(preview.err.contains("shop_extra was created after deploy 1"), "{}", preview.err);
-    assert!(preview.out.starts_with("~ service shop_web\n    environment (PORT)\n"));
+    let changes = "~ service shop_extra\n    removed, and its data stays\n~ service shop_web\n    environment (PORT)\n";
+    assert!(preview.out.starts_with(changes), "{preview:?}");
     assert_runs(host, "none");
 
     // Two people respond to the same failure.
@@ -68,7 +68,10 @@ fn a_rollback_does_what_its_preview_showed_and_only_once() {
     host.start().unwrap();
     lab.settle().unwrap();
     let after = history(host);
-    assert_eq!(after[0], "4 succeeded rollback to 1 (shop_web: environment (PORT))");
+    assert_eq!(
+        after[0],
+        "4 succeeded rollback to 1 (shop_extra: removed; shop_web: environment (PORT))"
+    );
     assert_eq!(after[1..], deploys);
     host.run("stack rollback -d --to 3 --force shop").unwrap();
     assert_runs(host, "none");
@@ -108,7 +111,7 @@ fn a_deploy_that_cannot_be_scheduled_has_failed_and_so_has_a_return_to_it() {
     host.run(&format!("stack deploy -d -c {} shop", file.display())).unwrap();
     wait_for("failed\nsucceeded\n");
     host.run("stack rollback shop").unwrap();
-    assert_refused(host, "stack rollback -d shop", "a version that failed");
+    assert!(host.attempt("stack rollback -d shop").unwrap().err.contains("Nothing to change"));
     assert_refused(host, "stack rollback -d --to 2 shop", "deploy 2 of stack shop failed");
 
     host.run("stack rollback -d --to 2 --force shop").unwrap();

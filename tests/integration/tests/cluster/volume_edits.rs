@@ -60,20 +60,21 @@ fn a_renamed_database_has_one_writer_and_a_renamed_volume_is_refused() {
         .unwrap();
     assert_eq!(writers(), 2, "their writes are interleaved");
 
-    // The old name goes to a service without the volume, and the rollback would give it back.
+    // The old name goes to a service without the volume, and the rollback gives it back.
     let mut reused =
         json!({ "main": service("data", WRITER), "postgres": service("pgdata", WRITER) });
     reused["postgres"]["deploy"] = json!({ "labels": { "shoal.leave-data": "shop_data" } });
     stack(&lab, "deploy -q", &reused).ok().unwrap();
     eventually("the third writer", LONG, || Ok(writers() > 2)).unwrap();
     assert_eq!(writers(), 3, "their writes are interleaved");
-    let refused = lab.host(1).attempt("stack rollback shop").unwrap();
-    assert!(refused.code == 1 && refused.err.contains("beside shop_main"), "{}", refused.err);
+    run(lab.host(1), "stack rollback shop");
+    eventually("the fourth writer", LONG, || Ok(writers() > 3)).unwrap();
+    assert_eq!(writers(), 4, "their writes are interleaved");
 
     let refusal = "would start without its data at /data, which is in volume shop_data on h1";
-    let diff = stack(&lab, "diff", &json!({ "main": service("other", WRITER) }));
+    let diff = stack(&lab, "diff", &json!({ "postgres": service("other", WRITER) }));
     assert!(diff.code == 1 && diff.err.contains(refusal), "{}", diff.err);
-    let update = "service update -d --mount-add source=shop_other,target=/data shop_main";
+    let update = "service update -d --mount-add source=shop_other,target=/data shop_postgres";
     let refused = lab.host(1).attempt(update).unwrap();
     assert!(refused.code == 1 && refused.err.contains(refusal), "{}", refused.err);
 

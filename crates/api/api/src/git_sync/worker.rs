@@ -1,5 +1,6 @@
 //! Syncs one stack: polls its repository, checks a new commit, and deploys it if the resolved
-//! project has changed. A deploy is stored before it starts, so the next leader can repeat it.
+//! project has changed. A deploy's ID is stored before it starts. The next leader posts its plan
+//! again with that ID, which only waits for the deploy if it has been committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use builder::{CheckedOut, GitRemote};
 use buildkit::BuildError;
 use docker_api::object::{CommitJob, DeploySteps};
 use manager::ClusterApi;
-use manager::api::runs_pre_deploy;
+use manager::api::{running_work, runs_pre_deploy};
 use state::Snapshot;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -18,7 +19,7 @@ use types::{ErrorCode, Fault, RedactedString, ServiceSpec};
 use super::secrets::FollowSecrets;
 use super::{drift, images, is_relevant};
 use crate::confined::ConfinedCli;
-use crate::dry_run;
+use crate::deploy::trial;
 use crate::server::ApiServer;
 
 const POLL_LIMIT: Duration = Duration::from_secs(30);
@@ -64,14 +65,9 @@ impl SyncWorker {
     pub(super) async fn run(&self) {
         let mut changes = self.cluster.watch();
         let mut last_poll = LastPoll::default();
-        let mut continued = None;
-        while let Some(mut follow) = self.record() {
-            // Continuing the deploy sends what is left of it, and clears its error.
-            if continued.as_ref() != Some(&follow.deploy) && self.can_continue(&follow) {
-                continued = Some(follow.deploy.clone());
-                follow.deploy.is_running = true;
-                follow.deploy.error.clear();
-            }
+        while let Some(follow) = self.record() {
+            self.clear_outdated_error(&follow).await;
+            let Some(follow) = self.record() else { return };
 
             let next = Instant::now() + Duration::from_millis(follow.settings.period_ms);
             self.sync(&follow, &mut last_poll).await;
@@ -89,16 +85,14 @@ impl SyncWorker {
         self.cluster.snapshot().git_follow(&self.stack).filter(|it| it.id == self.id).cloned()
     }
 
-    /// `true` if the deploy has failed or put off a prune, but has converged since.
-    fn can_continue(&self, follow: &GitFollow) -> bool {
-        let view = &self.cluster.snapshot();
-        let now = self.cluster.now();
-        follow.error.is_empty()
-            && follow.requested <= follow.completed
-            && match follow.deploy.error.is_empty() {
-                true => rollout::git::is_prune_due(view, follow, now),
-                false => rollout::git::has_recovered(view, follow, now),
-            }
+    /// The services of a deploy that has failed may have converged since.
+    async fn clear_outdated_error(&self, follow: &GitFollow) {
+        let view = self.cluster.snapshot();
+        let run = view.deploy_run(&self.stack).filter(|run| run.id == follow.deploy.id);
+        if !follow.deploy.error.is_empty() && run.is_some_and(|it| it.outcome.state.has_succeeded())
+        {
+            self.store(follow, |stored| stored.deploy.error.clear()).await;
+        }
     }
 
     async fn sync(&self, follow: &GitFollow, last_poll: &mut LastPoll) {
@@ -193,7 +187,7 @@ impl SyncWorker {
         is_forced: bool,
     ) -> Result<Option<DeploySteps>, Fault> {
         let _turn = self.checks.acquire().await;
-        let printed = checkout.run(follow, None, None).await?;
+        let printed = checkout.run(follow, None).await?;
         let mut plan: DeploySteps = docker_api::decode_json(printed.as_bytes())?;
         // Only the build can tell whether a commit changes an image.
         if follow.settings.builds {
@@ -205,8 +199,9 @@ impl SyncWorker {
         }
 
         let caller = follow.caller(&checkout.files.commit);
-        plan.warnings = dry_run::check(&self.cluster, caller.clone(), &plan).await?;
-        images::check(&self.cluster.request(self.cluster.snapshot(), caller), &plan).await?;
+        let request = self.cluster.request(self.cluster.snapshot(), caller);
+        plan.warnings = trial::check(&request, &plan).await?;
+        images::check(&request, &plan).await?;
         Ok(Some(plan))
     }
 
@@ -238,10 +233,9 @@ impl SyncWorker {
 
         tracing::info!(stack = self.stack, commit = checkout.files.commit, "deploying a commit");
         let begun = self.record()?;
-        let resumed = is_resumed.then(|| changed_since_start(&self.cluster.snapshot(), &begun));
         let outcome = tokio::select! {
             biased;
-            outcome = checkout.run(follow, Some(deploy.id.clone()), resumed) => outcome,
+            outcome = checkout.run(follow, Some(deploy.id.clone())) => outcome,
             Some(newer) = self.find_successor(&begun, &plan, polled) => return Some(newer),
         };
         if let Err(fault) = outcome {
@@ -343,12 +337,7 @@ impl SyncWorker {
 
 impl Checkout {
     /// Deploys the commit with this ID, or only plans it. Returns the command's output.
-    async fn run(
-        &mut self,
-        follow: &GitFollow,
-        deploy: Option<String>,
-        resumed: Option<Vec<String>>,
-    ) -> Result<String, Fault> {
+    async fn run(&mut self, follow: &GitFollow, deploy: Option<String>) -> Result<String, Fault> {
         let settings = &follow.settings;
         let (limit, resolve) = match deploy {
             Some(_) => (DEPLOY_LIMIT, "--resolve-image=changed"),
@@ -366,7 +355,6 @@ impl Checkout {
             age_keys: RedactedString(self.secrets.age.clone()),
             registry_logins: RedactedString(self.secrets.registry.clone()),
             deploy,
-            resumed,
         };
         let input = serde_json::to_vec(&job).map_err(failed)?;
         let output = self.cli.run(follow.caller(&self.files.commit), &args, &input, limit).await?;
@@ -382,23 +370,12 @@ impl Checkout {
     }
 }
 
-/// Lists the objects whose changes a deploy would undo if it sent them again. The secrets and
-/// configs that the deploy itself has changed are listed too, but they need no further request.
-fn changed_since_start(view: &Snapshot, follow: &GitFollow) -> Vec<String> {
-    let services = rollout::git::overridden(view, follow);
-    let files = view.secrets_and_configs().filter(|it| {
-        it.meta.updated > follow.deploy.started
-            && it.spec.labels.get(types::labels::STACK) == Some(&follow.name)
-    });
-    let files = files.map(|it| format!("{} {}", it.kind.name(), it.spec.name));
-    services.iter().map(|name| format!("service {name}")).chain(files).collect()
-}
-
 /// Returns `true` if a deploy has sent its changes, and no job or pre-deploy command is under way.
 fn is_only_waiting(view: &Snapshot, begun: &GitFollow, plan: &DeploySteps) -> bool {
+    let is_committed = view.deploy_run(&begun.name).is_some_and(|run| run.id == begun.deploy.id);
     plan.services.iter().all(|(spec, is_changed)| {
         let Some(service) = view.service_by_name(&spec.name) else { return false };
-        let is_sent = !is_changed || service.meta.spec_version > begun.version;
+        let is_sent = is_committed || !is_changed || service.meta.spec_version > begun.version;
         let mut tasks = view.tasks_of_service(service.id);
         let is_migrating = runs_pre_deploy(view, service)
             || spec.mode.is_job() && tasks.any(|task| !task.status.state.is_terminal());
@@ -416,7 +393,7 @@ fn has_migration(view: &Snapshot, follow: &GitFollow, plan: &DeploySteps) -> boo
             || pruned.any(|name| *name == spec.name)
     };
     let mut services = view.services_of_stack(&follow.name);
-    services.any(|service| counts(&service.spec) && dry_run::running_work(view, service).is_some())
+    services.any(|service| counts(&service.spec) && running_work(view, service).is_some())
 }
 
 fn without_warnings(stderr: &str) -> &str {

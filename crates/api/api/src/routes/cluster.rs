@@ -29,6 +29,7 @@ pub(crate) mod settings;
 #[cfg(debug_assertions)]
 pub(crate) mod settled;
 pub(crate) mod sites;
+pub(crate) mod stack_health;
 pub(crate) mod stacks;
 pub(crate) mod tasks;
 pub(crate) mod tokens;

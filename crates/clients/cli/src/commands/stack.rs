@@ -4,7 +4,6 @@
 mod bind_sources;
 mod check;
 mod csi_volumes;
-mod data_order;
 mod deploy;
 mod files;
 mod follow;
@@ -134,7 +133,7 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
     match command {
         Command::Config(args) => files::config(host, &args).await,
         Command::Check(args) => files::check(host, &args).await,
-        Command::Deploy(args) => deploy::deploy(host, &args, None).await,
+        Command::Deploy(args) => deploy::deploy(host, &args, deploy::Origin::User).await,
         Command::FromGit(args) => deploy::from_git::run(host, &args).await,
         Command::Follow(args) => follow::follow(&mut connect(host).await?, args).await,
         Command::Sync(args) => follow::sync(&mut connect(host).await?, &args).await,

@@ -16,14 +16,6 @@ impl CliError {
         }
     }
 
-    /// For a request about one object, which has this name in the cluster.
-    pub(crate) fn locate_by_name(self, project: &Project, kind: &str, name: &str) -> Self {
-        match key_of(project, kind, name) {
-            Some(key) => self.locate_by_key(project, kind, key),
-            None => self,
-        }
-    }
-
     /// For a request about one object, which has this key in the files.
     pub(crate) fn locate_by_key(self, project: &Project, kind: &str, key: &str) -> Self {
         // Anything else, such as a lost quorum, is no mistake in the files.

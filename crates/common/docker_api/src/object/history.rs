@@ -59,7 +59,17 @@ pub struct StackRollback {
     #[serde(rename = "ID")]
     pub id: String,
     pub name: String,
-    /// `None` if the last deploy created the service.
+    /// `None` if the release that the stack returns to lacks the service.
     pub version: Option<u64>,
     pub changed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub effect: Option<RollbackEffect>,
+}
+
+/// A change to a service that is more than a new version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RollbackEffect {
+    Created,
+    Removed,
 }

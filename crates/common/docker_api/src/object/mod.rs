@@ -7,6 +7,7 @@ mod container;
 pub mod create;
 pub mod csi;
 mod delivery;
+mod deploy;
 mod event;
 mod git_follow;
 mod history;
@@ -42,9 +43,12 @@ pub use cluster_backup::{
 };
 pub use container::{ContainerState, ContainerSummary, HostSummary, add_settings};
 pub use delivery::{Decision, Delivery, HoldStatus, JudgedTraffic, ScaleStatus};
+pub use deploy::{AcceptedDeploy, DeployReport, DeployRequest, DeploySteps};
 pub use event::{Actor, Event};
-pub use git_follow::{CommitJob, DeploySteps, FollowStatus, SyncState};
-pub use history::{DEPLOY_HEADER, FileRevision, ServiceHistory, ServiceVersion, StackRollback};
+pub use git_follow::{CommitJob, FollowStatus, SyncState};
+pub use history::{
+    DEPLOY_HEADER, FileRevision, RollbackEffect, ServiceHistory, ServiceVersion, StackRollback,
+};
 pub use image::{
     Descriptor, Distribution, History, Image, ImageSummary, ProgressLine, RootFs, familiar_name,
 };
@@ -82,7 +86,7 @@ pub use service::{
 pub use shared_image::SharedImageSummary;
 pub use stack::{
     DeployedSpecs, ServiceChanges, Stack, StackAction, StackCheck, StackDeployRequest, StackFiles,
-    StackHistoryEntry, StackRollbackPreview, StoredInputs,
+    StackHealth, StackHistoryEntry, StackRollbackPreview, StackStatus, StoredInputs,
 };
 pub use swarm::{
     FloatingIpInfo, FloatingIpState, InitRequest, JoinRequest, JoinTokens, KeyLag,

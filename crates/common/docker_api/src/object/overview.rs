@@ -1,7 +1,7 @@
 //! The responses of `/shoal/overview`, which summarize the cluster for the dashboard. Times are in
 //! milliseconds since 1970.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::Labels;
@@ -20,6 +20,9 @@ pub struct Overview {
     pub networks: Vec<OverviewNetwork>,
     /// The secrets and configs.
     pub files: Vec<OverviewFile>,
+    /// The health of each stack that has a service or a problem.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub stacks: BTreeMap<String, super::StackHealth>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,40 @@ pub struct Stack {
     pub git: Option<super::FollowStatus>,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StackHealth {
+    Healthy,
+    Updating,
+    Unhealthy,
+    /// The stack has no services.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl StackHealth {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Updating => "updating",
+            Self::Unhealthy => "unhealthy",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// A stack's health, and the verdicts and problems that it follows from.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackStatus {
+    pub health: StackHealth,
+    /// In the order of their names.
+    pub services: Vec<super::ServiceProgress>,
+    pub problems: Vec<super::Problem>,
+}
+
 /// The files of one deploy.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -114,7 +148,7 @@ pub struct StackDeployRequest {
     /// 0 cancels the expiry. Without a value, the present lifetime starts again.
     pub lifetime_ms: Option<u64>,
     pub removes_volumes: bool,
-    /// A [`super::DeploySteps`], which is only decoded if the caller has a quota.
+    /// A [`super::DeploySteps`] to check first.
     pub plan: Option<serde_json::Value>,
 }
 

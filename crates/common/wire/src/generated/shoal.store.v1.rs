@@ -29,7 +29,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66, 67"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66, 67, 68"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -175,6 +175,9 @@ pub mod change {
         /// needs format level 6
         #[prost(message, tag = "67")]
         SetRollout(::prost::alloc::boxed::Box<super::SetRollout>),
+        /// needs format level 8
+        #[prost(message, tag = "68")]
+        RestoreService(super::RestoreService),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -384,6 +387,20 @@ pub struct RestoreVersion {
     #[prost(uint64, tag = "3")]
     pub number: u64,
     #[prost(message, optional, tag = "4")]
+    pub status: ::core::option::Option<super::super::v1::UpdateStatus>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreService {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    /// 0 creates the service
+    #[prost(uint64, tag = "2")]
+    pub expect: u64,
+    #[prost(message, optional, tag = "3")]
+    pub spec: ::core::option::Option<super::super::v1::ServiceSpec>,
+    #[prost(message, repeated, tag = "4")]
+    pub files: ::prost::alloc::vec::Vec<FileRevision>,
+    #[prost(message, optional, tag = "5")]
     pub status: ::core::option::Option<super::super::v1::UpdateStatus>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -848,7 +865,7 @@ pub struct AlertRecord {
 /// Tokens, certificates and other small records, from format level 4 on. Keys are in PEM format.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedRecord {
-    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 40")]
+    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 40")]
     pub record: ::core::option::Option<named_record::Record>,
 }
 /// Nested message and enum types in `NamedRecord`.
@@ -875,6 +892,9 @@ pub mod named_record {
         /// needs format level 8
         #[prost(message, tag = "9")]
         SlotData(super::super::super::v1::SlotData),
+        /// needs format level 8
+        #[prost(message, tag = "10")]
+        DeployRun(super::DeployRunRecord),
         #[prost(message, tag = "40")]
         CsiVolume(super::super::super::v1::CsiVolume),
     }
@@ -1062,6 +1082,55 @@ pub struct StackEntryRecord {
     pub services: ::prost::alloc::vec::Vec<DeployedServiceRecord>,
     #[prost(bool, tag = "6")]
     pub failed: bool,
+    /// needs format level 8
+    #[prost(message, optional, tag = "7")]
+    pub release: ::core::option::Option<ReleaseRecord>,
+    /// needs format level 8
+    #[prost(bool, tag = "8")]
+    pub succeeded: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseRecord {
+    #[prost(string, repeated, tag = "1")]
+    pub scaled: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeployRunRecord {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(uint64, tag = "3")]
+    pub committed: u64,
+    #[prost(string, tag = "4")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub alias: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "7")]
+    pub started: u64,
+    #[prost(string, repeated, tag = "8")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", repeated, tag = "9")]
+    pub pruned_last: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "10")]
+    pub expiry: ::core::option::Option<StackExpiryRecord>,
+    #[prost(bool, tag = "11")]
+    pub atomic: bool,
+    /// 0 running, 1 held, 2 succeeded, 3 failed, 4 rolled back, 5 stopped, 6 superseded
+    #[prost(uint32, tag = "12")]
+    pub state: u32,
+    #[prost(string, tag = "13")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "14")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "15")]
+    pub rolled_back: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "16")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeployedServiceRecord {

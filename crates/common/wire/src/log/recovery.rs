@@ -5,6 +5,7 @@ use std::sync::Arc;
 use state::{AlertChange, Change};
 use types::Fault;
 
+use super::history::{files_from_wire, files_to_wire};
 use super::{alerts, needed, network, records};
 use crate::store_v1 as form;
 use crate::store_v1::change::Change as Form;
@@ -40,6 +41,15 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
                 id: id_bytes(id.0),
                 expect: *expect,
                 number: *number,
+                status: Some(status.into()),
+            })
+        }
+        Change::RestoreService { id, expect, spec, files, status } => {
+            Form::RestoreService(form::RestoreService {
+                id: id_bytes(id.0),
+                expect: *expect,
+                spec: Some(spec.as_ref().into()),
+                files: files_to_wire(files),
                 status: Some(status.into()),
             })
         }
@@ -84,6 +94,13 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             id: id(&f.id, "id")?,
             expect: f.expect,
             number: f.number,
+            status: needed(f.status, "status")?,
+        },
+        Form::RestoreService(f) => Change::RestoreService {
+            id: id(&f.id, "id")?,
+            expect: f.expect,
+            spec: Arc::new(needed(f.spec, "spec")?),
+            files: files_from_wire(&f.files)?,
             status: needed(f.status, "status")?,
         },
         Form::SetClusterPlugin(f) => Change::SetClusterPlugin {

@@ -1,12 +1,13 @@
-//! The stored form of a stack's record.
+//! The stored form of a stack's record, and of its latest deploy's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use types::stack::{
-    DeployEntry, DeployedService, ExpiryTerms, ServiceMark, SourceFile, StackDeploy, StackExpiry,
-    StackInputs, StackRecord, StackRemoval, StackSource,
+    DeployEntry, DeployOutcome, DeployRun, DeployState, DeployedService, ExpiryTerms, Release,
+    ServiceMark, SourceFile, StackDeploy, StackExpiry, StackInputs, StackRecord, StackRemoval,
+    StackSource,
 };
 use types::{Fault, RedactedString};
 
@@ -127,6 +128,11 @@ fn entry_to_wire(entry: DeployEntry) -> form::StackEntryRecord {
         restored: entry.restored,
         services: services.collect(),
         failed: entry.has_failed,
+        succeeded: entry.has_succeeded,
+        release: entry.release.map(|Release { scaled, files }| form::ReleaseRecord {
+            scaled: scaled.into_iter().collect(),
+            files: files.into_iter().map(|file| id_bytes(file.0)).collect(),
+        }),
     }
 }
 
@@ -145,6 +151,61 @@ fn entry_from_wire(entry: form::StackEntryRecord) -> Result<DeployEntry, Fault> 
         restored: entry.restored,
         services,
         has_failed: entry.failed,
+        has_succeeded: entry.succeeded,
+        release: entry.release.map(release_from_wire).transpose()?,
+    })
+}
+
+fn release_from_wire(release: form::ReleaseRecord) -> Result<Release, Fault> {
+    let files = release.files.iter().map(|file| id(file, "stack.entry.release.files"));
+    let files = files.collect::<Result<_, _>>()?;
+    Ok(Release { scaled: release.scaled.into_iter().collect(), files })
+}
+
+pub(super) fn run_to_wire(run: DeployRun) -> form::DeployRunRecord {
+    let DeployOutcome { state, service, cause, rolled_back, notes } = run.outcome;
+    form::DeployRunRecord {
+        stack: run.stack,
+        version: run.version,
+        committed: run.committed,
+        id: run.id,
+        alias: run.alias,
+        epoch: run.epoch,
+        started: run.started.0,
+        services: run.services,
+        pruned_last: run.pruned_last.into_iter().map(|service| id_bytes(service.0)).collect(),
+        expiry: run.expiry.map(expiry_to_wire),
+        atomic: run.is_atomic,
+        state: state as u32,
+        service,
+        cause,
+        rolled_back,
+        notes,
+    }
+}
+
+pub(super) fn run_from_wire(run: form::DeployRunRecord) -> Result<DeployRun, Fault> {
+    let state = DeployState::ALL.into_iter().find(|state| *state as u32 == run.state);
+    let pruned_last = run.pruned_last.iter().map(|service| id(service, "deploy.pruned_last"));
+    Ok(DeployRun {
+        pruned_last: pruned_last.collect::<Result<_, _>>()?,
+        stack: run.stack,
+        version: run.version,
+        committed: run.committed,
+        id: run.id,
+        alias: run.alias,
+        epoch: run.epoch,
+        started: Timestamp(run.started),
+        services: run.services,
+        expiry: run.expiry.map(expiry_from_wire).transpose()?,
+        is_atomic: run.atomic,
+        outcome: DeployOutcome {
+            state: state.ok_or_else(|| stored_fault("has an unknown state of a deploy"))?,
+            service: run.service,
+            cause: run.cause,
+            rolled_back: run.rolled_back,
+            notes: run.notes,
+        },
     })
 }
 

@@ -53,6 +53,11 @@ fn a_recorded_stack_keeps_its_history_and_inputs() {
             restored,
             services: [(testkit::service_id("shop_web"), service.clone())].into(),
             has_failed: true,
+            has_succeeded: restored.is_some(),
+            release: restored.map(|_| types::stack::Release {
+                scaled: ["shop_web".into()].into(),
+                files: [types::SecretOrConfigId::MAX].into(),
+            }),
         })),
         ..Default::default()
     };

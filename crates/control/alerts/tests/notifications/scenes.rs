@@ -211,6 +211,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         }
         ProblemKind::ExpiryOverdue => expired_stack(),
         ProblemKind::SyncFailed => failed_sync(),
+        ProblemKind::DeployFailed => stopped_deploy(),
         ProblemKind::SetAside => {
             let scene = healthy();
             Scene { view: scene.view.with_guard(Some(Arc::new(WebIsSetAside))), ..scene }
@@ -277,6 +278,17 @@ fn failed_sync() -> Scene {
     let mut follow = types::git_follow::GitFollow { name: "shop".into(), ..Default::default() };
     follow.reject("0123abcd", "invalid", 1);
     healthy().with(ChangeAuthor::Cluster, Change::set_git_follow(follow))
+}
+
+fn stopped_deploy() -> Scene {
+    use types::stack::{DeployOutcome, DeployRun, DeployState, StackDeploy, StackRecord};
+
+    let current = Some(StackDeploy { id: "1".into(), ..Default::default() });
+    let stack = StackRecord { name: "shop".into(), current, ..Default::default() };
+    let outcome = DeployOutcome { state: DeployState::Stopped, ..Default::default() };
+    let run = DeployRun { stack: "shop".into(), id: "1".into(), outcome, ..Default::default() };
+    let scene = healthy().with(ChangeAuthor::Api, Change::set_stack(stack));
+    scene.with(ChangeAuthor::Api, Change::set_deploy_run(run))
 }
 
 fn failed_certificate() -> Scene {

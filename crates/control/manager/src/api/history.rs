@@ -55,12 +55,20 @@ impl ClusterRequest {
     #[must_use]
     pub fn rollback_warnings(&self, service: &Service, target: RollbackTarget) -> Vec<String> {
         let Ok((spec, _)) = self.view.resolve_rollback(service, target) else { return Vec::new() };
-        let checked = self.check_routes(Some(service.id), &spec);
-        let conflict = checked.err().filter(|fault| fault.code == ErrorCode::Conflict);
-        let taken = conflict.map(|fault| {
-            format!("{}: run `shoal web ls` to see which of the two serves it", fault.message)
-        });
+        let taken = self.taken_route_warning(Some(service.id), &spec);
         rollout::rollback_warning(service, &spec).into_iter().chain(taken).collect()
+    }
+
+    pub(super) fn taken_route_warning(
+        &self,
+        id: Option<ServiceId>,
+        spec: &types::ServiceSpec,
+    ) -> Option<String> {
+        let conflict =
+            self.check_routes(id, spec).err().filter(|it| it.code == ErrorCode::Conflict);
+        conflict.map(|fault| {
+            format!("{}: run `shoal web ls` to see which of the two serves it", fault.message)
+        })
     }
 
     /// Returns a service to a version in its history. `expect` is the version of the object that

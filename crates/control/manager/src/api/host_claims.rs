@@ -48,16 +48,24 @@ impl ClusterRequest {
         let warnings = self.check_routes_in(&self.api.snapshot(), id, spec)?;
 
         // If the client disconnects, this future is dropped, but its proposal is still committed.
-        let request = Self {
-            deploy: self.deploy.clone(),
-            ..self.api.request(self.view.clone(), self.caller.clone())
-        };
+        let request = self.continued_on(self.view.clone());
         let writing = tokio::spawn(async move {
             let _locks = locks;
             request.write(changes).await
         });
         let stopped = |_| Fault::new(ErrorCode::Internal, "the write stopped unexpectedly");
         writing.await.map_err(stopped)?.map(|()| warnings)
+    }
+
+    /// Keeps other requests from claiming the host names of these specs, until the result is
+    /// dropped. Only a snapshot from after this call has the writes of all earlier holders.
+    pub async fn lock_routes<'a>(
+        &self,
+        specs: impl Iterator<Item = &'a ServiceSpec>,
+    ) -> Result<Vec<OwnedMutexGuard<()>>, Fault> {
+        let id_of = |spec: &ServiceSpec| self.view.service_by_name(&spec.name).map(|it| it.id);
+        let wanted = specs.flat_map(|spec| self.locks_needed(id_of(spec), spec)).collect();
+        self.lock_hosts(wanted).await
     }
 
     async fn lock_hosts(&self, wanted: BTreeSet<usize>) -> Result<Vec<OwnedMutexGuard<()>>, Fault> {

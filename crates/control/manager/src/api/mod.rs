@@ -8,6 +8,8 @@ mod cluster_backup;
 pub mod containers;
 mod csi;
 mod data_check;
+mod deploy_results;
+mod deploys;
 mod diagnosis;
 mod drain;
 mod events;
@@ -37,6 +39,7 @@ mod plugins;
 mod problems;
 mod progress;
 mod promote;
+mod release_rollback;
 mod secrets_and_configs;
 mod services;
 mod settings;
@@ -71,9 +74,10 @@ use crate::leader::{LeaderClient, not_leader};
 
 pub use self::problems::{RecoveryAdvice, add_volume_facts};
 pub use ::alerts::{DeliveryStatus, url_origin};
-pub use ::problems::{Finding, Problem, ProblemKind, Topic, runs_pre_deploy};
+pub use ::problems::{Finding, Problem, ProblemKind, Topic, running_work, runs_pre_deploy};
 pub use accept_data::AcceptedData;
 pub use cluster::{sole_images, sole_volumes};
+pub use deploys::{NewDeploy, PostedDeploy};
 pub use dispatch::LiveLoad;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};
 pub use explain::ServiceExplanation;
@@ -84,6 +88,7 @@ pub use logs::{LogBroker, LogItem, LogRequest, LogStream, TaskLine};
 pub use network_check::{CheckItem, CheckStream, CheckedPath};
 pub use networks::{NetworkPeer, data_path_address, with_prefix};
 pub use nodes::NodeFacts;
+pub use orchestrator::release::releases_needing_file;
 pub use orchestrator::writer_warnings;
 pub use settings::{JoinTokens, cluster_record, new_unlock_key, replace_join_tokens};
 pub use stack_rollback::{StackRollback, StackRollbackRequest};
@@ -113,6 +118,7 @@ pub struct ClusterApi {
     log_tails: Arc<diagnosis::LogTails>,
     certificate_writes: Arc<tokio::sync::Mutex<()>>,
     host_locks: Arc<host_claims::HostLocks>,
+    deploy_waits: Arc<deploy_results::DeployWaits>,
     signer: Arc<CertificateSigner>,
 }
 
@@ -126,8 +132,13 @@ pub struct ClusterRequest {
     pub deploy: String,
     /// If the request is part of a `docker stack deploy`, the index at which that began.
     pub docker_deploy: Option<u64>,
-    /// In a dry run, the copy of the state that takes the writes.
-    dry_state: Option<Box<Mutex<Snapshot>>>,
+    dry_state: Option<Box<Mutex<DryState>>>,
+}
+
+/// The writes of a dry run, and the copy of the state that has taken them.
+struct DryState {
+    view: Snapshot,
+    writes: Vec<Vec<Change>>,
 }
 
 /// How up to date a read is.
@@ -173,6 +184,7 @@ impl ClusterApi {
             log_tails: Arc::default(),
             certificate_writes: Arc::default(),
             host_locks: Arc::default(),
+            deploy_waits: Arc::default(),
             deliveries,
             signer,
         })
@@ -293,22 +305,43 @@ impl ClusterRequest {
     /// Turns this request into a dry run, whose writes only reach a copy of the state. Each call
     /// makes the earlier steps visible in `view`.
     pub fn next_dry_step(&mut self) -> &Self {
-        let state = self.dry_state.get_or_insert_with(|| Box::new(Mutex::new(self.view.clone())));
-        self.view = state.lock().clone();
+        let new = || Box::new(Mutex::new(DryState { view: self.view.clone(), writes: Vec::new() }));
+        let state = self.dry_state.get_or_insert_with(new);
+        self.view = state.lock().view.clone();
         self
+    }
+
+    /// The newest state, with this request's own writes.
+    fn latest(&self) -> Snapshot {
+        self.dry_state.as_ref().map_or_else(|| self.api.snapshot(), |it| it.lock().view.clone())
+    }
+
+    /// Starts another request of the same caller and deploy.
+    #[must_use]
+    pub fn continued_on(&self, view: Snapshot) -> Self {
+        Self { deploy: self.deploy.clone(), ..self.api.request(view, self.caller.clone()) }
     }
 
     /// Proposes a user's change and waits until it is applied.
     async fn write(&self, changes: Vec<Change>) -> Result<(), Fault> {
         access::authorize_changes(&self.view, &self.caller, &changes)?;
         changes.iter().try_for_each(|it| ::web::check_withdrawn_middlewares(&self.view, it))?;
+        self.write_checked(changes).await
+    }
 
+    /// Like [`Self::write`], for changes that have passed its checks in a dry run.
+    async fn write_checked(&self, changes: Vec<Change>) -> Result<(), Fault> {
         let mut proposal = Proposal::new(self.api.clock.now(), Vec::new());
         proposal.caller.clone_from(&self.caller.name);
         proposal.deploy.clone_from(&self.deploy);
         let change_set = ChangeSet { author: ChangeAuthor::Api, changes };
         match &self.dry_state {
-            Some(state) => writes::apply_to_copy(&mut state.lock(), proposal, change_set),
+            Some(state) => {
+                let mut state = state.lock();
+                writes::apply_to_copy(&mut state.view, proposal, change_set.clone())?;
+                state.writes.push(change_set.changes);
+                Ok(())
+            }
             None => self.api.decide_and_propose(proposal, change_set).await.map(drop),
         }
     }

@@ -46,7 +46,7 @@ impl ClusterRequest {
     }
 
     async fn try_create_network(&self, mut spec: NetworkSpec) -> Result<NetworkId, Fault> {
-        allocator::resolve_size_requests(&self.api.snapshot(), &mut spec)?;
+        allocator::resolve_size_requests(&self.latest(), &mut spec)?;
         types::validate_network_spec(&spec)?;
         types::validate_labels("--ipam-opt", &spec.plugins.ipam_options)?;
 

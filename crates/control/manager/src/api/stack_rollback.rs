@@ -1,6 +1,8 @@
 //! Rolls a stack back, in all of its services or in none.
 //!
 //! A preview and the rollback itself come from the same [`StackRollback`], so they can't disagree.
+//! This file plans the rollbacks to an entry of release 0.5, and of stacks from Docker's CLI. They
+//! only restore versions. `release_rollback.rs` plans all others.
 
 use std::sync::Arc;
 
@@ -11,8 +13,8 @@ use orchestrator::{
 };
 use state::{Change, RollbackTarget};
 use types::delivery::HoldPhase;
-use types::stack::{DeployEntry, DeployResult, ServiceMark, StackDeploy, StackRecord};
-use types::{ErrorCode, Fault, Service};
+use types::stack::{DeployEntry, DeployResult, Release, ServiceMark, StackDeploy, StackRecord};
+use types::{ErrorCode, Fault, RecordKind, Service, ServiceSpec};
 
 use super::ClusterRequest;
 use super::stack_history::nothing_found;
@@ -33,9 +35,24 @@ pub struct StackRollback<'a> {
     cluster: &'a ClusterRequest,
     request: StackRollbackRequest,
     stack: String,
-    plan: StackRollbackPlan<'a>,
-    changes: Vec<Change>,
-    preview: StackRollbackPreview,
+    /// The stack's present version.
+    version: u64,
+    plan: RollbackPlan,
+}
+
+#[derive(Default)]
+pub(super) struct RollbackPlan {
+    /// The entry of the history that it leads to, or that has the same effect.
+    pub to: Option<u64>,
+    pub has_failed: bool,
+    pub changes: Vec<Change>,
+    /// The stack's record afterwards, if the rollback gets an entry in its history.
+    pub record: Option<StackRecord>,
+    pub services: Vec<ServiceChanges>,
+    pub outcome: Vec<object::StackRollback>,
+    pub warnings: Vec<String>,
+    /// After the rollback itself, clients learn this from its outcome.
+    pub preview_warnings: Vec<String>,
 }
 
 /// A rollback's steps, and what it does to the stack's record.
@@ -68,44 +85,63 @@ impl ClusterRequest {
             record.version = versions.max().unwrap_or_default();
         }
         check_stack_version(&record, request.if_version)?;
+        let mut plan = match self.plan_release_rollback(&record, request).await? {
+            Some(plan) => plan,
+            None => self.plan_version_rollback(&record, request).await?,
+        };
+        plan.services.sort_by(|a, b| a.name.cmp(&b.name));
+
+        // Writing the record makes the rollback fail if the stack has changed meanwhile.
+        let version = record.version;
+        let is_pinned = has_record && request.if_version.is_some() && !plan.changes.is_empty();
+        let record = plan.record.take().or(is_pinned.then_some(record));
+        plan.changes.extend(record.map(Change::set_stack));
+        if self.view.deploy_run(stack).is_some() {
+            plan.changes.push(Change::RemoveRecord((RecordKind::DeployRun, stack.to_owned())));
+        }
+        access::authorize_changes(&self.view, &self.caller, &plan.changes)?;
+
+        Ok(StackRollback { cluster: self, request, stack: stack.to_owned(), version, plan })
+    }
+
+    async fn plan_version_rollback(
+        &self,
+        record: &StackRecord,
+        request: StackRollbackRequest,
+    ) -> Result<RollbackPlan, Fault> {
         let mut target = match request.to {
-            Some(number) => self.target_entry(&record, number)?,
-            None => self.target_before_last_deploy(&record)?,
+            Some(number) => self.target_entry(record, number)?,
+            None => self.target_before_last_deploy(record)?,
         };
-
-        let mut preview = StackRollbackPreview {
-            version: record.version,
-            to: request.to.or_else(|| self.equivalent_entry(&record, &target)),
+        let mut plan = RollbackPlan {
+            to: request.to.or_else(|| self.equivalent_entry(record, &target)),
             has_failed: target.has_failed,
-            services: Vec::new(),
+            outcome: target.plan.iter().map(|(service, step)| outcome_of(service, step)).collect(),
             warnings: self.check_stack_rollback(&target.plan).await?,
+            ..RollbackPlan::default()
         };
-        preview.warnings.append(&mut target.warnings);
+        plan.warnings.append(&mut target.warnings);
+        if request.to.is_none() {
+            plan.preview_warnings = created_warnings(&target.plan, "by the last deploy");
+        }
 
-        let mut changes = Vec::new();
         for (service, step) in &target.plan {
             let StackRollbackStep::Restore { version } = *step else { continue };
-            changes.push(self.restoring_change(service, version)?);
+            plan.changes.push(self.restoring_change(service, version)?);
 
             let present = self.view.mark_of(service);
             let restored = ServiceMark { version, ..present };
             let changes = stack_history::describe_step(&self.view, service.id, present, restored);
-            preview.services.push(ServiceChanges { name: service.spec.name.clone(), changes });
-            preview.has_failed |= self.view.is_recorded_as_failed(service, version);
-            let target = RollbackTarget::Version(version);
-            preview.warnings.extend(self.rollback_warnings(service, target));
-            preview.warnings.extend(job_warning(service));
+            plan.services.push(ServiceChanges { name: service.spec.name.clone(), changes });
+            plan.has_failed |= self.view.is_recorded_as_failed(service, version);
+            plan.warnings.extend(self.rollback_warnings(service, RollbackTarget::Version(version)));
+            plan.warnings.extend(job_warning(&service.spec));
         }
-        preview.services.sort_by(|a, b| a.name.cmp(&b.name));
 
-        // Writing the record makes the rollback fail if the stack has changed meanwhile.
-        if target.restored.is_some() || has_record && request.if_version.is_some() {
-            changes.push(Change::set_stack(self.rolled_back(record, &target)));
-        }
-        access::authorize_changes(&self.view, &self.caller, &changes)?;
-
-        let stack = stack.to_owned();
-        Ok(StackRollback { cluster: self, request, stack, plan: target.plan, changes, preview })
+        let rolled_back =
+            |deploy| self.rolled_back(record.clone(), deploy, target.is_modified, None);
+        plan.record = target.restored.as_ref().map(rolled_back);
+        Ok(plan)
     }
 
     fn target_entry(&self, record: &StackRecord, number: u64) -> Result<Target<'_>, Fault> {
@@ -125,7 +161,7 @@ impl ClusterRequest {
 
         let restores = plan.iter().any(|(_, it)| matches!(it, StackRollbackStep::Restore { .. }));
         if !restores && number + 1 == record.next_number() && record.pending.is_none() {
-            return Err(refuse(format!("stack {stack} is already at deploy {number}")));
+            return Err(already_at(stack, number));
         }
 
         let mut warnings = self.lasting_differences(&plan, entry);
@@ -241,13 +277,19 @@ impl ClusterRequest {
         })
     }
 
-    fn rolled_back(&self, mut record: StackRecord, target: &Target<'_>) -> StackRecord {
-        let Some(restored) = &target.restored else { return record };
+    /// Adds this request's rollback to the record. It has the files of the deploy `restored`.
+    pub(super) fn rolled_back(
+        &self,
+        mut record: StackRecord,
+        restored: &StackDeploy,
+        is_modified: bool,
+        release: Option<Release>,
+    ) -> StackRecord {
         let now = self.api.now();
         let entry = stack_history::next_entry(&self.view, &record, &self.caller.name, now);
-        let entry = Some(DeployEntry { restored: restored.number().or(Some(0)), ..entry });
+        let entry = Some(DeployEntry { restored: restored.number().or(Some(0)), release, ..entry });
 
-        record.is_modified = target.is_modified;
+        record.is_modified = is_modified;
         record.roll_back_expiry(now);
         let id = self.deploy.clone();
         record.roll_back(StackDeploy { id, entry: entry.map(Arc::new), ..restored.clone() });
@@ -274,22 +316,20 @@ impl ClusterRequest {
 impl StackRollback<'_> {
     #[must_use]
     pub fn warnings(&self) -> &[String] {
-        &self.preview.warnings
+        &self.plan.warnings
     }
 
     #[must_use]
-    pub fn into_preview(mut self) -> StackRollbackPreview {
-        // After the rollback itself, clients learn this from its steps.
-        if self.request.to.is_none() {
-            self.preview.warnings.extend(created_warnings(&self.plan, "by the last deploy"));
-        }
-        self.preview
+    pub fn into_preview(self) -> StackRollbackPreview {
+        let RollbackPlan { to, has_failed, services, warnings, preview_warnings, .. } = self.plan;
+        let warnings = [warnings, preview_warnings].concat();
+        StackRollbackPreview { version: self.version, to, has_failed, services, warnings }
     }
 
     /// Returns what has happened to each service that the rollback concerns.
     pub async fn perform(self) -> Result<Vec<object::StackRollback>, Fault> {
-        let Self { cluster, request, stack, plan, changes, preview } = self;
-        if let Some(number) = request.to.filter(|_| preview.has_failed && !request.is_forced) {
+        let Self { cluster, request, stack, plan, .. } = self;
+        if let Some(number) = request.to.filter(|_| plan.has_failed && !request.is_forced) {
             let message =
                 format!("deploy {number} of stack {stack} failed, so nothing was changed");
             let hint = format!(
@@ -299,31 +339,36 @@ impl StackRollback<'_> {
             return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
         }
 
-        if !changes.is_empty() {
-            cluster.write(changes).await?;
+        if !plan.changes.is_empty() {
+            cluster.write(plan.changes).await?;
         }
-        for (service, _) in &plan {
-            cluster.confirm_switch(service.id, HoldPhase::Switched).await?;
+        for id in plan.outcome.iter().filter_map(|service| service.id.parse().ok()) {
+            cluster.confirm_switch(id, HoldPhase::Switched).await?;
         }
-
-        let outcome = plan.into_iter().map(|(service, step)| {
-            let (version, changed) = match step {
-                StackRollbackStep::Restore { version } => (Some(version), true),
-                StackRollbackStep::AlreadyAt { version } => (Some(version), false),
-                StackRollbackStep::Created => (None, false),
-            };
-            let name = service.spec.name.clone();
-            object::StackRollback { id: service.id.to_string(), name, version, changed }
-        });
-        Ok(outcome.collect())
+        Ok(plan.outcome)
     }
 }
 
+fn outcome_of(service: &Service, step: &StackRollbackStep) -> object::StackRollback {
+    let (version, changed) = match *step {
+        StackRollbackStep::Restore { version } => (Some(version), true),
+        StackRollbackStep::AlreadyAt { version } => (Some(version), false),
+        StackRollbackStep::Created => (None, false),
+    };
+    let name = service.spec.name.clone();
+    object::StackRollback { id: service.id.to_string(), name, version, changed, effect: None }
+}
+
 /// An old migration, for example, would run against newer data.
-fn job_warning(service: &Service) -> Option<String> {
-    let spec = &service.spec;
+pub(super) fn job_warning(spec: &ServiceSpec) -> Option<String> {
     (spec.mode.is_job() && !spec.is_scheduled())
         .then(|| format!("job {} will run again, with its earlier settings", spec.name))
+}
+
+pub(super) fn already_at(stack: &str, number: u64) -> Fault {
+    let message = format!("stack {stack} is already at deploy {number}");
+    let hint = format!("choose a deploy from `shoal stack history {stack}`");
+    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
 }
 
 fn created_warnings(plan: &StackRollbackPlan<'_>, when: &str) -> Vec<String> {
@@ -332,7 +377,7 @@ fn created_warnings(plan: &StackRollbackPlan<'_>, when: &str) -> Vec<String> {
     names.map(|name| format!("service {name} was created {when}, and keeps running")).collect()
 }
 
-fn refusal(stack: &str, error: StackRollbackError) -> Fault {
+pub(super) fn refusal(stack: &str, error: StackRollbackError) -> Fault {
     let reason = match error {
         StackRollbackError::NoVersions => "it only created, scaled or removed services".to_owned(),
         StackRollbackError::ChangedSince(name) => format!("{name} has changed since"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::{Millis, Timestamp};
 use docker_api::object::{StackDeployRequest, StackFiles, StoredInputs};
 use orchestrator::stack_history;
-use state::Change;
+use state::{Change, Snapshot};
 use types::stack::{self, ExpiryTerms, StackDeploy, StackExpiry, StackRecord};
 use types::{
     AccessRole, Caller, CallerTransport, ErrorCode, Fault, Permission, RecordKind, limits,
@@ -36,7 +36,7 @@ impl ClusterRequest {
             self.view.check_not_expired(record)?;
             check_stack_version(record, request.if_version)?;
 
-            let view = self.api.snapshot();
+            let view = self.latest();
             *record = stack_history::updated(&view, record, self.api.now());
             let entry = stack_history::next_entry(&view, record, &deploy.caller, self.api.now());
             record.pending = Some(StackDeploy { entry: Some(Arc::new(entry)), ..deploy.clone() });
@@ -61,11 +61,7 @@ impl ClusterRequest {
         request: &StackDeployRequest,
     ) -> Result<(), Fault> {
         self.validate_deploy(name, request)?;
-        let mut requested = self.requested_expiry(name, request)?;
-        if let Some(expiry) = requested.as_mut().filter(|_| self.caller.is_admin()) {
-            expiry.volumes_since = Timestamp::ZERO;
-        }
-
+        let requested = self.expiry_after_success(name, request)?;
         self.edit_stack(name, |record| {
             let is_latest = record.is_latest(&self.deploy);
             if let Some(expiry) = &requested {
@@ -111,20 +107,8 @@ impl ClusterRequest {
     #[must_use]
     pub fn author_of_inputs(&self, name: &str) -> Option<Caller> {
         let author = &self.view.stack(name)?.deploys().next()?.caller;
-        let caller = match self.view.token(author.strip_prefix(Caller::TOKEN_PREFIX)?) {
-            Some(token) => Caller::with_token(token),
-            // A token that was removed counts as an ordinary one for this stack.
-            None => Caller {
-                name: author.clone(),
-                groups: Vec::new(),
-                via: CallerTransport::Token,
-                role: AccessRole {
-                    permission: Permission::Deploy,
-                    stacks: Some([name.to_owned()].into()),
-                },
-            },
-        };
-        (!caller.is_admin() && caller.name != self.caller.name).then_some(caller)
+        token_named(&self.view, name, author)
+            .filter(|it| !it.is_admin() && it.name != self.caller.name)
     }
 
     /// Files and inputs may contain passwords, so the caller must be allowed to change the whole
@@ -145,14 +129,14 @@ impl ClusterRequest {
         self.write(vec![Change::RemoveRecord((RecordKind::Stack, name.to_owned()))]).await.map(drop)
     }
 
-    async fn edit_stack(
+    pub(super) async fn edit_stack(
         &self,
         name: &str,
         edit: impl Fn(&mut StackRecord) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let mut attempt = 1;
         loop {
-            let old = self.api.snapshot().stack(name).cloned();
+            let old = self.latest().stack(name).cloned();
             let old = StackRecord { name: name.to_owned(), ..old.unwrap_or_default() };
             let mut record = old.clone();
             edit(&mut record)?;
@@ -188,6 +172,19 @@ impl ClusterRequest {
             return Ok(());
         };
         Err(Fault::invalid(field, message))
+    }
+
+    /// An administrator's expiry also covers the volumes that existed before it.
+    pub(super) fn expiry_after_success(
+        &self,
+        name: &str,
+        request: &StackDeployRequest,
+    ) -> Result<Option<StackExpiry>, Fault> {
+        let mut requested = self.requested_expiry(name, request)?;
+        if let Some(expiry) = requested.as_mut().filter(|_| self.caller.is_admin()) {
+            expiry.volumes_since = Timestamp::ZERO;
+        }
+        Ok(requested)
     }
 
     fn requested_expiry(
@@ -236,6 +233,24 @@ impl ClusterRequest {
         }
         deploy
     }
+}
+
+/// The token behind a caller's name in the record of a stack, if that is a token's. One that was
+/// removed counts as an ordinary token for this stack.
+pub(super) fn token_named(view: &Snapshot, stack: &str, caller: &str) -> Option<Caller> {
+    let token = view.token(caller.strip_prefix(Caller::TOKEN_PREFIX)?);
+    Some(token.map_or_else(
+        || Caller {
+            name: caller.to_owned(),
+            groups: Vec::new(),
+            via: CallerTransport::Token,
+            role: AccessRole {
+                permission: Permission::Deploy,
+                stacks: Some([stack.to_owned()].into()),
+            },
+        },
+        Caller::with_token,
+    ))
 }
 
 /// Fails unless the stack is at the version that the caller has seen.

@@ -9,8 +9,8 @@ use super::{command, is_overdue, missed_deadline};
 use crate::decision::ServiceDecision;
 use crate::dependencies::{await_prerequisite, unmet_dependency, waiting_for_task};
 
-/// A stack is deployed with one request for each secret, config and service, in any order. This
-/// gives the rest of them time to arrive.
+/// Unless the leader commits a deploy as a whole, that has one request for each secret, config and
+/// service, in any order. This gives the rest of them time to arrive.
 const DEPLOY_SETTLE_TIME: Millis = Millis::from_secs(2);
 
 /// Docker's CLI may look up an image between two requests, and doesn't mark them as one deploy.
@@ -20,8 +20,11 @@ pub(super) fn next_step(decision: &mut ServiceDecision<'_>, hold: &Hold) -> Opti
     let service = decision.service;
     let spec = &service.spec;
     let is_update = hold.stable.is_some();
+    let is_whole =
+        |stack| decision.view.deploy_run(stack).is_some_and(|it| it.committed == service.revision);
+    let may_be_partial = spec.stack().is_some_and(|stack| !is_whole(stack));
     let is_settling =
-        is_update && spec.stack().is_some() && !decision.has_come(hold.since + DEPLOY_SETTLE_TIME);
+        is_update && may_be_partial && !decision.has_come(hold.since + DEPLOY_SETTLE_TIME);
     if spec.is_stopped() || is_settling {
         return None;
     }

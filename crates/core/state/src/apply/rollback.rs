@@ -1,4 +1,5 @@
-//! Rolls a service back to its previous spec, or to a version in its history.
+//! Rolls a service back to its previous spec, to a version in its history, or to its part of a
+//! stack's earlier release.
 
 use std::sync::Arc;
 
@@ -76,7 +77,8 @@ impl Snapshot {
     }
 
     /// `true` if the version was held, and no version with the same tasks was accepted.
-    fn never_went_live(&self, service: &Service, version: &ServiceVersion) -> bool {
+    #[must_use]
+    pub fn never_went_live(&self, service: &Service, version: &ServiceVersion) -> bool {
         let history = self.history(service);
         let is_accepted = |number: u64| {
             service.delivery.decision_about(number).map(|it| it.verdict.cause.is_accepted())
@@ -124,16 +126,50 @@ impl Snapshot {
         let is_automatic = target == RollbackTarget::BeforeFailure;
         let cause =
             if is_automatic { VersionCause::AutomaticRollback } else { VersionCause::Rollback };
-        let new = NewVersion { spec: Arc::clone(&spec), files, cause, origin };
-        self.replace_spec(stamp, &old, &new, events, |s| {
+        self.restore(stamp, &old, &NewVersion { spec, files, cause, origin }, status, events)
+    }
+
+    pub(super) fn restore_service(
+        &mut self,
+        (stamp, origin): (EntryStamp, ChangeOrigin<'_>),
+        (id, expect): (ServiceId, u64),
+        (spec, files): (&Arc<ServiceSpec>, &FileRevisions),
+        status: &UpdateStatus,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        let old = self.service_at_version(id, expect)?;
+        debug_assert!(old.spec.name == spec.name && old.spec.mode.name() == spec.mode.name());
+        spec.validate(self.format_level()).map_err(ApplyError::Invalid)?;
+        self.check_scaling(&old, spec).map_err(ApplyError::Invalid)?;
+        self.check_service_networking(id, spec)?;
+        self.check_file_references(spec)?;
+
+        let new = NewVersion {
+            spec: with_present_peers(Arc::clone(spec), &old.spec),
+            files: self.resolve_files(spec, files),
+            cause: VersionCause::Rollback,
+            origin,
+        };
+        self.restore(stamp, &old, &new, status, events)
+    }
+
+    fn restore(
+        &mut self,
+        stamp: EntryStamp,
+        old: &Service,
+        new: &NewVersion<'_>,
+        status: &UpdateStatus,
+        events: &mut Vec<StateEvent>,
+    ) -> Result<(), ApplyError> {
+        self.replace_spec(stamp, old, new, events, |s| {
             // Nobody wants to return to the spec that has failed.
-            if is_automatic {
+            if new.cause == VersionCause::AutomaticRollback {
                 s.previous = None;
             }
             // A job has no tasks to replace: it runs again.
-            match first_run(stamp, &spec) {
+            match first_run(stamp, &new.spec) {
                 Some(run) => s.run = Some(run),
-                None => s.update = (!spec.mode.is_job()).then(|| status.clone()),
+                None => s.update = (!new.spec.mode.is_job()).then(|| status.clone()),
             }
         })
     }

@@ -26,7 +26,16 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let entry = (stamp, origin);
         match change {
-            Change::CreateService { id, spec } => self.create_service(entry, *id, spec, events),
+            Change::CreateService { id, spec } => {
+                let files = self.inherited_files(spec).unwrap_or_default();
+                self.create_service(entry, *id, spec, &files, events)
+            }
+            Change::RestoreService { id, expect: 0, spec, files, .. } => {
+                self.create_service(entry, *id, spec, files, events)
+            }
+            Change::RestoreService { id, expect, spec, files, status } => {
+                self.restore_service(entry, (*id, *expect), (spec, files), status, events)
+            }
             Change::UpdateService { id, expect, spec } => {
                 self.update_service(entry, *id, *expect, spec, events)
             }
@@ -89,6 +98,7 @@ impl Snapshot {
         (stamp, origin): (EntryStamp, ChangeOrigin<'_>),
         id: ServiceId,
         spec: &Arc<ServiceSpec>,
+        files: &types::FileRevisions,
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         spec.validate(self.format_level()).map_err(ApplyError::Invalid)?;
@@ -105,7 +115,7 @@ impl Snapshot {
             return Err(ApplyError::NameTaken { name: spec.name.clone() });
         }
         self.names.insert(name, id);
-        let files = self.resolve_files(spec, &self.inherited_files(spec).unwrap_or_default());
+        let files = self.resolve_files(spec, files);
         let new = NewVersion { spec: Arc::clone(spec), files, cause: VersionCause::Create, origin };
         self.record_version(stamp, id, &ServiceHistory::default(), &new);
         self.add_revision(id, stamp.index, spec);
@@ -385,7 +395,9 @@ impl Snapshot {
         let slots: Vec<SlotKey> = self.restart_histories_of(id).map(|(slot, _)| slot).collect();
         slots.iter().for_each(|slot| drop(self.tallies.remove(&(id, *slot))));
         self.release_unused_revisions(id);
-        self.remove_history(id);
+        if !self.is_in_stack_history(&service) {
+            self.remove_history(id);
+        }
         self.remember_removed_stack(stamp.time, &service.spec);
         self.remember_removed_service(id);
         self.mark_removed_slots(&service.spec, events);

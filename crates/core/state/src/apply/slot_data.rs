@@ -67,6 +67,7 @@ impl Snapshot {
             let record = SlotData { removed: Some(owner), upgraded: None, ..stored };
             self.store_slot_data(record, events);
         }
+        self.hand_over_directories(spec, events);
     }
 
     /// The tasks whose reports may change a record, each with the data that it has listed so far.
@@ -287,7 +288,8 @@ impl Snapshot {
             SlotData { service: spec.name.clone(), slot: stored.slot, ..<_>::default() };
         let slot = self.number_of_replica(service, stored.slot);
 
-        for binding in stored.former.iter().chain(&stored.bindings) {
+        let former = stored.former.iter().filter(|it| !self.was_replaced_since(stored, it));
+        for binding in former.chain(&stored.bindings) {
             let is_source = |mount: &&Mount| binding.data.is_source_of(mount, &spec.name, slot);
             let mut mounts = container.mounts.iter().filter(is_source).peekable();
             let is_opted_out = mounts.peek().is_some() && mounts.all(|it| !spec.follows(it));
@@ -336,83 +338,13 @@ impl Snapshot {
         [slot].into_iter().chain(lone.map(|task| task.slot.number())).find(uses).unwrap_or(slot)
     }
 
-    /// Brings a service to the data that it mounts, if another service has left that data or is in
-    /// the same stack. For example, a database that is renamed keeps `./pgdata`.
-    fn inherit_data(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
-        // Its running tasks may have other data under these names.
-        if self.tasks_of_service(service.id).any(|task| task.is_active()) {
-            return;
-        }
-        let has_slots = service.spec.has_data_named_after_slots();
-        let known = self.slot_records().take_while(|_| has_slots).map(|record| record.slot);
-        for slot in BTreeSet::from_iter(known.chain([1])) {
-            self.inherit_slot(service, slot, events);
-        }
-    }
-
-    fn inherit_slot(&mut self, service: &Service, slot: u32, events: &mut Vec<StateEvent>) {
-        let spec = &service.spec;
-        let mut record = self.record_of(service, slot);
-        // A further slot only gets a task once there are that many replicas.
-        let replicas = replica_count(service).unwrap_or_default().max(slot.into());
-        let container = &spec.task.container;
-        let own =
-            BTreeSet::from_iter(spec.own_directories(container, slot, replicas).map(|it| it.0));
-        let directories = spec.followed_directories(container, slot);
-        let volumes = spec.unslotted_mounts().filter(|_| replicas > 1);
-        for (name, mount) in directories.chain(volumes) {
-            let target = path::clean(&mount.target);
-            if spec.may_leave(&name)
-                || slot > 1 && !own.contains(&name)
-                || record.bindings.iter().any(|it| it.target == target)
-            {
-                continue;
-            }
-            let is_gone = |id: &ServiceId| self.service(*id).is_none();
-            let is_allowed = |(owner, data): &(&str, &Data)| {
-                // Of several replicas, the first takes the place of a service that has had one.
-                let is_free = match self.volume_of(data) {
-                    _ if own.contains(&name) => true,
-                    // A volume that a service follows has to stay free to move with it.
-                    Some(volume) => volume.services.iter().all(is_gone),
-                    None => self.service_by_name(owner).is_none(),
-                };
-                is_free && self.node_with(data).is_some_and(|node| !self.excludes(service, node))
-            };
-            let mut left = self.inheritable_data(service, &name);
-            record.bindings.extend(left.find(is_allowed).map(|(_, data)| match data {
-                Data::Volume { id, .. } => Binding::of_volume(mount, *id, name.clone()),
-                other => Binding { target, data: other.clone() },
-            }));
-        }
-        self.store_slot_data(record, events);
-    }
-
-    /// The data with this name that a new service would be expected to find, and who had it.
-    pub fn inheritable_data<'a>(
-        &'a self,
-        service: &'a Service,
-        name: &'a str,
-    ) -> impl Iterator<Item = (&'a str, &'a Data)> {
-        let stack = service.spec.stack();
-        let others = self.slot_records().filter(|it| it.service != service.spec.name);
-        others.flat_map(move |record| {
-            let is_free = self.service_by_name(&record.service).is_none_or(|owner| {
-                owner.wanted_replicas() == Some(0) || stack.is_some() && owner.spec.stack() == stack
-            });
-            let current = record.bindings.iter().filter(move |_| is_free);
-            let named = current.chain(&record.former).filter(move |it| it.data.name() == name);
-            named.map(|binding| (record.service.as_str(), &binding.data))
-        })
-    }
-
     /// `true` if the service has been placed away from the data, and its label allows that.
     fn leaves_node(&self, service: &Service, data: &Data) -> bool {
         let is_excluded = |node: NodeId| self.node(node).is_none() || self.excludes(service, node);
         service.spec.may_leave(data.name()) && self.node_with(data).is_some_and(is_excluded)
     }
 
-    fn record_of(&self, service: &Service, slot: u32) -> SlotData {
+    pub(super) fn record_of(&self, service: &Service, slot: u32) -> SlotData {
         let name = &service.spec.name;
         let new = || SlotData { service: name.clone(), slot, ..SlotData::default() };
         self.slot_data(name, slot).cloned().unwrap_or_else(new)

@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use state::{Change, ChangeAuthor, Snapshot};
 use testkit::{apply, fixture, node_id, service_id};
-use types::slot_data::{Binding, Data, DirectoryId};
-use types::{Mount, MountKind, ServiceMode, ServiceSpec, Slot, TaskState, TaskStatus};
+use types::slot_data::{Binding, Data, DirectoryId, SlotData};
+use types::{
+    Mount, MountKind, ReasonCode, Record, ServiceMode, ServiceReason, ServiceSpec, Slot, TaskState,
+    TaskStatus, Volume, VolumeId,
+};
 
 fn edit(view: &mut Snapshot, change: impl FnOnce(&mut ServiceSpec)) {
     let old = view.service_by_name("db").unwrap().clone();
@@ -136,4 +139,119 @@ fn the_first_of_several_replicas_gets_a_directory_only_if_its_service_is_gone() 
         apply(&mut view, ChangeAuthor::Api, create);
         assert_eq!(anchor(&view, "pg"), is_removed.then(|| directory("a")));
     }
+}
+
+fn create_like(view: &mut Snapshot, like: &ServiceSpec, name: &str, change: fn(&mut ServiceSpec)) {
+    let mut spec = ServiceSpec { name: name.into(), ..like.clone() };
+    change(&mut spec);
+    let id = service_id(&format!("{name} at {}", view.index()));
+    apply(view, ChangeAuthor::Api, Change::CreateService { id, spec: spec.into() });
+}
+
+fn rename(view: &mut Snapshot, from: &str, to: &str, change: fn(&mut ServiceSpec)) {
+    let old = view.service_by_name(from).unwrap().clone();
+    apply(view, ChangeAuthor::Api, Change::RemoveService(old.id));
+    create_like(view, &old.spec, to, change);
+}
+
+fn bind(view: &mut Snapshot, service: &str, slot: u32, data: Data) {
+    let bindings = vec![Binding { target: "/data".into(), data }];
+    let record = SlotData { service: service.into(), slot, bindings, ..SlotData::default() };
+    apply(view, ChangeAuthor::Api, Change::SetRecord(Arc::new(Record::SlotData(record))));
+}
+
+fn bound(view: &Snapshot, service: &str, slot: u32) -> Option<Data> {
+    Some(view.slot_data(service, slot)?.bindings.first()?.data.clone())
+}
+
+fn pin_to_b(spec: &mut ServiceSpec) {
+    spec.task.placement.constraints = vec!["node.hostname==b".into()];
+}
+
+fn volume_on(view: &mut Snapshot, name: &str, node: &str) -> Data {
+    let mut volume = Volume::new(VolumeId(node_id(node).0), name.into(), view.time());
+    volume.primary = Some(node_id(node));
+    volume.qualifier = if view.volume(name).is_some() { node.into() } else { String::new() };
+    let mount = Mount { target: "/data".into(), ..Mount::default() };
+    let data = Binding::of_volume(&mount, volume.id, name.into()).data;
+    apply(view, ChangeAuthor::Dispatch, Change::SetVolume(Box::new(volume)));
+    data
+}
+
+fn mount_source(view: &mut Snapshot, kind: MountKind, source: &str) {
+    edit(view, |spec| {
+        spec.task.container.mounts[0].kind = kind;
+        spec.task.container.mounts[0].source = source.into();
+    });
+}
+
+#[test]
+fn a_rename_with_fewer_replicas_keeps_the_data_of_the_others() {
+    for kind in [MountKind::Bind, MountKind::Volume] {
+        let mut view = cluster(&["b", "a"]);
+        let prefix = if kind == MountKind::Bind { "/srv/db" } else { "db" };
+        mount_source(&mut view, kind, &format!("{prefix}{{{{.Task.Slot}}}}"));
+        let data = match kind {
+            MountKind::Bind => {
+                Data::Directory { node: node_id("a"), path: "/srv/db2".into(), identity: None }
+            }
+            _ => volume_on(&mut view, "db2", "a"),
+        };
+        bind(&mut view, "db", 2, data.clone());
+
+        rename(&mut view, "db", "pg", |spec| {
+            pin_to_b(spec);
+            spec.mode = ServiceMode::Replicated(1);
+        });
+        assert_eq!(bound(&view, "pg", 2), Some(data));
+    }
+}
+
+#[test]
+fn a_rename_never_returns_to_data_that_was_left() {
+    for (kind, name) in
+        [MountKind::Bind, MountKind::Volume].into_iter().flat_map(|it| [(it, "pg2"), (it, "db")])
+    {
+        let mut view = cluster(&["a"]);
+        let [left, own] = ["a", "b"].map(|node| match kind {
+            MountKind::Bind => directory(node),
+            _ => volume_on(&mut view, "data", node),
+        });
+        mount_source(&mut view, kind, left.name());
+        bind(&mut view, "db", 1, left);
+
+        rename(&mut view, "db", "pg", |spec| {
+            pin_to_b(spec);
+            spec.labels.insert(types::labels::LEAVE_DATA.into(), "/srv/db,data".into());
+        });
+        bind(&mut view, "pg", 1, own.clone());
+        rename(&mut view, "pg", name, |spec| {
+            spec.task.placement.constraints.clear();
+            spec.labels.clear();
+        });
+        assert_eq!(bound(&view, name, 1), Some(own), "{kind:?} of {name}");
+    }
+}
+
+#[test]
+fn a_service_that_waits_for_a_directory_gets_it_when_its_holder_is_pruned() {
+    let mut view = cluster(&["a"]);
+    edit(&mut view, |spec| _ = spec.labels.insert(types::labels::STACK.into(), "shop".into()));
+    report(&mut view, 1, TaskState::Running, directory("a"));
+    let db = view.service_by_name("db").unwrap().clone();
+    create_like(&mut view, &db.spec, "pg", pin_to_b);
+    create_like(&mut view, &db.spec, "other", pin_to_b);
+
+    let service = view.service_by_name("pg").unwrap().id;
+    let decider = "orchestrator".to_owned();
+    let reason = Some(ServiceReason {
+        decider: decider.clone(),
+        code: ReasonCode::DataHeld,
+        message: String::new(),
+        count: 1,
+        since: view.time(),
+    });
+    apply(&mut view, ChangeAuthor::Orchestrator, Change::SetReason { service, decider, reason });
+    apply(&mut view, ChangeAuthor::Api, Change::RemoveService(db.id));
+    assert_eq!([anchor(&view, "pg"), anchor(&view, "other")], [Some(directory("a")), None]);
 }

@@ -3,13 +3,13 @@
 //! An entry only refers to the services' own histories, which have the specs and say which versions
 //! worked. Each entry is in exactly one of the record's `current`, `previous` and `earlier`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{StackDeploy, StackRecord};
-use crate::{ServiceId, limits};
+use crate::{SecretOrConfigId, ServiceId, limits};
 
 /// Services keep no more versions, so an older entry could rarely be restored.
 pub const HISTORY_ENTRIES_MAX: usize = limits::SERVICE_VERSIONS_MAX;
@@ -26,6 +26,20 @@ pub struct DeployEntry {
     pub services: BTreeMap<ServiceId, DeployedService>,
     /// It had failed when the next deploy began, which may have removed the service that shows it.
     pub has_failed: bool,
+    /// The leader has seen all of its services converge. A crash after that has another cause.
+    pub has_succeeded: bool,
+    /// `None` if the deploy was sent object by object, as release 0.5 does. A rollback to such an
+    /// entry only restores the versions of the services that still exist.
+    pub release: Option<Release>,
+}
+
+/// What a deploy's files decide, beyond the versions of its services.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Release {
+    /// The services whose number of replicas the files set, by name.
+    pub scaled: BTreeSet<String>,
+    /// The secrets and configs whose content the files set. All others are external.
+    pub files: BTreeSet<SecretOrConfigId>,
 }
 
 /// One of a stack's services, before and after a deploy.
@@ -84,12 +98,20 @@ impl StackDeploy {
 
     /// Returns this deploy's entry, if `repeat` has found the same versions and succeeded.
     pub(super) fn entry_confirmed_by(&self, repeat: &Self) -> Option<DeployEntry> {
+        let scaled = repeat.entry.as_ref().and_then(|it| it.release.as_ref()).map(|it| &it.scaled);
         let versions = |entry: &DeployEntry| {
-            Vec::from_iter(entry.outcome().map(|(id, mark)| (id, mark.version)))
+            let version = |(id, mark): (ServiceId, ServiceMark)| {
+                let is_scaled = scaled.is_some_and(|it| it.contains(&entry.services[&id].name));
+                (id, mark.version, is_scaled.then_some(mark.replicas))
+            };
+            Vec::from_iter(entry.outcome().map(version))
         };
         let entry = self.entry.as_deref()?;
-        (versions(entry) == versions(repeat.entry.as_ref()?))
-            .then(|| DeployEntry { has_failed: false, ..entry.clone() })
+        let repeat = repeat.entry.as_deref()?;
+        (versions(entry) == versions(repeat)).then(|| {
+            let release = repeat.release.clone().or_else(|| entry.release.clone());
+            DeployEntry { has_failed: false, release, ..entry.clone() }
+        })
     }
 
     /// Roughly the memory that it takes in the history.
@@ -109,6 +131,20 @@ impl StackRecord {
         history.sort_by_key(|(_, entry)| entry.number);
         debug_assert!(history.windows(2).all(|pair| pair[0].1.number < pair[1].1.number));
         history
+    }
+
+    /// The services that any entry has, including those that have been removed since.
+    #[must_use]
+    pub fn known_services(&self) -> BTreeSet<ServiceId> {
+        let entries = self.all_deploys().filter_map(|deploy| deploy.entry.as_ref());
+        entries.flat_map(|entry| entry.services.keys().copied()).collect()
+    }
+
+    /// `true` if the service is among the [`Self::known_services`].
+    #[must_use]
+    pub fn knows_service(&self, id: ServiceId) -> bool {
+        let mut entries = self.all_deploys().filter_map(|deploy| deploy.entry.as_ref());
+        entries.any(|entry| entry.services.contains_key(&id))
     }
 
     #[must_use]

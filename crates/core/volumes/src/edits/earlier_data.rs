@@ -111,6 +111,9 @@ pub(super) fn runs_program_of(before: &Snapshot, new: &Service, had: &Had) -> bo
 /// `true` if a service with another name has the data's mount, but may not get that data there.
 pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> bool {
     match data {
+        _ if service.spec.mode.is_global() => {
+            after.node_with(data).is_some_and(|node| after.excludes(service, node))
+        }
         Data::ImageVolume { node, .. } => may_run_elsewhere(after, service, *node),
         Data::Volume { .. } => gets_namesake(after, service, data),
         Data::Directory { .. } => false,

@@ -26,7 +26,10 @@ pub(super) fn check(
 ) -> Result<(), Fault> {
     let service = new.service;
     let is_replicated = matches!(service.spec.mode, ServiceMode::Replicated(_));
-    if !is_replicated || !after.view.supports(Feature::SlotData) {
+    // A global service has no data of its own, but a new one may take the place of one that had.
+    let is_new_global =
+        service.spec.mode == ServiceMode::Global && edit.before.service(service.id).is_none();
+    if !(is_replicated || is_new_global) || !after.view.supports(Feature::SlotData) {
         return Ok(());
     }
 
@@ -41,12 +44,15 @@ pub(super) fn check(
             && exists(before, &had.binding.data)
             && !replaces_image_volume(edit.before, service, &had)
             && (is_left_for_nothing(after, edit.before, new, &had)
-                || had.owner != service.spec.name
+                || (had.owner != service.spec.name || is_new_global)
                     && had.binding.is_kept_by(&service.spec.task.container, "", had.slot)
                     && misses_data(after.view, service, &had.binding.data));
         if is_left {
             return Err(left_data(before.view, new, &had));
         }
+    }
+    if is_new_global {
+        return Ok(());
     }
     old.map_or(Ok(()), |old| check_hidden_data(after, edit.before, old, service))?;
     check_anchor(after.view, old, service)?;

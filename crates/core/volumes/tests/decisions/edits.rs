@@ -101,6 +101,20 @@ fn deploy_leaving_data(make: impl Fn(&Scene) -> ServiceSpec) -> Vec<String> {
 }
 
 #[test]
+fn a_global_successor_must_run_on_the_node_with_the_data() {
+    let global = |scene: &Scene, change: Edit| ServiceSpec {
+        mode: ServiceMode::Global,
+        ..scene.renamed(change)
+    };
+    let mut scene = Scene::database("");
+    scene.deploy(&[global(&scene, |_| {})], true).unwrap();
+
+    let mut scene = Scene::database("");
+    let refusal = scene.deploy(&[global(&scene, pin_to_b)], true).unwrap_err();
+    assert!(refusal.hint.contains("let it run on a"), "{refusal:?}");
+}
+
+#[test]
 fn a_new_service_must_not_miss_the_data_of_one_that_has_left() {
     let mut scene = Scene::database("");
     let reader = scene.renamed(|spec| mount(spec).read_only = true);

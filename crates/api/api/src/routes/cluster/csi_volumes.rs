@@ -21,17 +21,23 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
     Ok(docker_api::json(&to_api(&cluster.view, cluster.csi_volume(&request.parameter)?)))
 }
 
-pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
-    let wanted: CsiVolumeRequest = request.json().await?;
+/// Creates the volume, and returns it with the warnings.
+pub(crate) async fn store(
+    cluster: &ClusterRequest,
+    wanted: CsiVolumeRequest,
+) -> Result<(CsiVolume, Vec<String>), Fault> {
     let mut warnings = docker_api::label_warnings(LabelObject::CsiVolume, &wanted.labels);
-
     let volume = cluster.create_csi_volume(wanted).await?;
-    let shown = to_api(&cluster.view, &volume);
     if volume.phase == CsiPhase::Creating {
         let status = cluster.view.csi_status(&volume);
         warnings.push(format!("the volume is still {status}: see `shoal volume ls --cluster`"));
     }
+    Ok((volume, warnings))
+}
 
+pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let (volume, warnings) = store(&cluster, request.json().await?).await?;
+    let shown = to_api(&cluster.view, &volume);
     let warning = (!warnings.is_empty()).then(|| format!("WARNING: {}", warnings.join(" ")));
     Ok(docker_api::with_warning(docker_api::created(&shown), warning))
 }

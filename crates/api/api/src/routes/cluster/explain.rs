@@ -120,14 +120,9 @@ pub(crate) async fn stack(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
         lines.push(format!("it follows Git, and its state is {}", status.state.name()));
         lines.extend(status.error.lines().map(str::to_owned).chain(status.waiting));
     }
-    let is_own_volume = |problem: &Problem| {
-        let volume = cluster.view.volume(&problem.object_id);
-        volume.is_some_and(|volume| services.iter().any(|it| volume.services.contains(&it.id)))
-    };
-    let diagnoses = diagnoses_of(&problems, |problem| match problem.object_type.as_str() {
-        "stack" => problem.object == *name,
-        "volume" => is_own_volume(problem),
-        _ => false,
+    let diagnoses = diagnoses_of(&problems, |problem| {
+        problem.object_type != "service"
+            && super::stack_health::stacks_of(&cluster.view, problem).contains(name.as_str())
     });
     respond_with_services(&cluster, &unwell, diagnoses, lines).await
 }

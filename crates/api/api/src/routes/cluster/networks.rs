@@ -105,13 +105,20 @@ fn services(view: &Snapshot, network: &Network) -> BTreeMap<String, NetworkServi
 }
 
 pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
-    let mut wanted: NetworkRequest = request.json().await?;
+    let wanted: NetworkRequest = request.json().await?;
+    set_object_name(&request, &wanted.name);
+    let (id, warnings) = store(&cluster, wanted).await?;
+    Ok(docker_api::created(&json!({ "Id": id.to_string(), "Warning": warnings.join("; ") })))
+}
+
+/// Creates the network, and returns its ID and the warnings.
+pub(crate) async fn store(
+    cluster: &ClusterRequest,
+    mut wanted: NetworkRequest,
+) -> Result<(types::NetworkId, Vec<String>), Fault> {
     let ignored = docker_api::label_warnings(LabelObject::Network, &wanted.labels);
-    let warning = [wanted.normalize(), ignored].concat().join("; ");
-    let spec = wanted.spec()?;
-    set_object_name(&request, &spec.name);
-    let id = cluster.create_network(spec).await?.to_string();
-    Ok(docker_api::created(&json!({ "Id": id, "Warning": warning })))
+    let warnings = [wanted.normalize(), ignored].concat();
+    Ok((cluster.create_network(wanted.spec()?).await?, warnings))
 }
 
 pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

@@ -37,14 +37,21 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
         view.secrets_and_configs().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
     let census = Census::new(view);
     let services = view.services().filter(|it| is_visible(caller, &it.spec.labels));
-    let services = services.map(|item| service(&cluster, &census, item, &problems.reasons(item)));
+    let services = Vec::from_iter(services);
+    let show = |item: &&Arc<Service>| service(&cluster, &census, item, &problems.reasons(item));
+    let shown = Vec::from_iter(services.iter().map(show));
+    let members = services.iter().zip(&shown).filter(|(item, _)| !item.spec.is_one_off());
+    let states = members.filter_map(|(item, shown)| Some((item.spec.stack()?, shown.progress)));
+    let mut stacks = super::stack_health::health_of_stacks(view, states, &diagnosed);
+    stacks.retain(|stack, _| caller.role.covers(stack));
     let nodes = view.nodes().map(|item| node(&cluster, item));
 
     Ok(docker_api::json(&Overview {
         caller: identity,
         now: cluster.api.now().0,
         problems: diagnosed,
-        services: services.collect(),
+        services: shown,
+        stacks,
         nodes: nodes.collect(),
         networks: networks.map(|item| network(&cluster, item)).collect(),
         files: files.map(|item| secret_or_config(item)).collect(),

@@ -28,15 +28,7 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
     let since = waited.map(|waited| cluster.api.now() - waited).unwrap_or_default();
     let wait = Wait { intent, since, version: request.query.number("version")? };
 
-    let progress = cluster.progress(service, wait);
-    let finding = cluster.diagnose_progress(service, &progress);
-    let mut shown = convert(&cluster, service, progress, wait);
-    // A command asks several times a second, but only prints the diagnosis when it stops waiting.
-    let quotes_log = request.query.flag("logs") && shown.state != ProgressState::Working;
-    shown.diagnosis = match finding {
-        Some(finding) if quotes_log => Some(cluster.quote_log(finding).await),
-        finding => finding.map(|finding| finding.with_log(&[])),
-    };
+    let mut shown = diagnosed(&cluster, service, wait, request.query.flag("logs")).await;
 
     let is_on_trial = service.hold().is_some_and(|hold| hold.phase.serves_new_tasks());
     if is_on_trial && request.query.flag("trial") {
@@ -56,6 +48,24 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let visible = updating.filter(|service| is_visible(&cluster.caller, &service.spec.labels));
     let all: Vec<_> = visible.map(|service| show(&cluster, service, Wait::default())).collect();
     Ok(docker_api::json(&all))
+}
+
+pub(super) async fn diagnosed(
+    cluster: &ClusterRequest,
+    service: &Service,
+    wait: Wait,
+    wants_log: bool,
+) -> ServiceProgress {
+    let progress = cluster.progress(service, wait);
+    let finding = cluster.diagnose_progress(service, &progress);
+    let mut shown = convert(cluster, service, progress, wait);
+    // A command asks several times a second, but only prints the diagnosis when it stops waiting.
+    let quotes_log = wants_log && shown.state != ProgressState::Working;
+    shown.diagnosis = match finding {
+        Some(finding) if quotes_log => Some(cluster.quote_log(finding).await),
+        finding => finding.map(|finding| finding.with_log(&[])),
+    };
+    shown
 }
 
 pub(super) fn show(cluster: &ClusterRequest, service: &Service, wait: Wait) -> ServiceProgress {

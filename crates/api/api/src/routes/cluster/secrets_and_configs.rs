@@ -105,17 +105,16 @@ async fn create(
 ) -> ApiResult {
     let spec = request.json::<SecretOrConfigRequest>().await?.into_spec(None)?;
     set_object_name(&request, &spec.name);
-    let warning = label_warning(kind, &spec.labels);
+    let warning = docker_api::label_warning(label_object(kind), &spec.labels);
     let id = cluster.create_secret_or_config(kind, spec).await?.to_string();
     Ok(docker_api::with_warning(docker_api::created(&Created { id, warnings: None }), warning))
 }
 
-fn label_warning(kind: SecretOrConfigKind, labels: &types::Labels) -> Option<String> {
-    let object = match kind {
+pub(crate) fn label_object(kind: SecretOrConfigKind) -> LabelObject {
+    match kind {
         SecretOrConfigKind::Secret => LabelObject::Secret,
         SecretOrConfigKind::Config => LabelObject::Config,
-    };
-    docker_api::label_warning(object, labels)
+    }
 }
 
 async fn update(
@@ -130,13 +129,22 @@ async fn update(
         spec.name.clone_from(&object.spec.name);
     }
 
+    let warning = docker_api::label_warning(label_object(kind), &spec.labels);
+    replace(&cluster, &object, expect, spec).await?;
+    Ok(docker_api::with_warning(docker_api::empty(), warning))
+}
+
+pub(crate) async fn replace(
+    cluster: &ClusterRequest,
+    object: &SecretOrConfig,
+    expect: u64,
+    spec: types::SecretOrConfigSpec,
+) -> Result<(), Fault> {
     // Other callers can't update these secrets at all, and get that error instead.
-    if kind == SecretOrConfigKind::Secret && cluster.caller.is_admin() {
+    if object.kind == SecretOrConfigKind::Secret && cluster.caller.is_admin() {
         crate::git_sync::secrets::check_update(&cluster.view, &spec)?;
     }
-    let warning = label_warning(kind, &spec.labels);
-    cluster.update_secret_or_config(object.id, expect, spec).await?;
-    Ok(docker_api::with_warning(docker_api::empty(), warning))
+    cluster.update_secret_or_config(object.id, expect, spec).await
 }
 
 /// Says whether an update with this body would change anything. A digest in a label would do the
@@ -158,8 +166,18 @@ async fn remove(
     request: ApiRequest,
     kind: SecretOrConfigKind,
 ) -> ApiResult {
-    cluster.remove_secret_or_config(resolve(&cluster.view, kind, &request.parameter)?.id).await?;
-    Ok(docker_api::no_content())
+    let object = resolve(&cluster.view, kind, &request.parameter)?;
+    cluster.remove_secret_or_config(object.id).await?;
+
+    let lost = manager::api::releases_needing_file(&cluster.view, object.id);
+    let lost =
+        lost.filter(|(stack, _)| cluster.caller.role.covers(stack)).map(|(stack, numbers)| {
+            let numbers = Vec::from_iter(numbers.iter().map(u64::to_string)).join(", ");
+            format!("stack {stack} can no longer be rolled back to deploy {numbers}")
+        });
+    let lost = Vec::from_iter(lost).join("; ");
+    let warning = (!lost.is_empty()).then(|| format!("WARNING: {lost}"));
+    Ok(docker_api::with_warning(docker_api::no_content(), warning))
 }
 
 #[cfg(test)]

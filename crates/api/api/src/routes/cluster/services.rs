@@ -14,8 +14,9 @@ use types::{
     UpdateOrder, random_name,
 };
 
+pub(crate) use super::unsupported::reject_unsupported;
 use super::update_settings::{hide_auto_order, means_auto, monitor_warning};
-use super::{delivery, imports, objects, unsupported};
+use super::{delivery, imports, objects};
 use crate::server::set_object_name;
 use crate::token_access;
 
@@ -111,20 +112,29 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
         spec.name = random_name(cluster.api.new_id().as_u128() as u64);
     }
     set_object_name(&request, &spec.name);
+    store_credentials(&mut spec, request.headers());
+    let (id, warnings) = store(&cluster, spec).await?;
+    let warnings = (!warnings.is_empty()).then_some(warnings);
+    Ok(docker_api::created(&Created { id: id.to_string(), warnings }))
+}
+
+/// Creates the service, and returns its ID and the warnings.
+pub(crate) async fn store(
+    cluster: &ClusterRequest,
+    mut spec: ServiceSpec,
+) -> Result<(types::ServiceId, Vec<String>), Fault> {
     imports::check_create(&cluster.view, &spec)?;
     spec.respell_labels(None);
     docker_api::check_new_labels(&spec, None)?;
     let adapted = spec.adapt_swarm_settings();
-    store_credentials(&mut spec, request.headers());
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut writers = manager::api::writer_warnings(&cluster.view, &spec);
     writers.extend(cluster.check_service_data(&spec).await?);
 
-    let found = crate::routes::host_directories::find(&cluster, &spec).await?;
+    let found = crate::routes::host_directories::find(cluster, &spec).await?;
     let (id, routes) = cluster.create_service_near(spec.clone(), &found).await?;
     let notes = adapted.into_iter().chain(source).chain(routes).chain(writers);
-    let warnings = warnings(&spec, notes.chain(monitor_warning(&spec, None)).collect());
-    Ok(docker_api::created(&Created { id: id.to_string(), warnings }))
+    Ok((id, warnings(&spec, notes.chain(monitor_warning(&spec, None)).collect())))
 }
 
 pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
@@ -137,7 +147,6 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     }
     let mut spec = read_spec(&mut request, Some(&service.spec)).await?;
     spec.respell_labels(Some(&service.spec));
-    let phase = imports::phase_of(&cluster.view, &service.spec);
     // Unlike `docker service update`, `docker service scale` says nothing about credentials.
     if request.query.get("registryAuthFrom").is_empty()
         && !request.headers().contains_key("x-registry-auth")
@@ -147,8 +156,6 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
             return Ok(docker_api::json(&json!({ "Warnings": null })));
         }
     }
-    docker_api::check_new_labels(&spec, Some(&service.spec))?;
-    swarm_import::keep_import_settings(&service.spec, &mut spec, phase)?;
 
     store_credentials(&mut spec, request.headers());
     let login = &mut spec.task.container.registry_auth;
@@ -165,25 +172,39 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
             return Err(Fault::new(ErrorCode::Invalid, message).hint("use spec or previous-spec"));
         }
     }
+    let warnings = replace(&cluster, &service, spec_version, spec).await?;
+    Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
+}
+
+/// Gives the service a new spec, and returns the warnings.
+pub(crate) async fn replace(
+    cluster: &ClusterRequest,
+    service: &Service,
+    expect: u64,
+    mut spec: ServiceSpec,
+) -> Result<Vec<String>, Fault> {
+    docker_api::check_new_labels(&spec, Some(&service.spec))?;
+    let phase = imports::phase_of(&cluster.view, &service.spec);
+    swarm_import::keep_import_settings(&service.spec, &mut spec, phase)?;
+
     let is_same_image = spec.task.container.image == service.spec.task.container.image;
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut notes = Vec::from_iter(source.filter(|_| !is_same_image));
     notes.extend(spec.adapt_swarm_settings());
-    notes.extend(route_warnings(&cluster, Some(service.id), &spec));
+    notes.extend(route_warnings(cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
     notes.extend(cluster.check_service_data(&spec).await?);
     notes.extend(monitor_warning(&spec, Some(&service.spec)));
-    notes.extend(delivery::scale_warning(&service, &spec));
-    notes.extend(rollout::superseding_warning(&service, &spec, cluster.api.now()));
+    notes.extend(delivery::scale_warning(service, &spec));
+    notes.extend(rollout::superseding_warning(service, &spec, cluster.api.now()));
     let mut warnings = warnings(&spec, notes);
     if spec.is_scheduled() && spec.task.force_update != service.spec.task.force_update {
         let name = &spec.name;
-        let warning = format!("{name} runs on a schedule: to run it now, use `shoal service run`");
-        warnings.get_or_insert_default().push(warning);
+        warnings.push(format!("{name} runs on a schedule: to run it now, use `shoal service run`"));
     }
-    let found = crate::routes::host_directories::find(&cluster, &spec).await?;
-    cluster.update_service_near(service.id, spec_version, spec, &found).await?;
-    Ok(docker_api::json(&json!({ "Warnings": warnings })))
+    let found = crate::routes::host_directories::find(cluster, &spec).await?;
+    cluster.update_service_near(service.id, expect, spec, &found).await?;
+    Ok(warnings)
 }
 
 /// The same spec resumes a paused update, but `docker service scale` doesn't mean that.
@@ -296,7 +317,7 @@ async fn read_spec(
     known: Option<&ServiceSpec>,
 ) -> Result<ServiceSpec, Fault> {
     let mut document = request.document().await?;
-    unsupported::reject_unsupported(&document)?;
+    reject_unsupported(&document)?;
     move_networks(&mut document);
 
     let is_auto = !request.knows_auto_order()
@@ -358,7 +379,7 @@ fn route_warnings(
 }
 
 /// Adds the warnings about settings that have no effect yet.
-fn warnings(spec: &ServiceSpec, mut warnings: Vec<String>) -> Option<Vec<String>> {
+fn warnings(spec: &ServiceSpec, mut warnings: Vec<String>) -> Vec<String> {
     warnings.extend(docker_api::service_label_warnings(spec));
     for network in &spec.task.networks {
         let problems = types::InterfaceOptions::parse(&network.driver_options).problems;
@@ -374,7 +395,7 @@ fn warnings(spec: &ServiceSpec, mut warnings: Vec<String>) -> Option<Vec<String>
             "cannot spread tasks over `{other}`: use node.labels.KEY or engine.labels.KEY"
         ));
     }
-    (!warnings.is_empty()).then_some(warnings)
+    warnings
 }
 
 #[cfg(test)]

@@ -3,11 +3,10 @@
 use docker_api::object::{DeploySteps, Stack, StackCheck, StackDeployRequest};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
-use state::Snapshot;
 use types::stack::StackRecord;
 use types::{ErrorCode, Fault, Permission};
 
-use crate::dry_run;
+use crate::deploy::trial;
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     // A stack whose first sync has failed has no record of a deploy.
@@ -49,7 +48,8 @@ pub(crate) async fn begin(cluster: ClusterRequest, mut request: ApiRequest) -> A
 
 /// Tries a deploy without changing anything.
 pub(crate) async fn check(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
-    let plan: DeploySteps = request.json().await?;
+    let plan = request.bytes(types::limits::DEPLOY_PLAN_BYTES_MAX).await?;
+    let plan: DeploySteps = docker_api::decode_json(&plan)?;
     let skipped = cluster.caller.role.permission < Permission::Deploy;
     let warnings = if skipped { Vec::new() } else { check_plan(&cluster, &plan).await? };
     if request.query.flag("stored") {
@@ -70,32 +70,14 @@ async fn check_as_author(
          use your own, enter all of them again",
         author.name
     );
-    let checked = dry_run::check(&cluster.api, author, plan).await;
+    let as_author = cluster.api.request(cluster.view.clone(), author);
+    let checked = trial::check(&as_author, plan).await;
     checked.map(drop).map_err(|it| Fault::new(ErrorCode::PermissionDenied, it.message).hint(hint))
 }
 
 async fn check_plan(cluster: &ClusterRequest, plan: &DeploySteps) -> Result<Vec<String>, Fault> {
-    let checked = dry_run::check(&cluster.api, cluster.caller.clone(), plan).await;
-    let checked = checked.and_then(|it| check_pruned(&cluster.view, &plan.pruned).map(|()| it));
-    checked.map_err(|fault| {
-        // To a client, these would look like a cluster that doesn't have the route.
-        let absent = [ErrorCode::NotFound, ErrorCode::Unimplemented, ErrorCode::FailedPrecondition];
-        let code = if absent.contains(&fault.code) { ErrorCode::Invalid } else { fault.code };
-        Fault { code, ..fault }
-    })
-}
-
-/// Removing a service would kill its migration halfway.
-fn check_pruned(view: &Snapshot, names: &[String]) -> Result<(), Fault> {
-    for service in names.iter().filter_map(|name| view.service_by_name(name)) {
-        let Some(reason) = dry_run::running_work(view, service) else { continue };
-
-        let name = &service.spec.name;
-        let hint = format!("try again when it has finished, or run `shoal service rm {name}`");
-        let message = format!("cannot prune service {name}: {reason}");
-        return Err(Fault::new(ErrorCode::Conflict, message).hint(hint));
-    }
-    Ok(())
+    let warnings = trial::check(cluster, plan).await.map_err(trial::as_refusal)?;
+    trial::check_pruned(&cluster.view, &plan.pruned).map(|()| warnings)
 }
 
 pub(crate) async fn finish(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -113,7 +95,7 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     Ok(docker_api::no_content())
 }
 
-fn summary(cluster: &ClusterRequest, stack: &StackRecord) -> Stack {
+pub(crate) fn summary(cluster: &ClusterRequest, stack: &StackRecord) -> Stack {
     let expires = match &stack.expiry {
         None => String::new(),
         Some(expiry) if cluster.view.is_expiry_paused(expiry) => "paused".to_owned(),

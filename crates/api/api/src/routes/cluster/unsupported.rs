@@ -16,7 +16,7 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
 ];
 
 /// Fails if the spec sets an unsupported field.
-pub(super) fn reject_unsupported(spec: &Value) -> Result<(), Fault> {
+pub(crate) fn reject_unsupported(spec: &Value) -> Result<(), Fault> {
     let wanted = |path: &str| {
         let found = path.split('.').try_fold(spec, |value, key| {
             let fields = value.as_object()?;

@@ -10,16 +10,9 @@ use crate::client::Daemon;
 use crate::error::CliError;
 use crate::output::printable;
 
-/// A larger plan would exceed the daemon's limit for a request.
-const PLAN_BYTES_MAX: usize = 7 << 20;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Skipped {
-    #[error("you may not deploy this stack")]
-    Permission,
-    #[error("the changes are larger than 7 MiB")]
-    TooLarge,
-}
+#[error("you may not deploy this stack")]
+pub(super) struct Skipped;
 
 /// Has the managers try the plan on a copy of their state, and prints their warnings. Returns the
 /// reason if they haven't tried it.
@@ -28,20 +21,20 @@ pub(super) async fn on_managers(
     project: &Project,
     steps: &DeploySteps,
 ) -> Result<Option<Skipped>, CliError> {
-    let plan = serde_json::json!(steps);
-    if plan.to_string().len() > PLAN_BYTES_MAX {
-        return Ok(Some(Skipped::TooLarge));
-    }
-
-    let is_stored = crate::supplied_inputs::get().is_some_and(|it| it.has_stored_values);
-    let path = record::path(&project.name, if is_stored { "/check?stored=1" } else { "/check" });
-    match daemon.post::<StackCheck>(&path, &plan).await {
+    let path =
+        record::path(&project.name, if has_stored_values() { "/check?stored=1" } else { "/check" });
+    match daemon.post::<StackCheck>(&path, steps).await {
         Ok(check) => {
             check.warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
-            Ok(check.skipped.then_some(Skipped::Permission))
+            Ok(check.skipped.then_some(Skipped))
         }
         Err(error) => Err(error.locate(project)),
     }
+}
+
+/// `true` if the dashboard has supplied values that another caller may have stored.
+pub(super) fn has_stored_values() -> bool {
+    crate::supplied_inputs::get().is_some_and(|it| it.has_stored_values)
 }
 
 pub(super) fn warn_of_skipped(reason: &dyn std::fmt::Display) {

@@ -24,7 +24,7 @@ pub(super) async fn plan(
     let mut changes = Vec::new();
     for (node, request) in wanted {
         let Some(old) = existing.iter().find(|old| old.name == request.name) else {
-            changes.push(ResourceChange { kind: "volumes", body: json!(request), update: None });
+            changes.push(ResourceChange { kind: "volumes", body: json!(request), is_new: true });
             continue;
         };
 

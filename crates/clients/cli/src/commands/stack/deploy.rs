@@ -1,30 +1,37 @@
-//! `stack deploy` and `stack diff`: applies or prints a plan. Unchanged objects get no request.
+//! `stack deploy` and `stack diff`: posts a plan to the leader and watches the result, or prints it.
 
 mod applied;
 pub(super) mod from_git;
+mod outcome;
 mod prune;
-mod send;
 
 use compose::Project;
-use docker_api::object::DeploySteps;
+use docker_api::object::{AcceptedDeploy, DeployRequest};
 use serde::Serialize;
 use serde_json::{Value as Json, json};
+use types::{ErrorCode, RedactedString};
 
-use self::send::PlanSender;
+use self::applied::Applied;
+use self::outcome::Supervised;
 use super::bind_sources::NewBindSources;
-use super::check::{self, Skipped};
+use super::check;
+use super::files::StackReader;
 use super::plan::{DeployPlan, PlanOptions, ResourceChange, ServiceChange, name_of};
 use super::record::{self, RecordOptions};
 use super::{Files, lost_variables, wait};
 use crate::args::ReportFormat;
 use crate::args::service_options::Waiting;
 use crate::client::{Daemon, Host, connect};
-use crate::commands::{print_line, print_one, terminal};
+use crate::commands::{now, print_line, print_one, terminal};
 use crate::error::CliError;
 use crate::interrupt::interruptible;
 use crate::output::board::{Progress, ProgressBoard};
+use crate::output::printable;
+use crate::polling::Poller;
 
-const CONTINUES: &str = "the changes that were sent continue in the background";
+const CONTINUES: &str = "the deploy continues in the background";
+/// Each plan that is out of date has lost against another change to the stack.
+const PLANS_MAX: u32 = 5;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Deploy {
@@ -38,6 +45,9 @@ pub(crate) struct Deploy {
     /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,
+    /// Roll the whole stack back if any service fails
+    #[arg(long)]
+    atomic: bool,
     #[command(flatten)]
     record: RecordOptions,
     #[command(flatten)]
@@ -100,25 +110,6 @@ impl PlannedChange {
     }
 }
 
-impl DeployPlan {
-    /// Takes out the objects that someone else has changed, and names those that it would undo.
-    fn leave_alone(&mut self, changed: &[String]) -> Vec<String> {
-        let mut undone = Vec::new();
-        self.resources.retain(|change| {
-            let is_changed = change.update.is_some() && changed.contains(&change.line());
-            undone.extend(is_changed.then(|| change.line()));
-            !is_changed
-        });
-        self.services.retain(|change| {
-            let line = format!("service {}", change.spec.name);
-            let is_changed = changed.contains(&line);
-            undone.extend(is_changed.then_some(line));
-            !is_changed
-        });
-        undone
-    }
-}
-
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
     let reader = args.files.open(daemon).await?;
     let mut project = reader.load()?;
@@ -143,11 +134,11 @@ fn planned_changes(plan: &DeployPlan, options: &PlanOptions) -> Vec<PlannedChang
     const NEW_CONTENT: &str = "the content changed, so the tasks that use it will be replaced";
 
     let mut changes = Vec::new();
-    for ResourceChange { kind, body, update } in &plan.resources {
+    for ResourceChange { kind, body, is_new } in &plan.resources {
         let change = |action| PlannedChange::new(action, kind.trim_end_matches('s'), name_of(body));
-        changes.push(match update {
-            None => change(Action::Create),
-            Some(_) => PlannedChange {
+        changes.push(match is_new {
+            true => change(Action::Create),
+            false => PlannedChange {
                 differences: vec![NEW_CONTENT.to_owned()],
                 ..change(Action::Update)
             },
@@ -165,20 +156,19 @@ fn planned_changes(plan: &DeployPlan, options: &PlanOptions) -> Vec<PlannedChang
         }
     }
 
-    let removed = pruned(plan, options);
+    warn_of_orphans(plan, options);
+    let removed = if options.prune { &plan.orphans[..] } else { &[] };
     changes.extend(removed.iter().map(|name| PlannedChange::new(Action::Remove, "service", name)));
     changes
 }
 
-/// The services to remove. Warns of those that stay.
-fn pruned(plan: &DeployPlan, options: &PlanOptions) -> Vec<String> {
+fn warn_of_orphans(plan: &DeployPlan, options: &PlanOptions) {
     if !options.prune && !plan.orphans.is_empty() {
         eprintln!(
             "WARNING: not in the Compose files: {}; use --prune to remove them",
             plan.orphans.join(", ")
         );
     }
-    if options.prune { plan.orphans.clone() } else { Vec::new() }
 }
 
 /// Points to `--build` if an image that the files can build doesn't exist, or if nothing changes.
@@ -206,14 +196,13 @@ async fn warn_of_unbuilt(daemon: &mut Daemon, project: &Project, plan: &DeployPl
     }
 }
 
-/// Loads the files, builds their images and plans the deploy.
-async fn prepare(
+/// Loads the files, and builds their images. Also returns the names of the built services.
+async fn load(
     host: &Host,
     daemon: &mut Daemon,
-    args: &Deploy,
+    (args, reader): (&Deploy, &StackReader),
     progress: Progress,
-) -> Result<(Project, DeployPlan), CliError> {
-    let reader = args.files.open(daemon).await?;
+) -> Result<(Project, Vec<String>), CliError> {
     let mut project = reader.load_for_deploy()?;
     if args.plan.keep_missing {
         super::redeploy::keep_missing(daemon, &mut project).await?;
@@ -226,90 +215,144 @@ async fn prepare(
         daemon.list::<Json>("/services", &super::stack_filter(&project.name)).await?;
         crate::commands::compose::build_images(host, project.clone(), progress).await?;
     }
-
-    let plan = DeployPlan::new(daemon, &project, &args.plan, &built).await?;
-    lost_variables::check(daemon, &reader, &project, &plan).await?;
-    if !args.build {
-        warn_of_unbuilt(daemon, &project, &plan).await;
-    }
-    Ok((project, plan))
+    Ok((project, built))
 }
 
-/// The part of a deploy from Git that the leader decides.
-pub(super) struct GitDeploy {
-    id: String,
-    /// See [`docker_api::object::CommitJob::resumed`].
-    resumed: Option<Vec<String>>,
+/// Who has asked for a deploy.
+pub(super) enum Origin {
+    User,
+    /// The leader, which has chosen this ID for a commit.
+    Git(String),
 }
 
-pub(super) async fn deploy(
-    host: &Host,
-    args: &Deploy,
-    git: Option<GitDeploy>,
-) -> Result<(), CliError> {
+pub(super) async fn deploy(host: &Host, args: &Deploy, origin: Origin) -> Result<(), CliError> {
     let daemon = &mut connect(host).await?;
     let progress = if args.waiting.quiet { Progress::Quiet } else { Progress::Auto };
-    let (project, mut plan) = prepare(host, daemon, args, progress).await?;
-    let board = ProgressBoard::new(progress);
-    let bind_sources = NewBindSources::of(&plan);
-    if args.waiting.detach {
-        bind_sources.warn_of_missing(&board);
-    }
-
-    match &git {
-        // The leader has checked the commit.
-        Some(git) => daemon.continue_deploy(&git.id),
-        None => {
-            daemon.begin_deploy();
-            check_plan(daemon, &project, &plan.steps(&args.plan)).await?;
-        }
-    }
-    record::begin(daemon, &board, &project, &args.record).await?;
-
-    let mut orphans = pruned(&plan, &args.plan);
-    let deferred = match git {
-        Some(_) => prune::take_deferred(daemon, &plan, &mut orphans).await?,
-        None => Vec::new(),
+    let reader = args.files.open(daemon).await?;
+    let (project, built) = load(host, daemon, (args, &reader), progress).await?;
+    let id = match &origin {
+        Origin::User => format!("{}-{}", now().0, std::process::id()),
+        Origin::Git(id) => id.clone(),
     };
-    let waiting = Waiting { omits_logs: git.is_some(), ..args.waiting };
-    let resumed = git.and_then(|git| git.resumed);
-    let left_alone = resumed.as_deref().map(|changed| plan.leave_alone(changed));
-    if !args.with_registry_auth {
-        plan.services.iter_mut().for_each(|change| change.login = None);
-    }
+    daemon.set_deploy(&id);
 
-    let mut sender = PlanSender::new(&board, resumed.is_none());
-    let sent = interruptible(sender.send(daemon, &project, plan, &orphans), CONTINUES).await;
-    let awaited = sent.map_err(|error| sender.applied.explain_incomplete(error))?;
-    if !args.waiting.detach {
-        let outcome = interruptible(wait::wait(daemon, &board, awaited, &waiting), CONTINUES).await;
-        bind_sources.warn_of_created(daemon, &board, outcome.is_ok()).await;
-        if let Err(error) = outcome {
-            return Err(sender.applied.explain_failure(daemon, error).await);
+    let mut attempt = 1;
+    let (plan, pruned, since, accepted) = loop {
+        let mut plan = DeployPlan::new(daemon, &project, &args.plan, &built).await?;
+        lost_variables::check(daemon, &reader, &project, &plan).await?;
+        if !args.with_registry_auth {
+            plan.services.iter_mut().for_each(|change| change.login = None);
         }
-    }
-    if let Some(names) = left_alone.filter(|names| !names.is_empty()) {
-        let names = names.join(", ");
-        let message =
-            format!("{names}: changed or rolled back during the deploy, and left as it is");
-        return Err(CliError::failed(message).hint("`shoal stack sync` deploys the commit again"));
+        if attempt == 1 && !args.build {
+            warn_of_unbuilt(daemon, &project, &plan).await;
+        }
+
+        let mut request = request_for(&project, &plan, args);
+        if matches!(origin, Origin::Git(_)) {
+            let steps = &mut request.steps;
+            steps.pruned_last = prune::take_deferred(daemon, &plan, &mut steps.pruned).await?;
+        }
+        let since = now();
+        match post(daemon, &project, &request).await {
+            Err(error) if error.code == Some(ErrorCode::OutOfDate) && attempt < PLANS_MAX => {
+                attempt += 1
+            }
+            result => break (plan, request.steps.pruned, since, result?),
+        }
+    };
+
+    warn_of_orphans(&plan, &args.plan);
+    let board = &ProgressBoard::new(progress);
+    record::show(board, &accepted.stack, &args.record);
+    let (applied, awaited) = Applied::show(board, &plan, &pruned, since);
+    accepted.warnings.iter().for_each(|warning| board.warn(&printable(warning)));
+
+    let bind_sources = NewBindSources::of(&plan);
+    let stack = &project.name;
+    let waiting = &Waiting { omits_logs: matches!(origin, Origin::Git(_)), ..args.waiting };
+    if waiting.detach {
+        bind_sources.warn_of_missing(board);
+    } else {
+        let sets_expiry = args.record.sets_expiry();
+        let applied = &applied;
+        let run = Supervised {
+            stack,
+            id: &id,
+            since,
+            is_atomic: args.atomic,
+            sets_expiry,
+            applied,
+            board,
+            waiting,
+        };
+        let watch = async {
+            let waited = wait::wait(daemon, board, awaited, waiting).await;
+            bind_sources.warn_of_created(daemon, board, waited.is_ok()).await;
+            match waited {
+                _ if accepted.is_supervised => run.conclude(daemon, waited).await,
+                Ok(()) => Ok(()),
+                Err(failure) => Err(applied.explain_failure(daemon, failure.error).await),
+            }
+        };
+        interruptible(watch, CONTINUES).await?;
     }
 
-    prune::remove_deferred(daemon, &board, &project.name, &deferred).await?;
-    record::finish(daemon, &board, &project.name, &args.record).await
-}
-
-async fn check_plan(
-    daemon: &mut Daemon,
-    project: &Project,
-    steps: &DeploySteps,
-) -> Result<(), CliError> {
-    let skipped = check::on_managers(daemon, project, steps).await.map_err(|mut error| {
-        error.message += "; nothing was changed";
-        error
-    })?;
-    if skipped == Some(Skipped::TooLarge) {
-        check::warn_of_skipped(&Skipped::TooLarge);
+    if !accepted.is_supervised {
+        return record::finish(daemon, board, stack, &args.record).await;
+    }
+    if args.record.sets_expiry() {
+        record::show_new_expiry(daemon, board, stack).await;
     }
     Ok(())
+}
+
+fn request_for(project: &Project, plan: &DeployPlan, args: &Deploy) -> DeployRequest {
+    let own = |kind: &str| {
+        let files = project.root[kind].entries().filter(|(_, file)| !file["external"].is_set());
+        files.map(|(_, file)| file["name"].text().to_owned()).collect()
+    };
+    let logins = plan.services.iter().filter_map(|ServiceChange { spec, login, .. }| {
+        Some((spec.name.clone(), RedactedString(login.as_ref()?.to_str().ok()?.to_owned())))
+    });
+    DeployRequest {
+        steps: plan.steps(&args.plan),
+        record: record::request(project, &args.record),
+        planned_from: plan.planned_from.clone(),
+        scaled: plan.scaled.clone(),
+        secrets: own("secrets"),
+        configs: own("configs"),
+        logins: logins.collect(),
+        is_atomic: args.atomic,
+        is_detached: args.waiting.detach,
+    }
+}
+
+/// The managers recognize a deploy by its ID, so the request is repeated if the leader changes.
+async fn post(
+    daemon: &mut Daemon,
+    project: &Project,
+    request: &DeployRequest,
+) -> Result<AcceptedDeploy, CliError> {
+    let stack = &project.name;
+    let posted = async {
+        if check::has_stored_values() {
+            let path = record::path(stack, "/check?stored=1");
+            daemon.post::<Json>(&path, &request.steps).await?;
+        }
+        Poller::new(None).post(daemon, &record::path(stack, "/deploy"), request).await
+    };
+    let posted = interruptible(posted, "the deploy continues if the managers have received it");
+    posted.await.map_err(|error| {
+        let mut error = error.locate(project);
+        match error.code {
+            Some(ErrorCode::NotFound) => {
+                error.hint("upgrade the daemon to the release of this command")
+            }
+            Some(ErrorCode::Invalid | ErrorCode::Conflict | ErrorCode::PermissionDenied) => {
+                error.message += "; nothing was changed";
+                error
+            }
+            _ => error,
+        }
+    })
 }

@@ -5,14 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::Timestamp;
 use compose::stack::{self, IMAGE, NAMESPACE};
 use compose::{DeployTarget, Project};
 use docker_api::{object, percent_encode};
 use http::HeaderValue;
 use serde_json::{Value as Json, json};
-use types::labels::{STACK_RULES, STACK_RULES_COMPOSE, STACK_RULES_SWARM};
+use types::labels::{STACK_RULES, STACK_RULES_COMPOSE, STACK_RULES_SWARM, STOPPED};
 use types::web::{HTTP_AUTH, HTTP_CLIENTS};
-use types::{Fault, OFF, ServiceMode, ServiceSpec};
+use types::{Fault, OFF, ServiceMode, ServiceSpec, UpdateState};
 
 use crate::client::Daemon;
 use crate::commands::{image, pin_image};
@@ -42,7 +43,7 @@ impl PlanOptions {
 }
 
 /// Ids by kind and name.
-pub(super) type Ids = BTreeMap<(&'static str, String), String>;
+type Ids = BTreeMap<(&'static str, String), String>;
 
 #[derive(Default)]
 pub(super) struct DeployPlan {
@@ -52,9 +53,13 @@ pub(super) struct DeployPlan {
     pub(super) services: Vec<ServiceChange>,
     /// Names of the stack's services that the files do not define, under any profile.
     pub(super) orphans: Vec<String>,
-    /// IDs of the services that stay although the deploy leaves them out, and have other rules.
-    pub(super) relabelled: Vec<String>,
-    pub(super) ids: Ids,
+    /// The services that stay although the deploy leaves them out, each with its new rules.
+    relabelled: BTreeMap<String, String>,
+    /// The version of each of the stack's services, by name.
+    pub(super) planned_from: BTreeMap<String, u64>,
+    /// The services whose number of replicas the files set.
+    pub(super) scaled: BTreeSet<String>,
+    ids: Ids,
     /// The labels that the files set to `off`, by service.
     turned_off: BTreeMap<String, Vec<String>>,
 }
@@ -62,8 +67,7 @@ pub(super) struct DeployPlan {
 pub(super) struct ResourceChange {
     pub(super) kind: &'static str,
     pub(super) body: Json,
-    /// The path of its update; `None`: it is new.
-    pub(super) update: Option<String>,
+    pub(super) is_new: bool,
 }
 
 pub(super) struct ServiceChange {
@@ -72,6 +76,38 @@ pub(super) struct ServiceChange {
     /// One line for each field that changes.
     pub(super) differences: Vec<String>,
     pub(super) login: Option<HeaderValue>,
+}
+
+impl ServiceChange {
+    /// `true` if the managers get the spec, which may also be the one that they have.
+    pub(super) fn is_sent(&self) -> bool {
+        let Some(old) = &self.old else { return true };
+        // A login may have been renewed, and no daemon shows the stored one. Deploying the good spec
+        // again clears the status, which scripts read as a failed deploy. But a job would run again.
+        let needs_refresh = !self.spec.mode.is_job()
+            && (self.login.is_some() || update_state(old) == Some(UpdateState::RollbackCompleted));
+        self.is_changed() || needs_refresh
+    }
+
+    /// Deploying the same spec again retries a paused update, and its pre-deploy command.
+    pub(super) fn is_changed(&self) -> bool {
+        self.old.as_ref().is_none_or(|old| {
+            !self.differences.is_empty()
+                || update_state(old).is_some_and(UpdateState::is_paused)
+                || starts_creating_sources(old, &self.spec)
+        })
+    }
+}
+
+fn update_state(service: &object::Service) -> Option<UpdateState> {
+    UpdateState::from_name(&service.update_status.as_ref()?.state)
+}
+
+/// `true` if the deploy newly lets nodes create a bind source. That changes no running task, so it
+/// isn't listed as a difference, and is no reason to run a finished job again.
+fn starts_creating_sources(old: &object::Service, new: &ServiceSpec) -> bool {
+    let is_finished = old.job_status.as_ref().is_some_and(|job| job.completed_at > Timestamp::ZERO);
+    !is_finished && created_only_by(new, &old.spec).next().is_some()
 }
 
 pub(super) fn id_of(object: &Json) -> &str {
@@ -131,6 +167,8 @@ impl DeployPlan {
         let mut plan = Self::default();
         let mut old: Vec<object::Service> =
             daemon.list("/services", &super::stack_filter(&project.name)).await?;
+        let members = old.iter().filter(|service| !service.spec.is_one_off());
+        plan.planned_from = members.map(|it| (it.spec.name.clone(), it.version.index)).collect();
         super::volume_names::check_data_stays(project, &specs, &old)?;
         for kind in ["networks", "secrets", "configs"] {
             let all: Vec<Json> = daemon.get(&format!("/{kind}")).await?;
@@ -143,9 +181,13 @@ impl DeployPlan {
         }
         plan.resources.extend(super::csi_volumes::plan(daemon, project).await?);
         let has_only_jobs = specs.iter().all(|(_, spec)| spec.mode.is_job());
+        let keeps_stops = !files_had_stop(daemon, project, &old).await;
         let mut digests = BTreeMap::new();
         for (name, mut spec) in specs {
             plan.turn_labels_off(project, name, &mut spec);
+            if sets_replicas(project, name) {
+                plan.scaled.insert(spec.name.clone());
+            }
             let old = old.extract_if(.., |item| item.spec.name == spec.name).next();
             let old_spec = old.as_ref().map(|old| &*old.spec);
             let login = image::login(&spec.task.container.image).await?;
@@ -168,6 +210,10 @@ impl DeployPlan {
             let autoscaled = old.as_ref().and_then(|old| old.delivery.scale.as_ref()?.replicas);
             if let Some(old) = old_spec {
                 keep_live_settings(project, name, &mut spec, old, autoscaled)?;
+                // An import has its own rules for the services that it has stopped.
+                if keeps_stops && old.is_stopped() && !swarm_import::is_stopped_by_import(old) {
+                    spec.labels.entry(STOPPED.to_owned()).or_insert_with(|| true.to_string());
+                }
                 differences = plan.differences(old, &spec, has_only_jobs);
                 if plan.is_reordered(project.service(name)?, old, &spec) {
                     differences.push("Networks: order changed".to_owned());
@@ -178,7 +224,7 @@ impl DeployPlan {
         }
         let prefix = format!("{}_", project.name);
         let is_disabled = |name: &str| project.disabled[name].is_present();
-        for object::Service { id, spec, .. } in old {
+        for object::Service { spec, .. } in old {
             let is_orphan =
                 !spec.is_one_off() && !spec.name.strip_prefix(&prefix).is_some_and(is_disabled);
             plan.orphans.extend(is_orphan.then(|| spec.name.clone()));
@@ -186,10 +232,11 @@ impl DeployPlan {
             let rules = spec.labels.get(STACK_RULES).map_or(STACK_RULES_COMPOSE, String::as_str);
             let is_pruned = is_orphan && options.prune;
             if rules != rules_of(project) && !is_pruned && !spec.mode.is_job() {
-                plan.relabelled.push(id);
+                plan.relabelled.insert(spec.name.clone(), rules_of(project).to_owned());
             }
         }
-        Ok(plan.with_data_rules())
+        super::sharing::add_differences(&mut plan.services);
+        Ok(plan)
     }
 
     /// Two labels name a secret, so `off` only turns them off if no secret has that name.
@@ -216,15 +263,8 @@ impl DeployPlan {
         self.resources.is_empty() && self.services.iter().all(is_same)
     }
 
-    fn with_data_rules(mut self) -> Self {
-        super::sharing::add_differences(&mut self.services);
-        super::data_order::create_services_before_their_jobs(&mut self.services);
-        self
-    }
-
-    /// The plan in the form that the leader can try on a copy of its state.
+    /// The plan in the form that the leader tries and commits.
     pub(super) fn steps(&self, options: &PlanOptions) -> object::DeploySteps {
-        let is_changed = |it: &ServiceChange| it.old.is_none() || !it.differences.is_empty();
         object::DeploySteps {
             pruned: if options.prune { self.orphans.clone() } else { Vec::new() },
             resources: self
@@ -232,9 +272,10 @@ impl DeployPlan {
                 .iter()
                 .map(|it| (it.kind.to_owned(), it.body.clone()))
                 .collect(),
-            services: self.services.iter().map(|it| (it.spec.clone(), is_changed(it))).collect(),
+            services: self.services.iter().map(|it| (it.spec.clone(), it.is_sent())).collect(),
             orphans: self.orphans.clone(),
             turned_off: self.turned_off.clone(),
+            relabelled: self.relabelled.clone(),
             ..object::DeploySteps::default()
         }
     }
@@ -309,15 +350,12 @@ fn shown(spec: &ServiceSpec) -> serde_json::Value {
 }
 
 /// The value of the label that records the project's rules.
-pub(super) fn rules_of(project: &Project) -> &'static str {
+fn rules_of(project: &Project) -> &'static str {
     if project.uses_swarm_rules { STACK_RULES_SWARM } else { STACK_RULES_COMPOSE }
 }
 
 /// The bind sources of both specs that nodes may create for `spec`, but not for `other`.
-pub(super) fn created_only_by(
-    spec: &ServiceSpec,
-    other: &ServiceSpec,
-) -> impl Iterator<Item = String> {
+fn created_only_by(spec: &ServiceSpec, other: &ServiceSpec) -> impl Iterator<Item = String> {
     let [mut ours, theirs] = [spec, other].map(|spec| {
         let mut creates = BTreeMap::<String, bool>::new();
         for (_, path, mount) in spec.task.container.bind_sources() {
@@ -358,13 +396,27 @@ fn keep_live_settings(
     // A deploy token can't read an import's phase, but the spec shows if a move has stopped it.
     swarm_import::keep_import_settings(old, spec, Some(swarm_import::Phase::Moved))
         .map_err(CliError::from_daemon)?;
-    // Swarm goes back to one replica.
-    let keeps_count = project.replicas(name).is_none() && !project.uses_swarm_rules;
-    if matches!(old.mode, ServiceMode::Replicated(_)) && keeps_count {
+    if matches!(old.mode, ServiceMode::Replicated(_)) && !sets_replicas(project, name) {
         let last_count = autoscaled.filter(|_| spec.scale_policy().is_none());
         spec.mode = last_count.map_or(old.mode, ServiceMode::Replicated);
     }
     Ok(())
+}
+
+/// A deploy doesn't undo `service stop`. But if the files have stopped a service, removing their
+/// label starts it.
+async fn files_had_stop(daemon: &mut Daemon, project: &Project, old: &[object::Service]) -> bool {
+    if old.iter().all(|service| !service.spec.is_stopped()) {
+        return false;
+    }
+    // A view token can't read the files, and can't deploy either.
+    let stored = super::record::files(daemon, &project.name, false).await.ok().flatten();
+    stored.is_some_and(|it| it.source.files.iter().any(|file| file.content.0.contains(STOPPED)))
+}
+
+/// Under Swarm's rules, a service without a number goes back to one replica.
+fn sets_replicas(project: &Project, name: &str) -> bool {
+    project.replicas(name).is_some() || project.uses_swarm_rules
 }
 
 async fn resource(
@@ -396,7 +448,7 @@ async fn resource(
         };
     }
     let body = stack::resource_request(project, kind, key, &read_file)?;
-    let Some(old) = old else { return Ok(Some(ResourceChange { kind, body, update: None })) };
+    let Some(old) = old else { return Ok(Some(ResourceChange { kind, body, is_new: true })) };
     if old.get("Spec").unwrap_or(old)["Labels"][NAMESPACE] != project.name.as_str() {
         return refuse(
             "already exists outside this stack: set `external: true`, or use another `name`",
@@ -415,8 +467,7 @@ async fn resource(
     let id = percent_encode(id_of(old));
     let content: object::ContentComparison =
         daemon.post(&format!("/shoal/{kind}/{id}/compare"), &body).await?;
-    let update = Some(format!("/{kind}/{id}/update?version={}", old["Version"]["Index"]));
-    Ok((!content.equal).then_some(ResourceChange { kind, body, update }))
+    Ok((!content.equal).then_some(ResourceChange { kind, body, is_new: false }))
 }
 
 /// `true` if `whole` contains everything in `part`.

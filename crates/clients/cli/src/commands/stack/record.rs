@@ -49,12 +49,14 @@ fn optional<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
     }
 }
 
-pub(super) async fn begin(
-    daemon: &mut Daemon,
-    board: &ProgressBoard,
-    project: &Project,
-    options: &RecordOptions,
-) -> Result<(), CliError> {
+impl RecordOptions {
+    /// `true` if the deploy is to give the stack an expiry.
+    pub(super) fn sets_expiry(&self) -> bool {
+        self.expires.is_some_and(|lifetime| lifetime > 0)
+    }
+}
+
+pub(super) fn request(project: &Project, options: &RecordOptions) -> StackDeployRequest {
     let mut source = source_of(project);
     let inputs =
         Some(inputs_of(project)).filter(|it| source.size() + it.size() <= SOURCE_BYTES_MAX);
@@ -62,16 +64,18 @@ pub(super) async fn begin(
         source = StackSource::default();
     }
 
-    let request = StackDeployRequest {
+    StackDeployRequest {
         source,
         inputs,
         if_version: options.if_version,
         lifetime_ms: options.expires,
         removes_volumes: options.expire_volumes,
         plan: None,
-    };
-    let stack: Stack = daemon.post(&path(&project.name, "/begin"), &request).await?;
+    }
+}
 
+/// Says what the cluster has recorded for a deploy that it has accepted.
+pub(super) fn show(board: &ProgressBoard, stack: &Stack, options: &RecordOptions) {
     let sync_state = stack.git.as_ref().map(|git| &git.state);
     if sync_state.is_some_and(|state| *state != docker_api::object::SyncState::Syncing) {
         board.warn("this stack follows Git, so the next deploy from there will undo your changes");
@@ -80,11 +84,17 @@ pub(super) async fn begin(
         board.warn("the files weren't stored: the limit is 256 KiB, and 64 MiB for all stacks");
     }
     if options.expires.is_none() {
-        warn_of_expiry(board, &stack);
+        warn_of_expiry(board, stack);
     } else {
+        show_expiry(board, stack);
+    }
+}
+
+/// An existing stack only gets its expiry once the deploy has succeeded.
+pub(super) async fn show_new_expiry(daemon: &mut Daemon, board: &ProgressBoard, stack: &str) {
+    if let Ok(Some(stack)) = find(daemon, stack).await {
         show_expiry(board, &stack);
     }
-    Ok(())
 }
 
 fn show_expiry(board: &ProgressBoard, stack: &Stack) {
@@ -103,6 +113,8 @@ pub(super) fn warn_of_expiry(board: &ProgressBoard, stack: &Stack) {
     }
 }
 
+/// Reports the success of a deploy that the leader doesn't supervise, during an upgrade.
+///
 /// The services are deployed by now, so a failure is only an error if the expiry depends on it.
 pub(super) async fn finish(
     daemon: &mut Daemon,
@@ -120,9 +132,7 @@ pub(super) async fn finish(
     let rest = format!("/finish?lifetime={lifetime}&volumes={}", u8::from(options.expire_volumes));
     let finished = daemon.execute(Method::POST, &path(stack, &rest)).await;
     finished.map_err(|it| it.hint("the expiry may not be set: check `shoal stack ls`"))?;
-    if let Ok(Some(stack)) = find(daemon, stack).await {
-        show_expiry(board, &stack);
-    }
+    show_new_expiry(daemon, board, stack).await;
     Ok(())
 }
 

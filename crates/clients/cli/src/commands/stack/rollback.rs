@@ -1,7 +1,7 @@
 //! `stack rollback`: asks the managers to undo the last deploy or to restore an earlier one, and
 //! waits for the services.
 
-use docker_api::object::{ServiceChanges, StackRollback, StackRollbackPreview};
+use docker_api::object::{RollbackEffect, ServiceChanges, StackRollback, StackRollbackPreview};
 use types::delivery::WaitIntent;
 
 use super::record;
@@ -17,7 +17,7 @@ use crate::output::printable;
 pub(crate) struct Rollback {
     #[command(flatten)]
     waiting: Waiting,
-    /// Return to this deploy from `shoal stack history`, and keep the numbers of replicas
+    /// Return to this deploy from `shoal stack history`
     #[arg(long, value_name = "NUMBER")]
     to: Option<u64>,
     /// Return to that deploy even if it failed
@@ -57,7 +57,14 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
     };
 
     let mut results = Vec::new();
-    for StackRollback { name, version, changed, .. } in steps {
+    if steps.iter().all(|step| !step.changed) {
+        board.done(&format!("stack {stack}"), "Nothing to change");
+    }
+    for StackRollback { name, version, changed, effect, .. } in steps {
+        if effect == Some(RollbackEffect::Removed) {
+            board.done(&format!("service {name}"), "Removed, and its data stays");
+            continue;
+        }
         let Some(version) = version else {
             if args.to.is_none() {
                 board.warn(&format!(
@@ -67,6 +74,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
             continue;
         };
         let result = match changed {
+            true if effect == Some(RollbackEffect::Created) => "Created again".to_owned(),
             true => format!("Rolled back to version {version}"),
             false => format!("Already back at version {version}"),
         };
@@ -81,15 +89,15 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliE
             && files.is_modified
         {
             board.warn(
-                "the stack may differ from its earlier files, because manual changes can remain \
-                 and removed services aren't restored: to undo those too, deploy these files",
+                "the stack may still differ from its earlier files: to undo the rest too, deploy \
+                 these files",
             );
         }
     }
     if args.waiting.detach {
         return Ok(());
     }
-    wait(daemon, &board, results, &args.waiting).await
+    wait(daemon, &board, results, &args.waiting).await.map_err(|failure| failure.error)
 }
 
 async fn preview(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliError> {

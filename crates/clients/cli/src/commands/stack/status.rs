@@ -7,7 +7,7 @@ use serde_json::json;
 use types::Diagnosis;
 use types::delivery::ProgressState;
 
-use super::{nothing_in, record, stack_filter};
+use super::{nothing_in, record};
 use crate::client::Daemon;
 use crate::commands::status::list_items;
 use crate::commands::{print, print_line, print_one};
@@ -32,8 +32,7 @@ struct StackStatus {
     #[serde(flatten)]
     git: Option<FollowStatus>,
     name: String,
-    /// `healthy`, `updating`, `unhealthy` or `unknown`.
-    health: &'static str,
+    health: object::StackHealth,
     expires: String,
     expires_at_ms: Option<u64>,
     services: Vec<ServiceHealth>,
@@ -68,72 +67,38 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Status) -> Result<(), CliErr
 }
 
 async fn observe(daemon: &mut Daemon, stack: &str) -> Result<StackStatus, CliError> {
-    let mut all: Vec<object::Service> = daemon.list("/services", &stack_filter(stack)).await?;
-    all.retain(|service| !service.spec.is_one_off());
-    all.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-    let stored = record::find(daemon, stack).await?.unwrap_or_default();
-    if all.is_empty() && stored.git.is_none() {
-        return Err(nothing_in(stack));
-    }
-
-    let mut services = Vec::new();
-    for service in &all {
-        let path = format!("/shoal/services/{}/progress?logs=1", service.id);
-        let progress: object::ServiceProgress = match daemon.get(&path).await {
-            // It has just been removed.
-            Err(error) if error.is_not_found() => continue,
-            progress => progress?,
-        };
+    let found = daemon.get(&record::path(stack, "/status")).await;
+    let object::StackStatus { health, services, problems } = match found {
+        Err(error) if error.is_not_found() => return Err(nothing_in(stack)),
+        found => found?,
+    };
+    let services = services.into_iter().map(|progress| {
         let is_done = progress.state == ProgressState::Done;
-        services.push(ServiceHealth {
+        ServiceHealth {
             name: progress.name,
             state: progress.state,
             ready: progress.ready,
             wanted: progress.wanted,
             message: progress.note.or((!is_done).then_some(progress.message)).unwrap_or_default(),
             diagnosis: progress.diagnosis,
-        });
-    }
+        }
+    });
 
-    let mut problems: Vec<Problem> = daemon.get("/shoal/problems").await?;
-    problems.retain(|problem| concerns(problem, stack, &all));
+    let stored = record::find(daemon, stack).await?.unwrap_or_default();
     Ok(StackStatus {
         git: stored.git,
         name: stack.to_owned(),
-        health: health(&services, &problems, all.len()),
+        health,
         expires_at_ms: base::time::parse_rfc3339_ns(&stored.expires).map(|ns| ns / 1_000_000),
         expires: stored.expires,
-        services,
+        services: services.collect(),
         problems,
     })
 }
 
-fn concerns(problem: &Problem, stack: &str, services: &[object::Service]) -> bool {
-    let mut mounts = services.iter().flat_map(|service| &service.spec.task.container.mounts);
-    match problem.object_type.as_str() {
-        "stack" => problem.object == stack,
-        "service" => services.iter().any(|service| service.id == problem.object_id),
-        "volume" => mounts.any(|mount| mount.source == problem.object),
-        _ => false,
-    }
-}
-
-/// `expected` is the number of services, of which some may have no verdict.
-fn health(services: &[ServiceHealth], problems: &[Problem], expected: usize) -> &'static str {
-    let has = |state| services.iter().any(|service| service.state == state);
-    match () {
-        () if !problems.is_empty() || has(ProgressState::Failed) || has(ProgressState::Blocked) => {
-            "unhealthy"
-        }
-        () if has(ProgressState::Working) || has(ProgressState::AwaitingPromotion) => "updating",
-        () if services.is_empty() || services.len() < expected => "unknown",
-        () => "healthy",
-    }
-}
-
 fn describe(status: StackStatus) -> String {
     let mut fields = status.git.map(git_fields).unwrap_or_default();
-    fields.extend([("Expires:", status.expires), ("Health:", status.health.to_owned())]);
+    fields.extend([("Expires:", status.expires), ("Health:", status.health.name().to_owned())]);
     let fields = fields.iter().filter(|(_, value)| !value.is_empty());
     let fields = String::from_iter(fields.map(|(label, value)| format!("{label:<12}{value}\n")));
 

@@ -15,6 +15,8 @@ use crate::polling::Poller;
 use crate::service_progress;
 use crate::wait::{Outcome, ServiceWatch};
 
+const WITHDRAWN: &str = "withdrawn";
+
 pub(super) struct AwaitedService {
     name: String,
     /// What the command has done to it, such as `Updated`.
@@ -55,13 +57,32 @@ fn warn(board: &ProgressBoard, progress: &ServiceProgress) {
     }
 }
 
+/// Why a wait has ended early.
+pub(super) struct WaitFailure {
+    pub(super) error: CliError,
+    /// The service that has failed, unless something else has replaced or removed its version.
+    service: Option<String>,
+}
+
+impl WaitFailure {
+    pub(super) fn is_caused_by(&self, service: &str) -> bool {
+        self.service.as_deref() == Some(service)
+    }
+}
+
+impl From<CliError> for WaitFailure {
+    fn from(error: CliError) -> Self {
+        Self { error, service: None }
+    }
+}
+
 /// `open` is in the order in which the services start.
 pub(super) async fn wait(
     daemon: &mut Daemon,
     board: &ProgressBoard,
     mut open: Vec<AwaitedService>,
     waiting: &Waiting,
-) -> Result<(), CliError> {
+) -> Result<(), WaitFailure> {
     let poller = Poller::new(waiting.wait_timeout);
     if waiting.omits_logs {
         open.iter_mut().for_each(|service| service.watch.omit_logs());
@@ -90,10 +111,14 @@ pub(super) async fn wait(
                     if board.is_live() {
                         board.failed(&line, "Failed");
                     }
-                    return Err(service_progress::failed(&progress));
+                    let service = (progress.cause != WITHDRAWN).then(|| name.clone());
+                    return Err(WaitFailure {
+                        error: service_progress::failed(&progress),
+                        service,
+                    });
                 }
                 (_, Some(limit)) => {
-                    return Err(service_progress::timed_out(&progress, limit));
+                    return Err(service_progress::timed_out(&progress, limit).into());
                 }
                 (_, None) => {
                     board.working(&line, &service.while_waiting(&progress, board));

@@ -10,7 +10,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use types::limits::{CONFINED_DIR, CONFINED_PREFIX};
 
-use super::{Deploy, GitDeploy};
+use super::{Deploy, Origin};
 use crate::client::{Daemon, Host, connect};
 use crate::commands::pin_image::{LookupError, look_up};
 use crate::commands::print_line;
@@ -39,7 +39,7 @@ async fn run_job(host: &Host, args: &Deploy) -> Result<(), CliError> {
     })?;
     crate::compose_files::mark_as_git_checkout();
     if let Some(id) = job.deploy {
-        return super::deploy(host, args, Some(GitDeploy { id, resumed: job.resumed })).await;
+        return super::deploy(host, args, Origin::Git(id)).await;
     }
 
     let daemon = &mut connect(host).await?;

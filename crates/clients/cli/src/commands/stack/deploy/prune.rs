@@ -1,67 +1,14 @@
-//! Removes the services that have left a stack's files. Nobody watches a deploy from Git, so it
-//! keeps them until their replacements work, unless the two can't run side by side.
+//! Chooses the services that a deploy from Git removes last. Nobody watches such a deploy, so they
+//! stay until their replacements work, unless the two can't run side by side.
 
 use std::collections::BTreeSet;
 
 use docker_api::object::Service;
-use http::Method;
-use types::delivery::HoldPhase;
 use types::{MountKind, ServiceSpec};
 
 use crate::client::Daemon;
 use crate::commands::stack::plan::DeployPlan;
-use crate::commands::stack::stack_filter;
 use crate::error::CliError;
-use crate::output::board::ProgressBoard;
-
-/// While an update is held, its stable version may still need these services. They stay, and the
-/// leader continues the deploy once the hold has ended.
-pub(super) async fn remove_deferred(
-    daemon: &mut Daemon,
-    board: &ProgressBoard,
-    stack: &str,
-    names: &[String],
-) -> Result<(), CliError> {
-    if names.is_empty() {
-        return Ok(());
-    }
-    let services: Vec<Service> = daemon.list("/services", &stack_filter(stack)).await?;
-    for service in services.into_iter().filter(|it| !names.contains(&it.spec.name)) {
-        if crate::records::service(service)?.hold().is_some() {
-            return Ok(());
-        }
-    }
-
-    check(daemon, names).await?;
-    for name in names {
-        remove_one(daemon, board, name).await?;
-    }
-    Ok(())
-}
-
-/// Nothing else checks this for a deploy from Git.
-pub(super) async fn check(daemon: &mut Daemon, names: &[String]) -> Result<(), CliError> {
-    for name in names {
-        let shown: Service = daemon.get(&format!("/services/{name}")).await?;
-        let service = crate::records::service(shown)?;
-        if service.hold().is_some_and(|hold| hold.phase == HoldPhase::PreDeploy) {
-            let message = format!("cannot prune service {name}: its pre-deploy command is running");
-            let hint = format!("try again when it has finished, or run `shoal service rm {name}`");
-            return Err(CliError::failed(message).hint(hint));
-        }
-    }
-    Ok(())
-}
-
-pub(super) async fn remove_one(
-    daemon: &mut Daemon,
-    board: &ProgressBoard,
-    name: &str,
-) -> Result<(), CliError> {
-    let line = format!("service {name}");
-    let path = format!("/services/{name}");
-    board.step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path)).await
-}
 
 /// Takes the services out of `pruned` that can keep running during the deploy.
 pub(super) async fn take_deferred(

@@ -187,7 +187,7 @@ impl Scene {
         match interruption {
             "new leader" => self.change_leader(),
             "deploy" => self.deploy(),
-            "rollback" => self.roll_back().and_then(|()| self.resume_sync()),
+            "rollback" => self.roll_back(),
             "label" => self.restrict(),
             "label and deploy" => self.restrict().and_then(|()| self.deploy()),
             _ => Ok(()),
@@ -202,7 +202,7 @@ impl Scene {
     fn change_leader(&mut self) -> Result<(), String> {
         self.monitor = LoadMonitor::default();
         self.world.cluster.board.forget();
-        self.resume_sync()
+        Ok(())
     }
 
     fn roll_back(&mut self) -> Result<(), String> {

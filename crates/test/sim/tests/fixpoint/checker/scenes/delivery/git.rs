@@ -2,7 +2,7 @@
 
 use base::Timestamp;
 use rollout::Progress;
-use rollout::git::{has_recovered, late_failure, overridden, pending_steps};
+use rollout::git::{late_failure, pending_steps};
 use types::delivery::ProgressState;
 use types::git_follow::{GitDeploy, GitFollow, SyncedService};
 
@@ -27,21 +27,6 @@ impl Sync {
 }
 
 impl Scene {
-    /// Continues a running deploy as a new leader does.
-    pub(super) fn resume_sync(&mut self) -> Result<(), String> {
-        let Some(Sync(follow)) = &self.sync else { return Ok(()) };
-        if !follow.deploy.is_running
-            || self.web().spec.task.container.image == follow.commit
-            || !overridden(self.world.cluster.view(), follow).is_empty()
-        {
-            return Ok(());
-        }
-
-        let GitFollow { commit, deploy, .. } = follow.clone();
-        self.note("the sync sends its commit again");
-        self.edit_in(&deploy.id, |spec| spec.task.container.image = commit)
-    }
-
     pub(super) fn finish_sync(&mut self, progress: &Progress) {
         let spec_version = self.web().meta.spec_version;
         let Some(Sync(follow)) = &mut self.sync else { return };
@@ -60,7 +45,7 @@ impl Scene {
         let now = self.world.cluster.now();
         let is_synced = !follow.services.is_empty()
             && !follow.deploy.is_running
-            && (follow.deploy.error.is_empty() || has_recovered(view, follow, now))
+            && follow.deploy.error.is_empty()
             && late_failure(view, follow).is_none()
             && pending_steps(view, follow, now).is_empty();
 

@@ -1,0 +1,171 @@
+//! Limits a release's steps to those that are safe without the user.
+//!
+//! The leader undoes only what deploys have done, runs no job again, and gives no data back to an
+//! older program. For example, if `web` fails after `db` has started a new image on its volume, then
+//! `web` and `worker` return, and `db` stays.
+
+use std::collections::BTreeSet;
+
+use base::Timestamp;
+use state::Snapshot;
+use types::stack::{DeployEntry, DeployedService, StackDeploy, StackRecord};
+use types::writable_data::DataName;
+use types::{Service, ServiceId, ServiceSpec, Task, TaskState, VersionCause, labels};
+
+use super::{ReleaseStep, kept_version, last_good_deploy, migration_note, plan_release};
+
+#[derive(Debug, Default)]
+pub struct AutomaticRollback {
+    /// The deploy that the stack returns to, unless its history has none.
+    pub deploy: Option<StackDeploy>,
+    pub steps: Vec<ReleaseStep>,
+    /// Why the stack won't be on one release, with one sentence for each service.
+    pub obstacles: Vec<String>,
+    /// The migrations that stay.
+    pub notes: Vec<String>,
+}
+
+/// Plans the rollback of the record's latest deploy, in which the service `failed` has failed.
+/// Returns `None` if there is nothing to return to.
+#[must_use]
+pub fn plan_automatic_rollback(
+    view: &Snapshot,
+    record: &StackRecord,
+    failed: ServiceId,
+    now: Timestamp,
+) -> Option<AutomaticRollback> {
+    let latest = record.deploys().next()?.entry.as_deref()?;
+    let found = last_good_deploy(view, record, latest.number, now);
+    let start = state_before(latest);
+    let entry = found.map_or(&start, |(_, entry)| entry);
+    entry.outcome().next()?;
+
+    let deploy = found.map(|(deploy, _)| deploy.clone());
+    let mut plan = AutomaticRollback { deploy, ..AutomaticRollback::default() };
+    let later = record.history().into_iter().filter(|(_, it)| it.number > entry.number);
+    let changed = later.flat_map(|(_, it)| it.services.values()).filter(|it| it.before != it.after);
+    let mut changed = BTreeSet::from_iter(changed.map(|service| service.name.as_str()));
+    changed.retain(|name| {
+        let obstacle = obstacle_for(view, entry, name);
+        let is_free = obstacle.is_none();
+        plan.obstacles.extend(obstacle);
+        is_free
+    });
+
+    let steps = plan_release(view, &record.name, entry, |name| changed.contains(name)).ok()?;
+    let mut upgraded_data = BTreeSet::new();
+    for step in steps {
+        plan.add(view, step, failed, &mut upgraded_data);
+    }
+    Some(plan)
+}
+
+impl AutomaticRollback {
+    /// `upgraded_data` belongs to the services that have had to stay so far.
+    fn add(
+        &mut self,
+        view: &Snapshot,
+        step: ReleaseStep,
+        failed: ServiceId,
+        upgraded_data: &mut BTreeSet<DataName>,
+    ) {
+        let name = step.name();
+        let target = step.target().map(|target| &*target.spec);
+        let service = view.service_by_name(name);
+        let data_of = |spec: &ServiceSpec| spec.all_writable_data().into_iter().map(|it| it.name);
+
+        if let ReleaseStep::Keep { service, version } = &step {
+            self.notes.extend(migration_note(view, service, *version));
+        } else if service.map(|it| &*it.spec).into_iter().chain(target).any(runs_once) {
+            let has_run =
+                service.is_some_and(|job| view.tasks_of_service(job.id).any(|it| has_started(it)));
+            self.notes.extend(has_run.then(|| format!("job {name} has run, and wasn't undone")));
+        } else if let Some(service) = service.filter(|it| has_returned(view, it, &step)) {
+            self.notes
+                .extend(step.target().and_then(|it| migration_note(view, service, it.version)));
+        } else if let Some(service) =
+            service.filter(|it| it.id != failed && has_upgraded_data(view, it, target))
+        {
+            upgraded_data.extend(data_of(&service.spec));
+            self.obstacles.push(format!(
+                "service {name} wasn't rolled back, because its new image has started on its data"
+            ));
+        } else if target.is_some_and(|spec| spec.labels.contains_key(labels::IMPORT)) {
+            let text = format!("service {name} wasn't rolled back into its import from Swarm");
+            self.obstacles.push(text);
+        } else if matches!(step, ReleaseStep::Create(_))
+            && target.is_some_and(|spec| data_of(spec).any(|it| upgraded_data.contains(&it)))
+        {
+            let text = format!("service {name} wasn't restored, because another one has its data");
+            self.obstacles.push(text);
+        } else {
+            self.steps.push(step);
+        }
+    }
+}
+
+/// A stack that Docker's CLI has deployed so far has no entry to return to.
+fn state_before(entry: &DeployEntry) -> DeployEntry {
+    let before = |(id, service): (&ServiceId, &DeployedService)| {
+        (*id, DeployedService { after: service.before, ..service.clone() })
+    };
+    DeployEntry { services: entry.services.iter().map(before).collect(), ..DeployEntry::default() }
+}
+
+/// Says why the service with this name has to stay as it is, whatever its step would be.
+fn obstacle_for(view: &Snapshot, entry: &DeployEntry, name: &str) -> Option<String> {
+    if view.service_by_name(name).is_some_and(|service| is_updated_by_hand(view, service)) {
+        return Some(format!(
+            "service {name} wasn't rolled back, because a command has updated it"
+        ));
+    }
+    let (id, mark) = entry.outcome().find(|(id, _)| entry.services[id].name == name)?;
+    kept_version(view, entry, id, mark).err().map(|fault| fault.message)
+}
+
+/// `true` if a command has given the service other tasks than its last deploy. A new label doesn't
+/// count.
+fn is_updated_by_hand(view: &Snapshot, service: &Service) -> bool {
+    let history = view.history(service);
+    let mut versions = history.versions.iter();
+    let last =
+        versions.rfind(|it| !it.deploy.is_empty() || it.cause == VersionCause::AutomaticRollback);
+    last.is_none_or(|it| !rollout::has_tasks_of(&service.spec, &history.files(), it))
+}
+
+fn runs_once(spec: &ServiceSpec) -> bool {
+    spec.mode.is_job() && !spec.is_scheduled()
+}
+
+fn has_started(task: &Task) -> bool {
+    task.status.ran_since > Timestamp::ZERO || task.status.state == TaskState::Complete
+}
+
+/// `true` if the service's own rollback has already restored the tasks of the release. That rollback
+/// knows better which labels to keep, and its status explains the failure.
+fn has_returned(view: &Snapshot, service: &Service, step: &ReleaseStep) -> bool {
+    let history = view.history(service);
+    let is_automatic =
+        history.current().is_some_and(|it| it.cause == VersionCause::AutomaticRollback);
+    step.target().is_some_and(|target| {
+        is_automatic
+            && target.files == history.files()
+            && target.spec.task.satisfies(&service.spec.task)
+    })
+}
+
+/// `true` if the service may have converted its slots' data, with an image that
+/// `target` doesn't have.
+fn has_upgraded_data(view: &Snapshot, service: &Service, target: Option<&ServiceSpec>) -> bool {
+    let image = &service.spec.task.container.image;
+    let may_have_run = |task: &Task| {
+        let revision = view.revision(task.service, task.revision);
+        let is_released = task.node.is_some() && task.desired == TaskState::Running;
+        revision.is_some_and(|it| it.spec.container.image == *image)
+            && !view.is_pre_deploy(task)
+            && (is_released || has_started(task))
+    };
+    target.is_none_or(|target| target.task.container.image != *image)
+        && view.slot_records_of(&service.spec.name).any(|record| !record.bindings.is_empty())
+        && view.tasks_of_service(service.id).any(|task| may_have_run(task))
+}

@@ -1,0 +1,175 @@
+//! Brings a service to the data that it mounts, if another service has left that data or is in the
+//! same stack. For example, a database that is renamed keeps `./pgdata`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::{Timestamp, path};
+use types::slot_data::{Binding, Data, SlotData};
+use types::{Mount, ReasonCode, Service, ServiceId, ServiceSpec, Slot};
+
+use crate::slot_data::replica_count;
+use crate::{Snapshot, StateEvent};
+
+/// Whose data a mount may inherit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Heir {
+    /// It is the slot's own directory, which a sibling in the stack may have too.
+    OfAnyService,
+    /// Of several replicas, the first takes the place of a service that has had one.
+    OfRemovedService,
+    /// Its volume's record would find the data, if there weren't a choice or a gap in time.
+    OfLastOwner,
+}
+
+impl Snapshot {
+    pub(super) fn inherit_data(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
+        // Its running tasks may have other data under these names.
+        if self.tasks_of_service(service.id).any(|task| task.is_active()) {
+            return;
+        }
+        let has_slots = service.spec.has_data_named_after_slots();
+        let known = self.slot_records().take_while(|_| has_slots).map(|record| record.slot);
+        for slot in BTreeSet::from_iter(known.chain([1])) {
+            self.inherit_slot(service, slot, events);
+        }
+    }
+
+    fn inherit_slot(&mut self, service: &Service, slot: u32, events: &mut Vec<StateEvent>) {
+        let mut record = self.record_of(service, slot);
+        // Nothing has checked the constraints against the data of a slot that has no task yet. It
+        // keeps that data, so a later scale-up waits or moves it, as it would without a rename.
+        let is_dormant = slot > 1 && replica_count(service) < Some(slot.into());
+        for (name, mount, heir) in self.heirs(service, slot, is_dormant) {
+            let target = path::clean(&mount.target);
+            if service.spec.may_leave(&name) || record.bindings.iter().any(|it| it.target == target)
+            {
+                continue;
+            }
+
+            let is_gone = |id: &ServiceId| self.service(*id).is_none();
+            let is_allowed = |(owner, data): &(&str, &Data)| {
+                let is_removed = self.service_by_name(owner).is_none();
+                let is_free = match (heir, self.volume_of(data)) {
+                    (Heir::OfAnyService, _) => true,
+                    // A volume that a service follows has to stay free to move with it.
+                    (_, Some(volume)) if !volume.services.iter().all(is_gone) => false,
+                    (Heir::OfRemovedService, volume) => volume.is_some() || is_removed,
+                    (Heir::OfLastOwner, _) => is_removed && self.is_bound_to(owner, data),
+                };
+                let may_run_on = |node| is_dormant && is_removed || !self.excludes(service, node);
+                is_free && self.node_with(data).is_some_and(may_run_on)
+            };
+            let found = self.inheritable_data(service, &name).find(is_allowed);
+            record.bindings.extend(found.map(|(_, data)| match data {
+                Data::Volume { id, .. } => Binding::of_volume(mount, *id, name.clone()),
+                other => Binding { target, data: other.clone() },
+            }));
+        }
+        self.store_slot_data(record, events);
+    }
+
+    /// The slot's mounts that may inherit data, each with the name of that data.
+    fn heirs<'a>(
+        &self,
+        service: &'a Service,
+        slot: u32,
+        is_dormant: bool,
+    ) -> Vec<(String, &'a Mount, Heir)> {
+        let spec = &service.spec;
+        let container = &spec.task.container;
+        let replicas = replica_count(service).unwrap_or_default().max(slot.into());
+        let own =
+            BTreeSet::from_iter(spec.own_directories(container, slot, replicas).map(|it| it.0));
+
+        let mut heirs = Vec::new();
+        for (name, mount) in spec.followed_directories(container, slot) {
+            let heir =
+                if own.contains(&name) { Heir::OfAnyService } else { Heir::OfRemovedService };
+            heirs.extend((slot == 1 || heir == Heir::OfAnyService).then_some((name, mount, heir)));
+        }
+        let kept = spec.unslotted_mounts().filter(|_| slot == 1 && replicas > 1);
+        heirs.extend(kept.map(|(name, mount)| (name, mount, Heir::OfRemovedService)));
+        for (name, mount) in spec.followed_volumes(Slot::Replica(slot)) {
+            let is_own = slot == 1 || spec.volume_name(mount, 1) != spec.volume_name(mount, slot);
+            let has_namesake = self.volumes_named(&name).nth(1).is_some();
+            if is_own && !mount.read_only && (is_dormant || has_namesake) {
+                heirs.push((name, mount, Heir::OfLastOwner));
+            }
+        }
+        heirs
+    }
+
+    fn is_bound_to(&self, service: &str, data: &Data) -> bool {
+        self.slot_records_of(service).flat_map(|it| &it.bindings).any(|it| it.data == *data)
+    }
+
+    /// The data with this name that a new service would be expected to find, and who had it. Data
+    /// that a service has left comes after the data that one was last running on.
+    pub fn inheritable_data<'a>(
+        &'a self,
+        service: &'a Service,
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a Data)> {
+        let stack = service.spec.stack();
+        let others = || self.slot_records().filter(|it| it.service != service.spec.name);
+        let is_free = move |record: &&SlotData| {
+            self.service_by_name(&record.service).is_none_or(|owner| {
+                owner.wanted_replicas() == Some(0) || stack.is_some() && owner.spec.stack() == stack
+            })
+        };
+        let current = others().filter(is_free).map(|record| (record, &record.bindings));
+        current.chain(others().map(|record| (record, &record.former))).flat_map(
+            move |(record, all)| {
+                let named = all.iter().filter(move |it| it.data.name() == name);
+                named.map(|binding| (record.service.as_str(), &binding.data))
+            },
+        )
+    }
+
+    /// `true` if a removed service's data was left, and its successor has had other data with that
+    /// name since. A service that returns under the old name continues from the successor's.
+    pub(super) fn was_replaced_since(&self, record: &SlotData, former: &Binding) -> bool {
+        let Some(removed) = &record.removed else { return false };
+        let is_in_stack =
+            |it: &&SlotData| it.removed.as_ref().is_some_and(|it| it.stack == removed.stack);
+        let others =
+            self.slot_records().filter(is_in_stack).filter(|it| it.service != record.service);
+        let mut bindings = others.flat_map(|it| &it.bindings);
+        bindings.any(|it| it.data.name() == former.data.name() && it.data != former.data)
+    }
+
+    /// Docker's CLI may create a renamed service first, and prune its old self in a later deploy.
+    /// If the new one has been waiting for that one's directory, it doesn't start without it.
+    pub(super) fn hand_over_directories(
+        &mut self,
+        removed: &ServiceSpec,
+        events: &mut Vec<StateEvent>,
+    ) {
+        let is_waiting = |service: &&Arc<Service>| {
+            replica_count(service).is_some()
+                && service.reasons.iter().any(|it| it.code == ReasonCode::DataHeld)
+                && self
+                    .tasks_of_service(service.id)
+                    .all(|it| it.status.ran_since == Timestamp::ZERO)
+        };
+        let siblings = removed.stack().into_iter().flat_map(|stack| self.services_of_stack(stack));
+        let waiting = Vec::from_iter(siblings.filter(is_waiting).cloned());
+        let records = Vec::from_iter(self.slot_records_of(&removed.name).cloned());
+
+        for (service, left) in
+            waiting.iter().flat_map(|it| records.iter().map(move |left| (it, left)))
+        {
+            let spec = &service.spec;
+            let mut record = self.record_of(service, left.slot);
+            for (path, mount) in spec.followed_directories(&spec.task.container, left.slot) {
+                let target = path::clean(&mount.target);
+                let is_same = |it: &&Binding| it.target == target && it.data.name() == path;
+                if !spec.may_leave(&path) && record.bindings.iter().all(|it| it.target != target) {
+                    record.bindings.extend(left.bindings.iter().find(is_same).cloned());
+                }
+            }
+            self.store_slot_data(record, events);
+        }
+    }
+}
