@@ -12,8 +12,9 @@ use base::Timestamp;
 use state::{Change, Snapshot, with_present_peers};
 use types::stack::{DeployEntry, DeployResult, ServiceMark, StackDeploy, StackRecord};
 use types::{
-    ErrorCode, Fault, FileRevisions, SecretOrConfig, SecretOrConfigId, SecretOrConfigKind, Service,
-    ServiceId, ServiceMode, ServiceSpec, ServiceVersion, TaskState, UpdateStatus, labels,
+    ErrorCode, Fault, FileRevisions, PortSpec, SecretOrConfig, SecretOrConfigId,
+    SecretOrConfigKind, Service, ServiceId, ServiceMode, ServiceSpec, ServiceVersion, TaskState,
+    UpdateStatus, labels,
 };
 
 pub use self::automatic::{AutomaticRollback, plan_automatic_rollback};
@@ -42,7 +43,7 @@ pub struct RestoredService {
     pub version: u64,
     pub spec: Arc<ServiceSpec>,
     pub files: FileRevisions,
-    /// The labels of the restrictions that it keeps, although the release has others.
+    /// The restrictions that it keeps, although the release has others.
     pub kept_restrictions: Vec<String>,
 }
 
@@ -97,9 +98,9 @@ impl ReleaseStep {
             }
         }
         if !target.kept_restrictions.is_empty() {
-            let labels = target.kept_restrictions.join(", ");
+            let kept = target.kept_restrictions.join(", ");
             notes.push(format!(
-                "service {name} keeps the current {labels}, because a rollback lifts no restriction"
+                "service {name} keeps {kept}, because a rollback lifts no restriction"
             ));
         }
         notes.extend(service.and_then(|service| migration_note(view, service, target.version)));
@@ -241,7 +242,11 @@ impl Restorer<'_> {
         let replaced = self.removed.iter().filter(|it| !self.hosts(&it.spec).is_disjoint(&hosts));
         let mut kept_restrictions = Vec::new();
         for current in replaced.copied().chain(service) {
-            kept_restrictions.extend(rollout::keep_restrictions(&mut spec, &current.spec));
+            let labels = rollout::keep_restrictions(&mut spec, &current.spec);
+            kept_restrictions.extend(labels.iter().map(|label| format!("the current {label}")));
+        }
+        if let Some(service) = service {
+            kept_restrictions.extend(self.keep_closed_ports(&mut spec, &service.spec));
         }
 
         let present = service.map(|it| self.view.history(it).files()).unwrap_or_default();
@@ -259,6 +264,42 @@ impl Restorer<'_> {
             true => ReleaseStep::Keep { service, version: version.number },
             false => ReleaseStep::Restore { service, target },
         }
+    }
+
+    /// A port that has been closed stays closed, and one that has been bound to an address stays
+    /// bound. A port that has only moved, to another number, service or an HTTP route, returns.
+    fn keep_closed_ports(&self, restored: &mut ServiceSpec, current: &ServiceSpec) -> Vec<String> {
+        let has_new_route = !self.hosts(current).is_subset(&self.hosts(restored));
+        let is_published = |port: &PortSpec| {
+            let mut all = self.view.members_of_stack(self.stack).flat_map(|it| it.spec.ports());
+            all.any(|it| it.published == port.published && it.protocol == port.protocol)
+        };
+
+        let mut kept = Vec::new();
+        let Some(endpoint) = &mut restored.endpoint else { return kept };
+        endpoint.ports.retain_mut(|port| {
+            let same = current.ports().iter().filter(|it| it.protocol == port.protocol);
+            let same = Vec::from_iter(
+                same.filter(|it| it.target == port.target || it.published == port.published),
+            );
+            let name = format!("port {}/{}", port.published, port.protocol.name());
+            match same.first() {
+                None if has_new_route || is_published(port) => {}
+                None => {
+                    kept.push(format!("{name} closed"));
+                    return false;
+                }
+                Some(bound)
+                    if port.host.is_empty() && same.iter().all(|it| !it.host.is_empty()) =>
+                {
+                    kept.push(format!("{name} on {}", bound.host));
+                    *port = PortSpec { host: bound.host.clone(), mode: bound.mode, ..port.clone() };
+                }
+                Some(_) => {}
+            }
+            true
+        });
+        kept
     }
 
     fn hosts(&self, spec: &ServiceSpec) -> BTreeSet<String> {
@@ -314,11 +355,11 @@ fn migration_note(view: &Snapshot, service: &Service, restored: u64) -> Option<S
             || tasks.any(|task| {
                 view.is_pre_deploy(task)
                     && task.meta.created >= version.created
-                    && task.status.state == TaskState::Complete
+                    && matches!(task.status.state, TaskState::Running | TaskState::Complete)
             })
     };
     undone.any(|it| it.spec.pre_deploy().is_some() && has_run(it)).then(|| {
         let name = &service.spec.name;
-        format!("the pre-deploy command of service {name} has run, and wasn't undone")
+        format!("the pre-deploy command of service {name} has run or is running, and wasn't undone")
     })
 }

@@ -41,8 +41,8 @@ pub fn judge_deploy(
     progress: impl Fn(&Service) -> Progress,
     (patience, monotonic): (&mut DeployPatience, Millis),
 ) -> DeployVerdict {
-    let services = match remaining_services(view, run) {
-        Ok(services) => services,
+    let (services, superseded) = match remaining_services(view, run) {
+        Ok(found) => found,
         Err(verdict) => return verdict,
     };
 
@@ -65,19 +65,23 @@ pub fn judge_deploy(
         }
     }
 
-    match (is_underway, is_held) {
-        (true, _) => DeployVerdict::Underway,
-        (false, true) => DeployVerdict::Held,
-        (false, false) => DeployVerdict::Succeeded,
+    match superseded {
+        _ if is_underway => DeployVerdict::Underway,
+        Some(name) => DeployVerdict::Superseded(name.clone()),
+        None if is_held => DeployVerdict::Held,
+        None => DeployVerdict::Succeeded,
     }
 }
 
-/// Returns the services that still run what the deploy has left them with, or else the verdict that
-/// follows from a later version.
-fn remaining_services<'a>(
+/// Returns the services that still run what the deploy has left them with, and the name of one that
+/// a command has taken out of it. The others can still fail, and roll the stack back.
+///
+/// # Errors
+/// The verdict, if a service has rolled back by itself.
+fn remaining_services<'a, 'r>(
     view: &'a Snapshot,
-    run: &DeployRun,
-) -> Result<Vec<&'a Service>, DeployVerdict> {
+    run: &'r DeployRun,
+) -> Result<(Vec<&'a Service>, Option<&'r String>), DeployVerdict> {
     let entry = view.stack(&run.stack).and_then(|record| record.deploys().next()?.entry.as_ref());
     let left = entry.into_iter().flat_map(|entry| {
         entry.outcome().map(|(id, mark)| (entry.services[&id].name.as_str(), (id, mark.version)))
@@ -85,30 +89,34 @@ fn remaining_services<'a>(
     let left = BTreeMap::from_iter(left);
 
     let mut services = Vec::new();
+    let mut superseded = None;
     for name in &run.services {
-        let superseded = || DeployVerdict::Superseded(name.clone());
-        let (id, number) = left.get(name.as_str()).copied().ok_or_else(superseded)?;
-        let service = &**view.service(id).ok_or_else(superseded)?;
-        let deployed = view.version_of(id, number).ok_or_else(superseded)?;
+        let find = |(id, number): &(ServiceId, u64)| {
+            Some((&**view.service(*id)?, view.version_of(*id, *number)?))
+        };
+        let Some((service, deployed)) = left.get(name.as_str()).and_then(find) else {
+            superseded = Some(name);
+            continue;
+        };
 
         match successor(view, service, &deployed) {
             Some(VersionCause::AutomaticRollback) if !deployed.deploy.is_empty() => {
-                return Err(DeployVerdict::Reverted(id));
+                return Err(DeployVerdict::Reverted(service.id));
             }
-            Some(VersionCause::AutomaticRollback) => return Err(DeployVerdict::Failed(id)),
+            Some(VersionCause::AutomaticRollback) => return Err(DeployVerdict::Failed(service.id)),
             // For example, a followed tag updates one service while the deploy waits for another.
-            Some(VersionCause::Update) if has_served(view, service, number) => {}
-            Some(_) => return Err(superseded()),
+            Some(VersionCause::Update) if has_served(view, service, deployed.number) => {}
+            Some(_) => superseded = Some(name),
             // Scaling a service to zero ends its failure, but doesn't make the deploy a success.
             None if run.outcome.state == DeployState::Failed
                 && service.meta.spec_version > run.committed =>
             {
-                return Err(superseded());
+                superseded = Some(name);
             }
             None => services.push(service),
         }
     }
-    Ok(services)
+    Ok((services, superseded))
 }
 
 /// How the version has ended, if it has. An edit that replaces no tasks doesn't end it.

@@ -191,7 +191,7 @@ impl Judge<'_> {
             ready: self.tally.ready,
             wanted: self.tally.wanted,
             summary: self.summary(is_updating),
-            version: current.filter(|_| is_updating),
+            version: current.filter(|_| is_updating || self.is_awaited_rollback()),
             accepted: accepted.map(|decision| decision.verdict.clone()),
             failed_task: hold_failure(service).and_then(|verdict| verdict.task),
             ..Progress::default()
@@ -208,6 +208,11 @@ impl Judge<'_> {
             _ => return None,
         };
         Some(format!("{verb}: {ready} of {wanted} replaced, {serving} serving"))
+    }
+
+    fn is_awaited_rollback(&self) -> bool {
+        self.wait.intent == WaitIntent::Rollback
+            && self.update_state() == Some(UpdateState::RollbackStarted)
     }
 
     fn update_state(&self) -> Option<UpdateState> {
@@ -230,7 +235,10 @@ impl Judge<'_> {
     }
 
     fn withdrawn(&self) -> Option<Progress> {
-        if self.wait.intent != WaitIntent::Update || self.wait.since == Timestamp::ZERO {
+        let is_rollback = self.wait.intent == WaitIntent::Rollback && self.wait.version.is_some();
+        if self.wait.intent != WaitIntent::Update && !is_rollback
+            || self.wait.since == Timestamp::ZERO
+        {
             return None;
         }
 

@@ -37,6 +37,9 @@ struct Args {
     /// Simulate edits of a database's stack file, drains, and the loss of each node
     #[arg(long, conflicts_with_all = ["volumes", "holds", "overload"])]
     edits: bool,
+    /// Simulate deploys and rollbacks of a stack, and the loss of their client or the leader
+    #[arg(long, conflicts_with_all = ["volumes", "holds", "overload", "edits"])]
+    releases: bool,
     /// Start no more seeds once one has failed
     #[arg(long)]
     fail_fast: bool,
@@ -81,6 +84,7 @@ fn main() -> ExitCode {
                     let plan = if args.holds { SimPlan::for_holds(seed) } else { plan };
                     let plan = if args.overload { SimPlan::for_overload(seed) } else { plan };
                     let plan = if args.edits { SimPlan::for_edits(seed) } else { plan };
+                    let plan = if args.releases { SimPlan::for_releases(seed) } else { plan };
                     failed.fetch_add(u64::from(!run_seed(plan)), Ordering::Relaxed);
                 }
             });

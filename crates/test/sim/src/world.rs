@@ -7,6 +7,7 @@ mod holds;
 mod maintenance;
 mod overload;
 mod records;
+mod releases;
 pub mod scenes;
 mod users;
 mod volumes;
@@ -62,6 +63,8 @@ pub enum Scenario {
     Volumes,
     /// A database whose stack file is edited, while its nodes are drained and lost one at a time.
     Edits,
+    /// Deploys and rollbacks of a stack, while their client or the leader is lost.
+    Releases,
     /// Held updates of good and bad versions, while every component fails occasionally.
     Holds,
     /// The leader, its disk and its admission of sessions are slow, while the tasks are healthy.
@@ -91,6 +94,11 @@ impl SimPlan {
     #[must_use]
     pub fn for_volumes(seed: u64) -> Self {
         Self { kind: Scenario::Volumes, chaos: Millis::from_secs(240), ..Self::new(seed) }
+    }
+
+    #[must_use]
+    pub fn for_releases(seed: u64) -> Self {
+        Self { kind: Scenario::Releases, hosts: 3, ..Self::new(seed) }
     }
 
     #[must_use]
@@ -134,6 +142,7 @@ pub fn run(plan: SimPlan) -> SimOutcome {
             Scenario::Holds => world.play_holds().await.err(),
             Scenario::Overload => world.play_overload().await.err(),
             Scenario::Volumes => world.play_volumes().await.err(),
+            Scenario::Releases => world.play_releases().await.err(),
             Scenario::Edits => world.play_edits().await.err(),
         };
         SimOutcome {
@@ -187,6 +196,8 @@ struct World {
     net: SimNetwork,
     hosts: Vec<HostState>,
     managers: Vec<Vec<JoinHandle<()>>>,
+    /// Only the scenario of releases needs them.
+    apis: releases::Apis,
     /// Acknowledged services.
     known: BTreeSet<ServiceId>,
     backwards: MonotonicCheck,
@@ -244,6 +255,7 @@ impl World {
             net,
             hosts,
             managers: (0..plan.managers).map(|_| Vec::new()).collect(),
+            apis: releases::Apis::default(),
             known: BTreeSet::new(),
             backwards: MonotonicCheck::default(),
             floors: AvailabilityCheck::default(),
@@ -256,8 +268,8 @@ impl World {
             looks: 0,
             stop,
         };
-        // `status` reports wrong clocks, and that scenario needs it to fall silent.
-        if plan.kind != Scenario::Edits {
+        // `status` reports wrong clocks, and these scenarios need it to fall silent.
+        if !matches!(plan.kind, Scenario::Edits | Scenario::Releases) {
             (0..plan.hosts).for_each(|host| world.set_clock(host));
         }
         (0..plan.managers).for_each(|seat| world.start_manager(seat));
@@ -277,9 +289,22 @@ impl World {
         let clock = interfaces::AnyClock::new(self.hosts[seat].clock.clone());
         let (dispatcher, handle) = Dispatcher::new(store.clone(), clock.clone(), timing);
         let stop = self.stop.subscribe();
-        let reconcile = manager::reconcile::run(store, clock, self.split(), timing, &handle, stop);
+        let reconcile = manager::reconcile::run(
+            store.clone(),
+            clock.clone(),
+            self.split(),
+            timing,
+            &handle,
+            stop,
+        );
         self.managers[seat] =
             vec![tokio::spawn(reconcile), tokio::spawn(dispatcher.run(self.stop.subscribe()))];
+        if self.plan.kind == Scenario::Releases {
+            let api = releases::new_api((store, clock), self.split(), handle.clone());
+            let api = api.expect("a new certificate is valid");
+            self.apis.lock().insert(seat, api.clone());
+            self.managers[seat].push(tokio::spawn(async move { api.conclude_deploys().await }));
+        }
         let leadership = self.group.store(seat).leadership();
         let port = crate::link::ManagerPort { dispatcher: handle, leadership };
         self.net.set_manager(seat, Some(port));

@@ -114,6 +114,14 @@ fn held_updates_keep_their_promises() {
 }
 
 #[test]
+fn a_stack_ends_up_on_one_release() {
+    for seed in 1..=8 {
+        let outcome = run(SimPlan::for_releases(seed));
+        assert_eq!(outcome.violation, None, "sim --releases --seed {seed}\n{}", outcome.state);
+    }
+}
+
+#[test]
 fn a_slow_leader_stops_no_healthy_task() {
     for seed in 1..=6 {
         let outcome = run(SimPlan::for_overload(seed));

@@ -118,6 +118,54 @@ fn the_leader_rolls_back_the_rest_of_a_deploy_without_its_client() {
 }
 
 #[test]
+fn an_automatic_rollback_keeps_what_was_rotated_or_closed_and_survives_an_update_by_hand() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let own = lab.folder().join("own");
+    let secrets = "secrets: {own: {file: own}}\n";
+    let app = |port, ports: &str| {
+        service(
+            "app",
+            port,
+            "update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}",
+            &format!("secrets: [own], ports: [{ports}]"),
+        )
+    };
+    fs::write(&own, "leaked").unwrap();
+    let first =
+        [app("80", "'8311:80', '8312:81'"), quick("other", "80"), rolling_back("web", "80")];
+    deploy(&lab, "", &first, secrets).ok().unwrap();
+    fs::write(&own, "rotated").unwrap();
+    run(host, &format!("secret update shop_own {}", own.display()));
+
+    // The update of `web` waits for a job that can't run, and fails once that is removed.
+    let gate =
+        "environment: [PORT=81], depends_on: {gate: {condition: service_completed_successfully}}";
+    let job = service(
+        "gate",
+        "80",
+        "mode: replicated-job, placement: {constraints: [node.labels.open==1]}",
+        "",
+    );
+    let second = [
+        app("81", "'127.0.0.1:8311:80'"),
+        quick("other", "81"),
+        job,
+        rolling_back("web", "81").replace("environment: [PORT=81]", gate),
+    ];
+    deploy(&lab, "-d", &second, secrets).ok().unwrap();
+    run(host, "service update -d --env-add X=1 shop_other");
+    run(host, "service rm shop_gate");
+
+    eventually("the rollback", LONG, || Ok(deployed(host)[0] == "shop_app PORT=80")).unwrap();
+    let versions = run(host, "service history shop_app");
+    assert!(versions.lines().nth(1).unwrap().contains("shop_own:2"), "{versions}");
+    let spec = run(host, "service inspect -f {{.Spec.EndpointSpec}} shop_app");
+    assert!(spec.contains("127.0.0.1") && !spec.contains("8312"), "{spec}");
+    assert!(host.attempt("status").unwrap().out.contains("shop_other wasn't rolled back"));
+}
+
+#[test]
 fn an_atomic_deploy_returns_after_any_failure_but_leaves_upgraded_data_and_says_so() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);

@@ -40,9 +40,18 @@ pub(super) async fn run(
     logins: &BTreeMap<String, RedactedString>,
 ) -> Result<Warnings, Fault> {
     let before = trial.next_dry_step().view.clone();
+    let now = trial.api.now();
     let mut warnings = Warnings::default();
     let mut warn = |kind: &str, name: &str, texts: Vec<String>| {
         warnings.objects.extend(texts.iter().map(|text| format!("{kind} {name}: {text}")));
+    };
+
+    // Deploying again retries what has failed, and an update runs a job again.
+    let is_retried = |spec: &ServiceSpec| {
+        let job = before.service_by_name(&spec.name).filter(|it| it.spec.mode.is_job());
+        job.is_some_and(|job| {
+            rollout::has_failed(&before, job, now) && running_work(&before, job).is_none()
+        })
     };
 
     remove_services(trial, &steps.pruned).await?;
@@ -53,7 +62,7 @@ pub(super) async fn run(
         // A dry step never waits, so a long plan would block the thread.
         tokio::task::yield_now().await;
     }
-    for (spec, _) in steps.services.iter().filter(|(_, is_sent)| *is_sent) {
+    for (spec, _) in steps.services.iter().filter(|(spec, is_sent)| *is_sent || is_retried(spec)) {
         let name = &spec.name;
         let turned_off = steps.turned_off.get(name).map_or(&[][..], Vec::as_slice);
         let stored = store_service(trial.next_dry_step(), spec.clone(), logins.get(name)).await;

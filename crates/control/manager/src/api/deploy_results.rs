@@ -16,6 +16,7 @@ use types::stack::{DeployOutcome, DeployRun, DeployState, StackExpiry, StackReco
 use types::{AccessRole, Caller, CallerTransport, ErrorCode, Fault, Service, ServiceId};
 
 use super::deploys::finish_record;
+use super::release_rollback::is_rolling_back;
 use super::stacks::token_named;
 use super::{ClusterApi, ClusterRequest, Topic, running_work};
 
@@ -124,8 +125,7 @@ impl ClusterRequest {
             let name = &service.spec.name;
             let progress = self.progress(service, deploy_wait(run));
             // While a service is still rolling back, its verdict is about the old version's tasks.
-            let finding = match service.update.as_ref().is_some_and(|it| it.is_automatic_rollback())
-            {
+            let finding = match is_rolling_back(service) {
                 true => self.diagnose(service, &[], &[Topic::RolledBackUpdate]),
                 false => self.diagnose_progress(service, &progress),
             };

@@ -1,5 +1,6 @@
 //! Returns a stack to an earlier release, for a user or after a deploy has failed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use docker_api::object::{self, RollbackEffect, ServiceChanges};
@@ -36,6 +37,9 @@ impl ClusterRequest {
         record: &StackRecord,
         request: StackRollbackRequest,
     ) -> Result<Option<RollbackPlan>, Fault> {
+        if request.to.is_none() && self.was_rolled_back(record) {
+            return Ok(Some(self.plan_without_changes(record)));
+        }
         let Some((deploy, entry)) = self.wanted_release(record, request.to)? else {
             return Ok(None);
         };
@@ -76,6 +80,24 @@ impl ClusterRequest {
             warnings,
             preview_warnings: Vec::new(),
         }))
+    }
+
+    /// `true` if the leader has already undone the last deploy. That has kept what commands had
+    /// changed before it, which a return to the release would undo too.
+    fn was_rolled_back(&self, record: &StackRecord) -> bool {
+        let run = self.view.deploy_run(&record.name);
+        let entry = record.current.as_ref().and_then(|current| current.entry.as_ref());
+        run.is_some_and(|run| run.outcome.state == DeployState::RolledBack)
+            && entry.is_some_and(|entry| self.changed_since(&record.name, entry).is_none())
+    }
+
+    fn plan_without_changes(&self, record: &StackRecord) -> RollbackPlan {
+        let members = self.view.members_of_stack(&record.name).filter(|it| !it.spec.mode.is_job());
+        let kept = members.map(|service| {
+            let version = self.view.mark_of(service).version;
+            outcome_of(&ReleaseStep::Keep { service: Arc::clone(service), version }, service.id)
+        });
+        RollbackPlan { outcome: kept.collect(), ..RollbackPlan::default() }
     }
 
     fn wanted_release<'a>(
@@ -195,20 +217,23 @@ impl ClusterRequest {
         let mut record = self.stack_with_history(&stored.name)?;
         let Some(mut plan) = plan_automatic_rollback(&self.view, &record, failed, self.api.now())
         else {
-            outcome.notes.push("the stack has no earlier release to return to".to_owned());
+            outcome.notes.push("the stack has nothing to roll back to".to_owned());
             return self.store_outcome(run, outcome).await;
         };
 
         let checked = request.check_automatic(&mut plan, &outcome.service).await;
         let is_whole = plan.obstacles.is_empty();
         let restored = checked.outcome.into_iter().filter(|it| it.changed && it.version.is_some());
+        let returning = self.view.service(failed).filter(|it| is_rolling_back(it));
+        let restored =
+            restored.map(|service| service.name).chain(returning.map(|it| it.spec.name.clone()));
         let removed = plan.steps.iter().filter(|step| matches!(step, ReleaseStep::Remove(_)));
         let removed =
             removed.map(|step| format!("service {} was removed, and its data stays", step.name()));
         let is_modified = !is_whole || !plan.notes.is_empty() || record.is_modified;
         let outcome = DeployOutcome {
             state: if is_whole { DeployState::RolledBack } else { DeployState::Stopped },
-            rolled_back: restored.map(|service| service.name).collect(),
+            rolled_back: Vec::from_iter(BTreeSet::from_iter(restored)),
             notes: [plan.obstacles, removed.collect(), plan.notes, checked.warnings].concat(),
             ..outcome
         };
@@ -254,11 +279,15 @@ impl ClusterRequest {
             Ok(checked) => return checked,
             Err(fault) => fault,
         };
-        plan.obstacles.push(fault.message);
+        plan.obstacles.push(format!("the rollback was refused: {}", fault.message));
         plan.steps
             .retain(|step| matches!(step, ReleaseStep::Restore { .. }) && step.name() == failed);
         self.check_steps(&plan.steps).await.unwrap_or_default()
     }
+}
+
+pub(super) fn is_rolling_back(service: &Service) -> bool {
+    service.update.as_ref().is_some_and(|update| update.is_automatic_rollback())
 }
 
 fn mark_as_failed(deploy: &mut StackDeploy) {

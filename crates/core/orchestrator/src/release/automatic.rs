@@ -1,14 +1,15 @@
-//! Limits a release's steps to those that are safe without the user.
+//! Plans the rollback of a deploy that has failed, with the steps that are safe without the user.
 //!
-//! The leader undoes only what deploys have done, runs no job again, and gives no data back to an
+//! The leader undoes only what that deploy has done, and any failed ones just before it. So a secret
+//! that was rotated since the last release stays rotated. It runs no job again, and gives no data back to an
 //! older program. For example, if `web` fails after `db` has started a new image on its volume, then
 //! `web` and `worker` return, and `db` stays.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Timestamp;
 use state::Snapshot;
-use types::stack::{DeployEntry, DeployedService, StackDeploy, StackRecord};
+use types::stack::{DeployEntry, DeployedService, Release, ServiceMark, StackDeploy, StackRecord};
 use types::writable_data::DataName;
 use types::{Service, ServiceId, ServiceSpec, Task, TaskState, VersionCause, labels};
 
@@ -36,15 +37,20 @@ pub fn plan_automatic_rollback(
 ) -> Option<AutomaticRollback> {
     let latest = record.deploys().next()?.entry.as_deref()?;
     let found = last_good_deploy(view, record, latest.number, now);
-    let start = state_before(latest);
-    let entry = found.map_or(&start, |(_, entry)| entry);
-    entry.outcome().next()?;
+    let good = found.map(|(_, entry)| entry);
+    let history = record.history().into_iter().map(|(_, entry)| entry);
+    let undone =
+        Vec::from_iter(history.filter(|it| good.is_none_or(|good| it.number > good.number)));
+    // A stack that Docker's CLI has deployed so far has services, but no entry.
+    if good.is_none() && undone.first()?.services.values().all(|it| it.before.is_none()) {
+        return None;
+    }
+    let entry = &state_before(&undone, good);
+    entry.services.first_key_value()?;
 
     let deploy = found.map(|(deploy, _)| deploy.clone());
     let mut plan = AutomaticRollback { deploy, ..AutomaticRollback::default() };
-    let later = record.history().into_iter().filter(|(_, it)| it.number > entry.number);
-    let changed = later.flat_map(|(_, it)| it.services.values()).filter(|it| it.before != it.after);
-    let mut changed = BTreeSet::from_iter(changed.map(|service| service.name.as_str()));
+    let mut changed = BTreeSet::from_iter(entry.services.values().map(|it| it.name.as_str()));
     changed.retain(|name| {
         let obstacle = obstacle_for(view, entry, name);
         let is_free = obstacle.is_none();
@@ -88,7 +94,7 @@ impl AutomaticRollback {
         {
             upgraded_data.extend(data_of(&service.spec));
             self.obstacles.push(format!(
-                "service {name} wasn't rolled back, because its new image has started on its data"
+                "service {name} wasn't rolled back, because its new version has started on its data"
             ));
         } else if target.is_some_and(|spec| spec.labels.contains_key(labels::IMPORT)) {
             let text = format!("service {name} wasn't rolled back into its import from Swarm");
@@ -104,12 +110,42 @@ impl AutomaticRollback {
     }
 }
 
-/// A stack that Docker's CLI has deployed so far has no entry to return to.
-fn state_before(entry: &DeployEntry) -> DeployEntry {
-    let before = |(id, service): (&ServiceId, &DeployedService)| {
-        (*id, DeployedService { after: service.before, ..service.clone() })
-    };
-    DeployEntry { services: entry.services.iter().map(before).collect(), ..DeployEntry::default() }
+/// Returns an entry with the services that the `undone` deploys have changed, as they were before.
+/// If a command has updated a service between two of those deploys, it returns to that update.
+fn state_before(undone: &[&DeployEntry], good: Option<&DeployEntry>) -> DeployEntry {
+    let version = |mark: Option<ServiceMark>| mark.map(|it| it.version);
+    let mut release = Release::default();
+    let mut found = BTreeMap::<&str, (ServiceId, Option<ServiceMark>)>::new();
+    for entry in undone.iter().rev() {
+        let mut changed =
+            Vec::from_iter(entry.services.iter().filter(|(_, it)| it.before != it.after));
+        // One entry may remove a service, and then create another with its name.
+        changed.sort_by_key(|(_, it)| it.before.is_some());
+        for (id, DeployedService { name, before, after }) in changed {
+            let is_continued = |(later, mark): &(ServiceId, Option<ServiceMark>)| {
+                version(*mark) == version(*after) && (later == id || mark.is_none())
+            };
+            if found.get(name.as_str()).is_none_or(is_continued) {
+                found.insert(name, (*id, *before));
+                let is_scaled =
+                    before.zip(*after).is_some_and(|(old, new)| old.replicas != new.replicas);
+                release.scaled.extend(is_scaled.then(|| name.clone()));
+            }
+        }
+    }
+
+    let releases = undone.iter().copied().chain(good).filter_map(|entry| entry.release.as_ref());
+    release.files.extend(releases.flat_map(|it| &it.files));
+    let services = found.into_iter().map(|(name, (id, after))| {
+        (id, DeployedService { name: name.to_owned(), before: None, after })
+    });
+    let number = good.map_or(0, |entry| entry.number);
+    DeployEntry {
+        number,
+        services: services.collect(),
+        release: Some(release),
+        ..DeployEntry::default()
+    }
 }
 
 /// Says why the service with this name has to stay as it is, whatever its step would be.

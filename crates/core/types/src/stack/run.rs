@@ -43,7 +43,7 @@ pub struct DeployOutcome {
     pub service: String,
     /// What has happened to that service.
     pub cause: String,
-    /// The services that the stack's rollback has changed or brought back.
+    /// The services that are returning to their earlier versions, or were created again.
     pub rolled_back: Vec<String>,
     /// What that rollback has done and left, one sentence each.
     pub notes: Vec<String>,

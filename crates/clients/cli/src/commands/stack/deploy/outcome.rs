@@ -82,7 +82,7 @@ impl Supervised<'_> {
     /// A service that has rolled back by itself still has its diagnosis, which quotes the log.
     async fn cause(&self, daemon: &mut Daemon, outcome: &DeployOutcome) -> CliError {
         let name = &outcome.service;
-        if outcome.state != DeployState::Superseded && !outcome.rolled_back.contains(name) {
+        if outcome.state != DeployState::Superseded {
             let service = AwaitedService::new(
                 name.clone(),
                 "Updated".to_owned(),
