@@ -194,15 +194,15 @@ impl Pipeline<'_> {
     fn running(&self) -> Running {
         let view = self.world.group.committed();
         let mut running = Running::new();
-        for (_, id) in self.world.seen().0 {
+        for (host, id) in self.world.seen().0 {
             let task = id.parse().ok().and_then(|id| view.task(id));
             let template = task.and_then(|task| view.revision(task.service, task.revision));
             let name =
                 task.and_then(|task| view.service(task.service)).map(|it| it.spec.name.clone());
             let container = template.map(|template| &template.spec.container);
-            let content = container.and_then(|it| view.content(it.secrets.first()?.id));
+            let content = self.world.hosts[host].host.files_of(&id).pop();
             let text = container.zip(content).map(|(container, secret)| {
-                format!("{} {}", container.image, String::from_utf8_lossy(&secret.spec.content.0))
+                format!("{} {}", container.image, String::from_utf8_lossy(&secret.content.0))
             });
             running.entry(name.unwrap_or_default()).or_default().insert(text.unwrap_or_default());
         }

@@ -40,6 +40,7 @@ struct Inner {
     /// Times at which containers are paused and killed, for their volumes.
     kills: BTreeMap<String, VolumeLease>,
     claims: Claims,
+    files: BTreeMap<String, Vec<MountedSecretOrConfig>>,
     networks: BTreeMap<String, ()>,
     /// Networks that each container was connected to.
     connections: BTreeMap<String, Vec<types::NetworkId>>,
@@ -87,6 +88,7 @@ impl FakeHost {
             leases: BTreeMap::new(),
             kills: BTreeMap::new(),
             claims: Claims::default(),
+            files: BTreeMap::new(),
             networks: BTreeMap::new(),
             connections: BTreeMap::new(),
             random,
@@ -177,6 +179,12 @@ impl FakeHost {
     #[must_use]
     pub fn running(&self) -> Vec<String> {
         self.lock().running()
+    }
+
+    /// The secrets and configs that the container was given.
+    #[must_use]
+    pub fn files_of(&self, id: &str) -> Vec<MountedSecretOrConfig> {
+        self.lock().files.get(id).cloned().unwrap_or_default()
     }
 
     /// When each running container is paused for its volumes, by this host's clock.
@@ -286,12 +294,14 @@ impl ContainerBackend for FakeHost {
     async fn set_secrets_and_configs(
         &self,
         id: &str,
-        _: Vec<MountedSecretOrConfig>,
+        files: Vec<MountedSecretOrConfig>,
     ) -> Result<(), RuntimeError> {
-        match self.lock().containers.contains_key(id) {
-            true => Ok(()),
-            false => Err(RuntimeError::NoContainer { id: id.to_owned() }),
+        let mut inner = self.lock();
+        if !inner.containers.contains_key(id) {
+            return Err(RuntimeError::NoContainer { id: id.to_owned() });
         }
+        inner.files.insert(id.to_owned(), files);
+        Ok(())
     }
 
     async fn wait_for_health_change(&self, _: &str, _: Option<HealthCounts>) -> HealthCounts {
@@ -448,6 +458,7 @@ impl ContainerBackend for FakeHost {
         let mut inner = self.lock();
         inner.containers.remove(id);
         inner.claims.forget(id);
+        inner.files.remove(id);
         inner.exits.remove(id);
         inner.leases.remove(id);
         inner.kills.remove(id);
