@@ -92,8 +92,8 @@ async fn try_plan(
     Ok((trial, found))
 }
 
-/// Only its driver can say whether a cluster volume can be created, so that comes before the commit,
-/// together with the new secrets that the driver needs. No service uses either of them yet.
+/// Only its driver can say whether a cluster volume can be created, so that comes before the
+/// commit, together with the new secrets that the driver needs. No service uses either of them yet.
 async fn create_volumes(
     cluster: &ClusterRequest,
     plan: &DeployRequest,

@@ -40,8 +40,8 @@ pub fn running_work(view: &Snapshot, service: &Service) -> Option<&'static str> 
     tasks.any(|it| view.phase(it).is_running()).then_some("the job is running")
 }
 
-/// A rollback is reported for a day or until the next change, unless a service reports it. A stack that it has left on two
-/// releases is reported until the next deploy or rollback.
+/// A rollback is reported for a day or until the next change, unless a service reports it. A
+/// stack that it has left on two releases is reported until the next deploy or rollback.
 pub(crate) fn deploy_failure(view: &Snapshot, run: &DeployRun, now: Timestamp) -> Option<Problem> {
     let stack = &run.stack;
     let DeployOutcome { state, service, cause, notes, .. } = &run.outcome;

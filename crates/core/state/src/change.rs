@@ -313,6 +313,7 @@ impl ChangeAuthor {
     /// Enforces that each field has one writer.
     #[must_use]
     pub fn may_make(self, change: &Change) -> bool {
+        let is_api = self == Self::Api;
         match change {
             Change::CreateCluster(_)
             | Change::UpdateCluster { .. }
@@ -337,7 +338,7 @@ impl ChangeAuthor {
             | Change::UpdateSecretOrConfig { .. }
             | Change::SetImage(_)
             | Change::Alert(AlertChange::Add(_) | AlertChange::Remove(_))
-            | Change::RemoveSecretOrConfig(_) => self == Self::Api,
+            | Change::RemoveSecretOrConfig(_) => is_api,
             Change::SetNodeNumber { .. }
             | Change::AdmitTasks(_)
             | Change::AllocateNetwork { .. }
@@ -350,7 +351,7 @@ impl ChangeAuthor {
             | Change::StepHold { .. }
             | Change::SetRollout(_)
             | Change::SetRebalance { .. }
-            | Change::RunJob(_) => matches!(self, Self::Api | Self::Orchestrator),
+            | Change::RunJob(_) => is_api || self == Self::Orchestrator,
             Change::SetUpdateStatus { .. }
             | Change::SetJobRun { .. }
             | Change::SetScale { .. }
@@ -358,9 +359,7 @@ impl ChangeAuthor {
             | Change::SetDesiredState { .. }
             | Change::RemoveTasks(_)
             | Change::SetRestartHistory { .. } => self == Self::Orchestrator,
-            Change::AdoptTask { .. } | Change::SetVolume(_) => {
-                matches!(self, Self::Api | Self::Dispatch)
-            }
+            Change::AdoptTask { .. } | Change::SetVolume(_) => is_api || self == Self::Dispatch,
             Change::AssignTasks(_) => self == Self::Scheduler,
             Change::DescribeNode { .. }
             | Change::SetNodeStatus { .. }
@@ -377,9 +376,7 @@ impl ChangeAuthor {
             | Change::SetNodeRole { .. }
             | Change::SetNodeManager { .. }
             | Change::SetNodeCertificate { .. } => self == Self::Cluster,
-            Change::SetRecord(_) | Change::RemoveRecord(_) => {
-                matches!(self, Self::Api | Self::Cluster)
-            }
+            Change::SetRecord(_) | Change::RemoveRecord(_) => is_api || self == Self::Cluster,
             Change::SetReason { decider, .. } => decider == self.name(),
         }
     }

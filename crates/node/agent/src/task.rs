@@ -203,11 +203,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             };
             match outcome {
                 StepOutcome::Done | StepOutcome::Cancelled => failures = 0,
-                StepOutcome::Failed(error) if self.is_starting() => {
-                    if !self.is_moved_to_data().await {
-                        self.fail(&error).await;
-                    }
-                }
+                StepOutcome::Failed(error) if self.is_starting() => self.fail_start(&error).await,
                 StepOutcome::Failed(error) => {
                     failures += 1;
                     self.retry_later(&error, failures).await;

@@ -49,7 +49,8 @@ fn a_rollback_does_what_its_preview_showed_and_only_once() {
     assert_eq!(history(host), deploys);
 
     let preview = host.attempt("stack rollback --to 1 --dry-run shop").unwrap();
-    let changes = "~ service shop_extra\n    removed, and its data stays\n~ service shop_web\n    environment (PORT)\n";
+    let changes = "~ service shop_extra\n    removed, and its data stays\n\
+                   ~ service shop_web\n    environment (PORT)\n";
     assert!(preview.out.starts_with(changes), "{preview:?}");
     assert_runs(host, "none");
 

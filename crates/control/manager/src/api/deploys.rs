@@ -109,7 +109,10 @@ impl ClusterRequest {
     fn object_writes(&self, before: &Snapshot) -> Vec<Vec<Change>> {
         let mut writes =
             self.dry_state.as_ref().map(|it| it.lock().writes.clone()).unwrap_or_default();
-        let is_record = |change: &Change| matches!(change, Change::SetRecord(record) if matches!(**record, Record::Stack(_)));
+        let is_record = |change: &Change| match change {
+            Change::SetRecord(record) => matches!(**record, Record::Stack(_)),
+            _ => false,
+        };
         writes.retain(|changes| !changes.iter().any(is_record));
 
         // In the dry run, one service's change may have ended the update of a later one.

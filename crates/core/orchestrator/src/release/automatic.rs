@@ -1,9 +1,9 @@
 //! Plans the rollback of a deploy that has failed, with the steps that are safe without the user.
 //!
-//! The leader undoes only what that deploy has done, and any failed ones just before it. So a secret
-//! that was rotated since the last release stays rotated. It runs no job again, and gives no data back to an
-//! older program. For example, if `web` fails after `db` has started a new image on its volume, then
-//! `web` and `worker` return, and `db` stays.
+//! The leader undoes only what that deploy has done, and any failed ones just before it. So a
+//! secret that was rotated since the last release stays rotated. It runs no job again, and gives no
+//! data back to an older program. For example, if `web` fails after `db` has started a new image on
+//! its volume, then `web` and `worker` return, and `db` stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -177,8 +177,8 @@ fn has_started(task: &Task) -> bool {
     task.status.ran_since > Timestamp::ZERO || task.status.state == TaskState::Complete
 }
 
-/// `true` if the service's own rollback has already restored the tasks of the release. That rollback
-/// knows better which labels to keep, and its status explains the failure.
+/// `true` if the service's own rollback has already restored the tasks of the release. That
+/// rollback knows better which labels to keep, and its status explains the failure.
 fn has_returned(view: &Snapshot, service: &Service, step: &ReleaseStep) -> bool {
     let history = view.history(service);
     let is_automatic =

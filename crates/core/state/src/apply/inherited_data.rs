@@ -13,13 +13,13 @@ use crate::{Snapshot, StateEvent};
 
 /// Whose data a mount may inherit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Heir {
+enum Predecessor {
     /// It is the slot's own directory, which a sibling in the stack may have too.
-    OfAnyService,
+    AnyService,
     /// Of several replicas, the first takes the place of a service that has had one.
-    OfRemovedService,
+    RemovedService,
     /// Its volume's record would find the data, if there weren't a choice or a gap in time.
-    OfLastOwner,
+    LastOwner,
 }
 
 impl Snapshot {
@@ -40,7 +40,7 @@ impl Snapshot {
         // Nothing has checked the constraints against the data of a slot that has no task yet. It
         // keeps that data, so a later scale-up waits or moves it, as it would without a rename.
         let is_dormant = slot > 1 && replica_count(service) < Some(slot.into());
-        for (name, mount, heir) in self.heirs(service, slot, is_dormant) {
+        for (name, mount, predecessor) in self.heirs(service, slot, is_dormant) {
             let target = path::clean(&mount.target);
             if service.spec.may_leave(&name) || record.bindings.iter().any(|it| it.target == target)
             {
@@ -50,12 +50,12 @@ impl Snapshot {
             let is_gone = |id: &ServiceId| self.service(*id).is_none();
             let is_allowed = |(owner, data): &(&str, &Data)| {
                 let is_removed = self.service_by_name(owner).is_none();
-                let is_free = match (heir, self.volume_of(data)) {
-                    (Heir::OfAnyService, _) => true,
+                let is_free = match (predecessor, self.volume_of(data)) {
+                    (Predecessor::AnyService, _) => true,
                     // A volume that a service follows has to stay free to move with it.
                     (_, Some(volume)) if !volume.services.iter().all(is_gone) => false,
-                    (Heir::OfRemovedService, volume) => volume.is_some() || is_removed,
-                    (Heir::OfLastOwner, _) => is_removed && self.is_bound_to(owner, data),
+                    (Predecessor::RemovedService, volume) => volume.is_some() || is_removed,
+                    (Predecessor::LastOwner, _) => is_removed && self.is_bound_to(owner, data),
                 };
                 let may_run_on = |node| is_dormant && is_removed || !self.excludes(service, node);
                 is_free && self.node_with(data).is_some_and(may_run_on)
@@ -75,7 +75,7 @@ impl Snapshot {
         service: &'a Service,
         slot: u32,
         is_dormant: bool,
-    ) -> Vec<(String, &'a Mount, Heir)> {
+    ) -> Vec<(String, &'a Mount, Predecessor)> {
         let spec = &service.spec;
         let container = &spec.task.container;
         let replicas = replica_count(service).unwrap_or_default().max(slot.into());
@@ -84,17 +84,24 @@ impl Snapshot {
 
         let mut heirs = Vec::new();
         for (name, mount) in spec.followed_directories(container, slot) {
-            let heir =
-                if own.contains(&name) { Heir::OfAnyService } else { Heir::OfRemovedService };
-            heirs.extend((slot == 1 || heir == Heir::OfAnyService).then_some((name, mount, heir)));
+            let predecessor = if own.contains(&name) {
+                Predecessor::AnyService
+            } else {
+                Predecessor::RemovedService
+            };
+            heirs.extend((slot == 1 || predecessor == Predecessor::AnyService).then_some((
+                name,
+                mount,
+                predecessor,
+            )));
         }
         let kept = spec.unslotted_mounts().filter(|_| slot == 1 && replicas > 1);
-        heirs.extend(kept.map(|(name, mount)| (name, mount, Heir::OfRemovedService)));
+        heirs.extend(kept.map(|(name, mount)| (name, mount, Predecessor::RemovedService)));
         for (name, mount) in spec.followed_volumes(Slot::Replica(slot)) {
             let is_own = slot == 1 || spec.volume_name(mount, 1) != spec.volume_name(mount, slot);
             let has_namesake = self.volumes_named(&name).nth(1).is_some();
             if is_own && !mount.read_only && (is_dormant || has_namesake) {
-                heirs.push((name, mount, Heir::OfLastOwner));
+                heirs.push((name, mount, Predecessor::LastOwner));
             }
         }
         heirs

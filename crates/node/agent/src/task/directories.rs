@@ -61,11 +61,17 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         Ok(())
     }
 
+    pub(super) async fn fail_start(&mut self, error: &RuntimeError) {
+        if !self.is_moved_to_data().await {
+            self.fail(error).await;
+        }
+    }
+
     /// Returns `true` once the managers have withdrawn a task whose slot has data on another node.
     ///
     /// A task may be placed just before its predecessor's first write is reported. The managers
     /// then replace it, and its failure here would pause the update for no fault of that version.
-    pub(super) async fn is_moved_to_data(&self) -> bool {
+    async fn is_moved_to_data(&self) -> bool {
         let is_elsewhere =
             |it: &Binding| it.data.fixed_node().is_some_and(|node| node != self.identity.node);
         if !self.bind_rules.borrow().bindings.iter().any(is_elsewhere) {

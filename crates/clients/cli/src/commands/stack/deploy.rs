@@ -1,10 +1,11 @@
-//! `stack deploy` and `stack diff`: posts a plan to the leader and watches the result, or prints it.
+//! `stack deploy` and `stack diff`: posts a plan to the leader and awaits it, or prints it.
 
 mod applied;
 pub(super) mod from_git;
 mod outcome;
 mod prune;
 
+use base::Timestamp;
 use compose::Project;
 use docker_api::object::{AcceptedDeploy, DeployRequest};
 use serde::Serialize;
@@ -236,30 +237,8 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, origin: Origin) -> Result
     };
     daemon.set_deploy(&id);
 
-    let mut attempt = 1;
-    let (plan, pruned, since, accepted) = loop {
-        let mut plan = DeployPlan::new(daemon, &project, &args.plan, &built).await?;
-        lost_variables::check(daemon, &reader, &project, &plan).await?;
-        if !args.with_registry_auth {
-            plan.services.iter_mut().for_each(|change| change.login = None);
-        }
-        if attempt == 1 && !args.build {
-            warn_of_unbuilt(daemon, &project, &plan).await;
-        }
-
-        let mut request = request_for(&project, &plan, args);
-        if matches!(origin, Origin::Git(_)) {
-            let steps = &mut request.steps;
-            steps.pruned_last = prune::take_deferred(daemon, &plan, &mut steps.pruned).await?;
-        }
-        let since = now();
-        match post(daemon, &project, &request).await {
-            Err(error) if error.code == Some(ErrorCode::OutOfDate) && attempt < PLANS_MAX => {
-                attempt += 1
-            }
-            result => break (plan, request.steps.pruned, since, result?),
-        }
-    };
+    let PostedPlan { plan, pruned, since, accepted } =
+        plan_and_post(daemon, (args, &reader), (&project, &built), &origin).await?;
 
     warn_of_orphans(&plan, &args.plan);
     let board = &ProgressBoard::new(progress);
@@ -304,6 +283,53 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, origin: Origin) -> Result
         record::show_new_expiry(daemon, board, stack).await;
     }
     Ok(())
+}
+
+struct PostedPlan {
+    plan: DeployPlan,
+    pruned: Vec<String>,
+    since: Timestamp,
+    accepted: AcceptedDeploy,
+}
+
+/// Plans again if the stack has changed in between.
+async fn plan_and_post(
+    daemon: &mut Daemon,
+    (args, reader): (&Deploy, &StackReader),
+    (project, built): (&Project, &[String]),
+    origin: &Origin,
+) -> Result<PostedPlan, CliError> {
+    let mut attempt = 1;
+    loop {
+        let mut plan = DeployPlan::new(daemon, project, &args.plan, built).await?;
+        lost_variables::check(daemon, reader, project, &plan).await?;
+        if !args.with_registry_auth {
+            plan.services.iter_mut().for_each(|change| change.login = None);
+        }
+        if attempt == 1 && !args.build {
+            warn_of_unbuilt(daemon, project, &plan).await;
+        }
+
+        let mut request = request_for(project, &plan, args);
+        if matches!(origin, Origin::Git(_)) {
+            let steps = &mut request.steps;
+            steps.pruned_last = prune::take_deferred(daemon, &plan, &mut steps.pruned).await?;
+        }
+        let since = now();
+        match post(daemon, project, &request).await {
+            Err(error) if error.code == Some(ErrorCode::OutOfDate) && attempt < PLANS_MAX => {
+                attempt += 1;
+            }
+            result => {
+                return Ok(PostedPlan {
+                    plan,
+                    pruned: request.steps.pruned,
+                    since,
+                    accepted: result?,
+                });
+            }
+        }
+    }
 }
 
 fn request_for(project: &Project, plan: &DeployPlan, args: &Deploy) -> DeployRequest {

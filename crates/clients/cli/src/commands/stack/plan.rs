@@ -82,8 +82,9 @@ impl ServiceChange {
     /// `true` if the managers get the spec, which may also be the one that they have.
     pub(super) fn is_sent(&self) -> bool {
         let Some(old) = &self.old else { return true };
-        // A login may have been renewed, and no daemon shows the stored one. Deploying the good spec
-        // again clears the status, which scripts read as a failed deploy. But a job would run again.
+        // A login may have been renewed, and no daemon shows the stored one. Deploying the good
+        // spec again clears the status, which scripts read as a failed deploy. But a job would run
+        // again.
         let needs_refresh = !self.spec.mode.is_job()
             && (self.login.is_some() || update_state(old) == Some(UpdateState::RollbackCompleted));
         self.is_changed() || needs_refresh
@@ -222,21 +223,31 @@ impl DeployPlan {
             }
             plan.services.push(ServiceChange { spec, old, differences, login });
         }
+        plan.add_unlisted(project, options, old);
+        super::sharing::add_differences(&mut plan.services);
+        Ok(plan)
+    }
+
+    /// Plans what happens to the stack's services that its files don't have.
+    fn add_unlisted(
+        &mut self,
+        project: &Project,
+        options: &PlanOptions,
+        unlisted: Vec<object::Service>,
+    ) {
         let prefix = format!("{}_", project.name);
         let is_disabled = |name: &str| project.disabled[name].is_present();
-        for object::Service { spec, .. } in old {
+        for object::Service { spec, .. } in unlisted {
             let is_orphan =
                 !spec.is_one_off() && !spec.name.strip_prefix(&prefix).is_some_and(is_disabled);
-            plan.orphans.extend(is_orphan.then(|| spec.name.clone()));
+            self.orphans.extend(is_orphan.then(|| spec.name.clone()));
 
             let rules = spec.labels.get(STACK_RULES).map_or(STACK_RULES_COMPOSE, String::as_str);
             let is_pruned = is_orphan && options.prune;
             if rules != rules_of(project) && !is_pruned && !spec.mode.is_job() {
-                plan.relabelled.insert(spec.name.clone(), rules_of(project).to_owned());
+                self.relabelled.insert(spec.name.clone(), rules_of(project).to_owned());
             }
         }
-        super::sharing::add_differences(&mut plan.services);
-        Ok(plan)
     }
 
     /// Two labels name a secret, so `off` only turns them off if no secret has that name.

@@ -134,8 +134,8 @@ impl Supervised<'_> {
                 format!("The rollback of stack {stack} hasn't finished: {}", failure.error.message)
             }
             (Ok(()), DeployState::Stopped) => format!(
-                "Only part of stack {stack} was rolled back{services}. For the rest, deploy a fixed \
-                 release or run `shoal stack rollback {stack}`."
+                "Only part of stack {stack} was rolled back{services}. For the rest, deploy a \
+                 fixed release or run `shoal stack rollback {stack}`."
             ),
             (Ok(()), _) => format!("Stack {stack} was rolled back{services}."),
         };
