@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::Timestamp;
+use rollout::route_hosts;
 use state::{Change, Snapshot, with_present_peers};
 use types::stack::{DeployEntry, DeployResult, ServiceMark, StackDeploy, StackRecord};
 use types::{
-    ErrorCode, Fault, FileRevisions, PortSpec, SecretOrConfig, SecretOrConfigId,
+    ErrorCode, Fault, FileRevisions, ImageName, PortSpec, SecretOrConfig, SecretOrConfigId,
     SecretOrConfigKind, Service, ServiceId, ServiceMode, ServiceSpec, ServiceVersion, TaskState,
     UpdateStatus, labels,
 };
@@ -238,16 +239,16 @@ impl Restorer<'_> {
         }
 
         // A renamed service gets the restrictions of the one whose host name it takes back.
-        let hosts = self.hosts(&spec);
-        let replaced = self.removed.iter().filter(|it| !self.hosts(&it.spec).is_disjoint(&hosts));
+        let hosts = route_hosts(self.view, &spec);
+        let replaced =
+            self.removed.iter().filter(|it| !route_hosts(self.view, &it.spec).is_disjoint(&hosts));
         let mut kept_restrictions = Vec::new();
         for current in replaced.copied().chain(service) {
             let labels = rollout::keep_restrictions(&mut spec, &current.spec);
             kept_restrictions.extend(labels.iter().map(|label| format!("the current {label}")));
         }
-        if let Some(service) = service {
-            kept_restrictions.extend(self.keep_closed_ports(&mut spec, &service.spec));
-        }
+        let current = service.or_else(|| self.renamed(&spec)).map(|it| &*it.spec);
+        kept_restrictions.extend(self.keep_closed_ports(&mut spec, current));
 
         let present = service.map(|it| self.view.history(it).files()).unwrap_or_default();
         let files = self.files(&mut spec, version, &present);
@@ -268,24 +269,26 @@ impl Restorer<'_> {
 
     /// A port that has been closed stays closed, and one that has been bound to an address stays
     /// bound. A port that has only moved, to another number, service or an HTTP route, returns.
-    fn keep_closed_ports(&self, restored: &mut ServiceSpec, current: &ServiceSpec) -> Vec<String> {
-        let has_new_route = !self.hosts(current).is_subset(&self.hosts(restored));
-        let is_published = |port: &PortSpec| {
-            let mut all = self.view.members_of_stack(self.stack).flat_map(|it| it.spec.ports());
-            all.any(|it| it.published == port.published && it.protocol == port.protocol)
-        };
+    fn keep_closed_ports(
+        &self,
+        restored: &mut ServiceSpec,
+        current: Option<&ServiceSpec>,
+    ) -> Vec<String> {
+        let hosts = route_hosts(self.view, restored);
+        let may_be_closed = current.is_some_and(|it| route_hosts(self.view, it).is_subset(&hosts));
 
         let mut kept = Vec::new();
         let Some(endpoint) = &mut restored.endpoint else { return kept };
         endpoint.ports.retain_mut(|port| {
-            let same = current.ports().iter().filter(|it| it.protocol == port.protocol);
-            let same = Vec::from_iter(
-                same.filter(|it| it.target == port.target || it.published == port.published),
-            );
+            let own = current.into_iter().flat_map(ServiceSpec::ports);
+            let members = self.view.members_of_stack(self.stack).flat_map(|it| it.spec.ports());
+            let same = own
+                .filter(|it| it.target == port.target)
+                .chain(members.filter(|it| it.published == port.published));
+            let same: Vec<&PortSpec> = same.filter(|it| it.protocol == port.protocol).collect();
             let name = format!("port {}/{}", port.published, port.protocol.name());
             match same.first() {
-                None if has_new_route || is_published(port) => {}
-                None => {
+                None if may_be_closed => {
                     kept.push(format!("{name} closed"));
                     return false;
                 }
@@ -295,16 +298,21 @@ impl Restorer<'_> {
                     kept.push(format!("{name} on {}", bound.host));
                     *port = PortSpec { host: bound.host.clone(), mode: bound.mode, ..port.clone() };
                 }
-                Some(_) => {}
+                _ => {}
             }
             true
         });
         kept
     }
 
-    fn hosts(&self, spec: &ServiceSpec) -> BTreeSet<String> {
-        let routes = spec.web(self.view.label_dialect()).unwrap_or_default().routes;
-        routes.into_iter().map(|route| route.host).collect()
+    /// The service that the rollback removes, and that is this one under another name.
+    fn renamed(&self, restored: &ServiceSpec) -> Option<&Arc<Service>> {
+        let program = |spec: &ServiceSpec| {
+            let container = &spec.task.container;
+            let repository = ImageName::parse(&container.image).ok().map(|it| it.repository());
+            (repository, container.command.clone(), container.args.clone())
+        };
+        self.removed.iter().copied().find(|it| program(&it.spec) == program(restored))
     }
 
     /// The release's own secrets and configs return to their earlier content. An external one stays

@@ -106,6 +106,13 @@ pub fn keep_restrictions(restored: &mut ServiceSpec, current: &ServiceSpec) -> V
     kept
 }
 
+/// The host names of the service's HTTP routes. Restrictions pass to whichever service takes one.
+#[must_use]
+pub fn route_hosts(view: &Snapshot, spec: &ServiceSpec) -> BTreeSet<String> {
+    let routes = spec.web(view.label_dialect()).unwrap_or_default().routes;
+    routes.into_iter().map(|route| route.host).collect()
+}
+
 /// A deploy lifts a restriction only if its files had it before, or turn it off by name. For
 /// example, a password that was added with `service update` survives the pipeline's next run.
 ///

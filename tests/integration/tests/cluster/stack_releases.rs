@@ -234,3 +234,50 @@ fn a_deploy_is_one_change_unless_it_is_too_large_for_one() {
     let removed = host.attempt("config rm shop_c1").unwrap();
     assert!(removed.err.contains("no longer be rolled back to deploy 2"), "{removed:?}");
 }
+
+#[test]
+fn a_renamed_service_keeps_its_restrictions_and_closed_ports() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let web = |name, labels: &str, ports: &str| {
+        let deploy = format!("replicas: 0, labels: {{shoal.http: 'shop.test:80', {labels}}}");
+        [service(name, "80", &deploy, &format!("ports: [{ports}]"))]
+    };
+    deploy(&lab, "", &web("web", "", "'8321:80', '8322:81'"), "").ok().unwrap();
+    let allow = "shoal.http-allow: 10.0.0.0/8";
+    run(host, "service update -d --label-add shoal.http-allow=10.0.0.0/8 shop_web");
+
+    let refused = deploy(&lab, "--prune", &web("site", "", "'127.0.0.1:8321:80'"), "");
+    assert!(
+        refused.code != 0 && refused.err.contains("would lift shoal.http-allow"),
+        "{refused:?}"
+    );
+    deploy(&lab, "--prune", &web("site", allow, "'127.0.0.1:8321:80'"), "").ok().unwrap();
+
+    run(host, "stack rollback --to 1 shop");
+    let spec = run(host, "service inspect -f {{.Spec.EndpointSpec}} shop_web");
+    assert!(spec.contains("127.0.0.1") && !spec.contains("8322"), "{spec}");
+}
+
+#[test]
+fn a_rollback_across_two_failed_deploys_keeps_a_rotation_and_admits_what_is_left() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let own = lab.folder().join("own");
+    let secrets = "secrets: {own: {file: own}}\n";
+    let user = |name, port| service(name, port, "replicas: 0", "secrets: [own]");
+    fs::write(&own, "leaked").unwrap();
+    deploy(&lab, "", &[user("a", "80"), user("old", "80"), quick("web", "80")], secrets)
+        .ok()
+        .unwrap();
+    let renamed = |port, web| [user("a", port), user("new", "80"), quick("web", web)];
+    assert_ne!(deploy(&lab, "--prune", &renamed("81", "bad"), secrets).code, 0);
+
+    fs::write(&own, "rotated").unwrap();
+    run(host, &format!("secret update shop_own {}", own.display()));
+    let said = deploy(&lab, "--atomic", &renamed("82", "worse"), secrets);
+    assert!(said.err.contains("Only part of stack shop was rolled back"), "{said:?}");
+    assert!(said.err.contains("shop_a keeps part of an earlier deploy"), "{said:?}");
+    let versions = run(host, "service history shop_old");
+    assert!(versions.lines().nth(1).unwrap().contains("shop_own:2"), "{versions}");
+}

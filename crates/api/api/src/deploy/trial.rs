@@ -2,6 +2,7 @@
 //! changes afterwards.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use docker_api::decode_value;
 use docker_api::object::{DeploySteps, NetworkRequest, SecretOrConfigRequest};
@@ -11,7 +12,7 @@ use serde_json::Value;
 use state::Snapshot;
 use types::SecretOrConfigKind::{Config, Secret};
 use types::labels::STACK_RULES;
-use types::{ErrorCode, Fault, Permission, RedactedString, ServiceSpec};
+use types::{ErrorCode, Fault, Permission, RedactedString, Service, ServiceSpec};
 
 use crate::routes::cluster::{networks, secrets_and_configs, services};
 
@@ -66,9 +67,8 @@ pub(super) async fn run(
         let name = &spec.name;
         let turned_off = steps.turned_off.get(name).map_or(&[][..], Vec::as_slice);
         let stored = store_service(trial.next_dry_step(), spec.clone(), logins.get(name)).await;
-        let restricted = before
-            .service_by_name(name)
-            .map_or(Ok(()), |old| rollout::check_restrictions_stay(&before, old, spec, turned_off));
+        let restricted = predecessors(&before, steps, spec)
+            .try_for_each(|old| rollout::check_restrictions_stay(&before, old, spec, turned_off));
         let texts = stored.and_then(|texts| restricted.map(|()| texts)).map_err(|fault| {
             let message = format!("service {name}: {fault}");
             Fault { field: String::new(), message, ..fault.in_object("services", name) }
@@ -91,6 +91,19 @@ pub(super) async fn run(
     let edit = ServiceEdit { before: &before, services: &services, orphans: &steps.orphans };
     warnings.data = trial.api.check_data(&later.next_dry_step().view, edit)?;
     Ok(warnings)
+}
+
+/// The service that the spec updates, and those that leave the files and give it a host name.
+fn predecessors<'a>(
+    view: &'a Snapshot,
+    steps: &'a DeploySteps,
+    spec: &ServiceSpec,
+) -> impl Iterator<Item = &'a Arc<Service>> {
+    let hosts = rollout::route_hosts(view, spec);
+    let orphans = steps.orphans.iter().filter_map(|name| view.service_by_name(name));
+    let renamed =
+        orphans.filter(move |it| !rollout::route_hosts(view, &it.spec).is_disjoint(&hosts));
+    view.service_by_name(&spec.name).into_iter().chain(renamed)
 }
 
 /// Removing a service would kill its migration halfway.

@@ -6,12 +6,16 @@
 //! its volume, then `web` and `worker` return, and `db` stays.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use base::Timestamp;
 use state::Snapshot;
 use types::stack::{DeployEntry, DeployedService, Release, ServiceMark, StackDeploy, StackRecord};
 use types::writable_data::DataName;
-use types::{Service, ServiceId, ServiceSpec, Task, TaskState, VersionCause, labels};
+use types::{
+    FileRevisions, Service, ServiceId, ServiceSpec, ServiceVersion, Task, TaskState, VersionCause,
+    labels,
+};
 
 use super::{ReleaseStep, kept_version, last_good_deploy, migration_note, plan_release};
 
@@ -45,7 +49,7 @@ pub fn plan_automatic_rollback(
     if good.is_none() && undone.first()?.services.values().all(|it| it.before.is_none()) {
         return None;
     }
-    let entry = &state_before(&undone, good);
+    let (entry, left_on_failed) = &state_before(view, &undone, good);
     entry.services.first_key_value()?;
 
     let deploy = found.map(|(deploy, _)| deploy.clone());
@@ -58,9 +62,21 @@ pub fn plan_automatic_rollback(
         is_free
     });
 
+    plan.obstacles.extend(changed.iter().filter(|name| left_on_failed.contains(**name)).map(
+        |name| {
+            format!(
+                "service {name} keeps part of an earlier deploy that failed, because a command has \
+                 updated it since"
+            )
+        },
+    ));
+
     let steps = plan_release(view, &record.name, entry, |name| changed.contains(name)).ok()?;
     let mut upgraded_data = BTreeSet::new();
-    for step in steps {
+    for mut step in steps {
+        if let ReleaseStep::Create(target) = &mut step {
+            keep_rotations(view, &record.name, &mut target.files);
+        }
         plan.add(view, step, failed, &mut upgraded_data);
     }
     Some(plan)
@@ -111,8 +127,15 @@ impl AutomaticRollback {
 }
 
 /// Returns an entry with the services that the `undone` deploys have changed, as they were before.
-/// If a command has updated a service between two of those deploys, it returns to that update.
-fn state_before(undone: &[&DeployEntry], good: Option<&DeployEntry>) -> DeployEntry {
+/// If a command has updated a service between two of those deploys, it returns to that update,
+/// and its name is in the second value.
+fn state_before(
+    view: &Snapshot,
+    undone: &[&DeployEntry],
+    good: Option<&DeployEntry>,
+) -> (DeployEntry, BTreeSet<String>) {
+    let stored = |id, mark: Option<ServiceMark>| view.version_of(id, mark?.version);
+    let mut left_on_failed = BTreeSet::new();
     let version = |mark: Option<ServiceMark>| mark.map(|it| it.version);
     let mut release = Release::default();
     let mut found = BTreeMap::<&str, (ServiceId, Option<ServiceMark>)>::new();
@@ -130,6 +153,12 @@ fn state_before(undone: &[&DeployEntry], good: Option<&DeployEntry>) -> DeployEn
                 let is_scaled =
                     before.zip(*after).is_some_and(|(old, new)| old.replicas != new.replicas);
                 release.scaled.extend(is_scaled.then(|| name.clone()));
+            } else if let Some(kept) =
+                found.get(name.as_str()).and_then(|(id, mark)| stored(*id, *mark))
+                && stored(*id, *before)
+                    .is_none_or(|it| !rollout::has_tasks_of(&kept.spec, &kept.files, &it))
+            {
+                left_on_failed.insert(name.clone());
             }
         }
     }
@@ -140,11 +169,26 @@ fn state_before(undone: &[&DeployEntry], good: Option<&DeployEntry>) -> DeployEn
         (id, DeployedService { name: name.to_owned(), before: None, after })
     });
     let number = good.map_or(0, |entry| entry.number);
-    DeployEntry {
-        number,
-        services: services.collect(),
-        release: Some(release),
-        ..DeployEntry::default()
+    let services = services.collect();
+    (
+        DeployEntry { number, services, release: Some(release), ..DeployEntry::default() },
+        left_on_failed,
+    )
+}
+
+/// A removed service has missed the contents that commands have given its files since.
+fn keep_rotations(view: &Snapshot, stack: &str, files: &mut FileRevisions) {
+    for service in view.members_of_stack(stack) {
+        let history = view.history(service);
+        let is_by_command =
+            |it: &&Arc<ServiceVersion>| it.deploy.is_empty() && it.cause == VersionCause::Update;
+        for version in history.versions.iter().filter(is_by_command) {
+            let Some(before) = history.before(version.number) else { continue };
+            for (id, revision) in files.iter_mut() {
+                let rotated = version.files.get(id).filter(|it| before.files.get(id) != Some(it));
+                *revision = rotated.copied().unwrap_or_default().max(*revision);
+            }
+        }
     }
 }
 

@@ -15,7 +15,9 @@ use types::{
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
-use super::earlier_data::{Had, data_of, earlier_data, misses_data, runs_program_of};
+use super::earlier_data::{
+    Had, data_of, earlier_data, is_for_a_slot, misses_data, runs_program_of,
+};
 use crate::VolumeInput;
 
 /// The view of `after` has the edit, and the records that it leads to.
@@ -305,6 +307,12 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
             format!("constrain it to {}", before.node_name(*node))
         }
         Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
+        _ if is_mounted
+            && new.service.spec.mode.is_global()
+            && is_for_a_slot(new.service, data) =>
+        {
+            "use the replicated mode, because a global service has no slot numbers".to_owned()
+        }
         _ if is_mounted => format!("let it run on {}", node.unwrap_or_default()),
         _ if had.owner != *name => {
             format!("mount {} at {target} if it replaces {}", source_of(before, had), had.owner)

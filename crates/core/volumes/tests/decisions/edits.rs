@@ -115,6 +115,25 @@ fn a_global_successor_must_run_on_the_node_with_the_data() {
 }
 
 #[test]
+fn a_global_successor_has_no_slot_to_name_the_data() {
+    let mut scene = Scene::database("");
+    let per_slot = scene.edited(|spec| {
+        mount(spec).source = "d-{{.Task.Slot}}".into();
+        spec.labels.insert(types::labels::LEAVE_DATA.into(), "data".into());
+    });
+    let local = LocalVolume { name: "d-1".into(), ..LocalVolume::default() };
+    scene.report("a").volumes.local.push(local);
+    scene.deploy(&[per_slot], false).unwrap();
+    decide(scene.input(), &mut VolumeTimers::default())
+        .iter()
+        .flat_map(|set| set.changes.clone())
+        .for_each(|change| apply(&mut scene.view, ChangeAuthor::Dispatch, change));
+    let global = ServiceSpec { mode: ServiceMode::Global, ..scene.renamed(|_| {}) };
+    let refusal = scene.deploy(&[global], true).unwrap_err();
+    assert!(refusal.hint.contains("use the replicated mode"), "{refusal:?}");
+}
+
+#[test]
 fn a_new_service_must_not_miss_the_data_of_one_that_has_left() {
     let mut scene = Scene::database("");
     let reader = scene.renamed(|spec| mount(spec).read_only = true);
