@@ -67,15 +67,16 @@ def failures(stack: Stack) -> None:
     stack.wait_for_tasks(running=2)
 
     stack.deploy(VERSION="bad")
-    stack.wait_for_tasks(running=1, ended=4)
     stack.wait_for_update("reverts", "rollback_completed")
-    stack.wait_for_update("pauses", "paused")
+    rolls_back_all = stack.engine.deploys_with_shoal
+    stack.wait_for_update("pauses", "rollback_completed" if rolls_back_all else "paused")
+    stack.wait_for_tasks(running=2 if rolls_back_all else 1, ended=4)
     stack.observe("break", progress)
 
     # Shoal's CLI refuses a deploy that lacks a variable of the one before it.
     stack.deploy(VERSION="")
     stack.wait_for_tasks(running=2, ended=4)
-    stack.wait_for_update("pauses", "completed")
+    stack.wait_for_update("pauses", None if rolls_back_all else "completed")
     stack.observe("repair", progress)
 
     stack.remove()

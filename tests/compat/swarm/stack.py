@@ -75,7 +75,7 @@ class Stack:
         wanted = set(map(container_of, self.in_state("running").values()))
         return running == wanted and states.keys() <= known
 
-    def wait_for_update(self, service: str, state: str) -> None:
+    def wait_for_update(self, service: str, state: str | None) -> None:
         self.wait(
             f"the update of {service} to be {state}",
             lambda: (self.services[service].get("UpdateStatus") or {}).get("State") == state,

@@ -5,7 +5,7 @@
 
 mod automatic;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Timestamp;
