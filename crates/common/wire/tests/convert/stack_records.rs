@@ -53,11 +53,8 @@ fn a_recorded_stack_keeps_its_history_and_inputs() {
             restored,
             services: [(testkit::service_id("shop_web"), service.clone())].into(),
             has_failed: true,
-            has_succeeded: restored.is_some(),
-            release: restored.map(|_| types::stack::Release {
-                scaled: ["shop_web".into()].into(),
-                files: [types::SecretOrConfigId::MAX].into(),
-            }),
+            has_succeeded: false,
+            release: None,
         })),
         ..Default::default()
     };
@@ -68,6 +65,25 @@ fn a_recorded_stack_keeps_its_history_and_inputs() {
         ..Default::default()
     };
     check_recording("level-7/stack-history", vec![Change::set_stack(record)]);
+}
+
+#[test]
+fn an_entry_keeps_its_release_and_its_success() {
+    let release = types::stack::Release {
+        scaled: ["shop_web".into()].into(),
+        files: [types::SecretOrConfigId::MAX].into(),
+    };
+    let entry = DeployEntry {
+        number: 1,
+        has_succeeded: true,
+        release: Some(release),
+        ..Default::default()
+    };
+    let current = Some(StackDeploy { entry: Some(entry.into()), ..Default::default() });
+    let record = StackRecord { name: "shop".into(), current, ..Default::default() };
+    let set = ChangeSet::one(ChangeAuthor::Api, Change::set_stack(record));
+    let proposal = Proposal::new(Timestamp(5), vec![set]);
+    assert_eq!(decode_proposal(&encode_proposal(&proposal)).unwrap(), proposal);
 }
 
 fn check_recording(file: &str, changes: Vec<Change>) {

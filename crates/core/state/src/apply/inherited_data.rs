@@ -99,7 +99,12 @@ impl Snapshot {
         heirs.extend(kept.map(|(name, mount)| (name, mount, Predecessor::RemovedService)));
         for (name, mount) in spec.followed_volumes(Slot::Replica(slot)) {
             let is_own = slot == 1 || spec.volume_name(mount, 1) != spec.volume_name(mount, slot);
-            let has_namesake = self.volumes_named(&name).nth(1).is_some();
+            // A new service prefers a volume that another one uses to any that is left over.
+            let is_used = self
+                .volumes_named(&name)
+                .flat_map(|it| &it.services)
+                .any(|id| *id != service.id && self.service(*id).is_some());
+            let has_namesake = !is_used && self.volumes_named(&name).nth(1).is_some();
             if is_own && !mount.read_only && (is_dormant || has_namesake) {
                 heirs.push((name, mount, Predecessor::LastOwner));
             }
