@@ -22,6 +22,8 @@ pub(crate) enum RouteScope {
     Container,
     /// The node that is asked, together with the managers.
     Both,
+    /// The manager that receives it, for any caller. Its handler may pass it on to the leader.
+    Relay,
     /// The leader, or this manager from its own copy if there is none.
     Read,
     /// The leader only.

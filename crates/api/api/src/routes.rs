@@ -21,7 +21,7 @@ use node::{container_fs, disk_usage, events, images, membership, networks, syste
 use types::Permission::{Admin, Deploy, Open, View};
 
 use crate::deploy;
-use crate::router::RouteScope::{Both, Container, Here, Leader, Node, Read, Write};
+use crate::router::RouteScope::{Both, Container, Here, Leader, Node, Read, Relay, Write};
 use crate::router::RouteTable;
 
 pub(crate) use node::exec;
@@ -232,7 +232,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/shoal/stacks/{}/specs", Read, Deploy, cluster::stacks::specs)
         .on(POST, "/shoal/stacks/{}/check", Leader, View, cluster::stacks::check)
         .on(GET, "/shoal/stacks/{}/status", Read, View, cluster::stack_health::status)
-        .on(POST, "/shoal/stacks/{}/deploy", Here, Deploy, (deploy::receive, deploy::carry_out))
+        .on(POST, "/shoal/stacks/{}/deploy", Relay, Deploy, (deploy::receive, deploy::carry_out))
         .on(POST, "/shoal/stacks/{}/outcome", Write, Deploy, deploy::outcome)
         .on(POST, "/shoal/stacks/{}/begin", Write, Deploy, cluster::stacks::begin)
         .on(POST, "/shoal/stacks/{}/finish", Write, Deploy, cluster::stacks::finish)
@@ -389,7 +389,7 @@ mod tests {
             let expected = match row.scope {
                 RouteScope::Here | RouteScope::Node => (true, false),
                 RouteScope::Read | RouteScope::Leader | RouteScope::Write => (false, true),
-                RouteScope::Both | RouteScope::Container => (true, true),
+                RouteScope::Both | RouteScope::Container | RouteScope::Relay => (true, true),
             };
             assert_eq!(handlers, expected, "{}", row.pattern);
             assert_eq!(

@@ -243,7 +243,7 @@ impl ApiServer {
             RouteScope::Both | RouteScope::Container if !caller.is_admin() => {
                 Some(self.cluster().await?)
             }
-            RouteScope::Here | RouteScope::Node | RouteScope::Both => None,
+            RouteScope::Here | RouteScope::Node | RouteScope::Both | RouteScope::Relay => None,
             RouteScope::Container => self.cluster_for_container(path, &found.parameter).await,
             RouteScope::Read | RouteScope::Leader | RouteScope::Write => {
                 Some(self.cluster().await?)
