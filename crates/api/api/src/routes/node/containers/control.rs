@@ -206,9 +206,24 @@ pub(crate) async fn kill(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         }
         let facts = find_running(&node, &request.parameter)?;
         node.events.container(&facts, "kill", &[("signal", &signal.to_string())]);
-        node.runtime.signal(&facts.id, signal).await.or_fault(FaultStyle::Node)
+        signal_task(&node, &facts.id, signal).await.or_fault(FaultStyle::Node)
     });
     killed.await.map(|()| docker_api::no_content()).map_err(with_step(&step))
+}
+
+/// As in Docker, a SIGKILL returns once the container has exited.
+async fn signal_task(node: &Node, id: &str, signal: i32) -> Result<(), RuntimeError> {
+    node.runtime.signal(id, signal).await?;
+    if signal != nix::libc::SIGKILL {
+        return Ok(());
+    }
+    let limit = limits::STOP_GRACE_DEFAULT.as_duration();
+    match tokio::time::timeout(limit, node.runtime.wait(id)).await {
+        // The agent may have removed it already.
+        Ok(Ok(_) | Err(RuntimeError::NoContainer { .. })) => Ok(()),
+        Ok(Err(error)) => Err(error),
+        Err(_) => node.runtime.stop(id, Millis::ZERO).await,
+    }
 }
 
 pub(crate) async fn pause(node: Arc<Node>, request: ApiRequest) -> ApiResult {
