@@ -23,7 +23,6 @@ use tracing::Instrument as _;
 use types::{Caller, CallerTransport};
 
 use crate::caller::{UserCache, administrator};
-use crate::docker_deploy::StackListing;
 use crate::server::ApiServer;
 use crate::token_connection::TokenConnection;
 use crate::token_rejections::RejectionLog;
@@ -132,16 +131,16 @@ impl ApiServer {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let listing = StackListing::default();
+        let listing = docker_api::StackListing::default();
         let response = move |mut request: Request<Body>| {
             request.headers_mut().extend(headers.clone());
-            listing.add_to(&mut request);
+            listing.add_to(request.headers_mut());
             let server = self.clone();
             let caller = Arc::clone(&caller);
             let listing = listing.clone();
             async move {
                 let mut response = server.handle(caller, request).await;
-                listing.take_from(&mut response);
+                listing.take_from(response.headers_mut());
                 response
             }
         };

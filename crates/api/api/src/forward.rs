@@ -68,7 +68,7 @@ pub(crate) async fn handle_locally(
     };
     let mut cluster_request = cluster.request(view, caller_of(request.extensions()));
     cluster_request.deploy = deploy_of(request.headers())?;
-    cluster_request.docker_deploy = crate::docker_deploy::start_of(request.headers());
+    cluster_request.docker_deploy = docker_api::StackListing::start_of(request.headers());
     let none = || Fault::new(ErrorCode::NotFound, "page not found");
     let handler = found.route.leader.as_ref().ok_or_else(none)?;
     let request = found.request(request);

@@ -12,7 +12,6 @@ mod confined;
 mod connections;
 mod dashboard;
 mod deploy;
-mod docker_deploy;
 mod forward;
 mod git_sync;
 mod hsts;

@@ -22,6 +22,7 @@ mod query;
 mod request;
 mod response;
 mod serve;
+mod stack_listing;
 mod unread_body;
 
 pub use client::Transport;
@@ -47,6 +48,7 @@ pub use response::{
     until, with_warning,
 };
 pub use serve::serve;
+pub use stack_listing::StackListing;
 
 /// Result of handling a request.
 pub type ApiResult = Result<http::Response<Body>, types::Fault>;

@@ -73,6 +73,8 @@ pub(crate) struct Client {
     pub certificates: Vec<CertificateDer<'static>>,
     pub head: Arc<HeadFacts>,
     pub share: Arc<ClientShare>,
+    /// The API gets each request on a new connection, so it can't keep this itself.
+    pub stack_listing: docker_api::StackListing,
     started: AtomicUsize,
     active: AtomicUsize,
     cancelled: AtomicUsize,
@@ -405,6 +407,7 @@ impl Client {
             certificates: Vec::new(),
             head: Arc::default(),
             share: Arc::clone(&slot.share),
+            stack_listing: docker_api::StackListing::default(),
             started: AtomicUsize::new(0),
             active: AtomicUsize::new(0),
             cancelled: AtomicUsize::new(0),

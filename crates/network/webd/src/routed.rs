@@ -139,6 +139,11 @@ impl Routed<'_> {
             }
         };
 
+        let listing = (route.spec.target == RouteTarget::Api).then_some(&client.stack_listing);
+        if let Some(listing) = listing {
+            listing.add_to(&mut self.head.headers);
+        }
+
         let dial = Dial { source: self.table.source, port, is_h2c: route.spec.options.is_h2c };
         let forwarding = Forwarding {
             sticky: route.sticky_cookie(client.tls_name.is_some()),
@@ -151,7 +156,7 @@ impl Routed<'_> {
         let uploaded = self.body.completion();
         let mut pending = PendingRequest::new(&service.failures);
         let mut response = pin!(forwarding.send(self.head, self.body, record));
-        let outcome = tokio::select! {
+        let mut outcome = tokio::select! {
             biased;
             Some(end) = uploaded => match end {
                 UploadEnd::Complete => {
@@ -163,6 +168,9 @@ impl Routed<'_> {
             outcome = &mut response => outcome,
         };
         pending.set_status(outcome.as_ref().map_or_else(|rejection| rejection.0, Response::status));
+        if let Some((listing, response)) = listing.zip(outcome.as_mut().ok()) {
+            listing.take_from(response.headers_mut());
+        }
         outcome
     }
 }

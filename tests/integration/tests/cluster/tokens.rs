@@ -191,6 +191,33 @@ fn a_tokens_stored_values_never_get_an_administrators_permissions() {
 }
 
 #[test]
+fn dockers_cli_with_a_token_shares_data_only_within_one_deploy() {
+    if !std::path::Path::new(CURRENT_CLI).is_file() {
+        return testkit::skip("the current Docker CLI is missing: run tests/compat/clients/docker");
+    }
+    let lab = lab_with_client(2, 0);
+    let admin = lab.host(1);
+    let ci = Remote::new(&lab, serve_api(&lab), "ci --role deploy --stack shop");
+    let deploy = |names: &[&str], options: &str| {
+        let service = |name| format!("  {name}: {{image: {IMAGE}, volumes: ['data:/data']}}\n");
+        let services = String::from_iter(names.iter().map(service));
+        let text = format!("version: '3.8'\nvolumes: {{data: {{}}}}\nservices:\n{services}");
+        std::fs::write(lab.folder().join("shop.yml"), text).unwrap();
+        ci.docker(&format!("stack deploy {options}-c shop.yml shop")).ok().unwrap();
+    };
+
+    deploy(&["db"], "");
+    admin.wait_for_running("shop_db", 1, LONG).unwrap();
+    deploy(&["pg"], "");
+    let is_held = || Ok(admin.attempt("status")?.out.contains("is held by task shop_db.1"));
+    eventually("a wait for the old name", LONG, is_held).unwrap();
+
+    deploy(&["pg", "cron"], "--prune ");
+    admin.wait_for_running("shop_pg", 1, LONG).unwrap();
+    admin.wait_for_running("shop_cron", 1, LONG).unwrap();
+}
+
+#[test]
 fn a_deploy_token_deploys_its_stack_and_reaches_nothing_else() {
     if !std::path::Path::new(CURRENT_CLI).is_file() {
         return testkit::skip("the current Docker CLI is missing: run tests/compat/clients/docker");

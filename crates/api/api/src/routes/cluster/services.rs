@@ -44,7 +44,11 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let services: Vec<_> = cluster.view.services().filter(listed).map(shown).collect();
     let mut response = docker_api::list(services.into_iter());
     if filters.pairs("label").get(types::labels::STACK).is_some_and(|stack| !stack.is_empty()) {
-        crate::docker_deploy::mark_listing(&request, cluster.view.index(), &mut response);
+        docker_api::StackListing::mark(
+            request.headers(),
+            cluster.view.index(),
+            response.headers_mut(),
+        );
     }
     Ok(response)
 }
@@ -214,10 +218,7 @@ fn is_scale_of_paused_service(
     service: &Service,
     spec: &ServiceSpec,
 ) -> bool {
-    // With a token, `docker stack deploy` looks the same.
-    let is_scale = docker_api::is_docker_cli(request.headers())
-        && cluster.docker_deploy.is_none()
-        && cluster.caller.token_name().is_none();
+    let is_scale = docker_api::is_docker_cli(request.headers()) && cluster.docker_deploy.is_none();
     let is_same = || {
         // A client never sees the stored credentials.
         let mut stored = service.spec.normalized();
