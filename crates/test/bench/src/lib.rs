@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod containers;
 mod cpu;
 pub mod create;
+pub mod deploy;
 pub mod dns;
 mod docker;
 pub mod elections;

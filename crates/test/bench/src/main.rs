@@ -27,8 +27,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 #[derive(Parser)]
 struct Args {
     /// Benchmarks to run: containers, pull, scheduler, raft, failover, digest, writes, create,
-    /// takeover, recovery, elections, idle, rollout, cluster, plug, network, dns, reach, tunnel,
-    /// api, run, build, web, sites
+    /// deploy, takeover, recovery, elections, idle, rollout, cluster, plug, network, dns, reach,
+    /// tunnel, api, run, build, web, sites
     /// [default: all]. The parts of cluster are cluster-tasks and cluster-stacks. The parts of plug
     /// are plug-database, plug-files, plug-resync, plug-restore and plug-pgbench
     names: Vec<String>,
@@ -81,7 +81,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 31] = [
+const BENCHMARKS: [&str; 32] = [
     "containers",
     "pull",
     "scheduler",
@@ -90,6 +90,7 @@ const BENCHMARKS: [&str; 31] = [
     "digest",
     "writes",
     "create",
+    "deploy",
     "takeover",
     "recovery",
     "elections",
@@ -151,6 +152,9 @@ fn measure_scale(args: &Args, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
     }
     if wanted("sites") {
         show(bench::sites::measure(args.rounds)?)?;
+    }
+    if wanted("deploy") {
+        show(bench::deploy::measure(args.rounds)?)?;
     }
     if wanted("rollout") {
         show(bench::rollout::measure()?)?;
