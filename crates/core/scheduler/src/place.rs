@@ -1,20 +1,22 @@
 //! Chooses nodes for the tasks of one group.
 //!
-//! Nodes are ranked by: no earlier failure of this revision, soft constraints, fewest tasks of the
+//! Nodes are ranked by: no earlier failure of the service, soft constraints, fewest tasks of the
 //! service, image present, fewest tasks overall. Placement preferences spread tasks over label
 //! values first. The ranking is updated after every placement. A node with a full disk only gets
 //! the tasks that fit nowhere else. A task that an update is replacing doesn't count as one of the
 //! service's.
 
 pub(crate) mod crowding;
+mod failures;
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap};
 
 use state::Snapshot;
-use types::{Labels, NodeId, TaskId, TaskState};
+use types::{Labels, NodeId, TaskId};
 
+use self::failures::{failed_nodes, has_history};
 use crate::filter::{AllowedNodes, FilterCache, FilterMisses};
 use crate::nodes::{NodeTable, value_at};
 use crate::replacements::{Replacements, count_by_node};
@@ -272,23 +274,6 @@ fn place_on_least_loaded(
         pairs.push((*task, nodes.list[at].node.id));
     }
     true
-}
-
-fn has_history(view: &Snapshot, group: &TaskGroup<'_>) -> bool {
-    view.restart_histories_of(group.service.id).next().is_some()
-}
-
-/// Nodes where a task of this revision was rejected or failed. They are tried last.
-fn failed_nodes(view: &Snapshot, group: &TaskGroup<'_>) -> BTreeSet<NodeId> {
-    if !has_history(view, group) {
-        return BTreeSet::new();
-    }
-    let ended_badly = |state| matches!(state, TaskState::Rejected | TaskState::Failed);
-    view.tasks_of_service(group.service.id)
-        .filter(|t| t.revision == group.revision.number && ended_badly(t.status.state))
-        .filter(|task| !task.was_interrupted())
-        .filter_map(|task| task.node)
-        .collect()
 }
 
 /// The searches recurse once for each placement preference, so their number is limited.

@@ -157,6 +157,21 @@ fn a_node_where_the_template_failed_is_tried_last() {
 }
 
 #[test]
+fn an_update_avoids_a_node_where_a_working_version_did_not_start() {
+    let text = "now 12:00:00
+         node a ready
+         node b ready
+         service web replicas=2
+         change web image=new
+         update web updating since=11:59:59
+         task web.1 @a failed desired=shutdown rev=old ran=RAN
+         task web.1 pending
+         task web.2 @b running rev=old ran=5s";
+    check(&text.replace("RAN", "1s"), "assign web.1@b");
+    check(&text.replace("RAN", "600s"), "assign web.1@a");
+}
+
+#[test]
 fn nodes_that_have_the_image_are_preferred() {
     check(
         "node a ready
