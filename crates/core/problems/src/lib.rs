@@ -245,6 +245,11 @@ impl Problem {
         self.kind == ProblemKind::NodeDown && self.own_cause.ends_with(nodes::SESSION_TOPIC)
     }
 
+    /// `true` if the problem is a normal step, which becomes another problem if it lasts.
+    fn is_passing(&self) -> bool {
+        self.is_disconnection() || self.own_cause.ends_with(services::FIRST_START)
+    }
+
     /// `true` for a weakness in how a volume is set up. It may only come to light with an upgrade,
     /// and is no reason to hold up the rest of that.
     #[must_use]

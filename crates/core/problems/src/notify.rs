@@ -53,7 +53,7 @@ impl ProblemTimeline {
         self.leads_since = is_leader.then(|| self.leads_since.unwrap_or(monotonic));
         let mut before = std::mem::take(&mut self.sightings);
         // The alert comes when the node is down, and can then list everything that it took with it.
-        for problem in problems.into_iter().filter(|it| !it.is_disconnection()) {
+        for problem in problems.into_iter().filter(|it| !it.is_passing()) {
             let sighting = self.sightings.entry(problem.own_cause.clone()).or_insert_with(|| {
                 let known = before.remove(&problem.own_cause).filter(|it| it.gone_since.is_none());
                 let (first_seen, since) =

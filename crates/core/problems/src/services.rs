@@ -17,6 +17,9 @@ pub(crate) const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
 /// The problems that mean that the service has too few tasks. They are one alert.
 pub(crate) const AVAILABILITY: &str = "availability";
 
+pub(crate) const FIRST_START: &str = "first-start";
+const FIRST_START_ALLOWANCE: Millis = Millis::from_secs(300);
+
 /// A replacement often has to wait a moment for its predecessor's place.
 const PLACEMENT_ALLOWANCE: Millis = Millis::from_secs(10);
 
@@ -145,7 +148,24 @@ impl ServiceCheck<'_> {
         let message =
             format!("service {} has {running} of {desired} tasks running{reason}", self.name);
         let problem = self.problem(ProblemKind::BelowReplicas, message, self.explain());
-        Some(problem.about(AVAILABILITY).caused_by(self.node_to_blame()))
+        let node = self.node_to_blame();
+        let topic =
+            if node.is_none() && self.is_first_start() { FIRST_START } else { AVAILABILITY };
+        Some(problem.about(topic).caused_by(node))
+    }
+
+    /// `true` while a new service pulls its image, awaits its dependencies or becomes healthy, and
+    /// nothing has gone wrong. It is listed, but sends no alert.
+    fn is_first_start(&self) -> bool {
+        let Self { view, service, now, .. } = *self;
+        let is_sound = |task: &Arc<Task>| {
+            task.is_active()
+                && !task.status.is_unhealthy()
+                && view.phase(task) != TaskPhase::Unplaced
+        };
+        now.since(service.meta.created) < FIRST_START_ALLOWANCE
+            && service.reasons.iter().all(|reason| reason.code == ReasonCode::WaitsForService)
+            && self.slots.values().flat_map(|slot| &slot.tasks).all(|task| is_sound(task))
     }
 
     /// `true` if a task doesn't run for a good reason: it has finished its work, or it is part of

@@ -9,6 +9,7 @@ mod scenes;
 mod webhook;
 
 use problems::ProblemKind;
+use state::{Change, ChangeAuthor};
 
 use self::cluster::Cluster;
 use self::scenes::{Scene, healthy, scene};
@@ -49,6 +50,24 @@ async fn a_volume_whose_nodes_were_removed_is_unavailable_until_it_is_restored()
     cluster.show(healthy());
     cluster.pass(120).await;
     assert_eq!(cluster.delivered().await, ["resolved volume-unavailable"]);
+}
+
+#[tokio::test]
+async fn a_first_start_sends_an_alert_only_if_it_takes_too_long() {
+    let mut cluster = Cluster::start().await;
+    let mut scene = Scene::of("node a ready\nservice template");
+    let mut spec = types::ServiceSpec::clone(&scene.view.service_by_name("template").unwrap().spec);
+    spec.name = "web".into();
+    let [old, id] = ["template", "web"].map(testkit::service_id);
+    for change in [Change::RemoveService(old), Change::CreateService { id, spec: spec.into() }] {
+        testkit::apply(&mut scene.view, ChangeAuthor::Api, change);
+    }
+
+    cluster.show(scene);
+    cluster.pass(200).await;
+    assert_eq!(cluster.delivered().await, [""; 0]);
+    cluster.pass(200).await;
+    assert_eq!(cluster.delivered().await, ["firing below-replicas"]);
 }
 
 #[tokio::test]
