@@ -50,7 +50,7 @@ async fn commit(
     mut plan: DeployRequest,
 ) -> Result<AcceptedDeploy, Fault> {
     // The deploy before may have succeeded a moment ago, and would otherwise never be recorded so.
-    conclude(&cluster, &stack).await;
+    cluster.api.conclude_deploy(&stack).await;
 
     let mut warnings = Vec::new();
     if latest(&cluster).posted_deploy(&stack)? == PostedDeploy::New {
@@ -134,17 +134,10 @@ fn check_planned_from(view: &Snapshot, stack: &str, plan: &DeployRequest) -> Res
 /// Judges the stack's latest deploy now, so that a client needn't wait for the leader's next poll.
 pub(crate) async fn outcome(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let stack = &request.parameter;
-    conclude(&cluster, stack).await;
+    cluster.api.conclude_deploy(stack).await;
     let view = cluster.api.snapshot();
     let report = view
         .deploy_run(stack)
         .map(|run| DeployReport { id: run.id.clone(), outcome: run.outcome.clone() });
     Ok(docker_api::json(&report.unwrap_or_default()))
-}
-
-/// The leader's own loop may have been faster, and otherwise tries again.
-async fn conclude(cluster: &ClusterRequest, stack: &str) {
-    if let Err(fault) = cluster.api.conclude_deploy(stack).await {
-        tracing::debug!(stack, %fault, "cannot store the result of a deploy yet");
-    }
 }

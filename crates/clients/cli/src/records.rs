@@ -66,7 +66,7 @@ pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
             revision: status.job_iteration.index,
             started: status.last_execution,
             ended: status.completed_at,
-            completed: 0,
+            ..JobRun::default()
         }),
         rebalance: None,
         bind_sources: types::BindSources::new(),

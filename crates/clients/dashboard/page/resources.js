@@ -15,11 +15,13 @@ const CONTENT_LOSS = 'Its content will be deleted, and services cannot be rolled
 /** @type {Column<Named>} */
 const NAME = { head: 'Name', cell: ({ Name }) => h('span.name', {}, Name) };
 
-/** @type {(cluster: Cluster, id: string) => string[]} */
-const users = (cluster, id) => cluster.Services.filter(({ Files }) => Files.includes(id)).map(({ Name }) => Name);
-
 /** @param {string[]} names */
 const userLinks = (names) => (names.length ? serviceLinks(names) : h('span.soft', {}, 'no service'));
+
+/** @param {DataFile} file */
+const fileUsers = ({ Services = [], OtherUsers = [] }) => (OtherUsers.length
+  ? [Services.length > 0 && [serviceLinks(Services), ', '], OtherUsers.join(', ')]
+  : userLinks(Services));
 
 /** @type {(kind: string, name: string) => Child} */
 const removal = (kind, name) => changeButton(remove(kind, name, `No service uses this ${kind}. ${kind === 'network' ? '' : CONTENT_LOSS}`), 'quiet');
@@ -95,12 +97,12 @@ export function secrets(cluster, name) {
     { head: 'Name', cell: (file) => (file.Kind === 'config' && mayDeploy() ? h('a.name', { href: href('configs', file.Name) }, file.Name) : NAME.cell(file)) },
     { head: 'Kind', class: 'narrow', cell: ({ Kind, Driver }) => (Driver ? `${Kind} from ${Driver}` : Kind) },
     { head: 'Changed', class: 'soft wide', cell: ({ Updated }) => ago(cluster.Now - Updated) },
-    { head: 'Used by', class: 'text', cell: ({ ID }) => userLinks(users(cluster, ID)) },
+    { head: 'Used by', class: 'text', cell: fileUsers },
   ];
   /** @param {DataFile} file */
   const actions = (file) => isOwn(file.Kind, file.ID) && [
     file.Kind === 'secret' ? !file.Driver && changeButton(replaceSecret(file), 'quiet') : h('a.button.quiet', { href: href('configs', file.Name), 'aria-label': `Edit ${file.Name}` }, 'Edit'),
-    !users(cluster, file.ID).length && removal(file.Kind, file.Name),
+    !file.Services && !file.OtherUsers && removal(file.Kind, file.Name),
   ];
   if (mayDeploy()) columns.push({ head: 'Actions', class: 'number buttons', cell: actions });
   return [heading('Secrets and configs', "A secret's content can be replaced, but never read.", changeButton(createFile('secret')), changeButton(createFile('config'))),

@@ -13,7 +13,7 @@ interface Service extends Named {
   Stopped: boolean; HasPrevious: boolean; HasProblem?: boolean;
   Progress?: string; Phase?: string; AwaitsPromotion?: boolean; Asleep?: boolean; HasDelivery?: boolean;
   LastRun: number | null; NextRun: number | null;
-  Reasons: Reason[]; Ports: number[]; Volumes: string[]; Files: string[];
+  Reasons: Reason[]; Ports: number[]; Volumes: string[];
 }
 
 interface ClusterNode extends Named {
@@ -25,7 +25,7 @@ interface ClusterNode extends Named {
 interface PeerPath { PeerID: string; Peer: string; Path: string; Reason: string; RoundTripMs: number | null }
 
 interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: boolean; Subnets: string[]; Services: string[] }
-interface DataFile extends Named { Kind: string; Updated: number; Driver?: string | null }
+interface DataFile extends Named { Kind: string; Updated: number; Driver?: string | null; Services?: string[]; OtherUsers?: string[] }
 interface Task extends Named { Node: string | null; State: string; Active: boolean; AwaitsNode?: boolean; Since: number; Why: string; IsHistory?: boolean }
 interface Version {
   Number: number; CreatedAt: string; Caller: string; Image: string; Changes: string; Failed: boolean; Outcome?: string;

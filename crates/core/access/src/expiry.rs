@@ -9,7 +9,8 @@ use types::{
 };
 
 use crate::changes::{authorize_whole_stack, is_shared, volumes};
-use crate::references::{names_secret, other_reader};
+use crate::file_users::FileUsers;
+use crate::references::other_reader;
 
 /// Returns the changes that remove the stack's services and record the rest of the work. They are
 /// rejected together if the stack has been deployed again since `view`.
@@ -91,17 +92,16 @@ pub fn is_volume_mounted(view: &Snapshot, name: &str) -> bool {
 #[must_use]
 pub fn leftovers(view: &Snapshot, stack: &str) -> Vec<Change> {
     let mut changes = Vec::new();
+    let users = FileUsers::find(view);
     for file in view.secrets_and_configs().filter(|it| belongs_to(&it.spec.labels, stack)) {
-        let is_used = other_reader(view, file.kind, &file.spec.name).is_some()
-            || view.services_needing_file(file.id).next().is_some()
-            || view.services().any(|service| names_secret(&service.spec, &file.spec.name));
+        // Nobody has asked for this removal, so the backups of a volume that stays count too.
+        let is_used = !users.of(file.id).is_empty()
+            || other_reader(view, file.kind, &file.spec.name).is_some();
         changes.extend((!is_used).then_some(Change::RemoveSecretOrConfig(file.id)));
     }
 
     for network in view.networks().filter(|it| belongs_to(&it.spec.labels, stack)) {
-        let mut attached = view.services().flat_map(|service| &service.spec.task.networks);
-        let is_used = attached.any(|it| it.network() == Some(network.id))
-            || view.services_returning_to(network.id).next().is_some();
+        let is_used = view.services_needing_network(network.id).next().is_some();
         changes.extend((!is_used).then_some(Change::RemoveNetwork(network.id)));
     }
     changes

@@ -7,6 +7,7 @@
 mod changes;
 mod exclusions;
 mod expiry;
+mod file_users;
 mod references;
 
 use types::stack::covers;
@@ -15,7 +16,8 @@ use types::{Caller, ErrorCode, Fault, Permission};
 pub use crate::changes::{authorize_changes, authorize_entry, authorize_whole_stack, is_shared};
 pub use crate::exclusions::excluded_setting;
 pub use crate::expiry::{begin_removal, is_volume_mounted, leftovers};
-pub use crate::references::{backup_using, follower_using, stored_value_reader};
+pub use crate::file_users::{FileUser, FileUsers};
+pub use crate::references::{follower_using, stored_value_reader};
 
 /// The object that a request acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

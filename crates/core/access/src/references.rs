@@ -1,10 +1,10 @@
-//! Finds what reads a secret or config by its name. The store doesn't guard these references as it
-//! does mounts, so neither an expiry nor a deploy token may touch their targets.
+//! Finds what would read a secret or config with a name, whether or not that exists. A deploy token
+//! must not be able to supply the content.
 
 use state::Snapshot;
 use types::volume_policy::BACKUP_SECRET;
 use types::web::WebRoute;
-use types::{Labels, SecretOrConfig, SecretOrConfigKind, ServiceSpec};
+use types::{SecretOrConfigKind, ServiceSpec};
 
 use crate::changes::routes;
 
@@ -17,26 +17,6 @@ pub fn follower_using<'a>(view: &'a Snapshot, secret: &str) -> Option<&'a str> {
         names.iter().any(|name| name.eq_ignore_ascii_case(secret))
     })?;
     Some(follow.name.as_str())
-}
-
-/// Describes a backup that is still being taken with this secret's credentials.
-#[must_use]
-pub fn backup_using(view: &Snapshot, secret: &SecretOrConfig) -> Option<String> {
-    let name = &secret.spec.name;
-    let is_meant = |spec: &ServiceSpec, labels: &Labels| {
-        let named = labels.get(BACKUP_SECRET).and_then(|name| view.secret_for(spec, name));
-        named.is_some_and(|it| it.id == secret.id)
-    };
-    let of_service = view.services().find(|service| {
-        let mounts = service.spec.task.container.mounts.iter().map(|it| it.volume_labels());
-        let followed = view.volumes().filter(|volume| volume.services.contains(&service.id));
-        mounts.chain(followed.map(|it| &it.labels)).any(|labels| is_meant(&service.spec, labels))
-    });
-    let schedule = view.cluster().and_then(|cluster| cluster.backup.as_deref());
-    let is_for_cluster =
-        secret.kind == SecretOrConfigKind::Secret && schedule.is_some_and(|it| it.secret == *name);
-    let of_service = of_service.map(|it| format!("the backups of service {}", it.spec.name));
-    of_service.or_else(|| is_for_cluster.then(|| "the cluster's backups".to_owned()))
 }
 
 /// Describes something that would read the stored value of this secret once it exists.

@@ -68,6 +68,15 @@ pub(crate) fn decide_service(ctx: &mut DecisionContext<'_>, service: &Service) -
         let expect = service.meta.spec_version;
         return hold::plan_of(Change::SetScale { id: service.id, expect, scale });
     }
+    // Even a task that is only prepared would create an empty volume on its node.
+    if let Some(awaited) = ctx.view.awaited_data(service) {
+        let mut decision = ServiceDecision::new(ctx, service, revision);
+        if service.wanted_replicas() != Some(0) && !service.spec.is_stopped() {
+            decision.wait_for(Wait::Data(awaited));
+        }
+        reason::decide_reason(&mut decision, &KeptSlots::new());
+        return decision.finish(ctx.ids);
+    }
     if let Some(held) = service.hold() {
         return hold::decide_held(ctx, service, revision, held);
     }

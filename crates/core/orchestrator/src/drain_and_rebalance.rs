@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use base::{Millis, Timestamp};
 use rollout::SlotView;
 use state::Snapshot;
-use types::{Node, NodeId, Rebalance, Revision, Service, Task, UpdateConfig, UpdateOrder};
+use types::{
+    Node, NodeId, Rebalance, Revision, Service, ServiceMode, Task, UpdateConfig, UpdateOrder,
+};
 
 use crate::decision::{KeptSlots, ServiceDecision};
 use crate::parallelism::{ReplacementBudget, active_config};
@@ -48,6 +50,27 @@ pub(crate) fn decide_drains(decision: &mut ServiceDecision<'_>, kept: &KeptSlots
         let name = &decision.service.spec.name;
         decision.note("drained", format!("{name} {moved} of {} tasks leave", leaving.len()));
     }
+}
+
+/// A global service's task is the last to leave a drained node, so that a log shipper still gets
+/// the last lines of the replicas there. Tasks that stay with their data don't hold it up.
+pub(crate) fn outlasts_drain(decision: &mut ServiceDecision<'_>, id: NodeId) -> bool {
+    let view = decision.view;
+    let is_allowed = view.node(id).is_some_and(|node| decision.revision.allows(node));
+    let Some(due) = drain_deadline(view, id).filter(|due| is_allowed && *due > decision.now) else {
+        return false;
+    };
+
+    let is_leaving = |task: &Task| {
+        (task.is_active() || task.holds_resources())
+            && view.service(task.service).is_some_and(|it| it.spec.mode != ServiceMode::Global)
+            && !stays_with_anchor(view, task)
+    };
+    let has_others = view.tasks_on_node(id).any(|task| is_leaving(task));
+    if has_others {
+        decision.plan.wake(due);
+    }
+    has_others
 }
 
 /// When the last task must have left a drained node.
@@ -100,7 +123,10 @@ pub(crate) fn decide_rebalance(decision: &mut ServiceDecision<'_>, kept: &KeptSl
     let known = decision.service.rebalance;
     let moves = known.map_or(0, |balance| balance.moves);
     if moves == 0 {
-        if decision.service.spec.rebalances() && has_joined(decision) {
+        if awaits_drained_nodes(decision, kept) {
+            let moves = u32::try_from(kept.len()).unwrap_or(u32::MAX);
+            decision.set_rebalance(Some(Rebalance { moves, since: decision.now }));
+        } else if decision.service.spec.rebalances() && has_joined(decision) {
             let moves = moves_needed(slots_per_node(decision, kept).values().map(Vec::len));
             decision.set_rebalance(Some(Rebalance { moves, since: decision.now }));
         }
@@ -133,7 +159,9 @@ pub(crate) fn decide_rebalance(decision: &mut ServiceDecision<'_>, kept: &KeptSl
         left -= 1;
     }
     // Even by now, or by something else that happened.
-    if moves_needed(crowds.values().map(Vec::len)) == 0 && kept.iter().all(|slot| slot.is_running())
+    if moves_needed(crowds.values().map(Vec::len)) == 0
+        && kept.iter().all(|slot| slot.is_running())
+        && !may_get_more_nodes(decision)
     {
         left = 0;
     }
@@ -141,6 +169,29 @@ pub(crate) fn decide_rebalance(decision: &mut ServiceDecision<'_>, kept: &KeptSl
         let since = known.map_or(decision.now, |balance| balance.since);
         decision.set_rebalance(Some(Rebalance { moves: left, since }));
     }
+}
+
+/// If all of a service's nodes are drained, the first one to return gets all replicas. So they are
+/// rebalanced once, over the nodes that follow it: 2/2/2 doesn't become 6/0/0.
+fn awaits_drained_nodes(decision: &ServiceDecision<'_>, kept: &KeptSlots<'_>) -> bool {
+    let is_unplaced = |slot: &&SlotView<'_>| slot.current().is_some_and(|it| it.node.is_none());
+    let allowed = || decision.view.nodes().filter(|node| decision.revision.allows(node));
+    kept.len() > 1
+        && !decision.service.spec.mode.is_global()
+        && !decision.service.spec.has_data_named_after_slots()
+        && kept.iter().all(is_unplaced)
+        && !allowed().any(|node| node.is_schedulable())
+        && allowed().filter(|node| node.is_drained()).nth(1).is_some()
+}
+
+/// `true` if a node has just been activated during the rebalance, and another is still drained.
+fn may_get_more_nodes(decision: &mut ServiceDecision<'_>) -> bool {
+    let began = decision.service.rebalance.map_or(decision.now, |balance| balance.since);
+    let ServiceDecision { view, revision, .. } = *decision;
+    let allowed = || view.nodes().filter(|node| revision.allows(node));
+    let activated = allowed().filter(|it| it.is_schedulable()).map(|it| it.available_since).max();
+    allowed().any(|node| node.is_drained())
+        && activated.is_some_and(|at| at > began && !decision.has_come(at + NODE_SETTLE_TIME))
 }
 
 /// `true` if an eligible node has joined since the last rebalance.

@@ -77,8 +77,13 @@ impl Decider for Orchestrator {
         }
 
         match event {
-            StateEvent::Service(service) | StateEvent::Task { service, .. } => {
+            StateEvent::Service(service) => _ = dirty.insert(*service),
+            StateEvent::Task { service, node, .. } => {
                 dirty.insert(*service);
+                // Global tasks are the last to leave.
+                if node.and_then(|id| view.node(id)).is_some_and(|node| node.is_drained()) {
+                    dirty.extend(view.services_in(ServiceClass::WatchesNodes).map(|it| it.id));
+                }
             }
             StateEvent::Node(node) => {
                 dirty.extend(view.tasks_on_node(*node).map(|task| task.service));

@@ -11,7 +11,7 @@ use types::{Availability, NodeId, NodeState, Revision, ServiceMode, SlotKey, Tas
 
 use crate::decision::{KeptSlots, ServiceDecision, TASKS_PER_PLAN_MAX};
 use crate::dependencies::{is_resuming, may_start};
-use crate::drain_and_rebalance::is_eligible;
+use crate::drain_and_rebalance::{is_eligible, outlasts_drain};
 use crate::job::Slots;
 
 /// Creates and removes slots. Returns those that stay.
@@ -160,6 +160,9 @@ fn decide_global<'a>(
         });
         if stays {
             kept.push(slot);
+            continue;
+        }
+        if outlasts_drain(decision, id) {
             continue;
         }
         let to =

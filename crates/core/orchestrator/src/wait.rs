@@ -1,7 +1,7 @@
 //! The reasons for which a task, or a whole service, may not start yet, and how each of them ends.
 
 use base::Timestamp;
-use state::Snapshot;
+use state::{AwaitedData, Snapshot};
 use types::writable_data::{DataName, UnknownWriter};
 use types::{NodeId, ReasonCode, ServiceId, Slot, Task, labels};
 
@@ -34,6 +34,8 @@ pub(crate) enum Wait<'a> {
         task: &'a Task,
         data: DataName,
     },
+    /// A new service would start without the data of the one that it may replace.
+    Data(AwaitedData<'a>),
     /// A container that is no task in the store writes to the data.
     UnknownWriter {
         node: NodeId,
@@ -81,9 +83,10 @@ impl Wait<'_> {
                 _ => WaitEnd::ByUser,
             },
             Self::UnknownWriter { writer, .. } if writer.is_leaving => WaitEnd::WithStep,
-            Self::Holder { .. } | Self::UnknownWriter { .. } | Self::NodeAhead(_) => {
-                WaitEnd::ByUser
-            }
+            Self::Holder { .. }
+            | Self::Data(_)
+            | Self::UnknownWriter { .. }
+            | Self::NodeAhead(_) => WaitEnd::ByUser,
             Self::NextPlan
             | Self::Unheard(_)
             | Self::Placement
@@ -102,7 +105,9 @@ impl Wait<'_> {
             | Self::Exit { task, .. }
             | Self::Holder { task, .. }
             | Self::RemovedService(task) => task.service != own,
-            Self::UnknownWriter { .. } | Self::Unheard(_) | Self::NodeAhead(_) => true,
+            Self::Data(_) | Self::UnknownWriter { .. } | Self::Unheard(_) | Self::NodeAhead(_) => {
+                true
+            }
             _ => false,
         }
     }
@@ -136,6 +141,7 @@ impl Wait<'_> {
                     labels::SHARED_DATA
                 ),
             ),
+            Self::Data(awaited) => (ReasonCode::DataHeld, awaited.describe(view)),
             Self::UnknownWriter { node, writer } => unknown_reason(writer, &view.node_name(*node)),
             Self::Unheard(node) => {
                 let name = |id| format!("node {}", view.node_name(id));

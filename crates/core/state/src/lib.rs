@@ -6,6 +6,7 @@
 
 mod alerts;
 mod apply;
+mod awaited_data;
 mod census;
 mod change;
 mod crashes;
@@ -61,6 +62,7 @@ mod writable_data;
 
 pub use alerts::AlertChange;
 pub use apply::{EntryStamp, RollbackTarget};
+pub use awaited_data::AwaitedData;
 pub use census::{Census, TaskClass};
 pub use change::{Change, ChangeAuthor, ChangeSet, Proposal};
 pub use csi::{CsiObstacle, CsiPlacement};

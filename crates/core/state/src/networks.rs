@@ -199,7 +199,7 @@ impl Snapshot {
     /// `true` if a service, task or external endpoint uses the network.
     #[must_use]
     pub fn is_network_used(&self, network: NetworkId) -> bool {
-        self.services_on_network(network).next().is_some()
+        self.services_needing_network(network).next().is_some()
             || self.tasks_on_network(network).next().is_some()
             || self.external_endpoints_on_network(network).next().is_some()
     }

@@ -44,7 +44,9 @@ impl ServiceClass {
         let spec = &service.spec;
         match self {
             Self::WatchesNodes => {
-                spec.mode.is_global() || spec.labels.contains_key(labels::REBALANCE)
+                spec.mode.is_global()
+                    || spec.labels.contains_key(labels::REBALANCE)
+                    || service.rebalance.is_some_and(|balance| balance.moves > 0)
             }
             Self::HasReasons => !service.reasons.is_empty(),
             Self::AwaitsOtherTask => service.reasons.iter().any(|it| it.code.awaits_other_task()),

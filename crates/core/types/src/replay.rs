@@ -105,6 +105,8 @@ gates! {
         NeededObjects,
         /// A removed service keeps its versions while its stack's history has it.
         RemovedVersions,
+        /// A job's run records when the one before it completed.
+        PreviousRun,
     }
 }
 

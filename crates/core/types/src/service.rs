@@ -47,6 +47,8 @@ pub struct JobRun {
     pub ended: Timestamp,
     /// Tasks that were successful, counted when it ended: later some are removed.
     pub completed: u64,
+    /// When the run before it completed, or zero if that one didn't. Needs format level 8.
+    pub previous_ended: Timestamp,
 }
 
 impl JobRun {

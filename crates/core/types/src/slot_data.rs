@@ -31,6 +31,9 @@ pub struct SlotData {
     pub upgraded: Option<Timestamp>,
     /// Set while no service has the name.
     pub removed: Option<RemovedOwner>,
+    /// The services of its stack whose data a new service mounts without sharing it. The first
+    /// slot has this list until one of the service's tasks has reported.
+    pub predecessors: Vec<String>,
 }
 
 /// The facts about a removed service that identify its successor under another name.
@@ -113,7 +116,7 @@ impl SlotData {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.all().next().is_none() && self.upgraded.is_none()
+        self.all().next().is_none() && self.upgraded.is_none() && self.predecessors.is_empty()
     }
 }
 
@@ -150,6 +153,15 @@ impl Data {
             }
             Self::ImageVolume { .. } => false,
         }
+    }
+
+    /// `true` if the service's mounts have the data only for one slot number, as in
+    /// `data-{{.Task.Slot}}`. A global service's task has its node's ID there.
+    #[must_use]
+    pub fn is_for_a_slot_of(&self, spec: &ServiceSpec) -> bool {
+        let is_for_any = |mount: &Mount| self.is_source_of(mount, &spec.name, u32::MAX);
+        !matches!(self, Self::ImageVolume { .. })
+            && !spec.task.container.mounts.iter().any(is_for_any)
     }
 }
 

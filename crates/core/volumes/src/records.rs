@@ -63,7 +63,8 @@ fn mounting_services<'a>(input: VolumeInput<'a>) -> BTreeMap<String, Vec<Mountin
     let mut set_aside = BTreeSet::new();
     for service in view.services_in(state::ServiceClass::HasMounts) {
         let added = view.isolate("mounts", service.id, || {
-            if !service.spec.follows_volumes() {
+            // A record of its own would keep a service from the volume that it waits for.
+            if !service.spec.follows_volumes() || view.awaited_data(service).is_some() {
                 return;
             }
             for (name, mount) in slots(view, service)

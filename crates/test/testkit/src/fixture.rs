@@ -5,6 +5,7 @@
 //! limit   2                                 task history limit
 //! level   4                                 the cluster's format level
 //! node    a ready drain=60s cpu=2 mem=1GiB label.zone=x arch=arm64 role=manager since=90s
+//! node    d ready activated=10s             when its availability last changed
 //! node    b ready full                      its disk is full
 //! node    c ready too-old                   its release is older than the previous one
 //! service web replicas=3 constraint=node.labels.zone==x reserve.cpu=0.5 restart=on-failure …
@@ -216,7 +217,13 @@ impl Builder {
             "run" => {
                 let revision = service.revision;
                 let completed = 0;
-                service.run = Some(JobRun { revision, started: since, ended, completed });
+                service.run = Some(JobRun {
+                    revision,
+                    started: since,
+                    ended,
+                    completed,
+                    ..JobRun::default()
+                });
             }
             _ => {
                 let moves = pairs.get("moves")?.parse().ok()?;
@@ -418,6 +425,7 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
         certificate_expires: Timestamp::ZERO,
         available_since: pairs
             .get("drain")
+            .or(pairs.get("activated"))
             .map_or(Some(Timestamp::ZERO), |v| Some(now - seconds(v)?))?,
     })
 }

@@ -140,6 +140,11 @@ fn a_secret_stays_while_an_update_or_a_backup_needs_it() {
     let mount = format!("--mount source=data,target=/data,{labels}");
     host.run(&format!("service create -d --name db --replicas 0 {mount} {IMAGE}")).unwrap();
     assert_refused(host.attempt("secret rm s3").unwrap(), &["the backups of service db"]);
+    let socket = host.socket().display().to_string();
+    let overview =
+        host.inside("curl", &["-s", "--unix-socket", &socket, "http://_/shoal/overview"]);
+    let overview: Json = serde_json::from_str(&overview.unwrap().ok().unwrap()).unwrap();
+    assert_eq!(overview["Files"][0]["Services"], json!(["db"]));
     host.run("service rm db").unwrap();
     host.run("secret rm s3").unwrap();
 }
@@ -173,7 +178,9 @@ fn crashes_count_over_all_slots_and_periodic_runs_do_not() {
         let containers =
             || host.run("ps -q").map(|ids| Vec::from_iter(ids.lines().map(str::to_owned)));
         eventually("both replicas", LONG, || Ok(containers()?.len() == 2)).unwrap();
-        host.run(&format!("kill {}", containers().unwrap().join(" "))).unwrap();
+        let killed = containers().unwrap();
+        host.run(&format!("kill {}", killed.join(" "))).unwrap();
+        assert!(containers().unwrap().iter().all(|id| !killed.contains(id)));
     }
     let is_reported = || Ok(host.attempt("status")?.out.contains("has crashed 4 times"));
     eventually("the crashes in status", LONG, is_reported).unwrap();
@@ -204,4 +211,29 @@ fn a_mounted_image_is_pulled_like_the_tasks_own() {
     host.run(&format!("service create -q --name web --update-monitor 1ms {mount} {IMAGE}"))
         .unwrap();
     host.run(&format!("image inspect {assets}")).unwrap();
+}
+
+#[test]
+fn a_misspelled_network_driver_leaves_nothing_that_blocks_the_corrected_file() {
+    let lab = joined(1, 0).unwrap();
+    let with_driver = |driver: &str| {
+        let file = lab.folder().join("shop.yaml");
+        let web = json!({ "image": IMAGE, "networks": ["back"], "deploy": idle() });
+        let stack =
+            json!({ "services": { "web": web }, "networks": { "back": { "driver": driver } } });
+        fs::write(&file, stack.to_string()).unwrap();
+        lab.host(1).attempt(&format!("stack deploy -q -c {} shop", file.display())).unwrap()
+    };
+    assert_refused(with_driver("overlai"), &["no node has", "overlai", "nothing was changed"]);
+    with_driver("overlay").ok().unwrap();
+}
+
+#[test]
+fn a_pre_deploy_command_that_no_node_takes_ends_the_wait() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    host.run(&format!("service create -q --name web --update-monitor 1ms {IMAGE}")).unwrap();
+    let edit = "--label-add shoal.pre-deploy=/whoami --constraint-add node.labels.zone==none";
+    let update = host.attempt(&format!("service update -q {edit} web")).unwrap();
+    assert_refused(update, &["node.labels.zone"]);
 }

@@ -4,8 +4,8 @@ use std::fs;
 
 use integration::steps::cli::run;
 use integration::{
-    CommandOutput, Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine,
-    joined,
+    CommandOutput, Host, IMAGE, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually,
+    import_machine, joined,
 };
 
 const WRITER: &str = "trap exit TERM; echo $HOSTNAME >>/data/starts; while sleep 0.1; do :; done";
@@ -207,4 +207,50 @@ fn each_replica_keeps_the_host_directory_that_is_named_after_its_slot() {
     run(manager, &format!("service accept-data -q --node h1 pg {prefix}2"));
     assert_eq!(running(manager, "pg", "Node"), "h2\nh1");
     await_text(manager, "explain pg", "pg-2 keeps a replica on node h1");
+}
+
+#[test]
+fn a_service_that_dockers_cli_renames_and_edits_waits_for_its_data() {
+    let lab = lab();
+    let manager = lab.host(1);
+    let on = |node: &str| format!("placement: {{constraints: [node.hostname=={node}]}}");
+    let deploy = |stack: &str, service: &str, settings: &str, options: &str| {
+        let text = format!(
+            "version: '3.8'\nvolumes: {{data: {{}}}}\nservices:\n  {service}:\n    image: {IMAGE}\n    \
+             volumes: ['data:/data']\n    deploy: {{{settings}}}\n"
+        );
+        fs::write(lab.folder().join("stack.yml"), text).unwrap();
+        let words = format!("stack deploy -c stack.yml {options} {stack}");
+        let words = Vec::from_iter(words.split_whitespace());
+        manager.docker(lab.folder(), &words).unwrap().ok().unwrap();
+    };
+    let rows = |host: &Host, stack: &str| {
+        let path = run(host, &format!("volume inspect --format {{{{.Mountpoint}}}} {stack}_data"));
+        std::path::Path::new(&path).join("rows")
+    };
+
+    let global = format!("mode: global, {}", on("h1"));
+    for (stack, edit) in [("grown", "replicas: 2"), ("moved", &on("h1")), ("global", &global)] {
+        deploy(stack, "db", &on("h2"), "");
+        manager.wait_for_running(&format!("{stack}_db"), 1, LONG).unwrap();
+        fs::write(rows(lab.host(2), stack), "1").unwrap();
+
+        deploy(stack, "pg", edit, "");
+        await_text(manager, "status", &format!("on node h2 is held by service {stack}_db"));
+        assert_eq!(run(manager, &format!("service ps -q {stack}_pg")), "");
+        deploy(stack, "pg", edit, "--prune");
+    }
+
+    manager.wait_for_running("grown_pg", 2, LONG).unwrap();
+    assert_eq!(run(manager, "service ps -f name=grown_pg.1 --format {{.Node}} grown_pg"), "h2");
+    manager.wait_for_running("moved_pg", 1, LONG).unwrap();
+    assert_eq!(fs::read_to_string(rows(manager, "moved")).unwrap(), "1");
+
+    await_text(
+        manager,
+        "status",
+        "let it run on h2, or add the label shoal.leave-data=global_data",
+    );
+    deploy("global", "pg", "mode: global", "");
+    manager.wait_for_running("global_pg", 2, LONG).unwrap();
 }

@@ -71,7 +71,7 @@ pub struct OverviewService {
     pub reasons: Vec<OverviewReason>,
     pub ports: Vec<u32>,
     pub volumes: Vec<String>,
-    /// The IDs of its secrets and configs.
+    /// The IDs of its secrets and configs, for the previous release's dashboard.
     pub files: Vec<String>,
 }
 
@@ -142,6 +142,12 @@ pub struct OverviewFile {
     pub kind: String,
     pub updated: u64,
     pub driver: Option<String>,
+    /// The services that use it, also for a route or a backup.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub services: std::collections::BTreeSet<String>,
+    /// Such as `the cluster's backups`.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub other_users: std::collections::BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -82,6 +82,7 @@ impl From<&JobRun> for v1::JobRun {
             revision: run.revision,
             started_at: run.started.0,
             ended_at: run.ended.0,
+            previous_ended_at: run.previous_ended.0,
             completed: run.completed,
         }
     }
@@ -93,6 +94,7 @@ impl From<v1::JobRun> for JobRun {
             revision: run.revision,
             started: Timestamp(run.started_at),
             ended: Timestamp(run.ended_at),
+            previous_ended: Timestamp(run.previous_ended_at),
             completed: run.completed,
         }
     }

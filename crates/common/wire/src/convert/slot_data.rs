@@ -60,6 +60,7 @@ impl From<&SlotData> for v1::SlotData {
             former: record.former.iter().map(Into::into).collect(),
             upgraded: record.upgraded.map(|at| at.0),
             removed: record.removed.as_ref().map(Into::into),
+            predecessors: record.predecessors.clone(),
         }
     }
 }
@@ -75,6 +76,7 @@ impl TryFrom<v1::SlotData> for SlotData {
             former: bindings(form.former)?,
             upgraded: form.upgraded.map(Timestamp),
             removed: form.removed.map(Into::into),
+            predecessors: form.predecessors,
         })
     }
 }

@@ -1337,6 +1337,9 @@ pub struct JobRun {
     pub ended_at: u64,
     #[prost(uint64, tag = "4")]
     pub completed: u64,
+    /// needs format level 8
+    #[prost(uint64, tag = "5")]
+    pub previous_ended_at: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Balance {
@@ -1401,6 +1404,8 @@ pub struct SlotData {
     pub upgraded: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "6")]
     pub removed: ::core::option::Option<RemovedOwner>,
+    #[prost(string, repeated, tag = "7")]
+    pub predecessors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedOwner {

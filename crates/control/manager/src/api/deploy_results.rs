@@ -49,16 +49,21 @@ impl ClusterApi {
 
             tokio::time::sleep(POLL_PERIOD).await;
             for (stack, _) in open {
-                if let Err(fault) = self.conclude_deploy(&stack).await {
-                    tracing::debug!(stack, %fault, "cannot store the result of a deploy yet");
-                }
+                self.conclude_deploy(&stack).await;
                 tokio::task::yield_now().await;
             }
         }
     }
 
     /// Judges the stack's latest deploy, and takes the next step if there is one.
-    pub async fn conclude_deploy(&self, stack: &str) -> Result<(), Fault> {
+    pub async fn conclude_deploy(&self, stack: &str) {
+        // Another caller may have been faster, and otherwise the leader's loop tries again.
+        if let Err(fault) = self.try_conclude_deploy(stack).await {
+            tracing::debug!(stack, %fault, "cannot store the result of a deploy yet");
+        }
+    }
+
+    async fn try_conclude_deploy(&self, stack: &str) -> Result<(), Fault> {
         while let Some(request) = self.request_of_deploy(stack) {
             let view = &request.view;
             let Some((record, run)) = view.stack(stack).zip(view.deploy_run(stack)) else { break };

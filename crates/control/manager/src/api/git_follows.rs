@@ -2,7 +2,7 @@
 
 use state::{Change, ChangeAuthor};
 use types::git_follow::{FollowSettings, GitFollow};
-use types::{ErrorCode, Fault, RecordKind, SecretOrConfigId, SecretOrConfigKind, stack};
+use types::{ErrorCode, Fault, RecordKind, stack};
 
 use super::{ClusterApi, ClusterRequest, cluster_record};
 
@@ -63,16 +63,6 @@ impl ClusterRequest {
         access::authorize_whole_stack(&self.view, &self.caller, name)?;
         let removal = Change::RemoveRecord((RecordKind::GitFollow, name.to_owned()));
         self.write(vec![removal]).await.map(drop)
-    }
-
-    pub(super) fn check_unused_by_follows(&self, id: SecretOrConfigId) -> Result<(), Fault> {
-        let secret = self.view.data(id).filter(|it| it.kind == SecretOrConfigKind::Secret);
-        let Some(name) = secret.map(|it| &it.spec.name) else { return Ok(()) };
-        let Some(stack) = access::follower_using(&self.view, name) else { return Ok(()) };
-
-        let message = format!("secret {name} is in use by stack {stack}, which follows Git");
-        let hint = format!("follow with another secret, or run `shoal stack unfollow {stack}`");
-        Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
     }
 
     fn epoch_for_sync(&self) -> Result<u64, Fault> {

@@ -4,17 +4,21 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::Millis;
 use interfaces::Clock;
 use ipnet::IpNet;
-use state::{Change, Snapshot};
+use state::{Change, Snapshot, StateEvent};
 use types::{
     Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, Node, NodeEncryption, NodeId,
-    PruneFilter, Task, TaskState, nets_overlap,
+    PluginKind, PluginRef, PruneFilter, Task, TaskState, nets_overlap,
 };
 
 use super::{ClusterApi, ClusterRequest};
+
+/// A node may have yet to report a plugin that was just installed.
+const PLUGIN_REPORT_WAIT: Duration = Duration::from_secs(5);
 
 /// Node on a network, with the faults of its paths there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +36,7 @@ pub struct NetworkPeer {
 impl ClusterRequest {
     /// Returns the new network's ID.
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, Fault> {
+        self.await_driver(&spec).await?;
         let is_by_size = spec.ipam.iter().any(|pool| pool.size_request().is_some());
         let retries = if is_by_size { SUBNET_RETRIES_MAX } else { 0 };
 
@@ -43,6 +48,25 @@ impl ClusterRequest {
             }
         }
         self.try_create_network(spec).await
+    }
+
+    /// A network with a misspelled driver would take its name, and never get a task.
+    async fn await_driver(&self, spec: &NetworkSpec) -> Result<(), Fault> {
+        let Some(name) = spec.plugins.driver_plugin() else { return Ok(()) };
+        let plugin = PluginRef { kind: PluginKind::Network, name: name.to_owned() };
+        let is_installed =
+            |view: &Snapshot| view.nodes().any(|node| plugin.is_among(&node.description.plugins));
+
+        let mut changes = self.api.watch();
+        let reported = async {
+            while !is_installed(&self.api.snapshot()) {
+                changes.wait_for(|event| matches!(event, StateEvent::Node(_))).await;
+            }
+        };
+        tokio::time::timeout(PLUGIN_REPORT_WAIT, reported).await.map_err(|_| {
+            Fault::invalid("--driver", format!("no node has a network plugin named {name}"))
+                .hint("use overlay, bridge, macvlan or ipvlan, or install the plugin first")
+        })
     }
 
     async fn try_create_network(&self, mut spec: NetworkSpec) -> Result<NetworkId, Fault> {

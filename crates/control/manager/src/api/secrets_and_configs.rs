@@ -65,7 +65,7 @@ impl ClusterRequest {
                 check_template(&spec)?;
             }
         }
-        self.check_route_secret(id, Some(&spec.content.0))?;
+        self.check_route_secret(id, &spec.content.0)?;
         self.check_routes_of_traefik_file(id, &change)?;
         self.write(vec![change]).await.map(drop)
     }
@@ -73,13 +73,10 @@ impl ClusterRequest {
     pub async fn remove_secret_or_config(&self, id: SecretOrConfigId) -> Result<(), Fault> {
         let changes = vec![Change::RemoveSecretOrConfig(id)];
         access::authorize_changes(&self.view, &self.caller, &changes)?;
-        self.check_route_secret(id, None)?;
-        self.check_unused_by_follows(id)?;
-        if let Some(secret) = self.view.data(id)
-            && let Some(backup) = access::backup_using(&self.view, secret)
-        {
-            let message = format!("secret {} is in use by {backup}", secret.spec.name);
-            let hint = "turn those backups off first; to change it, use `shoal secret update`";
+        let users = access::FileUsers::find(&self.view);
+        let user = users.of(id).iter().find_map(|user| Some((user, user.way_to_release()?)));
+        if let Some((file, (user, hint))) = self.view.data(id).zip(user) {
+            let message = format!("{} {} is in use by {user}", file.kind.name(), file.spec.name);
             return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
         }
         self.write(changes).await.map(drop)

@@ -74,23 +74,20 @@ impl ClusterRequest {
         })
     }
 
-    /// Checks that every route that reads this secret still works with `content`. `None` stands for
-    /// the secret's removal.
+    /// Checks that every route that reads this secret still works with `content`.
     pub(super) fn check_route_secret(
         &self,
         id: SecretOrConfigId,
-        content: Option<&[u8]>,
+        content: &[u8],
     ) -> Result<(), Fault> {
-        let Some(secret) = self.view.data(id).filter(|it| Some(&*it.spec.content.0) != content)
-        else {
+        let Some(secret) = self.view.data(id).filter(|it| *it.spec.content.0 != *content) else {
             return Ok(());
         };
         let name = &secret.spec.name;
         if secret.kind == types::SecretOrConfigKind::Config
             && self.view.web_settings().traefik_file.as_ref() == Some(name)
         {
-            let content = content.ok_or_else(|| "change that setting first".to_owned());
-            return content.and_then(::web::parse_traefik_file).map(drop).map_err(|reason| {
+            return ::web::parse_traefik_file(content).map(drop).map_err(|reason| {
                 let message = format!("config {name} is in use as --traefik-file: {reason}");
                 Fault::new(ErrorCode::FailedPrecondition, message)
             });
@@ -99,14 +96,13 @@ impl ClusterRequest {
         if secret.kind == types::SecretOrConfigKind::Secret
             && self.view.web_settings().acme_eab.entries().any(|(_, it)| it == name)
         {
-            let content = content.ok_or_else(|| "change that setting first".to_owned());
-            content.and_then(::web::AccountBinding::parse).map_err(|reason| {
+            ::web::AccountBinding::parse(content).map_err(|reason| {
                 let message = format!("secret {name} is in use as --acme-eab: {reason}");
                 Fault::new(ErrorCode::FailedPrecondition, message)
             })?;
         }
 
-        let text = content.map(|bytes| base::decode_text(bytes).unwrap_or_default());
+        let text = &base::decode_text(content).unwrap_or_default();
         let readers = match secret.kind {
             types::SecretOrConfigKind::Config => return Ok(()),
             _ => self.api.web_plan(&self.view).possible_readers(&self.view, name),
@@ -116,16 +112,15 @@ impl ClusterRequest {
                 |name: &str| self.view.secret_for(spec, name).is_some_and(|it| it.id == id);
             let routes = spec.web(self.view.label_dialect()).unwrap_or_default().routes;
             for route in routes.iter().filter(|route| route.secrets().any(is_this)) {
-                let checked = match (&text, &route.certificate) {
-                    (None, _) => Err("remove the label or the service first".to_owned()),
-                    (Some(text), CertificateSource::Secret(name)) if is_this(name) => {
+                let checked = match &route.certificate {
+                    CertificateSource::Secret(name) if is_this(name) => {
                         let pair = pki::web::check(text, &route.host, self.api.now());
                         pair.map(drop).map_err(|error| error.to_string())
                     }
-                    (Some(text), _) if route.client_ca.as_deref().is_some_and(is_this) => {
+                    _ if route.client_ca.as_deref().is_some_and(is_this) => {
                         ::web::check_client_ca(text).map_err(|reason| format!("it {reason}"))
                     }
-                    (Some(text), _) => check_users(text),
+                    _ => check_users(text),
                 };
                 checked.map_err(|reason| {
                     let user = format!("{} of service {}", route.host, spec.name);

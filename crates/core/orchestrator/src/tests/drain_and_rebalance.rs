@@ -180,3 +180,39 @@ fn a_move_that_waits_for_its_turn_is_not_counted_as_done() {
          balance web 1",
     );
 }
+
+#[test]
+fn a_global_task_is_the_last_to_leave_a_drained_node() {
+    let text = "now 12:00:00
+         node a ready drain=AGE
+         service app replicas=1
+         service web global
+         task web.a @a running
+         task app.1 @a STATE desired=shutdown";
+    let decided = |age, state| super::decided(&text.replace("AGE", age).replace("STATE", state));
+    assert!(!decided("10s", "running").contains("shutdown web"));
+    assert!(decided("10s", "shutdown").contains("shutdown web"));
+    assert!(decided("600s", "running").contains("shutdown web"));
+}
+
+#[test]
+fn replicas_that_wait_for_drained_nodes_spread_over_those_that_return_together() {
+    check(
+        "node a ready drain
+         node b ready drain
+         service web replicas=2
+         task web.1 pending
+         task web.2 pending",
+        "balance web 2",
+    );
+
+    let first_is_back = "now 12:00:00
+         node a ready activated=AGE
+         node b ready drain
+         service web replicas=2
+         balance web moves=2 since=11:50:00
+         task web.1 @a running
+         task web.2 @a running";
+    check(&first_is_back.replace("AGE", "10s"), "wake 12:00:20");
+    check(&first_is_back.replace("AGE", "30s"), "balance web 0");
+}

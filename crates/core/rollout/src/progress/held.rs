@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use base::{Millis, Timestamp};
+use state::TaskPhase;
 use types::delivery::{Hold, HoldPhase, ProgressState, WaitIntent};
 use types::web::LabelDialect;
 use types::{Service, ServiceSpec};
@@ -103,7 +104,11 @@ impl Judge<'_> {
         // With a deadline, the managers fail an update that is stuck.
         let has_deadline = service.spec.update_deadline().is_some()
             && (hold.phase != HoldPhase::Waiting || hold.stable.is_some());
-        let is_blocked = !has_deadline && !service.reasons.is_empty() && !self.is_moving();
+        // As in a rolling update, nobody waits that long for a task that no node takes.
+        let command = hold.command.and_then(|id| self.view.task(id));
+        let is_unplaceable = command.is_some_and(|it| self.view.phase(it) == TaskPhase::Unplaced);
+        let is_blocked =
+            (!has_deadline || is_unplaceable) && !service.reasons.is_empty() && !self.is_moving();
         (if is_blocked { ProgressState::Blocked } else { ProgressState::Working }, None)
     }
 

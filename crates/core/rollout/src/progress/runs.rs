@@ -25,7 +25,16 @@ impl Judge<'_> {
 
         // If runs follow each other without a gap, the current one is never finished.
         let has_next_begun = spec.is_scheduled() && self.is_run_superseded();
-        (is_unfinished_run && has_next_begun).then(|| self.previous_run())?
+        (is_unfinished_run && has_next_begun)
+            .then(|| self.previous_run().or_else(|| self.recorded_success()))?
+    }
+
+    /// The job's limit on finished tasks may have deleted those of the command's run.
+    fn recorded_success(&self) -> Option<Progress> {
+        self.service.run.as_ref().filter(|run| run.previous_ended >= self.wait.since)?;
+        let message = "the run has completed".to_owned();
+        let verdict = self.verdict(ProgressState::Done, ProgressCause::None, message);
+        Some(Progress { ready: verdict.wanted, ..verdict })
     }
 
     /// Returns `None` if the previous run was cut short, or its tasks have been deleted.

@@ -110,9 +110,10 @@ impl Tally {
         let is_updating = service.update.as_ref().is_some_and(|it| it.state.is_in_progress());
         let is_moving =
             intent == WaitIntent::Rebalance && service.rebalance.is_some_and(|it| it.moves > 0);
-        // A global service has no tasks to count while it waits for its dependencies.
+        // A global service has no tasks to count while it waits for its dependencies or its data.
+        let is_wait = |code| matches!(code, &ReasonCode::WaitsForService | &ReasonCode::DataHeld);
         let is_waiting = service.spec.mode.is_global()
-            && service.reasons.iter().any(|reason| reason.code == ReasonCode::WaitsForService);
+            && service.reasons.iter().any(|reason| is_wait(&reason.code));
         let is_busy = is_updating || is_moving || is_waiting;
         Self { ready, wanted, is_settled: ready == wanted && present == wanted && !is_busy, ..self }
     }

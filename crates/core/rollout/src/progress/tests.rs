@@ -158,6 +158,26 @@ fn a_run_is_not_judged_by_the_one_that_ended_just_before_it() {
 }
 
 #[test]
+fn a_run_succeeds_although_the_next_has_begun_and_its_tasks_are_deleted() {
+    let mut found = fixture(
+        "now 12:00:00
+         node a ready
+         service web job=1 label.shoal.schedule=@hourly
+         run web since=11:58:00 ended=11:59:59",
+    );
+    let id = testkit::service_id("web");
+    testkit::apply(&mut found.view, state::ChangeAuthor::Orchestrator, state::Change::RunJob(id));
+
+    let state_for = |seconds_ago| {
+        let since = found.now - Millis::from_secs(seconds_ago);
+        let wait = Wait { intent: WaitIntent::Run, since, version: None };
+        progress(&found.view, found.view.service(id).unwrap(), &[], wait, found.now).state
+    };
+    assert_eq!(state_for(120), ProgressState::Done);
+    assert_ne!(state_for(0), ProgressState::Done);
+}
+
+#[test]
 fn a_crash_loop_only_fails_the_version_that_is_crashing() {
     let looping = "service web replicas=1\ntally web.1 attempts=3 times=3";
     let current = verdict(&format!("{looping}\ntask web.1 @a ready"), WaitIntent::Update, 0);

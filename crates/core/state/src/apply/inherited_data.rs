@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::{Timestamp, path};
+use base::path;
+use types::replay::Gate;
 use types::slot_data::{Binding, Data, SlotData};
-use types::{Mount, ReasonCode, Service, ServiceId, ServiceSpec, Slot};
+use types::{Mount, Service, ServiceId, ServiceSpec, Slot};
 
 use crate::slot_data::replica_count;
 use crate::{Snapshot, StateEvent};
@@ -57,7 +58,10 @@ impl Snapshot {
                     (Predecessor::RemovedService, volume) => volume.is_some() || is_removed,
                     (Predecessor::LastOwner, _) => is_removed && self.is_bound_to(owner, data),
                 };
-                let may_run_on = |node| is_dormant && is_removed || !self.excludes(service, node);
+                let is_awaited = self.predecessors_of(service).iter().any(|it| it == owner);
+                let may_run_on = |node| {
+                    (is_dormant || is_awaited) && is_removed || !self.excludes(service, node)
+                };
                 is_free && self.node_with(data).is_some_and(may_run_on)
             };
             let found = self.inheritable_data(service, &name).find(is_allowed);
@@ -105,7 +109,8 @@ impl Snapshot {
                 .flat_map(|it| &it.services)
                 .any(|id| *id != service.id && self.service(*id).is_some());
             let has_namesake = !is_used && self.volumes_named(&name).nth(1).is_some();
-            if is_own && !mount.read_only && (is_dormant || has_namesake) {
+            let is_successor = !self.predecessors_of(service).is_empty();
+            if is_own && !mount.read_only && (is_dormant || has_namesake || is_successor) {
                 heirs.push((name, mount, Predecessor::LastOwner));
             }
         }
@@ -151,37 +156,44 @@ impl Snapshot {
         bindings.any(|it| it.data.name() == former.data.name() && it.data != former.data)
     }
 
-    /// Docker's CLI may create a renamed service first, and prune its old self in a later deploy.
-    /// If the new one has been waiting for that one's directory, it doesn't start without it.
-    pub(super) fn hand_over_directories(
-        &mut self,
-        removed: &ServiceSpec,
-        events: &mut Vec<StateEvent>,
-    ) {
-        let is_waiting = |service: &&Arc<Service>| {
-            replica_count(service).is_some()
-                && service.reasons.iter().any(|it| it.code == ReasonCode::DataHeld)
-                && self
-                    .tasks_of_service(service.id)
-                    .all(|it| it.status.ran_since == Timestamp::ZERO)
-        };
-        let siblings = removed.stack().into_iter().flat_map(|stack| self.services_of_stack(stack));
-        let waiting = Vec::from_iter(siblings.filter(is_waiting).cloned());
-        let records = Vec::from_iter(self.slot_records_of(&removed.name).cloned());
+    /// Stores which services a new one may replace. See [`Self::awaited_data`].
+    pub(super) fn note_predecessors(&mut self, id: ServiceId, events: &mut Vec<StateEvent>) {
+        let service = self.service(id).filter(|_| self.follows(Gate::SlotData)).cloned();
+        let Some(service) = service.filter(|it| !it.spec.mode.is_job()) else { return };
+        let Some(stack) = service.spec.stack() else { return };
 
-        for (service, left) in
-            waiting.iter().flat_map(|it| records.iter().map(move |left| (it, left)))
-        {
-            let spec = &service.spec;
-            let mut record = self.record_of(service, left.slot);
-            for (path, mount) in spec.followed_directories(&spec.task.container, left.slot) {
-                let target = path::clean(&mount.target);
-                let is_same = |it: &&Binding| it.target == target && it.data.name() == path;
-                if !spec.may_leave(&path) && record.bindings.iter().all(|it| it.target != target) {
-                    record.bindings.extend(left.bindings.iter().find(is_same).cloned());
-                }
-            }
+        let names = service.spec.all_writable_data().into_iter().map(|data| data.name);
+        let others = BTreeSet::from_iter(names.flat_map(|name| self.services_mounting(&name)));
+        let is_predecessor = |other: &&Arc<Service>| {
+            let mut records = self.slot_records_of(&other.spec.name);
+            other.id != id
+                && other.spec.stack() == Some(stack)
+                && records.any(|record| self.unshared_data(&service, record).next().is_some())
+        };
+        let found = others.into_iter().filter_map(|id| self.service(id)).filter(is_predecessor);
+        let predecessors = found.map(|it| it.spec.name.clone()).collect();
+        self.store_slot_data(SlotData { predecessors, ..self.record_of(&service, 1) }, events);
+    }
+
+    /// Once a service has run, its own record says which data it has.
+    pub(super) fn forget_predecessors(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
+        if !self.predecessors_of(service).is_empty() {
+            let record = SlotData { predecessors: Vec::new(), ..self.record_of(service, 1) };
             self.store_slot_data(record, events);
+        }
+    }
+
+    /// Gives a removed service's data to the services that have been waiting for it.
+    pub(super) fn hand_over_data(&mut self, removed: &ServiceSpec, events: &mut Vec<StateEvent>) {
+        let has_data = self.slot_records_of(&removed.name).next().is_some();
+        let stack = removed.stack().filter(|_| has_data);
+        let siblings = stack.into_iter().flat_map(|stack| self.services_of_stack(stack));
+        let is_heir = |service: &&Arc<Service>| {
+            replica_count(service).is_some()
+                && self.predecessors_of(service).contains(&removed.name)
+        };
+        for heir in Vec::from_iter(siblings.filter(is_heir).cloned()) {
+            self.inherit_data(&heir, events);
         }
     }
 }

@@ -139,8 +139,7 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let network = Arc::clone(self.network(id).ok_or_else(|| missing("network", &id))?);
         let name = &network.spec.name;
-        let user = self.services_on_network(id).chain(self.services_returning_to(id)).next();
-        if let Some(service) = user {
+        if let Some(service) = self.services_needing_network(id).next() {
             let service = &service.spec.name;
             let message = match network.spec.ingress {
                 true => format!(

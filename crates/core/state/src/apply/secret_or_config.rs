@@ -185,7 +185,8 @@ impl Snapshot {
         let object = Arc::clone(self.data.get(&id).ok_or_else(|| missing(id))?);
         let name = &object.spec.name;
         self.check_unused_by_csi(id)?;
-        let users = Vec::from_iter(self.services_needing_file(id));
+        let users =
+            Vec::from_iter(self.services().filter(|it| self.needed_files(it).contains(&id)));
         if !users.is_empty() {
             return Err(ApplyError::Invalid(in_use(&object, &users)));
         }

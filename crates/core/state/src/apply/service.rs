@@ -137,6 +137,7 @@ impl Snapshot {
         self.services.insert(service);
         events.push(StateEvent::Service(id));
         self.rebind_slots(id, events);
+        self.note_predecessors(id, events);
         if origin.decided.covers(id) {
             return Ok(());
         }
@@ -321,9 +322,11 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let old = Arc::clone(self.services.get(&id).ok_or_else(|| missing("service", &id))?);
         self.add_revision(id, stamp.index, &old.spec);
+        let previous = old.run.as_ref().filter(|_| self.follows(Gate::PreviousRun));
+        let previous_ended = previous.map(|run| run.ended).unwrap_or_default();
         self.with_service(stamp, id, events, |s| {
             s.revision = stamp.index;
-            s.run = Some(new_run(stamp));
+            s.run = Some(JobRun { previous_ended, ..new_run(stamp) });
         })?;
         self.release_revision((id, old.revision));
         Ok(())

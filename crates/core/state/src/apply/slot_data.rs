@@ -64,10 +64,11 @@ impl Snapshot {
                 stack: spec.stack().unwrap_or_default().to_owned(),
                 image: spec.task.container.image.clone(),
             };
-            let record = SlotData { removed: Some(owner), upgraded: None, ..stored };
+            let predecessors = Vec::new();
+            let record = SlotData { removed: Some(owner), upgraded: None, predecessors, ..stored };
             self.store_slot_data(record, events);
         }
-        self.hand_over_directories(spec, events);
+        self.hand_over_data(spec, events);
     }
 
     /// The tasks whose reports may change a record, each with the data that it has listed so far.
@@ -93,6 +94,7 @@ impl Snapshot {
         for (id, known) in reported {
             let Some(task) = self.task(id).cloned() else { continue };
             let Some(service) = self.service(task.service).cloned() else { continue };
+            self.forget_predecessors(&service, events);
             self.bind_task(&service, &task, &known, events);
 
             // Another replica may have been waiting to be the only one.
@@ -284,8 +286,12 @@ impl Snapshot {
     fn rebound(&self, service: &Service, stored: &SlotData) -> SlotData {
         let spec = &service.spec;
         let container = &spec.task.container;
-        let mut record =
-            SlotData { service: spec.name.clone(), slot: stored.slot, ..<_>::default() };
+        let mut record = SlotData {
+            service: spec.name.clone(),
+            slot: stored.slot,
+            predecessors: stored.predecessors.clone(),
+            ..SlotData::default()
+        };
         let slot = self.number_of_replica(service, stored.slot);
 
         let former = stored.former.iter().filter(|it| !self.was_replaced_since(stored, it));

@@ -6,8 +6,8 @@ use state::{Change, ChangeAuthor, Snapshot};
 use testkit::{apply, fixture, node_id, service_id};
 use types::slot_data::{Binding, Data, DirectoryId, SlotData};
 use types::{
-    Mount, MountKind, ReasonCode, Record, ServiceMode, ServiceReason, ServiceSpec, Slot, TaskState,
-    TaskStatus, Volume, VolumeId,
+    Mount, MountKind, Record, ServiceMode, ServiceSpec, Slot, TaskState, TaskStatus, Volume,
+    VolumeId,
 };
 
 fn edit(view: &mut Snapshot, change: impl FnOnce(&mut ServiceSpec)) {
@@ -233,25 +233,72 @@ fn a_rename_never_returns_to_data_that_was_left() {
     }
 }
 
-#[test]
-fn a_service_that_waits_for_a_directory_gets_it_when_its_holder_is_pruned() {
+/// `db` has its data on `a`, and a deploy that never sends it creates `pg`.
+fn renamed_without_pruning(kind: MountKind, change: fn(&mut ServiceSpec)) -> (Snapshot, Data) {
     let mut view = cluster(&["a"]);
+    let data = match kind {
+        MountKind::Bind => directory("a"),
+        _ => volume_on(&mut view, "data", "a"),
+    };
+    mount_source(&mut view, kind, data.name());
     edit(&mut view, |spec| _ = spec.labels.insert(types::labels::STACK.into(), "shop".into()));
-    report(&mut view, 1, TaskState::Running, directory("a"));
-    let db = view.service_by_name("db").unwrap().clone();
-    create_like(&mut view, &db.spec, "pg", pin_to_b);
-    create_like(&mut view, &db.spec, "other", pin_to_b);
+    bind(&mut view, "db", 1, data.clone());
+    if let Some(volume) = view.volume("data") {
+        let followed = Volume { services: vec![service_id("db")], ..Volume::clone(volume) };
+        apply(&mut view, ChangeAuthor::Dispatch, Change::SetVolume(Box::new(followed)));
+    }
 
-    let service = view.service_by_name("pg").unwrap().id;
-    let decider = "orchestrator".to_owned();
-    let reason = Some(ServiceReason {
-        decider: decider.clone(),
-        code: ReasonCode::DataHeld,
-        message: String::new(),
-        count: 1,
-        since: view.time(),
+    let mut spec = ServiceSpec::clone(&view.service_by_name("db").unwrap().spec);
+    spec.name = "pg".into();
+    change(&mut spec);
+    view.declare_sharing_in_deploy(&mut spec, view.index());
+    let create = Change::CreateService { id: service_id("pg"), spec: spec.into() };
+    apply(&mut view, ChangeAuthor::Api, create);
+    (view, data)
+}
+
+fn wait(view: &Snapshot) -> String {
+    let awaited = view.awaited_data(view.service_by_name("pg").unwrap());
+    awaited.map(|it| it.describe(view)).unwrap_or_default()
+}
+
+#[test]
+fn a_successor_that_could_miss_the_data_waits_and_gets_it_when_its_owner_is_pruned() {
+    for kind in [MountKind::Bind, MountKind::Volume] {
+        for change in [pin_to_b, |spec: &mut ServiceSpec| spec.mode = ServiceMode::Replicated(2)] {
+            let (mut view, data) = renamed_without_pruning(kind, change);
+            assert!(wait(&view).contains("on node a is held by service db"), "{}", wait(&view));
+
+            apply(&mut view, ChangeAuthor::Api, Change::RemoveService(service_id("db")));
+            assert_eq!((bound(&view, "pg", 1), wait(&view)), (Some(data), String::new()));
+        }
+    }
+}
+
+#[test]
+fn a_global_successor_keeps_waiting_if_it_may_not_run_next_to_the_data() {
+    let (mut view, _) = renamed_without_pruning(MountKind::Volume, |spec| {
+        spec.mode = ServiceMode::Global;
+        pin_to_b(spec);
     });
-    apply(&mut view, ChangeAuthor::Orchestrator, Change::SetReason { service, decider, reason });
-    apply(&mut view, ChangeAuthor::Api, Change::RemoveService(db.id));
-    assert_eq!([anchor(&view, "pg"), anchor(&view, "other")], [Some(directory("a")), None]);
+    apply(&mut view, ChangeAuthor::Api, Change::RemoveService(service_id("db")));
+    assert!(wait(&view).ends_with("let it run on a, or add the label shoal.leave-data=data"));
+}
+
+#[test]
+fn a_successor_that_shares_or_leaves_the_data_waits_for_nothing() {
+    let changes: [fn(&mut ServiceSpec); 2] = [
+        |spec| spec.labels.extend([(types::labels::SHARED_DATA.into(), "true".into())]),
+        |spec| spec.labels.extend([(types::labels::LEAVE_DATA.into(), "data".into())]),
+    ];
+    for change in changes {
+        let (mut view, _) = renamed_without_pruning(MountKind::Volume, pin_to_b);
+        let old = view.service_by_name("pg").unwrap().clone();
+        let mut spec = ServiceSpec::clone(&old.spec);
+        change(&mut spec);
+        let update =
+            Change::UpdateService { id: old.id, expect: old.meta.spec_version, spec: spec.into() };
+        apply(&mut view, ChangeAuthor::Api, update);
+        assert_eq!(wait(&view), "");
+    }
 }

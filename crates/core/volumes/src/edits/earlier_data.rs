@@ -112,21 +112,13 @@ pub(super) fn runs_program_of(before: &Snapshot, new: &Service, had: &Had) -> bo
 pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> bool {
     match data {
         _ if service.spec.mode.is_global() => {
-            is_for_a_slot(service, data)
+            data.is_for_a_slot_of(&service.spec)
                 || after.node_with(data).is_some_and(|node| after.excludes(service, node))
         }
         Data::ImageVolume { node, .. } => may_run_elsewhere(after, service, *node),
         Data::Volume { .. } => gets_namesake(after, service, data),
         Data::Directory { .. } => false,
     }
-}
-
-/// `true` if the service's mounts have the data only for one slot number, as in
-/// `data-{{.Task.Slot}}`. A global service's task has its node's ID there.
-pub(super) fn is_for_a_slot(service: &Service, data: &Data) -> bool {
-    let spec = &service.spec;
-    let is_for_any = |mount: &Mount| data.is_source_of(mount, &spec.name, u32::MAX);
-    !matches!(data, Data::ImageVolume { .. }) && !spec.task.container.mounts.iter().any(is_for_any)
 }
 
 /// `true` if the service gets another node's volume with that name, such as one that a second

@@ -15,9 +15,7 @@ use types::{
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
-use super::earlier_data::{
-    Had, data_of, earlier_data, is_for_a_slot, misses_data, runs_program_of,
-};
+use super::earlier_data::{Had, data_of, earlier_data, misses_data, runs_program_of};
 use crate::VolumeInput;
 
 /// The view of `after` has the edit, and the records that it leads to.
@@ -309,7 +307,7 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
         Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
         _ if is_mounted
             && new.service.spec.mode.is_global()
-            && is_for_a_slot(new.service, data) =>
+            && data.is_for_a_slot_of(&new.service.spec) =>
         {
             "use the replicated mode, because a global service has no slot numbers".to_owned()
         }

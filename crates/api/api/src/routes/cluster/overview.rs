@@ -3,8 +3,10 @@
 //! It contains no specs or secret content, and its size doesn't grow with the number of tasks.
 //! Times are in milliseconds.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use access::{FileUser, FileUsers};
 use base::Millis;
 use docker_api::object::{
     Overview, OverviewCaller, OverviewCondition, OverviewFile, OverviewNetwork, OverviewNode,
@@ -15,8 +17,8 @@ use manager::ClusterRequest;
 use manager::api::{completed, find, sole_volumes};
 use state::{Census, TaskClass};
 use types::{
-    Fault, MountKind, Network, Node, SecretOrConfig, Service, ServiceMode, ServiceReason, Task,
-    TaskState,
+    Caller, Fault, MountKind, Network, Node, SecretOrConfig, Service, ServiceMode, ServiceReason,
+    Task, TaskState,
 };
 
 use crate::token_access::{check_stack, check_task, is_visible, is_visible_or_shared};
@@ -35,6 +37,7 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
     let networks = view.networks().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
     let files =
         view.secrets_and_configs().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
+    let users = FileUsers::find(view);
     let census = Census::new(view);
     let services = view.services().filter(|it| is_visible(caller, &it.spec.labels));
     let services = Vec::from_iter(services);
@@ -54,7 +57,7 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
         stacks,
         nodes: nodes.collect(),
         networks: networks.map(|item| network(&cluster, item)).collect(),
-        files: files.map(|item| secret_or_config(item)).collect(),
+        files: files.map(|item| secret_or_config(caller, item, users.of(item.id))).collect(),
     }))
 }
 
@@ -191,7 +194,7 @@ fn node(cluster: &ClusterRequest, node: &Node) -> OverviewNode {
 }
 
 fn network(cluster: &ClusterRequest, network: &Network) -> OverviewNetwork {
-    let services = cluster.view.services_on_network(network.id);
+    let services = cluster.view.services_needing_network(network.id);
     let services = services.filter(|it| is_visible(&cluster.caller, &it.spec.labels));
     OverviewNetwork {
         id: network.id.to_string(),
@@ -204,8 +207,24 @@ fn network(cluster: &ClusterRequest, network: &Network) -> OverviewNetwork {
     }
 }
 
-fn secret_or_config(file: &SecretOrConfig) -> OverviewFile {
+fn secret_or_config(
+    caller: &Caller,
+    file: &SecretOrConfig,
+    users: &[FileUser<'_>],
+) -> OverviewFile {
+    let mut services = BTreeSet::new();
+    let mut other_users = BTreeSet::new();
+    for user in users {
+        match user.service().filter(|service| is_visible(caller, &service.spec.labels)) {
+            Some(service) => services.insert(service.spec.name.clone()),
+            None if caller.role.stacks.is_none() => other_users.insert(user.to_string()),
+            None => other_users.insert("something outside your services".to_owned()),
+        };
+    }
+
     OverviewFile {
+        services,
+        other_users,
         id: file.id.to_string(),
         name: file.spec.name.clone(),
         kind: file.kind.name().to_owned(),

@@ -179,7 +179,7 @@ pub(super) async fn run(
 }
 
 async fn deploy(cluster: ClusterRequest, release: Release) -> Result<(), Fault> {
-    cluster.api.conclude_deploy(STACK).await?;
+    cluster.api.conclude_deploy(STACK).await;
     let cluster = cluster.continued_on(cluster.api.snapshot());
     if cluster.posted_deploy(STACK)? == PostedDeploy::Committed {
         return Ok(());

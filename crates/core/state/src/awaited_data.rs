@@ -1,0 +1,135 @@
+//! Holds back a stack's new service that would start without the data of the one it may replace.
+//!
+//! Docker's CLI sends services one by one, so no check sees that `db` has left the files when `pg`
+//! arrives with the same volume. If `pg` has two replicas, it gets no task until `db` is removed and
+//! its first slot has the volume, or until the deploy sends `db` too, which shares it.
+
+use types::labels::{LEAVE_DATA, SHARED_DATA};
+use types::slot_data::{Data, SlotData};
+use types::{Mount, NodeId, Service, ServiceMode};
+
+use crate::Snapshot;
+use crate::slot_data::replica_count;
+
+/// A predecessor's data, which a new service would miss if it started now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AwaitedData<'a> {
+    owner: &'a str,
+    data: &'a Data,
+    node: NodeId,
+    obstacle: Obstacle,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Obstacle {
+    OwnerExists,
+    NodeExcluded,
+    NoSlotNumbers,
+}
+
+impl AwaitedData<'_> {
+    /// Says where the data is, and how to end the wait.
+    #[must_use]
+    pub fn describe(&self, view: &Snapshot) -> String {
+        let Self { owner, data, .. } = *self;
+        let node = view.node_name(self.node);
+        let way = match self.obstacle {
+            Obstacle::OwnerExists => {
+                return format!(
+                    "{data} on node {node} is held by service {owner}: remove that service, or \
+                     share the data with the label {SHARED_DATA}=true"
+                );
+            }
+            Obstacle::NodeExcluded => format!("let it run on {node}"),
+            Obstacle::NoSlotNumbers => "use the replicated mode".to_owned(),
+        };
+        format!(
+            "it would start without the data of {owner} in {data} on node {node}: {way}, or add \
+             the label {LEAVE_DATA}={}",
+            data.name()
+        )
+    }
+}
+
+impl Snapshot {
+    /// While this is `Some`, the service gets no task and follows no volume.
+    #[must_use]
+    pub fn awaited_data(&self, service: &Service) -> Option<AwaitedData<'_>> {
+        let predecessors = self.predecessors_of(service);
+        if predecessors.is_empty() || self.tasks_of_service(service.id).next().is_some() {
+            return None;
+        }
+
+        let mut records = predecessors.iter().flat_map(|name| self.slot_records_of(name));
+        records.find_map(|record| {
+            self.unshared_data(service, record).find_map(|data| {
+                let node = self.node_with(data)?;
+                let obstacle = self.obstacle(service, record, data, node)?;
+                Some(AwaitedData { owner: &record.service, data, node, obstacle })
+            })
+        })
+    }
+
+    pub(crate) fn predecessors_of(&self, service: &Service) -> &[String] {
+        let has_mounts = !service.spec.task.container.mounts.is_empty();
+        let record = has_mounts.then(|| self.slot_data(&service.spec.name, 1)).flatten();
+        record.map_or(&[], |record| &record.predecessors)
+    }
+
+    /// The data in another service's record that this service writes to, and neither shares nor
+    /// may leave.
+    pub(crate) fn unshared_data<'a>(
+        &self,
+        service: &Service,
+        record: &'a SlotData,
+    ) -> impl Iterator<Item = &'a Data> {
+        let spec = &service.spec;
+        let owner = self.service_by_name(&record.service);
+        let is_shared = move |mount: &Mount| {
+            owner.is_some_and(|owner| {
+                let mut names = spec.data_names(mount).into_iter();
+                names.any(|name| self.is_sharing_declared(service.id, owner.id, &name))
+            })
+        };
+
+        record.bindings.iter().map(|binding| &binding.data).filter(move |data| {
+            let is_wanted = |mount: &Mount| {
+                data.is_source_of(mount, &spec.name, record.slot)
+                    && mount.may_be_writable_data()
+                    && spec.follows(mount)
+                    && !is_shared(mount)
+            };
+            !spec.may_leave(data.name()) && spec.task.container.mounts.iter().any(is_wanted)
+        })
+    }
+
+    /// `None` if a task of the service goes to the data, where it waits for any other writer.
+    fn obstacle(
+        &self,
+        service: &Service,
+        record: &SlotData,
+        data: &Data,
+        node: NodeId,
+    ) -> Option<Obstacle> {
+        let spec = &service.spec;
+        let is_global = spec.mode == ServiceMode::Global;
+        let replicas = replica_count(service).unwrap_or_default().max(1);
+        let own = self.slot_data(&spec.name, record.slot).filter(|_| !is_global);
+        if u64::from(record.slot) > replicas
+            || own.is_some_and(|own| own.bindings.iter().any(|it| it.data == *data))
+        {
+            return None;
+        }
+
+        let is_excluded = self.excludes(service, node);
+        let is_for_a_slot = data.is_for_a_slot_of(spec);
+        if self.service_by_name(&record.service).is_some() {
+            let may_run_anywhere = is_global || replicas > 1 && !is_for_a_slot;
+            (is_excluded || may_run_anywhere).then_some(Obstacle::OwnerExists)
+        } else if is_global && is_for_a_slot {
+            Some(Obstacle::NoSlotNumbers)
+        } else {
+            is_excluded.then_some(Obstacle::NodeExcluded)
+        }
+    }
+}
