@@ -6,20 +6,27 @@
 mod stepwise;
 pub(crate) mod trial;
 
+use std::collections::BTreeSet;
+
 use docker_api::object::{AcceptedDeploy, DeployReport, DeployRequest};
 use docker_api::{ApiRequest, ApiResult, percent_encode};
 use http::Method;
 use manager::ClusterRequest;
 use manager::api::{NewDeploy, PostedDeploy};
+use serde_json::Value;
 use state::Snapshot;
+use types::SecretOrConfigKind::{Config, Secret};
 use types::csi::CsiVolumeRequest;
 use types::limits::DEPLOY_PLAN_BYTES_MAX;
-use types::{ErrorCode, Fault, Feature, SecretOrConfigKind};
+use types::{ErrorCode, Fault, Feature};
 
 use self::trial::as_refusal;
 use crate::routes::cluster::{csi_volumes, stacks};
 use crate::routes::node::run_to_completion;
 use crate::server::ApiServer;
+
+/// In Base64. The rest of a Raft entry is for the services and the stack's files.
+const INLINE_CONTENT_BYTES_MAX: usize = 2 << 20;
 
 /// Runs on the manager that has received the plan.
 pub(crate) async fn receive(server: ApiServer, mut request: ApiRequest) -> ApiResult {
@@ -54,10 +61,11 @@ async fn commit(
 
     let mut warnings = Vec::new();
     if latest(&cluster).posted_deploy(&stack)? == PostedDeploy::New {
-        if plan.steps.resources.iter().any(|(kind, _)| kind == "volumes") {
+        let early = early_files(&cluster.view, &plan)?;
+        if !early.is_empty() || plan.steps.resources.iter().any(|(kind, _)| kind == "volumes") {
             try_plan(&latest(&cluster), &stack, &plan).await?;
-            warnings = create_volumes(&cluster, &plan).await.map_err(as_refusal)?;
-            // That has changed the stack's version, if it has created a secret.
+            warnings = create_early(&cluster, &mut plan, &early).await.map_err(as_refusal)?;
+            // That has changed the stack's version, if it has created a secret or config.
             plan.record.if_version = None;
         }
 
@@ -92,26 +100,46 @@ async fn try_plan(
     Ok((trial, found))
 }
 
-/// Only its driver can say whether a cluster volume can be created, so that comes before the
-/// commit, together with the new secrets that the driver needs. No service uses either of them yet.
-async fn create_volumes(
-    cluster: &ClusterRequest,
-    plan: &DeployRequest,
-) -> Result<Vec<String>, Fault> {
-    let resources = |wanted| plan.steps.resources.iter().filter(move |(kind, _)| kind == wanted);
-    let mut warnings = Vec::new();
-    for (_, body) in resources("volumes") {
+/// The positions of the new secrets and configs that have to be stored before the commit: those
+/// that a cluster volume's driver needs, or all if they would make the entry too large. No task
+/// mounts them yet, and a repeat of the deploy finds them unchanged.
+fn early_files(view: &Snapshot, plan: &DeployRequest) -> Result<Vec<usize>, Fault> {
+    let resources = &plan.steps.resources;
+    let mut of_drivers = BTreeSet::new();
+    for (_, body) in resources.iter().filter(|(kind, _)| kind == "volumes") {
         let volume: CsiVolumeRequest = docker_api::decode_value(body.clone())?;
-        for (kind, secret) in resources("secrets") {
-            let cluster = latest(cluster);
-            let name = secret["Name"].as_str().unwrap_or_default();
-            if volume.spec.secrets.iter().any(|it| it.secret == name)
-                && cluster.view.secret_or_config_by_name(SecretOrConfigKind::Secret, name).is_none()
-            {
-                trial::store_resource(&cluster, kind, secret.clone()).await?;
-            }
-        }
+        of_drivers.extend(volume.spec.secrets.into_iter().map(|it| it.secret));
+    }
+    let contents = resources.iter().filter_map(|(_, body)| body["Data"].as_str());
+    let is_large = contents.map(str::len).sum::<usize>() > INLINE_CONTENT_BYTES_MAX;
 
+    let is_early = |(kind, body): &(String, Value)| {
+        let name = body["Name"].as_str().unwrap_or_default();
+        let is_new = |kind| view.secret_or_config_by_name(kind, name).is_none();
+        match kind.as_str() {
+            "secrets" => (is_large || of_drivers.contains(name)) && is_new(Secret),
+            "configs" => is_large && is_new(Config),
+            _ => false,
+        }
+    };
+    Ok((0..resources.len()).filter(|at| is_early(&resources[*at])).collect())
+}
+
+/// Takes the early files out of the plan, and stores them. Then creates the cluster volumes,
+/// because only a driver can say whether that is possible.
+async fn create_early(
+    cluster: &ClusterRequest,
+    plan: &mut DeployRequest,
+    files: &[usize],
+) -> Result<Vec<String>, Fault> {
+    let mut warnings = Vec::new();
+    for at in files.iter().rev() {
+        let (kind, body) = plan.steps.resources.remove(*at);
+        warnings.extend(trial::store_resource(&latest(cluster), &kind, body).await?);
+    }
+
+    for (_, body) in plan.steps.resources.iter().filter(|(kind, _)| kind == "volumes") {
+        let volume: CsiVolumeRequest = docker_api::decode_value(body.clone())?;
         let name = volume.name.clone();
         let created = csi_volumes::store(&latest(cluster), volume).await;
         let (_, texts) = created.map_err(|fault| fault.in_object("volumes", &name))?;

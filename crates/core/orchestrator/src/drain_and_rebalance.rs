@@ -159,10 +159,7 @@ pub(crate) fn decide_rebalance(decision: &mut ServiceDecision<'_>, kept: &KeptSl
         left -= 1;
     }
     // Even by now, or by something else that happened.
-    if moves_needed(crowds.values().map(Vec::len)) == 0
-        && kept.iter().all(|slot| slot.is_running())
-        && !may_get_more_nodes(decision)
-    {
+    if moves_needed(crowds.values().map(Vec::len)) == 0 && is_spread_final(decision, kept) {
         left = 0;
     }
     if left != moves {
@@ -184,14 +181,22 @@ fn awaits_drained_nodes(decision: &ServiceDecision<'_>, kept: &KeptSlots<'_>) ->
         && allowed().filter(|node| node.is_drained()).nth(1).is_some()
 }
 
-/// `true` if a node has just been activated during the rebalance, and another is still drained.
-fn may_get_more_nodes(decision: &mut ServiceDecision<'_>) -> bool {
+/// If nodes have arrived during the rebalance, it waits a moment for those that are still missing.
+/// Otherwise it waits until all tasks run.
+fn is_spread_final(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> bool {
     let began = decision.service.rebalance.map_or(decision.now, |balance| balance.since);
     let ServiceDecision { view, revision, .. } = *decision;
     let allowed = || view.nodes().filter(|node| revision.allows(node));
-    let activated = allowed().filter(|it| it.is_schedulable()).map(|it| it.available_since).max();
-    allowed().any(|node| node.is_drained())
-        && activated.is_some_and(|at| at > began && !decision.has_come(at + NODE_SETTLE_TIME))
+    let arrivals = allowed().filter(|node| node.is_schedulable()).map(|node| usable_since(node));
+    let Some(last) = arrivals.max().filter(|at| *at > began) else {
+        return kept.iter().all(|slot| slot.is_running());
+    };
+    allowed().all(|node| node.is_schedulable()) && kept.iter().all(|slot| slot.is_running())
+        || decision.has_come(last + NODE_SETTLE_TIME)
+}
+
+fn usable_since(node: &Node) -> Timestamp {
+    node.status.since.max(node.available_since)
 }
 
 /// `true` if an eligible node has joined since the last rebalance.
@@ -201,7 +206,7 @@ fn has_joined(decision: &mut ServiceDecision<'_>) -> bool {
     let mut joined = false;
     let mut settles = None;
     for node in decision.view.nodes().filter(|node| is_eligible(decision.revision, node)) {
-        let since = node.status.since.max(node.available_since);
+        let since = usable_since(node);
         if since <= last {
             continue;
         }

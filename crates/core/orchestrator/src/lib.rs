@@ -72,7 +72,8 @@ impl Decider for Orchestrator {
     }
 
     fn mark(view: &Snapshot, event: &StateEvent, dirty: &mut BTreeSet<ServiceId>) {
-        if matches!(event, StateEvent::Service(_) | StateEvent::Task { .. } | StateEvent::Node(_)) {
+        use StateEvent::{Node, Service, Task, Volume};
+        if matches!(event, Service(_) | Task { .. } | Node(_) | Volume(_)) {
             dirty.extend(view.services_in(ServiceClass::AwaitsOtherTask).map(|it| it.id));
         }
 

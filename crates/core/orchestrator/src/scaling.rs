@@ -162,7 +162,11 @@ fn decide_global<'a>(
             kept.push(slot);
             continue;
         }
-        if outlasts_drain(decision, id) {
+        let running = slot.current().filter(|task| task.status.state == TaskState::Running);
+        if let Some(last) = running.filter(|_| outlasts_drain(decision, id)) {
+            for task in slot.tasks.iter().filter(|task| task.id != last.id) {
+                decision.desire(task, TaskState::Shutdown);
+            }
             continue;
         }
         let to =

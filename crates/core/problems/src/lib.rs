@@ -230,24 +230,36 @@ pub struct Problem {
     /// The problems of other objects that this one stands for. They are only listed where it isn't:
     /// in the metrics of those objects, and for callers who can see nothing but them.
     pub effects: Vec<Problem>,
+    pub urgency: Urgency,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    Alert,
+    /// It is part of a normal start. It is listed and keeps an alert open, but opens none.
+    Expected,
 }
 
 impl Problem {
     /// Returns a problem that is its own cause.
     fn new(kind: ProblemKind, subject: Subject, message: String, hint: String) -> Self {
         let cause = format!("{}/{}/{}", subject.kind, subject.id, kind.name());
-        Self { kind, subject, message, hint, own_cause: cause.clone(), cause, effects: Vec::new() }
+        Self {
+            kind,
+            subject,
+            message,
+            hint,
+            own_cause: cause.clone(),
+            cause,
+            effects: Vec::new(),
+            urgency: Urgency::Alert,
+        }
     }
 
     /// `true` for a node that has no session, but isn't down yet. Every daemon restart causes that.
     #[must_use]
     pub fn is_disconnection(&self) -> bool {
         self.kind == ProblemKind::NodeDown && self.own_cause.ends_with(nodes::SESSION_TOPIC)
-    }
-
-    /// `true` if the problem is a normal step, which becomes another problem if it lasts.
-    fn is_passing(&self) -> bool {
-        self.is_disconnection() || self.own_cause.ends_with(services::FIRST_START)
     }
 
     /// `true` for a weakness in how a volume is set up. It may only come to light with an upgrade,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base::{IdGenerator, Millis, Timestamp};
 use types::{Alert, AlertFormat, AlertMessage, AlertProblem, limits};
 
-use crate::{Problem, ProblemKind};
+use crate::{Problem, ProblemKind, Urgency};
 
 /// How long a problem must be gone before the all-clear, unless the target's delay is shorter.
 const CLEAR_DELAY: Millis = Millis::from_secs(10);
@@ -53,7 +53,7 @@ impl ProblemTimeline {
         self.leads_since = is_leader.then(|| self.leads_since.unwrap_or(monotonic));
         let mut before = std::mem::take(&mut self.sightings);
         // The alert comes when the node is down, and can then list everything that it took with it.
-        for problem in problems.into_iter().filter(|it| !it.is_passing()) {
+        for problem in problems.into_iter().filter(|it| !it.is_disconnection()) {
             let sighting = self.sightings.entry(problem.own_cause.clone()).or_insert_with(|| {
                 let known = before.remove(&problem.own_cause).filter(|it| it.gone_since.is_none());
                 let (first_seen, since) =
@@ -122,6 +122,7 @@ impl ProblemTimeline {
     fn is_due(&self, group: &Group<'_>, alert: &Alert) -> bool {
         let delay = alert.target.period;
         group.iter().any(|(problem, sighting)| match problem.kind {
+            _ if problem.urgency == Urgency::Expected => false,
             ProblemKind::QuorumAtRisk | ProblemKind::ReplacementDelayed => {
                 self.has_lasted(sighting.first_seen, delay.max(DOWN_WAIT))
             }

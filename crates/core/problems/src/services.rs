@@ -8,7 +8,7 @@ use rollout::{SlotOutcome, SlotRules, SlotView};
 use state::{Census, Snapshot, TaskEnd, TaskPhase, task_counts};
 use types::{NodeId, ReasonCode, RestartCondition, Service, SlotKey, Task, TaskState};
 
-use crate::{LiveFacts, Problem, ProblemKind, Subject};
+use crate::{LiveFacts, Problem, ProblemKind, Subject, Urgency};
 
 /// A rolling update always lacks the tasks that it is replacing. Each gets this long to start.
 const REPLACEMENT_ALLOWANCE: Millis = Millis::from_secs(60);
@@ -17,7 +17,6 @@ pub(crate) const ROLLBACK_NOTICE: Millis = Millis::from_secs(86_400);
 /// The problems that mean that the service has too few tasks. They are one alert.
 pub(crate) const AVAILABILITY: &str = "availability";
 
-pub(crate) const FIRST_START: &str = "first-start";
 const FIRST_START_ALLOWANCE: Millis = Millis::from_secs(300);
 
 /// A replacement often has to wait a moment for its predecessor's place.
@@ -149,13 +148,13 @@ impl ServiceCheck<'_> {
             format!("service {} has {running} of {desired} tasks running{reason}", self.name);
         let problem = self.problem(ProblemKind::BelowReplicas, message, self.explain());
         let node = self.node_to_blame();
-        let topic =
-            if node.is_none() && self.is_first_start() { FIRST_START } else { AVAILABILITY };
-        Some(problem.about(topic).caused_by(node))
+        let is_expected = node.is_none() && self.is_first_start();
+        let urgency = if is_expected { Urgency::Expected } else { Urgency::Alert };
+        Some(Problem { urgency, ..problem.about(AVAILABILITY).caused_by(node) })
     }
 
     /// `true` while a new service pulls its image, awaits its dependencies or becomes healthy, and
-    /// nothing has gone wrong. It is listed, but sends no alert.
+    /// nothing has gone wrong.
     fn is_first_start(&self) -> bool {
         let Self { view, service, now, .. } = *self;
         let is_sound = |task: &Arc<Task>| {

@@ -31,23 +31,31 @@ impl AwaitedData<'_> {
     /// Says where the data is, and how to end the wait.
     #[must_use]
     pub fn describe(&self, view: &Snapshot) -> String {
+        format!("{}: {}", self.cause(view), self.way_forward(view))
+    }
+
+    #[must_use]
+    pub fn cause(&self, view: &Snapshot) -> String {
         let Self { owner, data, .. } = *self;
         let node = view.node_name(self.node);
-        let way = match self.obstacle {
+        match self.obstacle {
+            Obstacle::OwnerExists => format!("{data} on node {node} is held by service {owner}"),
+            _ => format!("it would start without the data of {owner} in {data} on node {node}"),
+        }
+    }
+
+    #[must_use]
+    pub fn way_forward(&self, view: &Snapshot) -> String {
+        let leave = format!("add the label {LEAVE_DATA}={}", self.data.name());
+        match self.obstacle {
             Obstacle::OwnerExists => {
-                return format!(
-                    "{data} on node {node} is held by service {owner}: remove that service, or \
-                     share the data with the label {SHARED_DATA}=true"
-                );
+                format!("remove that service, or share the data with the label {SHARED_DATA}=true")
             }
-            Obstacle::NodeExcluded => format!("let it run on {node}"),
-            Obstacle::NoSlotNumbers => "use the replicated mode".to_owned(),
-        };
-        format!(
-            "it would start without the data of {owner} in {data} on node {node}: {way}, or add \
-             the label {LEAVE_DATA}={}",
-            data.name()
-        )
+            Obstacle::NodeExcluded => {
+                format!("let it run on {}, or {leave}", view.node_name(self.node))
+            }
+            Obstacle::NoSlotNumbers => format!("use the replicated mode, or {leave}"),
+        }
     }
 }
 
@@ -92,7 +100,10 @@ impl Snapshot {
             })
         };
 
-        record.bindings.iter().map(|binding| &binding.data).filter(move |data| {
+        // Data that the owner has left is still there, unless it has other data with that name.
+        let is_current = |name: &str| record.bindings.iter().any(|it| it.data.name() == name);
+        let former = record.former.iter().filter(move |it| !is_current(it.data.name()));
+        record.bindings.iter().chain(former).map(|binding| &binding.data).filter(move |data| {
             let is_wanted = |mount: &Mount| {
                 data.is_source_of(mount, &spec.name, record.slot)
                     && mount.may_be_writable_data()
@@ -123,7 +134,8 @@ impl Snapshot {
 
         let is_excluded = self.excludes(service, node);
         let is_for_a_slot = data.is_for_a_slot_of(spec);
-        if self.service_by_name(&record.service).is_some() {
+        let is_bound = record.bindings.iter().any(|binding| binding.data == *data);
+        if is_bound && self.service_by_name(&record.service).is_some() {
             let may_run_anywhere = is_global || replicas > 1 && !is_for_a_slot;
             (is_excluded || may_run_anywhere).then_some(Obstacle::OwnerExists)
         } else if is_global && is_for_a_slot {

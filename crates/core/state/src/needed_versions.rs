@@ -38,8 +38,8 @@ impl Snapshot {
         let is_attached =
             move |task: &TaskSpec| task.networks.iter().any(|it| it.network() == Some(id));
         let returning = self.services_in(ServiceClass::Updating).filter(move |service| {
-            self.ways_back(service).iter().any(|version| is_attached(&version.spec.task))
-                && self.services_on_network(id).all(|it| it.id != service.id)
+            !is_attached(&service.spec.task)
+                && self.ways_back(service).iter().any(|version| is_attached(&version.spec.task))
         });
         self.services_on_network(id).chain(returning)
     }

@@ -5,7 +5,6 @@
 //! limit   2                                 task history limit
 //! level   4                                 the cluster's format level
 //! node    a ready drain=60s cpu=2 mem=1GiB label.zone=x arch=arm64 role=manager since=90s
-//! node    d ready activated=10s             when its availability last changed
 //! node    b ready full                      its disk is full
 //! node    c ready too-old                   its release is older than the previous one
 //! service web replicas=3 constraint=node.labels.zone==x reserve.cpu=0.5 restart=on-failure …
@@ -425,7 +424,6 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
         certificate_expires: Timestamp::ZERO,
         available_since: pairs
             .get("drain")
-            .or(pairs.get("activated"))
             .map_or(Some(Timestamp::ZERO), |v| Some(now - seconds(v)?))?,
     })
 }

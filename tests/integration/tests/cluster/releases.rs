@@ -237,3 +237,23 @@ fn a_pre_deploy_command_that_no_node_takes_ends_the_wait() {
     let update = host.attempt(&format!("service update -q {edit} web")).unwrap();
     assert_refused(update, &["node.labels.zone"]);
 }
+
+#[test]
+fn a_stack_gains_more_new_configs_than_one_entry_can_hold() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    deploy(&lab, &json!({ "web": { "image": IMAGE, "deploy": idle() } })).ok().unwrap();
+
+    fs::write(lab.folder().join("big"), "x".repeat(490_000)).unwrap();
+    let names = Vec::from_iter((0..7).map(|number| format!("big{number}")));
+    let configs = Json::from_iter(names.iter().map(|name| (name, json!({ "file": "big" }))));
+    let web = json!({ "image": IMAGE, "configs": names, "deploy": idle() });
+    let file = lab.folder().join("shop.yaml");
+    fs::write(&file, json!({ "services": { "web": web }, "configs": configs }).to_string())
+        .unwrap();
+    host.run(&format!("stack deploy -q --resolve-image never -c {} shop", file.display())).unwrap();
+    assert!(spec(host, "shop_web").contains("shop_big6"));
+
+    host.run("stack rollback -q shop").unwrap();
+    assert!(!spec(host, "shop_web").contains("shop_big"));
+}

@@ -68,23 +68,8 @@ impl ClusterRequest {
         record.version = self.view.stack(stack).map_or(0, |stored| stored.version);
         complete(&mut record);
         // The record comes first, so that it keeps the versions of the services that are removed.
-        let record = Change::set_stack(record);
-        let entry = |writes: &[Vec<Change>]| {
-            let all = [vec![record.clone()], writes.concat(), vec![run.clone()]].concat();
-            (entry_bytes(&all) <= ENTRY_BYTES_MAX).then_some(all)
-        };
-        if let Some(all) = entry(&writes) {
-            return self.write_checked(all).await;
-        }
-
-        // New secrets and configs affect nothing until a service mounts them.
-        let is_new_file = |it: &Change| matches!(it, Change::CreateSecretOrConfig { .. });
-        let (files, rest): (Vec<_>, Vec<_>) =
-            writes.iter().cloned().partition(|changes| changes.iter().all(is_new_file));
-        if let Some(all) = entry(&rest) {
-            for changes in files {
-                self.write_checked(changes).await.map_err(incomplete)?;
-            }
+        let all = [vec![Change::set_stack(record)], writes.concat(), vec![run.clone()]].concat();
+        if entry_bytes(&all) <= ENTRY_BYTES_MAX {
             return self.write_checked(all).await;
         }
 

@@ -207,7 +207,7 @@ fn replicas_that_wait_for_drained_nodes_spread_over_those_that_return_together()
     );
 
     let first_is_back = "now 12:00:00
-         node a ready activated=AGE
+         node a ready since=AGE
          node b ready drain
          service web replicas=2
          balance web moves=2 since=11:50:00

@@ -17,7 +17,14 @@ impl<'a> Examiner<'a> {
 
     /// Finds a writer that the service's task waits for, and that only the user can remove.
     pub(super) fn held_data(&self) -> Option<Symptom> {
-        let (message, advice) = match rollout::held_data(self.view, self.service) {
+        let held = rollout::held_data(self.view, self.service);
+        if let Some(awaited) = held.and_then(|_| self.view.awaited_data(self.service)) {
+            let cause =
+                format!("{} cannot start a task: {}", self.subject(), awaited.cause(self.view));
+            return Some(Symptom::new(cause, Remedy::advice(&awaited.way_forward(self.view))));
+        }
+
+        let (message, advice) = match held {
             // A writer that isn't a service is removed in its own way, which the reason names.
             Some(held) => match held.message.rsplit_once(": run ") {
                 Some((message, command)) => (message, format!("run {command}")),

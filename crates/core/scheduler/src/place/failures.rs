@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
 use state::Snapshot;
-use types::{NodeId, Service, Task, TaskState};
+use types::{NodeId, Service, Task, TaskState, UpdateState};
 
 use crate::TaskGroup;
 
@@ -25,7 +25,10 @@ pub(super) fn failed_nodes(view: &Snapshot, group: &TaskGroup<'_>) -> BTreeSet<N
 fn unfit_nodes(view: &Snapshot, service: &Service) -> Vec<NodeId> {
     let mut last = BTreeMap::<NodeId, &Task>::new();
     let mut working = BTreeSet::new();
-    for task in view.tasks_of_service(service.id).take_while(|_| service.has_unfinished_update()) {
+    // A rollback follows a version that fails anywhere.
+    let state = service.update.as_ref().map(|update| update.state);
+    let is_updating = state == Some(UpdateState::Updating);
+    for task in view.tasks_of_service(service.id).take_while(|_| is_updating) {
         let Some(node) = task.node else { continue };
         let has_run = task.status.ran_since > Timestamp::ZERO;
         if has_ended_badly(task) || has_run {

@@ -168,14 +168,17 @@ impl Snapshot {
             let mut records = self.slot_records_of(&other.spec.name);
             other.id != id
                 && other.spec.stack() == Some(stack)
-                && records.any(|record| self.unshared_data(&service, record).next().is_some())
+                && records.any(|record| {
+                    let mut unshared = self.unshared_data(&service, record);
+                    unshared.any(|data| self.is_bound_to(&record.service, data))
+                })
         };
         let found = others.into_iter().filter_map(|id| self.service(id)).filter(is_predecessor);
         let predecessors = found.map(|it| it.spec.name.clone()).collect();
         self.store_slot_data(SlotData { predecessors, ..self.record_of(&service, 1) }, events);
     }
 
-    /// Once a service has run, its own record says which data it has.
+    /// Once a node has reported a task of the service, its own record says which data it has.
     pub(super) fn forget_predecessors(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
         if !self.predecessors_of(service).is_empty() {
             let record = SlotData { predecessors: Vec::new(), ..self.record_of(service, 1) };
