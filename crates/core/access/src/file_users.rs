@@ -26,6 +26,8 @@ pub enum FileUser<'a> {
     ClusterVolume(&'a str),
     /// The stack needs it for its repository, its registry logins or its encrypted files.
     GitFollow(&'a str),
+    /// This stack's deploy is running, and its failure would bring the file back.
+    Deploy(&'a str),
     /// An option of the cluster's proxy.
     ProxyOption(&'static str),
 }
@@ -56,6 +58,7 @@ impl<'a> FileUser<'a> {
             Self::GitFollow(stack) => {
                 format!("follow with another secret, or run `shoal stack unfollow {stack}`")
             }
+            Self::Deploy(_) => "try again once that deploy has finished".to_owned(),
             Self::ProxyOption(_) => "change that setting first".to_owned(),
         })
     }
@@ -71,6 +74,7 @@ impl fmt::Display for FileUser<'_> {
             Self::ClusterBackups => f.write_str("the cluster's backups"),
             Self::ClusterVolume(name) => write!(f, "cluster volume {name}"),
             Self::GitFollow(stack) => write!(f, "stack {stack}, which follows Git"),
+            Self::Deploy(stack) => write!(f, "the deploy of stack {stack}, which may roll back"),
             Self::ProxyOption(option) => write!(f, "the cluster's {option}"),
         }
     }
@@ -91,6 +95,11 @@ impl<'a> FileUsers<'a> {
             let ways_back = view.ways_back(service);
             for spec in [&service.spec].into_iter().chain(ways_back.iter().map(|it| &it.spec)) {
                 users.add_labels(view, service, spec);
+            }
+        }
+        for (stack, version) in view.ways_back_of_deploys() {
+            for file in version.spec.task.container.files() {
+                users.0.entry(file.id).or_insert_with(|| vec![FileUser::Deploy(stack)]);
             }
         }
         users.add_volumes(view);

@@ -14,8 +14,8 @@ use state::{Change, Snapshot, with_present_peers};
 use types::stack::{DeployEntry, DeployResult, ServiceMark, StackDeploy, StackRecord};
 use types::{
     ErrorCode, Fault, FileRevisions, ImageName, PortSpec, SecretOrConfig, SecretOrConfigId,
-    SecretOrConfigKind, Service, ServiceId, ServiceMode, ServiceSpec, ServiceVersion, TaskState,
-    UpdateStatus, labels,
+    SecretOrConfigKind, Service, ServiceId, ServiceMode, ServiceSpec, ServiceVersion, TaskSpec,
+    TaskState, UpdateStatus, labels,
 };
 
 pub use self::automatic::{AutomaticRollback, plan_automatic_rollback};
@@ -170,14 +170,14 @@ pub fn plan_release(
     Ok(steps)
 }
 
-/// The entries of the stacks' histories that can't be restored without the secret or config.
-pub fn releases_needing_file(
+/// The entries of the stacks' histories that have a service whose template `uses` accepts.
+pub fn releases_needing(
     view: &Snapshot,
-    file: SecretOrConfigId,
+    uses: impl Fn(&TaskSpec) -> bool + Copy,
 ) -> impl Iterator<Item = (&str, Vec<u64>)> {
     let mounts = move |(id, mark): (ServiceId, ServiceMark)| {
         let version = view.version_of(id, mark.version);
-        version.is_some_and(|it| it.spec.task.container.files().any(|it| it.id == file))
+        version.is_some_and(|it| uses(&it.spec.task))
     };
     view.stacks().filter_map(move |record| {
         let entries = record.history().into_iter().map(|(_, entry)| entry);
@@ -243,11 +243,13 @@ impl Restorer<'_> {
         let replaced =
             self.removed.iter().filter(|it| !route_hosts(self.view, &it.spec).is_disjoint(&hosts));
         let mut kept_restrictions = Vec::new();
-        for current in replaced.copied().chain(service) {
-            let labels = rollout::keep_restrictions(&mut spec, &current.spec);
+        let last = service.is_none().then(|| self.last_spec(&spec.name)).flatten();
+        for current in last.into_iter().chain(replaced.copied().chain(service).map(|it| &*it.spec))
+        {
+            let labels = rollout::keep_restrictions(&mut spec, current);
             kept_restrictions.extend(labels.iter().map(|label| format!("the current {label}")));
         }
-        let current = service.or_else(|| self.renamed(&spec)).map(|it| &*it.spec);
+        let current = service.or_else(|| self.renamed(&spec)).map(|it| &*it.spec).or(last);
         kept_restrictions.extend(self.keep_closed_ports(&mut spec, current));
 
         let present = service.map(|it| self.view.history(it).files()).unwrap_or_default();
@@ -303,6 +305,14 @@ impl Restorer<'_> {
             true
         });
         kept
+    }
+
+    /// A service that is created again keeps the restrictions that it had when it was removed.
+    fn last_spec(&self, name: &str) -> Option<&ServiceSpec> {
+        let history = self.view.stack(self.stack)?.history();
+        let mut newest_first = history.into_iter().rev().flat_map(|(_, entry)| &entry.services);
+        let (id, _) = newest_first.find(|(_, it)| it.name == name && it.after.is_some())?;
+        self.view.last_spec_of_removed(*id)
     }
 
     /// The service that the rollback removes, and that is this one under another name.

@@ -103,15 +103,21 @@ impl Snapshot {
         // Data that the owner has left is still there, unless it has other data with that name.
         let is_current = |name: &str| record.bindings.iter().any(|it| it.data.name() == name);
         let former = record.former.iter().filter(move |it| !is_current(it.data.name()));
-        record.bindings.iter().chain(former).map(|binding| &binding.data).filter(move |data| {
+        let wanted = record.bindings.iter().chain(former).filter(move |binding| {
+            let is_image_volume = self.takes_image_volume(spec, record, binding);
             let is_wanted = |mount: &Mount| {
-                data.is_source_of(mount, &spec.name, record.slot)
+                let leads_there = match is_image_volume {
+                    true => binding.is_nested_with(mount),
+                    false => binding.data.is_source_of(mount, &spec.name, record.slot),
+                };
+                leads_there
                     && mount.may_be_writable_data()
                     && spec.follows(mount)
                     && !is_shared(mount)
             };
-            !spec.may_leave(data.name()) && spec.task.container.mounts.iter().any(is_wanted)
-        })
+            !spec.may_leave(binding.data.name()) && spec.task.container.mounts.iter().any(is_wanted)
+        });
+        wanted.map(|binding| &binding.data)
     }
 
     /// `None` if a task of the service goes to the data, where it waits for any other writer.
@@ -125,20 +131,22 @@ impl Snapshot {
         let spec = &service.spec;
         let is_global = spec.mode == ServiceMode::Global;
         let replicas = replica_count(service).unwrap_or_default().max(1);
+        let is_excluded = self.excludes(service, node);
         let own = self.slot_data(&spec.name, record.slot).filter(|_| !is_global);
-        if u64::from(record.slot) > replicas
-            || own.is_some_and(|own| own.bindings.iter().any(|it| it.data == *data))
-        {
+        let has_data = own.is_some_and(|own| own.bindings.iter().any(|it| it.data == *data));
+        // A volume moves to a node that the service may use.
+        let can_reach = !is_excluded || data.fixed_node().is_none();
+        if u64::from(record.slot) > replicas || has_data && can_reach {
             return None;
         }
 
-        let is_excluded = self.excludes(service, node);
+        let is_image_volume = matches!(data, Data::ImageVolume { .. });
         let is_for_a_slot = data.is_for_a_slot_of(spec);
         let is_bound = record.bindings.iter().any(|binding| binding.data == *data);
         if is_bound && self.service_by_name(&record.service).is_some() {
-            let may_run_anywhere = is_global || replicas > 1 && !is_for_a_slot;
+            let may_run_anywhere = is_global || is_image_volume || replicas > 1 && !is_for_a_slot;
             (is_excluded || may_run_anywhere).then_some(Obstacle::OwnerExists)
-        } else if is_global && is_for_a_slot {
+        } else if is_global && (is_for_a_slot || is_image_volume) {
             Some(Obstacle::NoSlotNumbers)
         } else {
             is_excluded.then_some(Obstacle::NodeExcluded)

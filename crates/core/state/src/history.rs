@@ -114,6 +114,13 @@ impl Snapshot {
         }
     }
 
+    /// The last spec of a service that has been removed, if its stack's history still has it.
+    #[must_use]
+    pub fn last_spec_of_removed(&self, id: ServiceId) -> Option<&ServiceSpec> {
+        let history = self.history.services.get(&id).filter(|_| self.service(id).is_none())?;
+        Some(&history.current()?.spec)
+    }
+
     /// The stored histories, for snapshots.
     pub fn histories(&self) -> impl Iterator<Item = (ServiceId, &Arc<ServiceHistory>)> {
         self.history.services.iter().map(|(id, history)| (*id, history))

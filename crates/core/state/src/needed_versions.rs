@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::replay::Gate;
-use types::{NetworkId, SecretOrConfigId, Service, ServiceVersion, TaskSpec};
+use types::stack::DeployState;
+use types::{NetworkId, SecretOrConfigId, Service, ServiceVersion};
 
 use crate::{ServiceClass, Snapshot};
 
@@ -35,13 +36,34 @@ impl Snapshot {
     /// The services that are on the network, or may return to it. Tasks hold their networks
     /// themselves.
     pub fn services_needing_network(&self, id: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
-        let is_attached =
-            move |task: &TaskSpec| task.networks.iter().any(|it| it.network() == Some(id));
         let returning = self.services_in(ServiceClass::Updating).filter(move |service| {
-            !is_attached(&service.spec.task)
-                && self.ways_back(service).iter().any(|version| is_attached(&version.spec.task))
+            !service.spec.task.is_on_network(id)
+                && self.ways_back(service).iter().any(|version| version.spec.task.is_on_network(id))
         });
         self.services_on_network(id).chain(returning)
+    }
+
+    /// The versions that the failure of a running deploy would restore, each with its stack. That
+    /// includes the services whose own update has completed.
+    pub fn ways_back_of_deploys(&self) -> impl Iterator<Item = (&str, Arc<ServiceVersion>)> {
+        let running = self.deploy_runs().filter(|run| {
+            run.outcome.state == DeployState::Running
+                && self.is_deploy_watched(run)
+                && self.members_of_stack(&run.stack).next().is_some()
+        });
+        running.flat_map(|run| {
+            let latest = self.stack(&run.stack).and_then(|record| record.deploys().next());
+            let services = latest.into_iter().flat_map(|it| &it.entry).flat_map(|it| &it.services);
+            let versions = services.filter_map(|(id, it)| self.version_of(*id, it.before?.version));
+            versions.map(|version| (run.stack.as_str(), version))
+        })
+    }
+
+    /// The stack whose running deploy may have to return to the network.
+    #[must_use]
+    pub fn deploy_needing_network(&self, id: NetworkId) -> Option<&str> {
+        let mut ways_back = self.ways_back_of_deploys();
+        ways_back.find(|(_, version)| version.spec.task.is_on_network(id)).map(|(stack, _)| stack)
     }
 
     /// The versions that the failure of an unfinished update would restore.

@@ -200,6 +200,7 @@ impl Snapshot {
     #[must_use]
     pub fn is_network_used(&self, network: NetworkId) -> bool {
         self.services_needing_network(network).next().is_some()
+            || self.deploy_needing_network(network).is_some()
             || self.tasks_on_network(network).next().is_some()
             || self.external_endpoints_on_network(network).next().is_some()
     }

@@ -263,6 +263,27 @@ impl Snapshot {
         bindings.filter(is_wanted).collect()
     }
 
+    /// `true` if the binding is another service's anonymous volume, and the service has the mounts
+    /// that its data was meant for. A node recognizes a renamed service by those mounts.
+    #[must_use]
+    pub fn takes_image_volume(
+        &self,
+        spec: &ServiceSpec,
+        record: &SlotData,
+        binding: &Binding,
+    ) -> bool {
+        let was_mounted = |source: &String| match self.service_by_name(&record.service) {
+            Some(owner) => owner.spec.sources_of(record.slot).any(|(it, _)| it == *source),
+            None => record.removed.as_ref().is_some_and(|it| it.sources.contains(source)),
+        };
+        let mut nested =
+            spec.sources_of(record.slot).filter(|(_, it)| binding.is_nested_with(it)).peekable();
+        matches!(binding.data, Data::ImageVolume { .. })
+            && binding.is_kept_by(&spec.task.container, &spec.name, record.slot)
+            && nested.peek().is_some()
+            && nested.all(|(source, _)| was_mounted(&source))
+    }
+
     /// `true` if the service's placement rules exclude a node that is in the cluster.
     #[must_use]
     pub fn excludes(&self, service: &Service, node: NodeId) -> bool {

@@ -92,6 +92,15 @@ impl Snapshot {
         }
     }
 
+    /// `true` if the leader has yet to conclude the deploy.
+    #[must_use]
+    pub fn is_deploy_watched(&self, run: &types::stack::DeployRun) -> bool {
+        run.outcome.state.is_open()
+            && !self.is_rehearsal()
+            && self.cluster().is_some_and(|cluster| cluster.epoch == run.epoch)
+            && self.stack(&run.stack).is_some_and(|record| self.check_not_expired(record).is_ok())
+    }
+
     /// A restore pauses every expiry, since it may have been cancelled after the backup was made.
     #[must_use]
     pub fn is_expiry_paused(&self, expiry: &StackExpiry) -> bool {

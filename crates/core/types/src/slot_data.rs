@@ -42,6 +42,8 @@ pub struct RemovedOwner {
     /// Empty if it was in no stack.
     pub stack: String,
     pub image: String,
+    /// The volumes and directories that the slot mounted, whether or not it wrote to them.
+    pub sources: Vec<String>,
 }
 
 /// The data at one writable target.
@@ -191,11 +193,7 @@ impl Binding {
         let mount = container.mount_at(&self.target);
         match &self.data {
             Data::ImageVolume { .. } => {
-                let is_nested = |mount: &Mount| {
-                    let [other, own] = [&mount.target, &self.target].map(std::path::Path::new);
-                    other.starts_with(own) || own.starts_with(other)
-                };
-                mount.is_none() && container.mounts.iter().any(is_nested)
+                mount.is_none() && container.mounts.iter().any(|it| self.is_nested_with(it))
             }
             Data::Volume { subpath, .. } => mount.is_some_and(|mount| {
                 self.data.is_source_of(mount, service, slot) && clean_subpath(mount) == *subpath
@@ -204,6 +202,13 @@ impl Binding {
                 mount.is_some_and(|mount| self.data.is_source_of(mount, service, slot))
             }
         }
+    }
+
+    /// `true` if the mount is above or below the binding's target.
+    #[must_use]
+    pub fn is_nested_with(&self, mount: &Mount) -> bool {
+        let [other, own] = [&mount.target, &self.target].map(std::path::Path::new);
+        other.starts_with(own) || own.starts_with(other)
     }
 
     /// The binding of a mount to a volume.
@@ -256,6 +261,15 @@ impl ServiceSpec {
     pub(crate) fn follows_by_default(&self, mount: &Mount) -> bool {
         let value = mount.volume_labels().get(FOLLOW_VOLUME).or(self.labels.get(FOLLOW_VOLUME));
         value.is_none_or(|value| value != "off")
+    }
+
+    /// The writable volumes and directories of a slot, each with its mount.
+    pub fn sources_of(&self, slot: u32) -> impl Iterator<Item = (String, &Mount)> {
+        let mounts = self.task.container.mounts.iter().filter(|it| it.may_be_writable_data());
+        mounts.filter_map(move |mount| {
+            let source = mount.host_directory(&self.name, slot);
+            Some((source.or_else(|| self.volume_name(mount, slot))?, mount))
+        })
     }
 
     /// `true` if each replica keeps data of its own.

@@ -135,6 +135,11 @@ pub struct TaskResources {
 }
 
 impl TaskSpec {
+    #[must_use]
+    pub fn is_on_network(&self, id: crate::NetworkId) -> bool {
+        self.networks.iter().any(|attached| attached.network() == Some(id))
+    }
+
     /// `true` if a task created from this spec also fulfils `new`, provided that it may stay on its
     /// node. Placement and restart rules only concern the managers, and aliases and virtual
     /// addresses belong to the service.

@@ -257,3 +257,56 @@ fn a_stack_gains_more_new_configs_than_one_entry_can_hold() {
     host.run("stack rollback -q shop").unwrap();
     assert!(!spec(host, "shop_web").contains("shop_big"));
 }
+
+#[test]
+fn a_pruned_service_returns_with_the_restrictions_that_it_last_had() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let web = json!({ "image": IMAGE, "deploy": idle() });
+    let mut admin = json!({ "image": IMAGE, "ports": ["8124:80"], "deploy": idle() });
+    admin["deploy"]["labels"] = json!({ "shoal.http": "admin.test:80" });
+    deploy(&lab, &json!({ "web": web, "admin": admin })).ok().unwrap();
+    let edit = "--label-add shoal.http-allow=10.1.0.0/16 --publish-rm 80";
+    host.run(&format!("service update -q {edit} shop_admin")).unwrap();
+
+    let file = lab.folder().join("shop.yaml");
+    fs::write(&file, json!({ "services": { "web": web } }).to_string()).unwrap();
+    host.run(&format!("stack deploy -q --prune -c {} shop", file.display())).unwrap();
+    host.run("stack rollback -q shop").unwrap();
+    let restored = spec(host, "shop_admin");
+    assert!(restored.contains("10.1.0.0/16") && !restored.contains("8124"), "{restored}");
+}
+
+#[test]
+fn a_running_deploy_keeps_the_secret_and_the_network_of_a_service_that_has_finished() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let file = lab.folder().join("shop.yaml");
+    fs::write(lab.folder().join("key"), "key").unwrap();
+    let deploy = |version: &str, monitor: &str, options: &str| {
+        let app = json!({ "image": IMAGE, "secrets": [version], "networks": [version], "deploy": idle() });
+        let slow = json!({ "image": IMAGE, "environment": { "VERSION": version },
+            "deploy": { "update_config": { "monitor": monitor } } });
+        let stack = json!({ "services": { "app": app, "slow": slow },
+            "secrets": { version: { "file": "key" } }, "networks": { version: {} } });
+        fs::write(&file, stack.to_string()).unwrap();
+        host.run(&format!("stack deploy {options} -c {} shop", file.display())).unwrap();
+    };
+    deploy("v1", "1ms", "-q");
+    deploy("v2", "1h", "-d --atomic");
+
+    for kind in ["secret", "network"] {
+        let is_kept_by_deploy = || {
+            let error = host.attempt(&format!("{kind} rm shop_v1"))?.failure()?;
+            Ok(error.contains("the deploy of stack shop"))
+        };
+        eventually("a refusal that names the deploy", LONG, is_kept_by_deploy).unwrap();
+    }
+
+    deploy("v3", "1ms", "-q");
+    for kind in ["secret", "network"] {
+        let removed = host.attempt(&format!("{kind} rm shop_v1")).unwrap();
+        assert!(removed.code == 0 && removed.err.contains("back to deploy 1"), "{removed:?}");
+    }
+    assert!(!host.attempt("stack rm shop").unwrap().err.contains("rolled back"));
+}

@@ -7,7 +7,7 @@ use types::slot_data::{Binding, Data, DirectoryId, RemovedOwner, SlotData};
 use crate::{id, id_bytes, v1};
 
 same!(DirectoryId: file_system_type, file_system_id, inode, born_ns);
-same!(RemovedOwner: stack, image);
+same!(RemovedOwner: stack, image, sources);
 
 impl From<&Binding> for v1::Binding {
     fn from(binding: &Binding) -> Self {

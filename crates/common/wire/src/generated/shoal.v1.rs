@@ -1413,6 +1413,8 @@ pub struct RemovedOwner {
     pub stack: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub image: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Binding {

@@ -38,7 +38,7 @@ impl ClusterApi {
         self.deploy_waits.lock().clear();
         loop {
             let view = self.snapshot();
-            let open = view.deploy_runs().filter(|run| is_watched(&view, run));
+            let open = view.deploy_runs().filter(|run| view.is_deploy_watched(run));
             let open = BTreeSet::from_iter(open.map(|run| (run.stack.clone(), run.committed)));
             drop(view);
             self.deploy_waits.lock().retain(|key, _| open.contains(key));
@@ -104,7 +104,7 @@ impl ClusterApi {
     /// The leader acts with the permissions of whoever has deployed the stack.
     fn request_of_deploy(&self, stack: &str) -> Option<ClusterRequest> {
         let view = self.snapshot();
-        view.deploy_run(stack).filter(|run| is_watched(&view, run))?;
+        view.deploy_run(stack).filter(|run| view.is_deploy_watched(run))?;
         let deploy = view.stack(stack)?.deploys().next()?.clone();
         let caller = deployer(&view, stack, deploy.caller);
         Some(ClusterRequest { deploy: deploy.id, ..self.request(view, caller) })
@@ -204,13 +204,6 @@ fn deployer(view: &Snapshot, stack: &str, name: String) -> Caller {
         via,
         role: AccessRole::ADMIN,
     })
-}
-
-fn is_watched(view: &Snapshot, run: &DeployRun) -> bool {
-    run.outcome.state.is_open()
-        && !view.is_rehearsal()
-        && view.cluster().is_some_and(|cluster| cluster.epoch == run.epoch)
-        && view.stack(&run.stack).is_some_and(|record| view.check_not_expired(record).is_ok())
 }
 
 /// The lifetime begins with the deploy's success, and so does a token's claim to new volumes.

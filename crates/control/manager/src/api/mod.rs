@@ -88,7 +88,6 @@ pub use logs::{LogBroker, LogItem, LogRequest, LogStream, TaskLine};
 pub use network_check::{CheckItem, CheckStream, CheckedPath};
 pub use networks::{NetworkPeer, data_path_address, with_prefix};
 pub use nodes::NodeFacts;
-pub use orchestrator::release::releases_needing_file;
 pub use orchestrator::writer_warnings;
 pub use settings::{JoinTokens, cluster_record, new_unlock_key, replace_join_tokens};
 pub use stack_rollback::{StackRollback, StackRollbackRequest};

@@ -85,6 +85,16 @@ impl ClusterRequest {
     }
 
     pub async fn remove_network(&self, id: NetworkId) -> Result<(), Fault> {
+        let is_free = self.view.services_on_network(id).next().is_none();
+        if let Some((stack, network)) =
+            self.view.deploy_needing_network(id).filter(|_| is_free).zip(self.view.network(id))
+        {
+            let user = access::FileUser::Deploy(stack);
+            let message = format!("network {} is in use by {user}", network.spec.name);
+            let hint = user.way_to_release().unwrap_or_default();
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
         let clock = &self.api.clock;
         let mut deadline = Millis::ZERO;
         let mut fewest = usize::MAX;

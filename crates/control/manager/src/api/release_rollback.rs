@@ -6,14 +6,16 @@ use std::sync::Arc;
 use docker_api::object::{self, RollbackEffect, ServiceChanges};
 use orchestrator::release::{
     AutomaticRollback, ReleaseStep, RestoredService, last_good_deploy, plan_automatic_rollback,
-    plan_release,
+    plan_release, releases_needing,
 };
 use orchestrator::{StackRollbackError, stack_history};
 use state::Change;
 use types::stack::{
     DeployEntry, DeployOutcome, DeployResult, DeployRun, DeployState, StackDeploy, StackRecord,
 };
-use types::{ErrorCode, Fault, Feature, Service, ServiceId, ServiceVersion, VersionCause};
+use types::{
+    ErrorCode, Fault, Feature, Service, ServiceId, ServiceVersion, TaskSpec, VersionCause,
+};
 use volumes::ServiceEdit;
 
 use super::stack_rollback::{RollbackPlan, StackRollbackRequest, already_at, job_warning, refusal};
@@ -51,6 +53,9 @@ impl ClusterRequest {
         let CheckedSteps { changes, outcome, mut warnings } =
             self.check_steps(&steps).await.map_err(|mut fault| {
                 fault.message += "; nothing was changed";
+                if fault.hint.is_empty() {
+                    fault.hint = "deploy that release's files again instead".to_owned();
+                }
                 fault
             })?;
         if changes.is_empty() && number + 1 == record.next_number() && record.pending.is_none() {
@@ -80,6 +85,17 @@ impl ClusterRequest {
             warnings,
             preview_warnings: Vec::new(),
         }))
+    }
+
+    /// Names the releases that can't be restored without an object that has been removed.
+    pub fn lost_releases_warning(&self, uses: impl Fn(&TaskSpec) -> bool + Copy) -> Option<String> {
+        let lost = releases_needing(&self.view, uses);
+        let lost = lost.filter(|(stack, _)| self.caller.role.covers(stack));
+        let lost = Vec::from_iter(lost.map(|(stack, numbers)| {
+            let numbers = Vec::from_iter(numbers.iter().map(u64::to_string)).join(", ");
+            format!("stack {stack} can no longer be rolled back to deploy {numbers}")
+        }));
+        (!lost.is_empty()).then(|| format!("WARNING: {}", lost.join("; ")))
     }
 
     /// `true` if the leader has already undone the last deploy. That has kept what commands had

@@ -70,7 +70,26 @@ impl Snapshot {
                 other => Binding { target, data: other.clone() },
             }));
         }
+        self.inherit_image_volumes(service, &mut record);
         self.store_slot_data(record, events);
+    }
+
+    /// A running task that doesn't get such a volume from its node ends the binding again.
+    fn inherit_image_volumes(&self, service: &Service, record: &mut SlotData) {
+        let spec = &service.spec;
+        let slot = record.slot;
+        let has_mounts = spec.sources_of(slot).next().is_some();
+        let all = self.slot_records().take_while(|_| has_mounts);
+        for left in all.filter(|it| it.removed.is_some() && it.slot == slot) {
+            for binding in &left.bindings {
+                if self.takes_image_volume(spec, left, binding)
+                    && !spec.may_leave(binding.data.name())
+                    && record.bindings.iter().all(|it| it.target != binding.target)
+                {
+                    record.bindings.push(binding.clone());
+                }
+            }
+        }
     }
 
     /// The slot's mounts that may inherit data, each with the name of that data.

@@ -63,6 +63,7 @@ impl Snapshot {
             let owner = RemovedOwner {
                 stack: spec.stack().unwrap_or_default().to_owned(),
                 image: spec.task.container.image.clone(),
+                sources: spec.sources_of(stored.slot).map(|(source, _)| source).collect(),
             };
             let predecessors = Vec::new();
             let record = SlotData { removed: Some(owner), upgraded: None, predecessors, ..stored };

@@ -270,7 +270,11 @@ fn a_successor_that_could_miss_the_data_waits_and_gets_it_when_its_owner_is_prun
             assert!(wait(&view).contains("on node a is held by service db"), "{}", wait(&view));
 
             apply(&mut view, ChangeAuthor::Api, Change::RemoveService(service_id("db")));
-            assert_eq!((bound(&view, "pg", 1), wait(&view)), (Some(data), String::new()));
+            // Unlike a volume, a directory can't move to the node that the constraint allows.
+            let pg = view.service_by_name("pg").unwrap();
+            let is_out_of_reach = kind == MountKind::Bind && view.excludes(pg, node_id("a"));
+            assert_eq!(bound(&view, "pg", 1), Some(data));
+            assert_eq!(!wait(&view).is_empty(), is_out_of_reach, "{}", wait(&view));
         }
     }
 }
@@ -301,4 +305,34 @@ fn a_successor_that_shares_or_leaves_the_data_waits_for_nothing() {
         apply(&mut view, ChangeAuthor::Api, update);
         assert_eq!(wait(&view), "");
     }
+}
+
+#[test]
+fn a_successor_with_the_same_mount_gets_the_anonymous_volume_around_it() {
+    let data = Data::ImageVolume { node: node_id("a"), name: "ab12".into() };
+    let mut view = cluster(&["a"]);
+    edit(&mut view, |spec| {
+        spec.labels.insert(types::labels::STACK.into(), "shop".into());
+        spec.task.container.mounts[0].target = "/data/sub".into();
+    });
+    bind(&mut view, "db", 1, data.clone());
+    let db = view.service_by_name("db").unwrap().clone();
+
+    create_like(&mut view, &db.spec, "pg", |spec| {
+        spec.data_sharing.insert(
+            "/srv/db/".into(),
+            types::writable_data::Sharing {
+                origin: types::writable_data::SharingOrigin::Command,
+                ..Default::default()
+            },
+        );
+    });
+    assert!(wait(&view).starts_with("anonymous volume ab12 on node a is held by service db"));
+    apply(&mut view, ChangeAuthor::Api, Change::RemoveService(db.id));
+    assert_eq!((anchor(&view, "pg"), wait(&view)), (Some(data), String::new()));
+
+    create_like(&mut view, &db.spec, "other", |spec| {
+        spec.task.container.mounts[0].source = "/srv/other".into();
+    });
+    assert_eq!(anchor(&view, "other"), None);
 }

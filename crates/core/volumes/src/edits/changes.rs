@@ -174,6 +174,9 @@ fn stops_following(
     }
     let place = had.describe(view);
     Some(match new.service.spec.follows(gets.mount) {
+        true if new.service.spec.mode.is_global() => {
+            format!("finds {place} only on that node; its tasks on other nodes get an empty one")
+        }
         true => format!(
             "keeps {place} for replica 1, and that volume can't move until it has one replica \
              again; replicas on other nodes get an empty one"

@@ -112,13 +112,32 @@ pub(super) fn runs_program_of(before: &Snapshot, new: &Service, had: &Had) -> bo
 pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> bool {
     match data {
         _ if service.spec.mode.is_global() => {
-            data.is_for_a_slot_of(&service.spec)
+            needs_slots(service, data)
                 || after.node_with(data).is_some_and(|node| after.excludes(service, node))
         }
-        Data::ImageVolume { node, .. } => may_run_elsewhere(after, service, *node),
+        Data::ImageVolume { node, .. } => {
+            let is_taken = |record: &SlotData| {
+                let mut own = record.bindings.iter().filter(|binding| binding.data == *data);
+                record.service != service.spec.name
+                    && own.any(|binding| after.takes_image_volume(&service.spec, record, binding))
+            };
+            may_run_elsewhere(after, service, *node) || !after.slot_records().any(is_taken)
+        }
         Data::Volume { .. } => gets_namesake(after, service, data),
-        Data::Directory { .. } => false,
+        // The directories of a single replica, or of each slot, are checked for any new service.
+        Data::Directory { node, path, .. } => {
+            let spec = &service.spec;
+            matches!(spec.mode, ServiceMode::Replicated(2..))
+                && !data.is_for_a_slot_of(spec)
+                && spec.followed_directories(&spec.task.container, 1).any(|it| it.0 == *path)
+                && after.excludes(service, *node)
+        }
     }
+}
+
+/// `true` if only a task with a slot number finds the data.
+pub(super) fn needs_slots(service: &Service, data: &Data) -> bool {
+    matches!(data, Data::ImageVolume { .. }) || data.is_for_a_slot_of(&service.spec)
 }
 
 /// `true` if the service gets another node's volume with that name, such as one that a second

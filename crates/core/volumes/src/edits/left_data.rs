@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use state::Snapshot;
+use state::{Anchor, Snapshot};
 use types::labels::LEAVE_DATA;
 use types::slot_data::{Binding, Data, SlotData};
 use types::{
@@ -15,7 +15,7 @@ use types::{
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
-use super::earlier_data::{Had, data_of, earlier_data, misses_data, runs_program_of};
+use super::earlier_data::{Had, data_of, earlier_data, misses_data, needs_slots, runs_program_of};
 use crate::VolumeInput;
 
 /// The view of `after` has the edit, and the records that it leads to.
@@ -64,7 +64,7 @@ pub(super) fn check(
     let added = new.volumes.iter().filter(|it| it.may_follow && is_added(&it.name));
     for volume in added.filter(|it| !may_leave(&it.name) && !has_files(after, it)) {
         if let Some(node) = node_with_unused_volume(after, edit, service, &volume.name) {
-            return Err(missed_volume(after, service, &volume.name, node));
+            return Err(missed_volume(after, edit.before, service, &volume.name, node));
         }
     }
     match old {
@@ -301,16 +301,17 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
         place.unwrap_or_default()
     );
     let way = match data {
-        Data::ImageVolume { node, .. } if had.owner != *name => {
-            format!("constrain it to {}", before.node_name(*node))
-        }
-        Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
-        _ if is_mounted
-            && new.service.spec.mode.is_global()
-            && data.is_for_a_slot_of(&new.service.spec) =>
-        {
+        _ if is_mounted && new.service.spec.mode.is_global() && needs_slots(new.service, data) => {
             "use the replicated mode, because a global service has no slot numbers".to_owned()
         }
+        Data::ImageVolume { node, .. } if had.owner != *name => {
+            format!(
+                "give it the mounts of {}, and run it on {}",
+                had.owner,
+                before.node_name(*node)
+            )
+        }
+        Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
         _ if is_mounted => format!("let it run on {}", node.unwrap_or_default()),
         _ if had.owner != *name => {
             format!("mount {} at {target} if it replaces {}", source_of(before, had), had.owner)
@@ -338,13 +339,24 @@ fn source_of(before: &Snapshot, had: &Had) -> String {
     place.map_or_else(|| name.to_owned(), |(start, end)| format!("{start}{{{{.Task.Slot}}}}{end}"))
 }
 
-fn missed_volume(input: VolumeInput<'_>, new: &Service, name: &str, node: NodeId) -> Fault {
+fn missed_volume(
+    input: VolumeInput<'_>,
+    before: &Snapshot,
+    new: &Service,
+    name: &str,
+    node: NodeId,
+) -> Fault {
     let after = input.view;
-    let can_move = input.local(name, Some(node)).is_none_or(|it| !it.has_data_elsewhere);
+    // The constraints of a service that has left the files still hold its volume.
+    let records = before.volumes_named(name).filter(|volume| volume.primary == Some(node));
+    let is_used = records.flat_map(|it| &it.services).any(|id| before.service(*id).is_some());
+    let can_move =
+        !is_used && input.local(name, Some(node)).is_none_or(|it| !it.has_data_elsewhere);
     let message = format!(
-        "service {} would start on an empty volume, although {} has an unused volume {name}",
+        "service {} would start on an empty volume, although {} has {} volume {name}",
         new.spec.name,
-        after.node_name(node)
+        after.node_name(node),
+        if is_used { "a" } else { "an unused" }
     );
     let node = after.unambiguous_node_name(node);
     let way = match can_move {
@@ -392,5 +404,21 @@ pub(super) fn directory_warnings(
             types::labels::FOLLOW_MOUNT_PREFIX
         )
     });
-    Vec::from_iter(warning.filter(|_| has_choice && after.supports(Feature::SlotData)))
+    let warning = warning.filter(|_| has_choice && after.supports(Feature::SlotData));
+    warning.into_iter().chain(old.and_then(|old| scale_up_warning(after, old, new))).collect()
+}
+
+/// Replicas on one node share a host directory, which corrupts most databases.
+fn scale_up_warning(after: &Snapshot, old: &Service, new: &Service) -> Option<String> {
+    let has_grown = matches!(old.spec.mode, ServiceMode::Replicated(0 | 1))
+        && matches!(new.spec.mode, ServiceMode::Replicated(2..));
+    let Anchor { node, data, .. } = after.first_anchor(new).filter(|_| has_grown)?;
+    (matches!(data, Data::Directory { .. }) && !data.is_for_a_slot_of(&new.spec)).then(|| {
+        format!(
+            "service {} keeps {data} on {} for replica 1; other replicas on that node write to \
+             the same files, and those on other nodes don't have them",
+            new.spec.name,
+            after.node_name(node)
+        )
+    })
 }

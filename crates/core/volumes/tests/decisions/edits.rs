@@ -1,5 +1,6 @@
 //! What the managers say about an edit, and which data services and jobs get after it.
 
+use types::slot_data::{Binding, Data, SlotData};
 use types::{Fault, MountKind, ReplicatedJob, ServiceId, ServiceMode};
 use volumes::{ServiceEdit, check_edit};
 
@@ -145,7 +146,9 @@ fn a_new_service_must_not_miss_the_data_of_one_that_has_left() {
     for prunes in [false, true] {
         let mut scene = Scene::database("");
         let refusal = scene.deploy(&[scene.renamed(pin_to_b)], prunes).unwrap_err();
-        assert!(refusal.message.contains("a has an unused volume data"), "{refusal:?}");
+        assert!(refusal.message.contains("a has a volume data"), "{refusal:?}");
+        // Its present service's constraints may forbid a move.
+        assert!(!refusal.hint.contains("volume move"), "{refusal:?}");
     }
 
     let mut scene = Scene::database("");
@@ -416,5 +419,54 @@ fn a_renamed_service_must_not_get_another_nodes_volume_with_that_name() {
         spec.mode = ServiceMode::Replicated(replicas);
         let refusal = scene.deploy(&[spec], true).unwrap_err();
         assert!(refusal.hint.contains("let it run on a;"), "{refusal:?}");
+    }
+}
+
+/// `db` mounts `/srv/db` at the target, and its slot has the data at `/data`.
+fn with_directory(target: &'static str, data: Data) -> Scene {
+    let mut scene = Scene::database("");
+    let spec = scene.edited(|spec| {
+        let [source, target] = ["/srv/db", target].map(String::from);
+        *mount(spec) = Mount { kind: MountKind::Bind, source, target, ..Mount::default() };
+        spec.labels.insert(types::labels::LEAVE_DATA.into(), "data".into());
+    });
+    scene.deploy(&[spec], false).unwrap();
+
+    let bindings = vec![Binding { target: "/data".into(), data }];
+    let record = SlotData { service: "db".into(), slot: 1, bindings, ..SlotData::default() };
+    let bind = Change::SetRecord(Arc::new(types::Record::SlotData(record)));
+    apply(&mut scene.view, ChangeAuthor::Api, bind);
+    scene
+}
+
+#[test]
+fn several_replicas_keep_to_the_node_of_a_directory_and_are_warned_that_they_share_it() {
+    let data = Data::Directory { node: node_id("a"), path: "/srv/db".into(), identity: None };
+    let mut scene = with_directory("/data", data.clone());
+    let spec = scene.renamed(|spec| {
+        spec.mode = ServiceMode::Replicated(2);
+        pin_to_b(spec);
+    });
+    let refusal = scene.deploy(&[spec], true).unwrap_err();
+    assert!(refusal.hint.starts_with("to keep the data, let it run on a;"), "{refusal:?}");
+
+    let mut scene = with_directory("/data", data);
+    let spec = scene.edited(|spec| spec.mode = ServiceMode::Replicated(2));
+    assert_says(&scene.deploy(&[spec], false).unwrap(), Some("write to the same files"));
+}
+
+#[test]
+fn a_renamed_service_keeps_an_images_volume_or_is_refused() {
+    let edits: [(Edit, Option<&str>); 4] = [
+        (|_| {}, None),
+        (|spec| spec.mode = ServiceMode::Global, Some("use the replicated mode")),
+        (|spec| mount(spec).source = "/srv/new".into(), Some("give it the mounts of db")),
+        (pin_to_b, Some("allow that node")),
+    ];
+    for (edit, way) in edits {
+        let data = Data::ImageVolume { node: node_id("a"), name: "ab12".into() };
+        let mut scene = with_directory("/data/sub", data);
+        let hint = scene.deploy(&[scene.renamed(edit)], true).err().map(|fault| fault.hint);
+        assert_says(&Vec::from_iter(hint), way);
     }
 }

@@ -128,7 +128,8 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
         ErrorCode::Conflict => Fault { code: ErrorCode::FailedPrecondition, ..fault },
         _ => fault,
     })?;
-    Ok(docker_api::no_content())
+    let warning = cluster.lost_releases_warning(|task| task.is_on_network(id));
+    Ok(docker_api::with_warning(docker_api::no_content(), warning))
 }
 
 /// Parses the filters that select unused networks, for both cluster and local ones.

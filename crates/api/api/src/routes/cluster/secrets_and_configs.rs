@@ -169,14 +169,8 @@ async fn remove(
     let object = resolve(&cluster.view, kind, &request.parameter)?;
     cluster.remove_secret_or_config(object.id).await?;
 
-    let lost = manager::api::releases_needing_file(&cluster.view, object.id);
-    let lost =
-        lost.filter(|(stack, _)| cluster.caller.role.covers(stack)).map(|(stack, numbers)| {
-            let numbers = Vec::from_iter(numbers.iter().map(u64::to_string)).join(", ");
-            format!("stack {stack} can no longer be rolled back to deploy {numbers}")
-        });
-    let lost = Vec::from_iter(lost).join("; ");
-    let warning = (!lost.is_empty()).then(|| format!("WARNING: {lost}"));
+    let mounts = |task: &types::TaskSpec| task.container.files().any(|it| it.id == object.id);
+    let warning = cluster.lost_releases_warning(mounts);
     Ok(docker_api::with_warning(docker_api::no_content(), warning))
 }
 
