@@ -98,9 +98,10 @@ pub(crate) fn must_withdraw(
         node.zip(revision).is_some_and(|(node, revision)| revision.allows(node))
     };
     let is_old = |task: &Task| {
-        task.status.state >= TaskState::Running
-            && (task.revision <= paused.good.number
-                || task.revision < current.revision && may_stay(task))
+        let has_run = task.status.state >= TaskState::Running;
+        // A task of the good version may still be waiting for its data.
+        task.revision <= paused.good.number && (has_run || may_stay(task))
+            || has_run && task.revision < current.revision && may_stay(task)
     };
     current.revision > paused.good.number
         && !slot.is_running()
