@@ -87,7 +87,8 @@ fn scale_down<'a>(
         // During an update, the slot's current task may have no node yet.
         let is_there = |task: &Task| task.desired <= TaskState::Running && task.node == Some(node);
         let has_task = |slot: &&SlotView<'_>| slot.tasks.iter().any(|task| is_there(task));
-        let first = order.iter().position(|slot| slot.key == SlotKey::Replica(1));
+        let first = SlotKey::Replica(decision.view.first_replica(decision.service));
+        let first = order.iter().position(|slot| slot.key == first);
         // The first slot stays even without a task there, because it is bound to that node.
         let is_bound = decision.view.first_anchor(decision.service).is_some();
         first.filter(|at| is_bound || has_task(&order[*at])).or(order.iter().position(has_task))

@@ -50,6 +50,10 @@ pub(crate) fn deploy_failure(view: &Snapshot, run: &DeployRun, now: Timestamp) -
     let is_changed = || view.members_of_stack(stack).any(|it| it.meta.spec_version > run.version);
     let is_news = || now.since(run.started) < ROLLBACK_NOTICE && !is_reported() && !is_changed();
     let (message, hint) = match state {
+        DeployState::Stopped if service.is_empty() => (
+            format!("the deploy of stack {stack} has only been stored in part"),
+            "unless it is still being stored, deploy the stack again".to_owned(),
+        ),
         DeployState::Stopped => (
             format!(
                 "the deploy of stack {stack} has stopped after service {service} failed: {}",
@@ -163,6 +167,15 @@ fn is_stuck(view: &Snapshot, follow: &GitFollow, now: Timestamp) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deploy_that_was_stored_in_part_is_reported() {
+        let fixture = testkit::fixture("node a ready");
+        let outcome = DeployOutcome { state: DeployState::Stopped, ..DeployOutcome::default() };
+        let run = DeployRun { stack: "shop".into(), outcome, ..DeployRun::default() };
+        let problem = deploy_failure(&fixture.view, &run, fixture.now).unwrap();
+        assert_eq!(problem.message, "the deploy of stack shop has only been stored in part");
+    }
 
     #[test]
     fn an_expiry_waits_for_a_running_job_or_command() {

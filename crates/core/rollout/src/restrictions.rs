@@ -140,7 +140,7 @@ pub fn check_restrictions_stay(
         };
         let is_lifted = restricts(key, new)
             && !new.labels.contains_key(key)
-            && !is_from_files(&history, key)
+            && !is_from_files(&history, key, value)
             && !turned_off.contains(key);
         is_lifted.then_some((key, off))
     });
@@ -152,14 +152,15 @@ pub fn check_restrictions_stay(
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
 }
 
-/// `true` if the last deploy had the label, or a stack's rollback has returned to one that had it.
-fn is_from_files(history: &ServiceHistory, key: &str) -> bool {
+/// `true` if the last deploy had the label with this value, or a stack's rollback has returned to
+/// one that had it.
+fn is_from_files(history: &ServiceHistory, key: &str, value: &String) -> bool {
     let mut deployed = history.versions.iter().rev().filter(|version| {
         // New content for a secret or config creates a version with the spec that is running.
         !version.deploy.is_empty()
             && history.before(version.number).is_none_or(|before| before.spec != version.spec)
     });
-    let has_label = |version: &Arc<ServiceVersion>| version.spec.labels.contains_key(key);
+    let has_label = |version: &Arc<ServiceVersion>| version.spec.labels.get(key) == Some(value);
     deployed.next().is_some_and(|last| {
         // A rollback keeps restrictions that no file has had.
         let mut earlier = deployed.filter(|it| it.cause != VersionCause::Rollback);

@@ -54,7 +54,9 @@ impl AwaitedData<'_> {
             Obstacle::NodeExcluded => {
                 format!("let it run on {}, or {leave}", view.node_name(self.node))
             }
-            Obstacle::NoSlotNumbers => format!("use the replicated mode, or {leave}"),
+            Obstacle::NoSlotNumbers => {
+                format!("remove it and deploy it in the replicated mode, or {leave}")
+            }
         }
     }
 }

@@ -88,7 +88,9 @@ impl Snapshot {
     #[must_use]
     pub fn bindings_of(&self, task: &Task) -> Vec<&Binding> {
         let found = self.service_and_container(task);
-        found.map_or_else(Vec::new, |(service, it)| self.bindings_for(service, it, task.slot))
+        found.map_or_else(Vec::new, |(service, container)| {
+            self.bindings_for(service, container, self.record_slot(service, task.slot))
+        })
     }
 
     /// The targets at which the task's node has to look for writes to a host directory.
@@ -106,7 +108,23 @@ impl Snapshot {
     #[must_use]
     pub fn anchor_of(&self, task: &Task) -> Option<Anchor> {
         let (service, container) = self.service_and_container(task)?;
-        self.anchor_for(service, container, task.slot)
+        self.anchor_for(service, container, self.record_slot(service, task.slot))
+    }
+
+    /// The replica that has the first slot's data while the service has several.
+    #[must_use]
+    pub fn first_replica(&self, service: &Service) -> u32 {
+        self.slot_data(&service.spec.name, 1).and_then(|record| record.survivor).unwrap_or(1)
+    }
+
+    /// The slot whose record a replica uses. A survivor and replica 1 swap theirs.
+    pub(crate) fn record_slot(&self, service: &Service, slot: Slot) -> Slot {
+        match slot {
+            _ if replica_count(service) <= Some(1) => slot,
+            Slot::Replica(1) => Slot::Replica(self.first_replica(service)),
+            Slot::Replica(number) if number == self.first_replica(service) => Slot::Replica(1),
+            other => other,
+        }
     }
 
     /// The anchor of the service's first replica, under its current spec.

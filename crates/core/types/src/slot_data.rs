@@ -34,6 +34,9 @@ pub struct SlotData {
     /// The services of its stack whose data a new service mounts without sharing it. The first
     /// slot has this list until one of the service's tasks has reported.
     pub predecessors: Vec<String>,
+    /// The number of the replica that has the first slot's data, unless that is 1. The replica that
+    /// is left after scaling down may have any number, and keeps the data if the service grows.
+    pub survivor: Option<u32>,
 }
 
 /// The facts about a removed service that identify its successor under another name.

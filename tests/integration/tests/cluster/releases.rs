@@ -86,7 +86,11 @@ fn a_deploy_neither_ignores_a_restriction_nor_lifts_one_that_its_files_never_had
         assert!(!spec(host, "shop_web").contains(key));
     }
 
-    deploy(&lab, &site(Some(("shoal.http-allow", "10.0.0.0/8")))).ok().unwrap();
+    let from_files = site(Some(("shoal.http-allow", "10.0.0.0/8")));
+    deploy(&lab, &from_files).ok().unwrap();
+    host.run("service update -d --label-add shoal.http-allow=10.1.1.1 shop_web").unwrap();
+    assert_refused(deploy(&lab, &site(None)), &["would lift shoal.http-allow"]);
+    deploy(&lab, &from_files).ok().unwrap();
     deploy(&lab, &site(None)).ok().unwrap();
 
     // The history no longer has a deploy's version.
@@ -254,7 +258,14 @@ fn a_stack_gains_more_new_configs_than_one_entry_can_hold() {
     host.run(&format!("stack deploy -q --resolve-image never -c {} shop", file.display())).unwrap();
     assert!(spec(host, "shop_web").contains("shop_big6"));
 
-    host.run("stack rollback -q shop").unwrap();
+    // New contents take effect as they are stored, so they can't be stored ahead.
+    fs::write(lab.folder().join("big"), "y".repeat(490_000)).unwrap();
+    let again = format!("stack deploy -q --resolve-image never -c {} shop", file.display());
+    assert_refused(host.attempt(&format!("{again} --atomic")).unwrap(), &["too large"]);
+    host.run(&again).unwrap();
+    host.run("status").unwrap();
+
+    host.run("stack rollback -q --to 1 shop").unwrap();
     assert!(!spec(host, "shop_web").contains("shop_big"));
 }
 

@@ -265,27 +265,50 @@ async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(
 
     let mut stopped = Ok(());
     let mut remaining = RemainingData::default();
-    for kind in ["service", "secret", "config", "network"] {
-        let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;
-        if kind == "service" {
+    let mut services: Vec<Json> = Vec::new();
+    // The rollback of a running deploy may create a service again after the first listing.
+    for _ in 0..2 {
+        let all: Vec<Json> = daemon.list("/services", &stack_filter(stack)).await?;
+        if services.is_empty() {
             remaining = RemainingData::find(daemon, &all).await;
         }
-        for item in &all {
-            let line = format!("{kind} {}", plan::name_of(item));
-            let id = plan::id_of(item);
-            let path = format!("/{kind}s/{id}");
-            board
-                .step(&line, ("Removing", "Removed"), daemon.execute(Method::DELETE, &path))
-                .await?;
-        }
+        remove_objects(daemon, &board, "service", &all).await?;
+        services.extend(all);
+    }
+    count += services.len();
+    if !is_detached {
+        stopped = wait_for_tasks(daemon, &board, &services).await;
+    }
+
+    for kind in ["secret", "config", "network"] {
+        let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;
+        remove_objects(daemon, &board, kind, &all).await?;
         count += all.len();
-        if kind == "service" && !is_detached {
-            stopped = wait_for_tasks(daemon, &board, &all).await;
-        }
     }
     count += usize::from(record::remove(daemon, stack).await?);
     remaining.show(&board);
     if count == 0 { Err(nothing_in(stack)) } else { stopped }
+}
+
+/// A deploy may have pruned one of the objects since they were listed.
+async fn remove_objects(
+    daemon: &mut Daemon,
+    board: &ProgressBoard,
+    kind: &str,
+    objects: &[Json],
+) -> Result<(), CliError> {
+    for object in objects {
+        let path = format!("/{kind}s/{}", plan::id_of(object));
+        let removal = async {
+            match daemon.execute(Method::DELETE, &path).await {
+                Err(error) if error.code == Some(types::ErrorCode::NotFound) => Ok(()),
+                result => result.map(drop),
+            }
+        };
+        let line = format!("{kind} {}", plan::name_of(object));
+        board.step(&line, ("Removing", "Removed"), removal).await?;
+    }
+    Ok(())
 }
 
 /// Tasks hold their networks and ports until they have stopped. Those on a node that is down stop

@@ -61,6 +61,7 @@ impl From<&SlotData> for v1::SlotData {
             upgraded: record.upgraded.map(|at| at.0),
             removed: record.removed.as_ref().map(Into::into),
             predecessors: record.predecessors.clone(),
+            survivor: record.survivor,
         }
     }
 }
@@ -77,6 +78,7 @@ impl TryFrom<v1::SlotData> for SlotData {
             upgraded: form.upgraded.map(Timestamp),
             removed: form.removed.map(Into::into),
             predecessors: form.predecessors,
+            survivor: form.survivor,
         })
     }
 }

@@ -1406,6 +1406,8 @@ pub struct SlotData {
     pub removed: ::core::option::Option<RemovedOwner>,
     #[prost(string, repeated, tag = "7")]
     pub predecessors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "8")]
+    pub survivor: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedOwner {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use docker_api::object::DeployRequest;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal, Snapshot};
-use types::stack::{DeployRun, Release, StackExpiry, StackRecord};
+use types::stack::{DeployOutcome, DeployRun, DeployState, Release, StackExpiry, StackRecord};
 use types::{ErrorCode, Fault, Record, SecretOrConfigKind};
 
 use super::{ClusterRequest, cluster_record};
@@ -45,7 +45,8 @@ impl ClusterRequest {
         let message =
             format!("the deploy of stack {stack} was interrupted, replaced or rolled back");
         let hint = format!("see `shoal stack history {stack}`, and deploy again if you need to");
-        Err(Fault::new(ErrorCode::Conflict, message).hint(hint))
+        // With another code, the client would add that nothing was changed.
+        Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
     }
 
     /// Fails as out of date if any of the changed objects differs from this request's view.
@@ -73,7 +74,14 @@ impl ClusterRequest {
             return self.write_checked(all).await;
         }
 
+        if request.is_atomic {
+            let message = "the changes to secrets, configs and services are too large for --atomic";
+            let hint = "give large secrets and configs new names instead of new contents";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
+        }
+
         self.begin_deploy(stack, &request.record).await?;
+        self.write_checked(vec![self.interrupted_run(stack)]).await.map_err(incomplete)?;
         for changes in writes {
             self.write_checked(changes).await.map_err(incomplete)?;
         }
@@ -101,6 +109,18 @@ impl ClusterRequest {
             pruned_last: pruned_last.map(|service| service.id).collect(),
             expiry: self.expiry_after_success(stack, &request.record)?,
             is_atomic: request.is_atomic,
+            ..DeployRun::default()
+        })
+    }
+
+    /// The record that stays if this leader doesn't store all of a large deploy. It has no ID, so
+    /// that a client which posts the plan again isn't told that it is committed.
+    fn interrupted_run(&self, stack: &str) -> Change {
+        Change::set_deploy_run(DeployRun {
+            stack: stack.to_owned(),
+            alias: self.deploy.clone(),
+            started: self.api.now(),
+            outcome: DeployOutcome { state: DeployState::Stopped, ..DeployOutcome::default() },
             ..DeployRun::default()
         })
     }

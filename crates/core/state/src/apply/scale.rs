@@ -26,6 +26,8 @@ impl Snapshot {
         let replicas = policy.map(|it| scale.replicas.unwrap_or(it.min).clamp(it.min, it.max));
         self.with_service(stamp, id, events, |service| {
             service.delivery.scale = Some(ScaleState { replicas, ..scale });
-        })
+        })?;
+        self.note_survivor(id, events);
+        Ok(())
     }
 }

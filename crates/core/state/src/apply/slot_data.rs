@@ -190,7 +190,7 @@ impl Snapshot {
 
     /// The number of the record that the task's other data belongs to, if it has one.
     fn slot_to_bind(&self, service: &Service, task: &Task) -> Option<u32> {
-        let number = task.slot.number();
+        let number = self.record_slot(service, task.slot).number();
         let is_other =
             |it: &Arc<Task>| it.slot != task.slot && it.is_active() && self.is_replica(service, it);
         match replica_count(service)? {
@@ -271,6 +271,24 @@ impl Snapshot {
         }
         self.inherit_data(&service, events);
         self.leave_data_of_removed(&service.spec, events);
+        self.note_survivor(id, events);
+    }
+
+    /// Call this whenever the number of replicas may have changed, before the slots follow it.
+    pub(super) fn note_survivor(&mut self, id: ServiceId, events: &mut Vec<StateEvent>) {
+        let Some(service) = self.service(id) else { return };
+        let Some(record) = self.slot_data(&service.spec.name, 1) else { return };
+        let tasks = self.tasks_of_service(id);
+        let wanted =
+            tasks.filter(|it| it.desired <= TaskState::Running && self.is_replica(service, it));
+        let slots = BTreeSet::from_iter(wanted.map(|task| task.slot.number()));
+
+        let survivor = match slots.first() {
+            _ if service.spec.has_data_named_after_slots() => None,
+            Some(only) if slots.len() == 1 => Some(*only).filter(|number| *number > 1),
+            _ => record.survivor.filter(|number| slots.contains(number)),
+        };
+        self.store_slot_data(SlotData { survivor, ..record.clone() }, events);
     }
 
     /// Once a label has named a removed service's data, no later service is expected to find it.
@@ -291,6 +309,7 @@ impl Snapshot {
             service: spec.name.clone(),
             slot: stored.slot,
             predecessors: stored.predecessors.clone(),
+            survivor: stored.survivor,
             ..SlotData::default()
         };
         let slot = self.number_of_replica(service, stored.slot);

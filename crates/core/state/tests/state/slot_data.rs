@@ -336,3 +336,20 @@ fn a_successor_with_the_same_mount_gets_the_anonymous_volume_around_it() {
     });
     assert_eq!(anchor(&view, "other"), None);
 }
+
+#[test]
+fn the_replica_that_survived_a_scale_down_keeps_its_data_when_the_service_grows() {
+    let mut view = cluster(&["b", "a"]);
+    let task = |view: &Snapshot, slot| {
+        Arc::clone(view.tasks().find(|task| task.slot == Slot::Replica(slot)).unwrap())
+    };
+    edit(&mut view, |spec| spec.mode = ServiceMode::Replicated(1));
+    let first = task(&view, 1);
+    let removal = Change::SetDesiredState { desired: TaskState::Remove, tasks: vec![first.id] };
+    apply(&mut view, ChangeAuthor::Orchestrator, removal);
+    report(&mut view, 2, TaskState::Running, directory("a"));
+
+    edit(&mut view, |spec| spec.mode = ServiceMode::Replicated(2));
+    let anchors = [1, 2].map(|slot| view.anchor_of(&task(&view, slot)).map(|it| it.data));
+    assert_eq!(anchors, [None, Some(directory("a"))]);
+}

@@ -179,7 +179,8 @@ fn stops_following(
         }
         true => format!(
             "keeps {place} for replica 1, and that volume can't move until it has one replica \
-             again; replicas on other nodes get an empty one"
+             again; other replicas on that node write to the same files, and replicas on other \
+             nodes get an empty one"
         ),
         false => format!(
             "no longer follows its volume, so a task on another node gets an empty one; its data \

@@ -234,7 +234,13 @@ fn check_anchor(after: &Snapshot, old: Option<&Service>, new: &Service) -> Resul
         after.node_name(anchor.node),
         anchor.data
     );
-    Err(refusal(message, &format!("allow that node, or {}", anchor.way_to_move(&new.spec)), None))
+    // The ways to move the data need a service that exists.
+    let way = match old {
+        Some(_) => format!("allow that node, or {}", anchor.way_to_move(&new.spec)),
+        None => "allow that node".to_owned(),
+    };
+    let can_be_left = old.is_none() || matches!(anchor.data, Data::Directory { .. });
+    Err(refusal(message, &way, can_be_left.then(|| anchor.data.name())))
 }
 
 /// A task can't start on directories that are on different nodes.
