@@ -236,6 +236,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/stacks/{}/outcome", Write, Deploy, deploy::outcome)
         .on(POST, "/shoal/stacks/{}/begin", Write, Deploy, cluster::stacks::begin)
         .on(POST, "/shoal/stacks/{}/finish", Write, Deploy, cluster::stacks::finish)
+        .on(DELETE, "/shoal/stacks/{}/services", Write, Deploy, cluster::stacks::remove_services)
         .on(DELETE, "/shoal/stacks/{}", Write, Deploy, cluster::stacks::remove)
         .on(GET, "/shoal/stacks/{}/follow", Read, View, cluster::git_follows::inspect)
         .on(POST, "/shoal/stacks/{}/follow", Write, Admin, cluster::git_follows::follow)

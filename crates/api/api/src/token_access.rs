@@ -310,7 +310,7 @@ mod tests {
         deploy POST /shoal/containers/{}/port-forward /shoal/services/{}/promote
         deploy GET /containers/json /shoal/stacks/{}/source /shoal/stacks/{}/specs
         deploy POST /auth /shoal/web/{}/renew /shoal/stacks/{}/begin /shoal/stacks/{}/finish
-        deploy DELETE /shoal/stacks/{}
+        deploy DELETE /shoal/stacks/{} /shoal/stacks/{}/services
         view GET /shoal/stacks/{}/follow /shoal/stacks/{}/history
         deploy GET /shoal/stacks/{}/inputs /shoal/stacks/{}/rollback
         deploy POST /shoal/stacks/{}/restore /shoal/stacks/{}/deploy /shoal/stacks/{}/outcome

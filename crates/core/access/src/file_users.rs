@@ -43,7 +43,7 @@ impl<'a> FileUser<'a> {
         }
     }
 
-    /// Says how to free the file. `None` if the store refuses the removal itself, in Docker's words.
+    /// Says how to free the file. `None` if the store refuses its removal, in Docker's words.
     #[must_use]
     pub fn way_to_release(&self) -> Option<String> {
         Some(match self {

@@ -106,8 +106,11 @@ fn leaves_slot_to_predecessor(
     ended: &Task,
 ) -> bool {
     let is_kept = |old: &Arc<Task>| decision.is_live(old) && !decision.is_decided(old.id);
+    // The update tries again. Otherwise it would count the slot as done, with the old task in it.
+    let is_lost_for_good =
+        ended.was_interrupted() && matches!(decision.outcome(slot), SlotOutcome::Failed(_));
     update::older_task_is_current(decision, slot)
-        || !update::is_up_to_date(decision, ended)
+        || (is_lost_for_good || !update::is_up_to_date(decision, ended))
             && slot.serving(decision.now).is_some_and(is_kept)
 }
 

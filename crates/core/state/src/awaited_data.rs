@@ -1,8 +1,8 @@
 //! Holds back a stack's new service that would start without the data of the one it may replace.
 //!
 //! Docker's CLI sends services one by one, so no check sees that `db` has left the files when `pg`
-//! arrives with the same volume. If `pg` has two replicas, it gets no task until `db` is removed and
-//! its first slot has the volume, or until the deploy sends `db` too, which shares it.
+//! arrives with the same volume. If `pg` has two replicas, it gets no task until `db` is removed
+//! and its first slot has the volume, or until the deploy sends `db` too, which shares it.
 
 use types::labels::{LEAVE_DATA, SHARED_DATA};
 use types::slot_data::{Data, SlotData};

@@ -215,14 +215,7 @@ impl Builder {
             }
             "run" => {
                 let revision = service.revision;
-                let completed = 0;
-                service.run = Some(JobRun {
-                    revision,
-                    started: since,
-                    ended,
-                    completed,
-                    ..JobRun::default()
-                });
+                service.run = Some(JobRun { revision, started: since, ended, ..<_>::default() });
             }
             _ => {
                 let moves = pairs.get("moves")?.parse().ok()?;

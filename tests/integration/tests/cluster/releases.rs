@@ -295,7 +295,8 @@ fn a_running_deploy_keeps_the_secret_and_the_network_of_a_service_that_has_finis
     let file = lab.folder().join("shop.yaml");
     fs::write(lab.folder().join("key"), "key").unwrap();
     let deploy = |version: &str, monitor: &str, options: &str| {
-        let app = json!({ "image": IMAGE, "secrets": [version], "networks": [version], "deploy": idle() });
+        let app = json!({ "image": IMAGE, "secrets": [version], "networks": [version],
+            "deploy": idle() });
         let slow = json!({ "image": IMAGE, "environment": { "VERSION": version },
             "deploy": { "update_config": { "monitor": monitor } } });
         let stack = json!({ "services": { "app": app, "slow": slow },

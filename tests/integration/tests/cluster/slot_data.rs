@@ -216,8 +216,8 @@ fn a_service_that_dockers_cli_renames_and_edits_waits_for_its_data() {
     let on = |node: &str| format!("placement: {{constraints: [node.hostname=={node}]}}");
     let deploy = |stack: &str, service: &str, settings: &str, options: &str| {
         let text = format!(
-            "version: '3.8'\nvolumes: {{data: {{}}}}\nservices:\n  {service}:\n    image: {IMAGE}\n    \
-             volumes: ['data:/data']\n    deploy: {{{settings}}}\n"
+            "version: '3.8'\nvolumes: {{data: {{}}}}\nservices:\n  {service}:\n    \
+             image: {IMAGE}\n    volumes: ['data:/data']\n    deploy: {{{settings}}}\n"
         );
         fs::write(lab.folder().join("stack.yml"), text).unwrap();
         let words = format!("stack deploy -c stack.yml {options} {stack}");

@@ -104,7 +104,7 @@ fn jobs_run_where_the_data_is_and_a_service_that_is_scaled_back_finds_it() {
     let free = "--constraint-rm node.hostname==h3 --label-rm shoal.depends-on";
     let scaled =
         manager.attempt(&format!("service update -q --replicas 2 {free} shop_db")).unwrap();
-    assert!(scaled.err.contains("keeps volume shop_data on h3 for replica 1"), "{}", scaled.err);
+    assert!(scaled.err.contains("keeps volume shop_data on h3 for one replica"), "{}", scaled.err);
     let drain = manager.attempt("node drain h3").unwrap();
     assert!(drain.code == 1 && drain.err.contains("scale it to one replica"), "{drain:?}");
     run(manager, "service scale shop_db=1");

@@ -21,7 +21,7 @@ mod tests;
 mod volume_names;
 mod wait;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 use compose::Project;
@@ -263,22 +263,25 @@ async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(
         count += 1;
     }
 
-    let mut stopped = Ok(());
-    let mut remaining = RemainingData::default();
-    let mut services: Vec<Json> = Vec::new();
-    // The rollback of a running deploy may create a service again after the first listing.
-    for _ in 0..2 {
-        let all: Vec<Json> = daemon.list("/services", &stack_filter(stack)).await?;
-        if services.is_empty() {
-            remaining = RemainingData::find(daemon, &all).await;
-        }
-        remove_objects(daemon, &board, "service", &all).await?;
-        services.extend(all);
+    let mut services: Vec<Json> = daemon.list("/services", &stack_filter(stack)).await?;
+    let remaining = RemainingData::find(daemon, &services).await;
+    if !services.is_empty() {
+        // If that is refused, or the leader is of the previous release, they go one by one below.
+        let _ = daemon.execute(Method::DELETE, &record::path(stack, "/services")).await;
     }
+
+    // These also include any service that the rollback of a running deploy has just created.
+    let left: Vec<Json> = daemon.list("/services", &stack_filter(stack)).await?;
+    let ids = BTreeSet::from_iter(left.iter().map(plan::id_of));
+    services.retain(|service| !ids.contains(plan::id_of(service)));
+    for service in &services {
+        board.done(&format!("service {}", plan::name_of(service)), "Removed");
+    }
+    remove_objects(daemon, &board, "service", &left).await?;
+    services.extend(left);
     count += services.len();
-    if !is_detached {
-        stopped = wait_for_tasks(daemon, &board, &services).await;
-    }
+    let stopped =
+        if is_detached { Ok(()) } else { wait_for_tasks(daemon, &board, &services).await };
 
     for kind in ["secret", "config", "network"] {
         let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;
@@ -319,11 +322,13 @@ async fn wait_for_tasks(
     services: &[Json],
 ) -> Result<(), CliError> {
     let poller = Poller::new(Some(STOP_TIMEOUT));
+    // A removed service gets no new tasks, so the list is only fetched again while it has some.
+    let mut all: Vec<object::Task> = daemon.get("/tasks").await?;
     for service in services {
         let line = format!("service {}", plan::name_of(service));
         loop {
-            let mut tasks: Vec<object::Task> = daemon.get("/tasks").await?;
-            tasks.retain(|task| task.service_id == plan::id_of(service));
+            let own = all.iter().filter(|task| task.service_id == plan::id_of(service));
+            let mut tasks = Vec::from_iter(own);
             let mut down: Vec<object::Node> = Vec::new();
             if !tasks.is_empty() {
                 down = daemon.get("/nodes").await?;
@@ -349,6 +354,7 @@ async fn wait_for_tasks(
             }
             board.working(&line, &format!("Waiting for {} tasks to stop", tasks.len()));
             poller.pause().await;
+            all = daemon.get("/tasks").await?;
         }
     }
     Ok(())

@@ -162,6 +162,20 @@ impl ClusterRequest {
         self.write(vec![Change::RemoveService(id)]).await.map(drop)
     }
 
+    /// Removes all of the stack's services in one write, or none.
+    pub async fn remove_services_of_stack(&self, stack: &str) -> Result<(), Fault> {
+        let ids = Vec::from_iter(self.view.services_of_stack(stack).map(|service| service.id));
+        if ids.is_empty() {
+            return Ok(());
+        }
+        // Whether a removal is allowed can depend on the services that are left.
+        let mut trial = self.continued_on(self.view.clone());
+        for id in &ids {
+            trial.next_dry_step().remove_service(*id).await?;
+        }
+        self.write_checked(ids.into_iter().map(Change::RemoveService).collect()).await
+    }
+
     /// The node reports that keep services from being reached.
     #[must_use]
     pub fn reachability_problems(&self) -> ReachabilityProblems<'_> {

@@ -178,7 +178,7 @@ fn stops_following(
             format!("finds {place} only on that node; its tasks on other nodes get an empty one")
         }
         true => format!(
-            "keeps {place} for replica 1, and that volume can't move until it has one replica \
+            "keeps {place} for one replica, and that volume can't move until it has one replica \
              again; other replicas on that node write to the same files, and replicas on other \
              nodes get an empty one"
         ),

@@ -421,7 +421,7 @@ fn scale_up_warning(after: &Snapshot, old: &Service, new: &Service) -> Option<St
     let Anchor { node, data, .. } = after.first_anchor(new).filter(|_| has_grown)?;
     (matches!(data, Data::Directory { .. }) && !data.is_for_a_slot_of(&new.spec)).then(|| {
         format!(
-            "service {} keeps {data} on {} for replica 1; other replicas on that node write to \
+            "service {} keeps {data} on {} for one replica; other replicas on that node write to \
              the same files, and those on other nodes don't have them",
             new.spec.name,
             after.node_name(node)

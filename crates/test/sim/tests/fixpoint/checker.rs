@@ -149,8 +149,12 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     }
     // A global task fails for good during `service start`, and a node returns to a paused update.
     // A drain stops a finished job's late task, outlasts a crash loop, or meets a paused rollback.
-    // An update pauses while a slot's task of the good version still waits for its data.
-    for seed in [940_668, 941_450, 960_156, 960_920, 961_334, 970_623, 991_507, 1_400_747] {
+    for seed in [940_668, 941_450, 960_156, 960_920, 961_334, 970_623, 991_507] {
+        play_in_every_world(&mut search, seed);
+    }
+    // An update pauses while a slot's task of the good version still waits for its data, and a node
+    // shuts down with a start-first replacement that is never restarted.
+    for seed in [1_400_747, 1_401_632] {
         play_in_every_world(&mut search, seed);
     }
     // Another replica wants the host port on the node that has the first one's directory.

@@ -95,6 +95,11 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     Ok(docker_api::no_content())
 }
 
+pub(crate) async fn remove_services(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    cluster.remove_services_of_stack(&request.parameter).await?;
+    Ok(docker_api::no_content())
+}
+
 pub(crate) fn summary(cluster: &ClusterRequest, stack: &StackRecord) -> Stack {
     let expires = match &stack.expiry {
         None => String::new(),
