@@ -230,11 +230,16 @@ fn a_service_that_dockers_cli_renames_and_edits_waits_for_its_data() {
     };
 
     let global = format!("mode: global, {}", on("h1"));
-    for (stack, edit) in [("grown", "replicas: 2"), ("moved", &on("h1")), ("global", &global)] {
+    let edits = [("grown", "replicas: 2"), ("moved", &on("h1")), ("global", &global)];
+    for (stack, _) in edits {
         deploy(stack, "db", &on("h2"), "");
         manager.wait_for_running(&format!("{stack}_db"), 1, LONG).unwrap();
         fs::write(rows(lab.host(2), stack), "1").unwrap();
+    }
 
+    for (stack, edit) in edits {
+        // A slot is bound to its volume once the node has reported that.
+        await_text(manager, "volume ls --cluster", &format!("{stack}_data"));
         deploy(stack, "pg", edit, "");
         await_text(manager, "status", &format!("on node h2 is held by service {stack}_db"));
         assert_eq!(run(manager, &format!("service ps -q {stack}_pg")), "");
