@@ -27,13 +27,20 @@ fn tasks_wait_for_a_node_with_their_plugins_and_release_them_when_they_stop() {
     let manager = lab.host(1);
     let file = lab.folder().join("stack.yml");
     fs::write(&file, STACK).unwrap();
-    manager.run(&format!("stack deploy --detach=true -c {} shop", file.display())).unwrap();
+    let deploy = format!("stack deploy --detach=true -c {} shop", file.display());
+    assert_has(&failure(manager, &deploy), "no node has a network plugin named mock");
+    manager.run(&format!("service create -d --name early --log-driver mock {IMAGE}")).unwrap();
     eventually("the explanation", SHORT, || {
-        Ok(manager.attempt("explain shop_app")?.out.contains("no node has the volume plugin mock"))
+        Ok(manager.attempt("explain early")?.out.contains("no node has the log plugin mock"))
     })
     .unwrap();
 
     let mock = SocketPlugin::mock(lab.host(2));
+    manager.wait_for_running("early", 1, LONG).unwrap();
+    manager.run("service rm early").unwrap();
+    mock.wait_for_count("streams", 0);
+
+    manager.run(&deploy).unwrap();
     let tasks = manager.wait_for_running("shop_app", 2, LONG).unwrap();
     assert!(tasks.iter().all(|task| task.node == lab.host(2).name()));
     assert_eq!(
