@@ -19,11 +19,22 @@ pub(super) fn excerpt(lines: &[String], has_cause: bool) -> LogExcerpt {
     let after = position.map(|at| lines.split_off(at + 1)).unwrap_or_default();
     let decisive = position.and_then(|_| lines.pop()).map(|line| line.trim().to_owned());
     // Lines from both sides would hide that one is missing between them.
-    let context = match after.is_empty() {
-        true => lines.split_off(lines.len().saturating_sub(CONTEXT_LINES_MAX)),
-        false => after.into_iter().take(CONTEXT_LINES_MAX).collect(),
-    };
+    let mut context = after;
+    if context.is_empty() {
+        let last_lines = lines.len().saturating_sub(CONTEXT_LINES_MAX);
+        let first = decisive.as_deref().and_then(|line| first_error(&lines, line));
+        context = lines.split_off(first.map_or(last_lines, |at| at.min(last_lines)));
+    }
+    context.truncate(CONTEXT_LINES_MAX);
     LogExcerpt { decisive, context }
+}
+
+/// A tool's last error may only say that it has given up. For example, `pgbench` prints the cause,
+/// then its statistics, and then `pgbench: error: Run was aborted`.
+fn first_error(lines: &[String], last: &str) -> Option<usize> {
+    let (tool, _) = last.split_once(": error: ")?;
+    let prefix = format!("{tool}: error: ");
+    lines.iter().position(|line| line.starts_with(&prefix))
 }
 
 /// An error is often followed by an indented stack trace, a usage text or a farewell.
@@ -108,6 +119,14 @@ mod tests {
             assert_eq!(of(log).decisive.as_deref(), Some(expected));
         }
         assert_eq!(of("\n---\n").decisive, None);
+    }
+
+    #[test]
+    fn a_tools_first_error_is_quoted_beside_its_last() {
+        let found =
+            of(&format!("db: error: no table\n{}db: error: aborted", "total: 0\n".repeat(9)));
+        assert_eq!(found.decisive.as_deref(), Some("db: error: aborted"));
+        assert_eq!(found.context[0], "db: error: no table");
     }
 
     #[test]
