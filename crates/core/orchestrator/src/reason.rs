@@ -31,11 +31,7 @@ fn failing(decision: &mut ServiceDecision<'_>, kept: &KeptSlots<'_>) -> Option<S
     let failing: Vec<&&SlotView<'_>> =
         kept.iter().filter(|slot| is_failing(decision, slot)).collect();
     let slot = failing.first()?;
-    let ended = |task: &&std::sync::Arc<types::Task>| {
-        matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
-            || task.status.is_unhealthy()
-    };
-    let last = slot.tasks.iter().copied().rev().find(ended);
+    let last = slot.tasks.iter().copied().rfind(|task| task.status.ends_by_itself());
     let reason = last.map_or_else(String::new, |task| {
         let error = task.status.error.as_deref().unwrap_or("the task exited");
         format!(": {error}")
@@ -105,8 +101,7 @@ fn is_failing(decision: &mut ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
 fn exhausted(decision: &ServiceDecision<'_>, slot: &SlotView<'_>) -> bool {
     match decision.outcome(slot) {
         SlotOutcome::Failed(task) | SlotOutcome::Stranded(task) | SlotOutcome::Unknown(task) => {
-            (task.status.has_failed() || task.status.is_unhealthy())
-                && !decision.is_decided(task.id)
+            task.status.is_failing() && !decision.is_decided(task.id)
         }
         _ => false,
     }

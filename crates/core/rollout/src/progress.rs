@@ -525,8 +525,7 @@ impl Judge<'_> {
     }
 
     fn newest_failure(&self, is_relevant: impl Fn(&Task) -> bool) -> Option<&Task> {
-        let has_failed = |task: &Task| task.status.has_failed() || task.status.is_unhealthy();
-        let failed = self.tasks().filter(|task| has_failed(task) && is_relevant(task));
+        let failed = self.tasks().filter(|task| task.status.is_failing() && is_relevant(task));
         failed.max_by_key(|task| task.status.at)
     }
 

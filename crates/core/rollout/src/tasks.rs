@@ -86,7 +86,7 @@ pub fn is_crash_looping(view: &Snapshot, task: &Task, since: Timestamp, now: Tim
 
     let restarts = history.times.iter().filter(|at| **at >= since).count();
     // The last failure only enters the history once its delay has passed.
-    let has_failed = task.status.has_failed() || task.status.is_unhealthy();
+    let has_failed = task.status.is_failing();
     let failures = restarts.min(history.attempts as usize) + usize::from(has_failed);
     let is_stable = match task.status.state {
         _ if has_failed => false,
@@ -116,9 +116,7 @@ pub fn exit_deadline(view: &Snapshot, task: &Task) -> Timestamp {
 #[must_use]
 pub fn last_exit<'a>(view: &'a Snapshot, task: &Task) -> Option<&'a Task> {
     let of_slot = view.tasks_of_service(task.service).filter(|it| it.slot_key() == task.slot_key());
-    let ended = of_slot.filter(|it| {
-        it.status.has_failed() || it.status.is_unhealthy() || it.status.state == TaskState::Complete
-    });
+    let ended = of_slot.filter(|it| it.status.ends_by_itself());
     ended.max_by_key(|it| it.meta.spec_version).map(|it| &**it)
 }
 

@@ -45,6 +45,18 @@ impl TaskStatus {
         !self.state.is_terminal() && self.stated_cause == Some(TaskCause::HealthCheckFailed)
     }
 
+    /// `true` if the task has failed, or will be reported as failed once its process has exited.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.has_failed() || self.is_unhealthy()
+    }
+
+    /// `true` if the task is over, or about to be, although nobody has told it to stop.
+    #[must_use]
+    pub fn ends_by_itself(&self) -> bool {
+        self.is_failing() || self.state == TaskState::Complete
+    }
+
     #[must_use]
     pub fn awaits_secrets(&self) -> bool {
         self.state < TaskState::Running && self.stated_cause == Some(TaskCause::AwaitsSecrets)

@@ -16,6 +16,7 @@
 //! task    web.1 @a running desired=shutdown rev=old age=90s ran=5s exit=1
 //! task    web.2 @a failed error=rebooted    or `error=full`, for a full disk
 //! task    web.3 @a failed cause=disk-full   a stated cause, which overrides the error
+//! task    web.4 @a starting message=pulling  its node's message, as one word
 //! tally   web.1 attempts=2 resume=12:00:05
 //! reason  web scheduler no-suitable-node since=11:59:58 count=2 no suitable node (…)
 //! volume  data @a for=web standby=b to=b shoal.copies=1   for a service with mount=data[:ro]
@@ -275,6 +276,7 @@ impl Builder {
                 at: self.now - age,
                 exit_code: pairs.get("exit").and_then(|v| v.parse().ok()),
                 error: pairs.get("error").map(|word| task_error(word).into()),
+                message: pairs.get("message").map(|&word| word.into()),
                 stated_cause: pairs.get("cause").and_then(|name| types::TaskCause::from_name(name)),
                 // How long it ran, or runs.
                 ran_since: match pairs.get("ran") {

@@ -256,7 +256,7 @@ fn why_stopped(view: &Snapshot, task: &Task, node: Option<&Node>) -> String {
     let Some(service) = view.service(task.service) else {
         return "its service was removed".to_owned();
     };
-    if task.status.has_failed() || task.status.state == TaskState::Complete {
+    if task.status.ends_by_itself() {
         return "it exited and was replaced by another task".to_owned();
     }
     if task.revision != service.revision {

@@ -48,6 +48,17 @@ fn the_next_step_follows_the_stated_cause_and_how_the_service_was_deployed() {
 }
 
 #[test]
+fn an_update_is_blamed_on_an_unhealthy_task_before_its_process_has_exited() {
+    let state = "node a ready
+        service web replicas=1
+        change web image=nginx:2
+        update web paused since=11:58:00
+        task web.1 @a starting cause=health-check-failed message=no-curl";
+    let found = diagnosis(state, "web", &[]).unwrap();
+    assert_eq!(found.cause, "service web is unhealthy: no-curl");
+}
+
+#[test]
 fn an_old_exit_is_no_finding() {
     let state = "node a ready
         service web replicas=1

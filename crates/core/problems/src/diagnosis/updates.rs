@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use types::delivery::{HoldCause, Verdict};
-use types::{Revision, ServiceVersion, Task, TaskState, UpdateState, UpdateStatus, VersionCause};
+use types::{Revision, ServiceVersion, Task, UpdateState, UpdateStatus, VersionCause};
 
 use super::obstacles::{dependency_remedy, port_setting};
 use super::remedy::{Remedy, Setting};
@@ -59,7 +59,7 @@ impl Examiner<'_> {
         let effect = format!("{} was not updated", self.subject());
         match (verdict.cause, verdict.task) {
             (HoldCause::DependencyFailed, Some(id)) => {
-                let task = self.view.task(id).filter(|task| task.status.has_failed())?;
+                let task = self.view.task(id).filter(|task| task.status.is_failing())?;
                 let other = self.of_dependency(self.view.service(task.service)?)?;
                 let mut symptom = other.ended_task(task, "has failed")?;
                 symptom.evidence.push(format!("{effect}: {} did not complete", other.subject()));
@@ -77,7 +77,7 @@ impl Examiner<'_> {
         let name = self.service.spec.name.as_str();
         let task = verdict.task.and_then(|id| self.view.task(id));
         let task = task.filter(|task| task.service == self.service.id);
-        if let Some(task) = task.filter(|task| has_exited(task))
+        if let Some(task) = task.filter(|task| task.status.ends_by_itself())
             && matches!(verdict.cause, HoldCause::CommandFailed | HoldCause::TaskFailed)
         {
             return self.ended_task(task, "has failed");
@@ -114,7 +114,7 @@ impl Examiner<'_> {
     }
 
     fn failed_new_task(&self, update: &UpdateStatus) -> Option<Symptom> {
-        let has_failed = |task: &&Task| has_exited(task) && !task.was_interrupted();
+        let has_failed = |task: &&Task| task.status.ends_by_itself() && !task.was_interrupted();
         let newest = self.new_tasks().filter(has_failed).max_by_key(|task| task.status.at);
         match newest {
             Some(task) => self.ended_task(task, "has failed"),
@@ -165,8 +165,4 @@ impl Examiner<'_> {
         let symptom = Symptom::new(cause, Remedy::edit(action, settings));
         Symptom { log: self.log_of(task, false), ..symptom }
     }
-}
-
-fn has_exited(task: &Task) -> bool {
-    task.status.has_failed() || task.status.state == TaskState::Complete
 }
