@@ -18,8 +18,8 @@ const NAME = { head: 'Name', cell: ({ Name }) => h('span.name', {}, Name) };
 /** @param {string[]} names */
 const userLinks = (names) => (names.length ? serviceLinks(names) : h('span.soft', {}, 'no service'));
 
-/** @param {DataFile} file */
-const fileUsers = ({ Services = [], OtherUsers = [] }) => (OtherUsers.length
+/** @param {DataFile | Network} object */
+const allUsers = ({ Services = [], OtherUsers = [] }) => (OtherUsers.length
   ? [Services.length > 0 && [serviceLinks(Services), ', '], OtherUsers.join(', ')]
   : userLinks(Services));
 
@@ -83,8 +83,10 @@ export function networks(cluster, name) {
     NAME,
     { head: 'Driver', class: 'wide', cell: ({ Driver, Encrypted }) => [Driver, ' ', Encrypted && tag('encrypted')] },
     { head: 'Subnets', class: 'soft', cell: ({ Subnets }) => Subnets.join(', ') },
-    { head: 'Used by', class: 'text', cell: ({ Ingress, Services, ID, Name }) =>
-      (Ingress ? 'published ports' : [userLinks(Services), !Services.length && isOwn('network', ID) && removal('network', Name)]) },
+    { head: 'Used by', class: 'text', cell: (network) => (network.Ingress ? 'published ports' : [
+      allUsers(network),
+      !network.Services.length && !network.OtherUsers && isOwn('network', network.ID) && removal('network', network.Name),
+    ]) },
   ];
   return [heading('Networks', 'Services on the same network find each other by name.', changeButton(createNetwork())),
     h('div.panel', {}, table('Networks', columns, only(cluster.Networks, name), 'No networks.'))];
@@ -97,7 +99,7 @@ export function secrets(cluster, name) {
     { head: 'Name', cell: (file) => (file.Kind === 'config' && mayDeploy() ? h('a.name', { href: href('configs', file.Name) }, file.Name) : NAME.cell(file)) },
     { head: 'Kind', class: 'narrow', cell: ({ Kind, Driver }) => (Driver ? `${Kind} from ${Driver}` : Kind) },
     { head: 'Changed', class: 'soft wide', cell: ({ Updated }) => ago(cluster.Now - Updated) },
-    { head: 'Used by', class: 'text', cell: fileUsers },
+    { head: 'Used by', class: 'text', cell: allUsers },
   ];
   /** @param {DataFile} file */
   const actions = (file) => isOwn(file.Kind, file.ID) && [

@@ -24,7 +24,7 @@ interface ClusterNode extends Named {
 
 interface PeerPath { PeerID: string; Peer: string; Path: string; Reason: string; RoundTripMs: number | null }
 
-interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: boolean; Subnets: string[]; Services: string[] }
+interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: boolean; Subnets: string[]; Services: string[]; OtherUsers?: string[] }
 interface DataFile extends Named { Kind: string; Updated: number; Driver?: string | null; Services?: string[]; OtherUsers?: string[] }
 interface Task extends Named { Node: string | null; State: string; Active: boolean; AwaitsNode?: boolean; Since: number; Why: string; IsHistory?: boolean }
 interface Version {

@@ -101,7 +101,7 @@ pub fn leftovers(view: &Snapshot, stack: &str) -> Vec<Change> {
     }
 
     for network in view.networks().filter(|it| belongs_to(&it.spec.labels, stack)) {
-        let is_used = view.services_needing_network(network.id).next().is_some();
+        let is_used = view.is_network_needed(network.id);
         changes.extend((!is_used).then_some(Change::RemoveNetwork(network.id)));
     }
     changes

@@ -66,6 +66,13 @@ impl Snapshot {
         ways_back.find(|(_, version)| version.spec.task.is_on_network(id)).map(|(stack, _)| stack)
     }
 
+    /// `true` if a service is on the network, or an update or a deploy may return to it.
+    #[must_use]
+    pub fn is_network_needed(&self, id: NetworkId) -> bool {
+        self.services_needing_network(id).next().is_some()
+            || self.deploy_needing_network(id).is_some()
+    }
+
     /// The versions that the failure of an unfinished update would restore.
     #[must_use]
     pub fn ways_back(&self, service: &Service) -> Vec<Arc<ServiceVersion>> {

@@ -199,8 +199,7 @@ impl Snapshot {
     /// `true` if a service, task or external endpoint uses the network.
     #[must_use]
     pub fn is_network_used(&self, network: NetworkId) -> bool {
-        self.services_needing_network(network).next().is_some()
-            || self.deploy_needing_network(network).is_some()
+        self.is_network_needed(network)
             || self.tasks_on_network(network).next().is_some()
             || self.external_endpoints_on_network(network).next().is_some()
     }

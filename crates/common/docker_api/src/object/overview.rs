@@ -130,6 +130,9 @@ pub struct OverviewNetwork {
     pub encrypted: bool,
     pub subnets: Vec<String>,
     pub services: Vec<String>,
+    /// Such as a deploy that may roll back.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub other_users: std::collections::BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

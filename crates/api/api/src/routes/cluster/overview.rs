@@ -196,7 +196,10 @@ fn node(cluster: &ClusterRequest, node: &Node) -> OverviewNode {
 fn network(cluster: &ClusterRequest, network: &Network) -> OverviewNetwork {
     let services = cluster.view.services_needing_network(network.id);
     let services = services.filter(|it| is_visible(&cluster.caller, &it.spec.labels));
+    let deploy = cluster.view.deploy_needing_network(network.id).map(FileUser::Deploy);
+    let deploy = deploy.filter(|_| cluster.view.services_on_network(network.id).next().is_none());
     OverviewNetwork {
+        other_users: deploy.iter().map(|user| other_user(&cluster.caller, user)).collect(),
         id: network.id.to_string(),
         name: network.spec.name.clone(),
         driver: network.spec.driver_name().to_owned(),
@@ -217,8 +220,7 @@ fn secret_or_config(
     for user in users {
         match user.service().filter(|service| is_visible(caller, &service.spec.labels)) {
             Some(service) => services.insert(service.spec.name.clone()),
-            None if caller.role.stacks.is_none() => other_users.insert(user.to_string()),
-            None => other_users.insert("something outside your services".to_owned()),
+            None => other_users.insert(other_user(caller, user)),
         };
     }
 
@@ -230,6 +232,13 @@ fn secret_or_config(
         kind: file.kind.name().to_owned(),
         updated: file.meta.updated.0,
         driver: file.spec.driver_name().map(str::to_owned),
+    }
+}
+
+fn other_user(caller: &Caller, user: &FileUser<'_>) -> String {
+    match caller.role.stacks {
+        None => user.to_string(),
+        Some(_) => "something outside your services".to_owned(),
     }
 }
 
