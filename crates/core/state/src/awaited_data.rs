@@ -148,7 +148,7 @@ impl Snapshot {
         if is_bound && self.service_by_name(&record.service).is_some() {
             let may_run_anywhere = is_global || is_image_volume || replicas > 1 && !is_for_a_slot;
             (is_excluded || may_run_anywhere).then_some(Obstacle::OwnerExists)
-        } else if is_global && (is_for_a_slot || is_image_volume) {
+        } else if is_global && data.needs_slot_numbers(spec) {
             Some(Obstacle::NoSlotNumbers)
         } else {
             is_excluded.then_some(Obstacle::NodeExcluded)

@@ -168,6 +168,12 @@ impl Data {
         !matches!(self, Self::ImageVolume { .. })
             && !spec.task.container.mounts.iter().any(is_for_any)
     }
+
+    /// `true` if only a task with a slot number finds the data.
+    #[must_use]
+    pub fn needs_slot_numbers(&self, spec: &ServiceSpec) -> bool {
+        matches!(self, Self::ImageVolume { .. }) || self.is_for_a_slot_of(spec)
+    }
 }
 
 impl fmt::Display for Data {

@@ -15,7 +15,8 @@ pub(super) fn has_history(view: &Snapshot, group: &TaskGroup<'_>) -> bool {
 /// Nodes where a task of this revision was rejected or failed. They are tried last, and so are
 /// those in [`unfit_nodes`].
 pub(super) fn failed_nodes(view: &Snapshot, group: &TaskGroup<'_>) -> BTreeSet<NodeId> {
-    let tasks = view.tasks_of_service(group.service.id).take_while(|_| has_history(view, group));
+    let has_history = has_history(view, group);
+    let tasks = view.tasks_of_service(group.service.id).take_while(|_| has_history);
     let failed = tasks.filter(|it| it.revision == group.revision.number && has_ended_badly(it));
     failed.filter_map(|task| task.node).chain(unfit_nodes(view, group.service)).collect()
 }

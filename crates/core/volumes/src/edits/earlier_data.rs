@@ -112,7 +112,7 @@ pub(super) fn runs_program_of(before: &Snapshot, new: &Service, had: &Had) -> bo
 pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> bool {
     match data {
         _ if service.spec.mode.is_global() => {
-            needs_slots(service, data)
+            data.needs_slot_numbers(&service.spec)
                 || after.node_with(data).is_some_and(|node| after.excludes(service, node))
         }
         Data::ImageVolume { node, .. } => {
@@ -133,11 +133,6 @@ pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> b
                 && after.excludes(service, *node)
         }
     }
-}
-
-/// `true` if only a task with a slot number finds the data.
-pub(super) fn needs_slots(service: &Service, data: &Data) -> bool {
-    matches!(data, Data::ImageVolume { .. }) || data.is_for_a_slot_of(&service.spec)
 }
 
 /// `true` if the service gets another node's volume with that name, such as one that a second

@@ -15,7 +15,7 @@ use types::{
 
 use super::ServiceEdit;
 use super::data::{MountedVolume, ServiceData, volume_names};
-use super::earlier_data::{Had, data_of, earlier_data, misses_data, needs_slots, runs_program_of};
+use super::earlier_data::{Had, data_of, earlier_data, misses_data, runs_program_of};
 use crate::VolumeInput;
 
 /// The view of `after` has the edit, and the records that it leads to.
@@ -307,7 +307,10 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
         place.unwrap_or_default()
     );
     let way = match data {
-        _ if is_mounted && new.service.spec.mode.is_global() && needs_slots(new.service, data) => {
+        _ if is_mounted
+            && new.service.spec.mode.is_global()
+            && data.needs_slot_numbers(&new.service.spec) =>
+        {
             "use the replicated mode, because a global service has no slot numbers".to_owned()
         }
         Data::ImageVolume { node, .. } if had.owner != *name => {
