@@ -58,7 +58,7 @@ impl<'a> PausedUpdate<'a> {
 }
 
 /// Finds the newest revision of an earlier version, up to `last`. A revision only lasts as long as
-/// it has tasks or is the baseline's.
+/// it has tasks, or is the baseline's or the last good one.
 fn revision_of<'a>(
     view: &'a Snapshot,
     service: &Service,
@@ -67,8 +67,16 @@ fn revision_of<'a>(
 ) -> Option<&'a Revision> {
     let mut wanted = view.history(service).version(version)?.spec.task.clone();
     let of_tasks = view.tasks_of_service(service.id).map(|task| task.revision);
-    let numbers: BTreeSet<u64> = of_tasks.chain(last).collect();
+    let numbers: BTreeSet<u64> =
+        of_tasks.chain(last).chain(service.delivery.good_revision).collect();
     let earlier = numbers.range(..=last.unwrap_or(service.revision - 1));
+
+    // A revision refers to an old content by another ID.
+    let files_of = |spec: &TaskSpec| {
+        let own_id = |id| view.content(id).map_or(id, |object| object.id);
+        BTreeSet::from_iter(spec.container.files().map(|file| own_id(file.id)))
+    };
+    let files = files_of(&wanted);
 
     let mut revisions = earlier.filter_map(|number| view.revision(service.id, *number));
     let found = revisions.rfind(|revision| {
@@ -77,7 +85,7 @@ fn revision_of<'a>(
         wanted.force_update = *force_update;
         wanted.container.secrets.clone_from(&container.secrets);
         wanted.container.configs.clone_from(&container.configs);
-        revision.spec.satisfies(&wanted)
+        revision.spec.satisfies(&wanted) && files_of(&revision.spec) == files
     });
     found.map(|revision| &**revision)
 }

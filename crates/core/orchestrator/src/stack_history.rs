@@ -7,13 +7,13 @@ use std::sync::Arc;
 use base::Timestamp;
 use rollout::Wait;
 use state::Snapshot;
-use types::delivery::ProgressState;
+use types::delivery::{ProgressState, VersionOutcome};
 use types::stack::{
     ALL_SOURCES_BYTES_MAX, DeployEntry, DeployResult, DeployState, DeployedService,
     SOURCE_BYTES_MAX, ServiceMark, StackDeploy, StackRecord,
 };
 use types::{
-    FileRevisions, Service, ServiceId, ServiceSpec, ServiceVersion, VersionCause,
+    FileRevisions, Service, ServiceId, ServiceMode, ServiceSpec, ServiceVersion, VersionCause,
     describe_version_changes,
 };
 
@@ -80,11 +80,11 @@ pub fn result(
     entry: &DeployEntry,
     now: Timestamp,
 ) -> DeployResult {
-    if entry.has_succeeded {
-        return DeployResult::Succeeded;
-    }
     if has_failed(view, deploy, entry, now) {
         return DeployResult::Failed;
+    }
+    if entry.has_succeeded {
+        return DeployResult::Succeeded;
     }
 
     let is_underway = |(service, version): (&Service, u64)| {
@@ -97,15 +97,27 @@ pub fn result(
             && (is_on_trial || !deploy.is_finished)
             && !matches!(state(), ProgressState::Done | ProgressState::Failed)
     };
-    let is_unproven =
-        |(service, version): (&Service, u64)| service.delivery.unproven_versions.contains(&version);
+    let is_superseded = |(service, version): (&Service, u64)| {
+        let last = last_edit_of(view, service, version);
+        view.version_outcome(service, last) == VersionOutcome::Superseded
+    };
     if judged_versions(view, deploy, entry).any(is_underway) {
         DeployResult::Running
-    } else if !deploy.is_finished || judged_versions(view, deploy, entry).any(is_unproven) {
+    } else if !deploy.is_finished || judged_versions(view, deploy, entry).any(is_superseded) {
         DeployResult::Unknown
     } else {
         DeployResult::Succeeded
     }
+}
+
+/// An edit that replaces no tasks, such as a new label, continues the version's update.
+fn last_edit_of(view: &Snapshot, service: &Service, number: u64) -> u64 {
+    let history = view.history(service);
+    let Some(first) = history.version(number) else { return number };
+    let edits = history.versions.iter().filter(|it| it.number > number).take_while(|it| {
+        it.cause == VersionCause::Update && rollout::has_tasks_of(&first.spec, &first.files, it)
+    });
+    edits.last().map_or(number, |version| version.number)
 }
 
 /// One line for each service that the deploy has changed.
@@ -193,8 +205,24 @@ fn has_failed(view: &Snapshot, deploy: &StackDeploy, entry: &DeployEntry, now: T
     let is_gone = |(id, _): (ServiceId, ServiceMark)| view.service(id).is_none();
     let has_stayed_failed =
         entry.has_failed && (!deploy.is_finished || entry.outcome().any(is_gone));
-    !entry.has_succeeded
-        && (has_stayed_failed || judged_versions(view, deploy, entry).any(has_failed))
+    match entry.has_succeeded {
+        true => untried_versions(view, entry).any(has_failed),
+        false => has_stayed_failed || judged_versions(view, deploy, entry).any(has_failed),
+    }
+}
+
+/// The versions that the deploy has given to services without tasks. Its success says nothing about
+/// them, so it has failed if they do. For example, a stopped service may crash once it is started.
+fn untried_versions<'a>(
+    view: &'a Snapshot,
+    entry: &'a DeployEntry,
+) -> impl Iterator<Item = (&'a Service, u64)> {
+    entry.services.iter().filter_map(|(id, deployed)| {
+        let version = view.version_of(*id, deployed.new_version()?)?;
+        let spec = &version.spec;
+        let is_idle = spec.is_stopped() || spec.mode == ServiceMode::Replicated(0);
+        is_idle.then_some((&**view.service(*id)?, version.number))
+    })
 }
 
 /// The versions that decide a deploy's result. Until it has succeeded, that includes those which it

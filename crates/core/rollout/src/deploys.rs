@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base::Millis;
 use state::Snapshot;
-use types::delivery::{Patience, ProgressState, WaitIntent, WaitResult};
+use types::delivery::{Patience, ProgressState, VersionOutcome, WaitIntent, WaitResult};
 use types::stack::{DeployRun, DeployState};
 use types::{Service, ServiceId, ServiceVersion, VersionCause};
 
@@ -134,7 +134,6 @@ fn successor(
 }
 
 fn has_served(view: &Snapshot, service: &Service, number: u64) -> bool {
-    service.delivery.went_live(number)
-        && !service.delivery.unproven_versions.contains(&number)
-        && !view.is_recorded_as_failed(service, number)
+    let outcome = view.version_outcome(service, number);
+    matches!(outcome, VersionOutcome::OnTrial | VersionOutcome::Worked)
 }

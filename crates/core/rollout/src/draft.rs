@@ -1,13 +1,12 @@
 //! Carries out the table's actions on a copy of a service, and returns the transition to store.
 
+mod outcomes;
 mod start;
 
 use base::Timestamp;
 use state::{ApplyError, KeptTasks, PreviousSpec, Revert, Snapshot, Transition, TransitionBasis};
-use types::delivery::{HoldCause, HoldDecision, HoldPhase, Verdict};
-use types::{
-    ErrorCode, Fault, Service, UpdateCause, UpdateState, UpdateStatus, VersionCause, limits,
-};
+use types::delivery::{HoldCause, HoldDecision, HoldPhase, Verdict, VersionOutcome};
+use types::{ErrorCode, Fault, Service, Task, UpdateCause, UpdateState, UpdateStatus, limits};
 
 use crate::event::{Event, SpecChange};
 use crate::progress::is_switch_confirmed;
@@ -48,6 +47,7 @@ impl<'a> Draft<'a> {
     pub(crate) fn handle(mut self, event: Event) -> Result<Transition, ApplyError> {
         if event == Event::Create {
             self.service.delivery.scale = self.service.scale_after_deploy(self.now);
+            self.set_outcome(self.version(), VersionOutcome::OnTrial);
         }
         let can_revert = matches!(event, Event::Fail(_))
             && self.stored.stable().is_some()
@@ -64,8 +64,7 @@ impl<'a> Draft<'a> {
         self.service.delivery.scale = self.service.scale_after_deploy(self.now);
         // The change may have cleared the status that shows that the baseline's update is over.
         self.service.delivery.baseline = change.old.baseline().cloned();
-        self.record_outcome(change);
-        self.record_trial(change);
+        self.record_outcomes(change);
 
         let event = change.event();
         let action = table::next(self.phase(), event.clone(), &self.facts(change.old));
@@ -73,9 +72,9 @@ impl<'a> Draft<'a> {
         self.finish()
     }
 
-    /// A job runs again instead of being updated, so only its last version's outcome is new.
+    /// A job runs again instead of being updated, so only its outcomes change.
     pub(crate) fn handle_job_change(mut self, change: &SpecChange<'_>) -> Option<Transition> {
-        self.record_outcome(change);
+        self.record_outcomes(change);
         (self.service.delivery != self.stored.delivery).then(|| self.finish())
     }
 
@@ -83,36 +82,6 @@ impl<'a> Draft<'a> {
     pub(crate) fn handle_failure(mut self, status: UpdateStatus) -> Result<Transition, ApplyError> {
         self.revert(status)?;
         Ok(self.finish())
-    }
-
-    /// Stores whether the version before the change has failed, since the change resets the status
-    /// that shows it.
-    fn record_outcome(&mut self, change: &SpecChange<'_>) {
-        let delivery = &mut self.service.delivery;
-        match change.has_failed {
-            true => delivery.failed_versions.insert(change.before.number),
-            false => delivery.failed_versions.remove(&change.before.number),
-        };
-
-        // A rollback gives the restored version a new number, and it stays failed until it works.
-        let history = self.view.history(self.stored);
-        let mut newest_first = history.versions.iter().rev();
-        if let Some(current) = newest_first.next().filter(|it| it.cause != VersionCause::Update)
-            && let Some(restored) = newest_first.find(|it| !change.replaces(it))
-            && current.number != change.before.number
-        {
-            let has_failed = delivery.failed_versions.contains(&restored.number);
-            delivery.failed_versions.extend(has_failed.then_some(current.number));
-            // The next fallback would be the version that it has interrupted.
-            if has_failed || delivery.unproven_versions.contains(&restored.number) {
-                let interrupted = change.old.baseline().map(|_| change.before.number);
-                delivery.unproven_versions.extend(interrupted);
-            }
-        }
-
-        for versions in [&mut delivery.failed_versions, &mut delivery.unproven_versions] {
-            versions.retain(|number| history.version(*number).is_some());
-        }
     }
 
     /// `service` is from before the event, because a changed spec may want other tasks.
@@ -183,6 +152,10 @@ impl<'a> Draft<'a> {
         self.view.history(&self.service).current().map_or(0, |version| version.number)
     }
 
+    fn tasks(&self) -> impl Iterator<Item = &Task> {
+        self.view.tasks_of_service(self.service.id).map(|task| &**task)
+    }
+
     fn enter(&mut self, phase: HoldPhase) {
         let Some(hold) = &mut self.service.delivery.hold else { return };
         hold.phase = phase;
@@ -203,12 +176,14 @@ impl<'a> Draft<'a> {
 
     fn record(&mut self, version: u64, verdict: Verdict) {
         let Some(phase) = self.phase() else { return };
+        let cause = verdict.cause;
         let decisions = &mut self.service.delivery.decisions;
         decisions.retain(|decision| decision.version != version);
         decisions.push(HoldDecision { version, at: self.now, phase, verdict });
 
         let surplus = decisions.len().saturating_sub(limits::SERVICE_VERSIONS_MAX);
         decisions.drain(..surplus);
+        self.record_verdict(version, cause);
     }
 
     fn release(&mut self, winners: Winners, verdict: Verdict) {
@@ -254,6 +229,7 @@ impl<'a> Draft<'a> {
         let cause = status.detail().cause;
         self.service.update = Some(UpdateStatus::new(status.state, status.started, cause, message));
 
+        self.record_automatic_rollback(&planned.revert);
         self.service.spec = planned.revert.spec.clone();
         self.service.delivery.scale = self.service.scale_after_deploy(self.now);
         self.revert = Some(planned.revert);

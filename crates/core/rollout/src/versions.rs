@@ -3,7 +3,7 @@
 
 use base::Timestamp;
 use state::Snapshot;
-use types::delivery::ProgressState;
+use types::delivery::{ProgressState, VersionOutcome};
 use types::{Service, Task, TaskState, UpdateState, VersionCause};
 
 use crate::progress::{ProgressCause, Wait, progress};
@@ -22,7 +22,8 @@ pub fn has_failed(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
 
     let history = view.history(service);
     let Some(version) = history.current() else { return false };
-    let was_failing = was_continued || service.delivery.failed_versions.contains(&version.number);
+    let outcome = service.delivery.outcomes.get(&version.number).copied();
+    let was_failing = was_continued || outcome == Some(VersionOutcome::Failed);
     // Once a version has passed its update, a crash probably has another cause. So has the failure
     // of a scheduled run.
     let is_on_trial = match service.spec.mode.is_job() {
@@ -30,7 +31,7 @@ pub fn has_failed(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
         false => {
             service.baseline().is_some()
                 || version.cause == VersionCause::Create
-                || service.delivery.untried_versions.contains(&version.number)
+                || outcome == Some(VersionOutcome::OnTrial) && service.update.is_none()
         }
     };
     let is_rolling_out = is_rolling_out(view, service);
@@ -39,7 +40,7 @@ pub fn has_failed(view: &Snapshot, service: &Service, now: Timestamp) -> bool {
     }
 
     let mut tasks = view.tasks_of_service(service.id);
-    if is_starting_first_version(view, service) && tasks.any(|task| task.status.has_failed()) {
+    if is_starting_first_version(view, service) && tasks.any(|task| task.status.is_failing()) {
         return true;
     }
 
@@ -72,7 +73,7 @@ pub fn is_rolling_out(view: &Snapshot, service: &Service) -> bool {
 fn is_starting_first_version(view: &Snapshot, service: &Service) -> bool {
     let is_first =
         view.history(service).current().is_some_and(|it| it.cause == VersionCause::Create);
-    let has_worked = |task: &Task| match task.status.has_failed() || task.status.is_unhealthy() {
+    let has_worked = |task: &Task| match task.status.is_failing() {
         true => task.status.at.since(task.meta.created) >= STABLE_RUN,
         false => task.status.state >= TaskState::Running,
     };

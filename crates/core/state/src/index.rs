@@ -129,6 +129,7 @@ impl Snapshot {
             let is_baseline = s.baseline().is_some_and(|baseline| baseline.revision == key.1);
             s.revision == key.1
                 || s.stable().is_some_and(|stable| stable.revision == key.1)
+                || s.delivery.good_revision == Some(key.1)
                 || is_baseline && self.follows(Gate::VersionOutcomes)
         });
         if !current && !self.revision_users.contains_key(&key) {

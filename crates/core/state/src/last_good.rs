@@ -4,21 +4,52 @@
 
 use std::sync::Arc;
 
+use types::delivery::VersionOutcome;
 use types::{Service, ServiceVersion, VersionCause};
 
 use crate::Snapshot;
 
 impl Snapshot {
-    /// `true` if the version is recorded as failed. That lags behind for the current version, which
-    /// `rollout::has_failed` judges.
+    /// The stored outcome. That lags behind for the current version, which `rollout::has_failed`
+    /// judges.
+    #[must_use]
+    pub fn version_outcome(&self, service: &Service, number: u64) -> VersionOutcome {
+        match service.delivery.outcomes.get(&number).copied() {
+            stored @ (None | Some(VersionOutcome::Superseded)) => {
+                self.outcome_below_level_8(service, number, stored)
+            }
+            Some(outcome) => outcome,
+        }
+    }
+
+    /// Release 0.5 stored neither a success nor a failure that the history shows anyway.
+    fn outcome_below_level_8(
+        &self,
+        service: &Service,
+        number: u64,
+        stored: Option<VersionOutcome>,
+    ) -> VersionOutcome {
+        let next = self.history(service).version(number + 1).map(|it| it.cause);
+        match service.delivery.decision_about(number).map(|it| it.verdict.cause) {
+            _ if next == Some(VersionCause::AutomaticRollback) => VersionOutcome::Failed,
+            Some(cause) if cause.is_failure() => VersionOutcome::Failed,
+            Some(cause) if !cause.is_accepted() => VersionOutcome::Superseded,
+            _ => stored.unwrap_or(VersionOutcome::Worked),
+        }
+    }
+
+    /// See [`Self::version_outcome`].
     #[must_use]
     pub fn is_recorded_as_failed(&self, service: &Service, number: u64) -> bool {
-        let delivery = &service.delivery;
-        let is_reverted =
-            |next: &Arc<ServiceVersion>| next.cause == VersionCause::AutomaticRollback;
-        delivery.failed_versions.contains(&number)
-            || delivery.decision_about(number).is_some_and(|it| it.verdict.cause.is_failure())
-            || self.history(service).version(number + 1).is_some_and(is_reverted)
+        self.version_outcome(service, number) == VersionOutcome::Failed
+    }
+
+    /// `true` if a version before `number` has worked.
+    #[must_use]
+    pub fn has_worked_before(&self, service: &Service, number: u64) -> bool {
+        let history = self.history(service);
+        let mut earlier = history.versions.iter().filter(|it| it.number < number);
+        earlier.any(|it| self.version_outcome(service, it.number) == VersionOutcome::Worked)
     }
 
     /// The newest version before `number` that worked. During an update, that is its baseline.
@@ -71,17 +102,20 @@ impl Snapshot {
         Some(words)
     }
 
+    /// A version on trial only counts while no earlier one has worked. For example, if v1 has worked
+    /// and v2 was deployed at zero replicas, a failed v3 returns to v1.
     fn is_good_version(&self, service: &Service, number: u64) -> bool {
         if let Some(baseline) = service.baseline().filter(|it| it.version <= number) {
             // A baseline may have failed too, if no version has ever worked.
             return baseline.version == number && !self.is_recorded_as_failed(service, number);
         }
-        // A service without tasks can't show that any version works.
-        let is_untried = service.delivery.untried_versions.contains(&number)
-            && service.wanted_replicas() != Some(0);
-        service.delivery.went_live(number)
-            && !is_untried
-            && !service.delivery.unproven_versions.contains(&number)
-            && !self.is_recorded_as_failed(service, number)
+
+        // A service without tasks can't show that any version works, and a job may not be due yet.
+        let may_be_idle = service.wanted_replicas() == Some(0) || service.spec.mode.is_job();
+        match self.version_outcome(service, number) {
+            VersionOutcome::Worked => true,
+            VersionOutcome::OnTrial => may_be_idle || !self.has_worked_before(service, number),
+            VersionOutcome::Failed | VersionOutcome::Superseded => false,
+        }
     }
 }

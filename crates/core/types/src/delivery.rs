@@ -6,6 +6,7 @@ mod decision;
 mod hold;
 mod labels;
 mod load;
+mod outcome;
 mod patience;
 mod progress;
 mod scale;
@@ -15,12 +16,13 @@ mod values;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::baseline::Baseline;
 pub use self::decision::{HoldDecision, RequestCounts, TrafficComparison, Verdict};
 pub use self::hold::{Hold, HoldPhase, HoldStep, StableVersion};
 pub use self::load::{LoadOrder, LoadOrders, LoadReport, ServiceUse};
+pub use self::outcome::VersionOutcome;
 pub use self::patience::{Patience, WaitResult};
 pub use self::progress::{ProgressState, WaitIntent};
 pub use self::scale::ScaleState;
@@ -31,8 +33,7 @@ pub use crate::labels::{
     BLUE_GREEN, CANARY, PRE_DEPLOY, PRE_DEPLOY_TASK, SCALE, SECRET_ENV_PREFIX, SLEEP_AFTER,
 };
 
-/// What the managers have decided about a service's releases and size. It is empty for a service
-/// that uses none of these features, and has never been updated.
+/// What the managers have decided about a service's releases and size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryState {
     pub hold: Option<Hold>,
@@ -41,13 +42,14 @@ pub struct DeliveryState {
     pub scale: Option<ScaleState>,
     /// Read this with [`crate::Service::baseline`], because it outlasts its update.
     pub baseline: Option<Baseline>,
-    /// The versions that had failed when the service was next changed. Needs format level 7.
-    pub failed_versions: BTreeSet<u64>,
-    /// The versions that another deploy replaced before they had served. Needs format level 7.
-    pub unproven_versions: BTreeSet<u64>,
-    /// The versions that were deployed while no task ran, until a task has lasted its monitor
-    /// period. Needs format level 8.
-    pub untried_versions: BTreeSet<u64>,
+    /// By version number. The current version's is brought up to date when the service changes.
+    pub outcomes: BTreeMap<u64, VersionOutcome>,
+    /// The failed versions that release 0.5 also lists as superseded. Its managers compare those
+    /// lists when they apply an entry, so they must get them back unchanged.
+    pub superseded_failures: BTreeSet<u64>,
+    /// The revision of the last good version. A paused update starts tasks from it, so it is kept
+    /// even while it has none. Needs format level 8.
+    pub good_revision: Option<u64>,
 }
 
 impl DeliveryState {

@@ -1,10 +1,12 @@
 //! Conversions of a service's hold, its decisions and its autoscaling state.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use base::Timestamp;
 use types::Fault;
 use types::delivery::{
     Baseline, DeliveryState, Hold, HoldCause, HoldDecision, HoldPhase, HoldStep, RequestCounts,
-    ScaleCause, ScaleState, StableVersion, TrafficComparison, Verdict,
+    ScaleCause, ScaleState, StableVersion, TrafficComparison, Verdict, VersionOutcome,
 };
 
 use super::{all, id, optional_id, required, unknown};
@@ -13,6 +15,12 @@ use crate::{id_bytes, v1};
 
 impl From<&DeliveryState> for v1::DeliveryState {
     fn from(state: &DeliveryState) -> Self {
+        let versions = |outcome: VersionOutcome| {
+            state.outcomes.iter().filter(move |(_, it)| **it == outcome).map(|(number, _)| *number)
+        };
+        let mut superseded = state.superseded_failures.clone();
+        superseded.extend(versions(VersionOutcome::Superseded));
+
         Self {
             hold: state.hold.as_ref().map(Into::into),
             decisions: state.decisions.iter().map(Into::into).collect(),
@@ -23,9 +31,11 @@ impl From<&DeliveryState> for v1::DeliveryState {
                 was_listening: it.was_listening,
                 idle_ports: super::task::ports_to_wire(&it.idle_ports),
             }),
-            failed_versions: state.failed_versions.iter().copied().collect(),
-            unproven_versions: state.unproven_versions.iter().copied().collect(),
-            untried_versions: state.untried_versions.iter().copied().collect(),
+            failed_versions: versions(VersionOutcome::Failed).collect(),
+            superseded_versions: superseded.into_iter().collect(),
+            versions_on_trial: versions(VersionOutcome::OnTrial).collect(),
+            worked_versions: versions(VersionOutcome::Worked).collect(),
+            good_revision: state.good_revision,
         }
     }
 }
@@ -34,6 +44,19 @@ impl TryFrom<v1::DeliveryState> for DeliveryState {
     type Error = Fault;
 
     fn try_from(state: v1::DeliveryState) -> Result<Self, Fault> {
+        let mut superseded_failures = BTreeSet::from_iter(state.failed_versions.iter().copied());
+        superseded_failures.retain(|number| state.superseded_versions.contains(number));
+
+        let mut outcomes = BTreeMap::new();
+        for (versions, outcome) in [
+            (state.versions_on_trial, VersionOutcome::OnTrial),
+            (state.worked_versions, VersionOutcome::Worked),
+            (state.superseded_versions, VersionOutcome::Superseded),
+            (state.failed_versions, VersionOutcome::Failed),
+        ] {
+            outcomes.extend(versions.into_iter().map(|number| (number, outcome)));
+        }
+
         Ok(Self {
             hold: state.hold.map(TryInto::try_into).transpose()?,
             decisions: all(state.decisions)?,
@@ -44,9 +67,9 @@ impl TryFrom<v1::DeliveryState> for DeliveryState {
                 was_listening: it.was_listening,
                 idle_ports: super::task::ports_from_wire(&it.idle_ports),
             }),
-            failed_versions: state.failed_versions.into_iter().collect(),
-            unproven_versions: state.unproven_versions.into_iter().collect(),
-            untried_versions: state.untried_versions.into_iter().collect(),
+            outcomes,
+            superseded_failures,
+            good_revision: state.good_revision,
         })
     }
 }

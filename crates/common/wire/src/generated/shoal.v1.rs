@@ -258,10 +258,16 @@ pub struct DeliveryState {
     pub failed_versions: ::prost::alloc::vec::Vec<u64>,
     /// needs format level 7
     #[prost(uint64, repeated, tag = "6")]
-    pub unproven_versions: ::prost::alloc::vec::Vec<u64>,
+    pub superseded_versions: ::prost::alloc::vec::Vec<u64>,
     /// needs format level 8
     #[prost(uint64, repeated, tag = "7")]
-    pub untried_versions: ::prost::alloc::vec::Vec<u64>,
+    pub versions_on_trial: ::prost::alloc::vec::Vec<u64>,
+    /// needs format level 8
+    #[prost(uint64, repeated, tag = "8")]
+    pub worked_versions: ::prost::alloc::vec::Vec<u64>,
+    /// needs format level 8
+    #[prost(uint64, optional, tag = "9")]
+    pub good_revision: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Baseline {
@@ -2430,6 +2436,8 @@ pub enum ConditionCode {
     UnlockKeyStale = 19,
     Awaited = 20,
     NetworkFailed = 21,
+    /// needs format level 8
+    DiskFailing = 22,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2460,6 +2468,7 @@ impl ConditionCode {
             Self::UnlockKeyStale => "CONDITION_CODE_UNLOCK_KEY_STALE",
             Self::Awaited => "CONDITION_CODE_AWAITED",
             Self::NetworkFailed => "CONDITION_CODE_NETWORK_FAILED",
+            Self::DiskFailing => "CONDITION_CODE_DISK_FAILING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2487,6 +2496,7 @@ impl ConditionCode {
             "CONDITION_CODE_UNLOCK_KEY_STALE" => Some(Self::UnlockKeyStale),
             "CONDITION_CODE_AWAITED" => Some(Self::Awaited),
             "CONDITION_CODE_NETWORK_FAILED" => Some(Self::NetworkFailed),
+            "CONDITION_CODE_DISK_FAILING" => Some(Self::DiskFailing),
             _ => None,
         }
     }

@@ -4,7 +4,7 @@ use base::Timestamp;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
 use types::delivery::{
     DeliveryState, Hold, HoldCause, HoldDecision, HoldPhase, HoldStep, RequestCounts, ScaleCause,
-    ScaleState, StableVersion, TrafficComparison, Verdict,
+    ScaleState, StableVersion, TrafficComparison, Verdict, VersionOutcome,
 };
 use types::{ServiceId, TaskId};
 use wire::{decode_proposal, encode_proposal, v1};
@@ -69,10 +69,28 @@ fn the_delivery_state_round_trips() {
             decisions: vec![decision],
             scale: Some(SCALE),
             baseline: None,
-            failed_versions: [10].into(),
-            unproven_versions: [11, 12].into(),
-            untried_versions: [13].into(),
+            outcomes: [
+                (10, VersionOutcome::Failed),
+                (11, VersionOutcome::Superseded),
+                (12, VersionOutcome::OnTrial),
+                (13, VersionOutcome::Worked),
+            ]
+            .into(),
+            superseded_failures: [10].into(),
+            good_revision: Some(14),
         };
         assert_eq!(DeliveryState::try_from(v1::DeliveryState::from(&state)), Ok(state));
     }
+}
+
+#[test]
+fn the_lists_of_release_0_5_return_unchanged() {
+    let lists = v1::DeliveryState {
+        failed_versions: vec![2, 4],
+        superseded_versions: vec![2, 3],
+        ..v1::DeliveryState::default()
+    };
+    let state = DeliveryState::try_from(lists.clone()).unwrap();
+    assert_eq!(state.outcomes[&2], VersionOutcome::Failed);
+    assert_eq!(v1::DeliveryState::from(&state), lists);
 }

@@ -120,8 +120,8 @@ fn state() -> Snapshot {
 fn mark_versions(view: &mut Snapshot) {
     let reader = view.service(service_id("reader")).unwrap();
     let mut delivery = reader.delivery.clone();
-    delivery.failed_versions.insert(1);
-    delivery.unproven_versions.insert(2);
+    delivery.outcomes.insert(1, types::delivery::VersionOutcome::Failed);
+    delivery.outcomes.insert(2, types::delivery::VersionOutcome::Superseded);
 
     let transition = state::Transition {
         service: reader.id,

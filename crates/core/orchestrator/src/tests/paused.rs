@@ -81,6 +81,43 @@ fn scaling_and_stopping_leave_the_update_paused() {
 }
 
 #[test]
+fn a_new_slot_gets_the_good_version_although_that_has_no_tasks_left() {
+    let mut scene = Scene::with("replicas=2", &[]);
+    scene.edit(|spec| spec.mode = ServiceMode::Replicated(0));
+    scene.broken_image = Some("v2".into());
+    scene.deploy("v2");
+    scene.edit(|spec| spec.mode = ServiceMode::Replicated(1));
+    scene.broken_image = Some("v3".into());
+    scene.deploy("v3");
+    assert_eq!(state_of(&scene), Some(UpdateState::Paused));
+
+    scene.edit(|spec| spec.mode = ServiceMode::Replicated(3));
+    assert!(scene.replicas("v1").len() >= 2);
+}
+
+#[test]
+fn a_version_has_only_worked_once_a_task_has_lasted() {
+    use types::delivery::VersionOutcome::{Failed, OnTrial, Worked};
+    let outcomes = |scene: &Scene| Vec::from_iter(scene.web().delivery.outcomes.values().copied());
+
+    let mut scene = Scene::with("replicas=1", &[]);
+    scene.edit(|spec| spec.mode = ServiceMode::Replicated(0));
+    scene.deploy("v2");
+    scene.edit(|spec| drop(spec.labels.insert("team".into(), "shop".into())));
+    assert_eq!(outcomes(&scene), [Worked, OnTrial, OnTrial]);
+
+    scene.edit(|spec| spec.mode = ServiceMode::Replicated(1));
+    scene.broken_image = Some("v3".into());
+    scene.edit(|spec| {
+        let failure_action = FailureAction::Rollback;
+        spec.task.container.image = "v3".into();
+        spec.update = Some(UpdateConfig { failure_action, ..UpdateConfig::default() });
+    });
+    assert_eq!(outcomes(&scene), [Worked, OnTrial, Worked, Failed, Worked]);
+    assert_eq!(scene.replicas("v2").len(), 1);
+}
+
+#[test]
 fn a_paused_rollback_keeps_the_version_that_works() {
     let mut scene = Scene::with("replicas=3", &[]);
     scene.deploy("v2");

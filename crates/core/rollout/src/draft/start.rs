@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use state::{KeptTasks, Transition};
-use types::delivery::{Baseline, Hold, HoldCause, HoldPhase, StableVersion, Verdict};
-use types::{Feature, Service, Task, TaskState, UpdateState, VersionCause};
+use types::delivery::{
+    Baseline, Hold, HoldCause, HoldPhase, StableVersion, Verdict, VersionOutcome,
+};
+use types::{Service, Task, TaskState, UpdateState};
 
 use super::{Draft, is_rolled_back};
 use crate::event::{Event, SpecChange};
@@ -19,6 +21,10 @@ impl Draft<'_> {
             Action::Start => self.start(change),
             Action::Supersede => {
                 self.record(held, Verdict::new(HoldCause::Ready));
+                // It has passed its trial, and its tasks already have all the traffic.
+                let outcome =
+                    if change.has_failed { VersionOutcome::Failed } else { VersionOutcome::Worked };
+                self.set_outcome(held, outcome);
                 self.end_update();
                 self.kept = KeptTasks::New;
                 if *event == Event::Deploy {
@@ -102,7 +108,7 @@ impl Draft<'_> {
         // If the baseline is deployed again, there is nothing to compare it with.
         let is_return = running.is_some_and(|version| !change.replaces(version));
         self.service.delivery.baseline = baseline.filter(|_| !is_return);
-        self.record_unproven_versions();
+        self.supersede_versions_since_baseline();
 
         let spec = change.spec;
         let has_command = spec.pre_deploy().is_some();
@@ -130,49 +136,6 @@ impl Draft<'_> {
         if self.is_dormant(old) {
             self.start_rolling();
         }
-    }
-
-    /// A version that was deployed while no task ran has had no update to pass. It is untried until
-    /// a task has lasted its monitor period, so a later failure doesn't fall back to it.
-    pub(super) fn record_trial(&mut self, change: &SpecChange<'_>) {
-        let old = change.old;
-        let has_lasted = |task: &Task| {
-            let is_steady = self.view.is_ready(task)
-                && self.now.since(task.meta.updated) >= monitor_period(&old.spec);
-            let has_completed =
-                task.status.state == TaskState::Complete && !old.spec.is_crash(&task.status);
-            (is_steady || has_completed) && runs_version(self.view, task, old)
-        };
-        let has_worked = !change.has_failed && self.tasks().any(has_lasted);
-        let is_idle = self.tasks().all(|task| task.desired > TaskState::Running)
-            && (old.wanted_replicas() == Some(0) || old.spec.is_stopped())
-            && !old.is_asleep();
-
-        let mut untried = self.service.delivery.untried_versions.clone();
-        if has_worked {
-            untried.remove(&change.before.number);
-        }
-        let is_untried = match change.replaces(change.before) {
-            true => is_idle && change.cause == VersionCause::Update,
-            false => untried.contains(&change.before.number),
-        };
-        if is_untried && self.view.supports(Feature::RunOutcomes) {
-            untried.insert(self.version());
-        }
-
-        let history = self.view.history(self.stored);
-        untried.retain(|number| history.version(*number).is_some());
-        self.service.delivery.untried_versions = untried;
-    }
-
-    /// The baseline ends with its update, but later rollbacks must skip the same versions.
-    fn record_unproven_versions(&mut self) {
-        let Some(baseline) = &self.service.delivery.baseline else { return };
-
-        let skipped = baseline.version + 1..self.version();
-        let history = self.view.history(&self.service);
-        let numbers = history.versions.iter().map(|version| version.number);
-        self.service.delivery.unproven_versions.extend(numbers.filter(|it| skipped.contains(it)));
     }
 
     pub(super) fn begin(&mut self, stable: Option<StableVersion>, first_revision: u64) {
@@ -211,7 +174,6 @@ impl Draft<'_> {
 
         let mut service = self.service.clone();
         service.delivery.baseline = None;
-        // Before format level 7, the failure isn't recorded.
         let limit = if change.has_failed { change.before.number } else { self.version() };
         // If no version has worked, a failure returns to the last one, as in Docker.
         let version = self.view.last_good_version(&service, limit);
@@ -275,9 +237,5 @@ impl Draft<'_> {
             || old.spec.sleep_after().is_some()
                 && old.wanted_replicas().is_some_and(|count| count > 0)
                 && self.tasks().all(|task| task.desired > TaskState::Running)
-    }
-
-    fn tasks(&self) -> impl Iterator<Item = &Task> {
-        self.view.tasks_of_service(self.service.id).map(|task| &**task)
     }
 }

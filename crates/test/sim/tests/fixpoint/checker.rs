@@ -157,6 +157,8 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     for seed in [1_400_747, 1_401_632] {
         play_in_every_world(&mut search, seed);
     }
+    // A service grows during a paused update, when its good version has no tasks left.
+    play_in_every_world(&mut search, 1_402_028);
     // Another replica wants the host port on the node that has the first one's directory.
     play_in_every_world(&mut search, 980_003);
     // A rollback interrupts an update, and returns to a version that was interrupted too.
