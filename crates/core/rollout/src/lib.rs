@@ -25,7 +25,9 @@ pub use outcome::{SlotOutcome, SlotRules};
 pub use progress::{
     Progress, ProgressCause, Wait, hold_failure, progress, progress_by_census, superseding_warning,
 };
-pub use restrictions::{check_restrictions_stay, keep_restrictions, rollback_warning, route_hosts};
+pub use restrictions::{
+    check_restrictions_stay, keep_restrictions, rollback_warning, route_hosts, with_edits_since,
+};
 pub use slots::{SlotView, slots_of};
 pub use tasks::{
     STABLE_RUN, crash_loops, exit_deadline, is_crash_looping, is_periodic, is_up_to_date,

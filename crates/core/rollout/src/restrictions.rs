@@ -271,6 +271,19 @@ fn with_edits_during_update(
     edits.fold(restored.clone(), |spec, (first, edited)| with_later_edits(&spec, first, edited))
 }
 
+/// Gives `restored` the edits that commands have made since the service was at `deployed`. Returns
+/// `None` if they don't suit its tasks.
+#[must_use]
+pub fn with_edits_since(
+    view: &Snapshot,
+    service: &Service,
+    deployed: &ServiceSpec,
+    restored: &ServiceSpec,
+) -> Option<ServiceSpec> {
+    let edited = with_later_edits(restored, deployed, &service.spec);
+    suits(view, service, &edited, restored).then_some(edited)
+}
+
 /// Repeats the changes to labels, and the removals of ports, that have led from `first` to
 /// `current`.
 fn with_later_edits(

@@ -118,6 +118,47 @@ fn the_leader_rolls_back_the_rest_of_a_deploy_without_its_client() {
 }
 
 #[test]
+fn no_rollback_returns_to_a_version_that_never_worked() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let pausing = |web, worker| [quick("a-worker", worker), quick("web", web)];
+    let release = |web, worker| [quick("a-worker", worker), rolling_back("web", web)];
+    let first = ["shop_a-worker PORT=80", "shop_web PORT=80"];
+    deploy(&lab, "", &pausing("80", "80"), "").ok().unwrap();
+
+    host.attempt("service update --env-add PORT=bad shop_web").unwrap().failure().unwrap();
+    deploy(&lab, "", &release("worse", "81"), "").failure().unwrap();
+    assert_eq!(deployed(host), first);
+
+    run(host, "service scale shop_web=0");
+    deploy(&lab, "", &pausing("untried", "82"), "").ok().unwrap();
+    host.attempt("service scale shop_web=1").unwrap().failure().unwrap();
+    deploy(&lab, "", &pausing("83", "83"), "").ok().unwrap();
+    run(host, "stack rollback shop");
+    assert_eq!(deployed(host), first);
+}
+
+#[test]
+fn an_automatic_rollback_keeps_a_label_that_was_added_during_the_deploy() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let web = |port| service("web", port, "update_config: {monitor: 10m}", "");
+    deploy(&lab, "-d", &[quick("a-worker", "80"), quick("web", "80")], "").ok().unwrap();
+    eventually("the first deploy", LONG, || Ok(results(host) == "succeeded")).unwrap();
+
+    deploy(&lab, "-d --atomic", &[quick("a-worker", "81"), web("81")], "").ok().unwrap();
+    run(host, "service update -d --label-add team=a shop_a-worker");
+    // The new task fails its update by exiting within the monitor period.
+    eventually("the new task to be killed", LONG, || {
+        let containers = run(host, "ps -q --filter name=shop_web");
+        containers.lines().for_each(|id| drop(host.attempt(&format!("kill {id}"))));
+        Ok(deployed(host) == ["shop_a-worker PORT=80", "shop_web PORT=80"])
+    })
+    .unwrap();
+    assert_eq!(run(host, "service inspect -f {{.Spec.Labels.team}} shop_a-worker"), "a");
+}
+
+#[test]
 fn an_automatic_rollback_keeps_what_was_rotated_or_closed_and_survives_an_update_by_hand() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);

@@ -17,7 +17,9 @@ use types::{
     labels,
 };
 
-use super::{ReleaseStep, kept_version, last_good_deploy, migration_note, plan_release};
+use super::{
+    ReleaseStep, RestoredService, kept_version, last_good_deploy, migration_note, plan_release,
+};
 
 #[derive(Debug, Default)]
 pub struct AutomaticRollback {
@@ -74,10 +76,17 @@ pub fn plan_automatic_rollback(
     let steps = plan_release(view, &record.name, entry, |name| changed.contains(name)).ok()?;
     let mut upgraded_data = BTreeSet::new();
     for mut step in steps {
-        if let ReleaseStep::Create(target) = &mut step {
-            keep_rotations(view, &record.name, &mut target.files);
+        let mut note = None;
+        match &mut step {
+            ReleaseStep::Create(target) => keep_rotations(view, &record.name, &mut target.files),
+            ReleaseStep::Restore { service, target } => {
+                note = keep_edits(view, latest, service, target);
+            }
+            ReleaseStep::Keep { .. } | ReleaseStep::Remove(_) => {}
         }
+        let count = plan.steps.len();
         plan.add(view, step, failed, &mut upgraded_data);
+        plan.notes.extend(note.filter(|_| plan.steps.len() > count));
     }
     Some(plan)
 }
@@ -165,7 +174,8 @@ fn state_before(
 
     let releases = undone.iter().copied().chain(good).filter_map(|entry| entry.release.as_ref());
     release.files.extend(releases.flat_map(|it| &it.files));
-    let services = found.into_iter().map(|(name, (id, after))| {
+    let services = found.into_iter().map(|(name, (id, mark))| {
+        let after = mark.map(|mark| without_failure(view, id, mark));
         (id, DeployedService { name: name.to_owned(), before: None, after })
     });
     let number = good.map_or(0, |entry| entry.number);
@@ -174,6 +184,43 @@ fn state_before(
         DeployEntry { number, services, release: Some(release), ..DeployEntry::default() },
         left_on_failed,
     )
+}
+
+/// A command may have left the service on a failed version before the deploy. It then returns to
+/// its last good one, as it would in a rollback of its own.
+fn without_failure(view: &Snapshot, id: ServiceId, mark: ServiceMark) -> ServiceMark {
+    let service = view.service(id).filter(|it| view.is_recorded_as_failed(it, mark.version));
+    let good = service.and_then(|service| view.last_good_version(service, mark.version));
+    ServiceMark { version: good.map_or(mark.version, |version| version.number), ..mark }
+}
+
+/// Keeps the labels that commands have changed since the `latest` deploy, as a service's own
+/// rollback does. Returns a note if an edit is lost.
+fn keep_edits(
+    view: &Snapshot,
+    latest: &DeployEntry,
+    service: &Service,
+    target: &mut RestoredService,
+) -> Option<String> {
+    let history = view.history(service);
+    let deployed = history.version(latest.services.get(&service.id)?.after?.version)?;
+    let mut later = history.versions.iter().filter(|it| it.number > deployed.number).peekable();
+    if later.peek().is_none() || later.any(|it| it.cause != VersionCause::Update) {
+        return None;
+    }
+
+    let edited = rollout::with_edits_since(view, service, &deployed.spec, &target.spec);
+    let is_added =
+        |port| !deployed.spec.ports().contains(port) && !target.spec.ports().contains(port);
+    let lost = match &edited {
+        None => Some("labels"),
+        Some(_) => service.spec.ports().iter().any(is_added).then_some("ports"),
+    };
+    if let Some(edited) = edited {
+        target.spec = Arc::new(edited);
+    }
+    let name = &service.spec.name;
+    lost.map(|what| format!("service {name} has lost {what} that a command set during the deploy"))
 }
 
 /// A removed service has missed the contents that commands have given its files since.
