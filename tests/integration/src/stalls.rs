@@ -1,4 +1,4 @@
-//! Pauses a whole host, or stalls its disk, until a guard is dropped.
+//! Pauses a whole host, or stalls its disk, until a guard is dropped. A disk can also fail.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -58,7 +58,7 @@ impl Host {
 
     fn mount_disk(&self, directory: &str) -> Result<()> {
         let script = "truncate -s 4G disk && mkfs.ext4 -q -J size=16 disk && mkdir -p $0 && \
-            mount -o loop,noinit_itable disk $0 && rmdir $0/lost+found";
+            mount -o loop,noinit_itable,errors=remount-ro disk $0 && rmdir $0/lost+found";
         let mut command = Command::new("sh");
         run(command.args(["-c", script, directory]).current_dir(self.folder()), SHORT)?
             .ok()
@@ -72,6 +72,18 @@ impl Host {
     pub fn stall_disk(&self) -> Result<StalledDisk> {
         ensure!(self.has_own_disk()?, "{} uses this machine's disk", self.name());
         self.stall(&self.data_dir())
+    }
+
+    /// Reports an error to the data directory's file system, which then turns read-only.
+    ///
+    /// # Errors
+    /// Fails unless the host has a disk of its own.
+    pub fn fail_disk(&self) -> Result<()> {
+        ensure!(self.has_own_disk()?, "{} uses this machine's disk", self.name());
+        let script = "device=$(basename $(findmnt -no SOURCE data)) && \
+            echo test >/sys/fs/ext4/$device/trigger_fs_error";
+        let mut command = Command::new("sh");
+        run(command.args(["-c", script]).current_dir(self.folder()), SHORT)?.ok().map(drop)
     }
 
     /// Makes every write to a volume or a copy hang.

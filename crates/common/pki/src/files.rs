@@ -151,6 +151,16 @@ pub enum IdentityFilesError {
 }
 
 impl IdentityFilesError {
+    /// `true` if a file is lost, rather than locked or unreadable for now.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Read { source, .. } => source.kind() == io::ErrorKind::NotFound,
+            Self::Certificate { .. } | Self::Damaged(_) | Self::NoKey(_) => true,
+            Self::Write { .. } | Self::Locked(_) => false,
+        }
+    }
+
     pub(crate) fn read(path: &Path, source: io::Error) -> Self {
         Self::Read { path: path.to_owned(), source }
     }

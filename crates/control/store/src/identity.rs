@@ -59,6 +59,15 @@ pub fn stored_raft_id(dir: &Path) -> Result<Option<u64>, RaftIdError> {
     Ok(load_checked(&RealDisk::at(dir))?.map(|owner| owner.raft_id))
 }
 
+/// Returns the node that the store in `dir` belongs to.
+///
+/// # Errors
+/// When the file cannot be read, is damaged, or is missing.
+pub fn stored_node(dir: &Path) -> Result<base::Id, RaftIdError> {
+    let disk = RealDisk::at(dir);
+    require(&disk)?.node.parse().map_err(|_| RaftIdError::Damaged(disk.path(FILE)))
+}
+
 /// Makes a new Raft ID from random bits.
 #[must_use]
 pub fn new_raft_id(random: u64) -> u64 {

@@ -50,6 +50,9 @@ pub struct StoreTuning {
     /// A manager that may not lead campaigns anyway once there has been no leader or candidate for
     /// this long.
     pub leaderless_timeout: Millis,
+    /// A leader hands over once its disk has stored nothing for this long, while a quorum of the
+    /// others has the entries that it lacks.
+    pub hang_timeout: Millis,
     /// How often the managers compare their states, if those have changed.
     pub check_period: Millis,
     /// How often a running manager verifies its files.
@@ -66,6 +69,7 @@ impl Default for StoreTuning {
             free_bytes_floor: 4 * SEGMENT_BYTES,
             proposal_timeout: Millis::from_secs(30),
             leaderless_timeout: Millis::from_secs(60),
+            hang_timeout: Millis::from_secs(5),
             check_period: Millis::from_secs(300),
             scrub_period: Millis::from_secs(86_400),
         }

@@ -58,6 +58,7 @@ const RARE_PATHS: &[&str] = &[
     "earlier ID noticed",
     "excluded manager rejoined",
     "halted store reopened",
+    "hung leader makes way",
     "key lost",
     "key written again",
     "last resort",

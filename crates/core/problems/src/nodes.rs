@@ -241,6 +241,12 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
             let problem = Problem::new(ProblemKind::DiskNearlyFull, subject(node), message, hint);
             return Some(problem);
         }
+        ConditionCode::DiskFailing => (
+            ProblemKind::NodeUnhealthy,
+            "see that host's kernel log, and repair or replace the disk; the node gets no new \
+             tasks until then"
+                .to_owned(),
+        ),
         ConditionCode::Cloned => (
             ProblemKind::NodeUnhealthy,
             "turn the copy off, or run `shoal swarm leave --force` on it".to_owned(),

@@ -20,11 +20,13 @@ pub enum Feature {
     /// A restore can read another volume's backups, a retained volume can move, and a move's target
     /// reports that it is still fetching an image.
     VolumeTransfers,
-    /// The managers record periodic runs, and the versions that no task has tried yet.
+    /// The managers record periodic runs, and which versions have worked.
     RunOutcomes,
     /// The leader commits a deploy as a whole and stores its result, and a rollback restores a
     /// whole release.
     Releases,
+    /// The managers store that a node's disk fails.
+    DiskChecks,
 }
 
 impl Feature {
@@ -38,7 +40,8 @@ impl Feature {
             | Self::SlotData
             | Self::VolumeTransfers
             | Self::RunOutcomes
-            | Self::Releases => level >= 8,
+            | Self::Releases
+            | Self::DiskChecks => level >= 8,
         }
     }
 }

@@ -281,10 +281,12 @@ pub enum ConditionCode {
     Awaited = 20,
     /// One of its networks couldn't be set up or repaired.
     NetworkFailed = 21,
+    /// A disk with its data hangs, is read-only or fails, so it accepts no new tasks.
+    DiskFailing = 22,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -306,6 +308,7 @@ impl ConditionCode {
         Self::UnlockKeyStale,
         Self::Awaited,
         Self::NetworkFailed,
+        Self::DiskFailing,
     ];
 
     #[must_use]
@@ -415,6 +418,7 @@ impl Node {
         self.status.state == NodeState::Ready
             && self.spec.availability == Availability::Active
             && !self.status.has(ConditionCode::ShuttingDown)
+            && !self.status.has(ConditionCode::DiskFailing)
     }
 
     /// `true` if the node is down. Its tasks are replaced, unless it is awaited.

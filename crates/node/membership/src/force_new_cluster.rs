@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::TaskDb;
+use anyhow::Context as _;
 use interfaces::Clock as _;
 use interfaces::store::Store as _;
 use pki::NodeTls;
@@ -17,8 +18,9 @@ use tokio::time::timeout;
 use types::{ErrorCode, Fault, NodeId};
 use wiring::RunningManager;
 
-use super::{FirstManager, InitOptions, Member, Membership, internal, stop_member, unlock};
+use super::{Active, FirstManager, InitOptions, Member, Membership, internal, stop_member, unlock};
 use crate::kept_logs::mebibytes;
+use crate::rebuilt_files::DamagedLog;
 use crate::swarm_dir::MemberSettings;
 use crate::{address, survey};
 
@@ -34,14 +36,18 @@ impl Membership {
         request: &InitOptions,
     ) -> Result<FirstManager, Fault> {
         let mut active = self.change().await;
-        let known = self.dir.load().map_err(|error| internal(&error))?;
-        let known = known.ok_or_else(|| {
-            rejection("this node has a Raft log, but swarm/node.json is missing")
-                .hint("put that file back, or omit the flag to create an empty swarm")
-        })?;
         if active.locked {
             return Err(unlock::fault());
         }
+        let is_member = !self.dir.has_garbled_settings() && !matches!(self.dir.load(), Ok(None));
+        let known = match self.settings_to_force(&active, request, is_member).await {
+            Ok(known) => known,
+            Err(error) if unlock::is_locked(&error) => {
+                active.set_lock(None);
+                return Err(unlock::fault());
+            }
+            Err(error) => return Err(rejection(&format!("{error:#}"))),
+        };
         let tls = self.dir.tls().map_err(|error| internal(&error))?;
         if tls.identity().role != pki::CertificateRole::Manager {
             return Err(rejection("this node is a worker").hint("run the command on a manager"));
@@ -62,6 +68,10 @@ impl Membership {
             stop_member(member).await;
         }
         let reformed = self.reform(&settings, &tls, &own, &survey, request.accept_loss).await;
+        let reformed = match reformed {
+            Err(refusal) if !is_member => return Err(refusal),
+            other => other,
+        };
         let settings = if reformed.is_ok() { settings } else { known };
         let started = async {
             if reformed.is_err() {
@@ -90,6 +100,26 @@ impl Membership {
             address: settings.advertise.to_string(),
             warning,
         })
+    }
+
+    /// Also rebuilds a lost certificate. Without a usable `node.json`, the settings come from the log.
+    async fn settings_to_force(
+        &self,
+        active: &Active,
+        request: &InitOptions,
+        is_member: bool,
+    ) -> anyhow::Result<MemberSettings> {
+        let damaged =
+            if request.accept_loss { DamagedLog::UseIntactPart } else { DamagedLog::Refuse };
+        if active.member.is_none() {
+            self.rebuild_lost_identity(damaged).await?;
+        }
+        if is_member {
+            return self.dir.load()?.context("swarm/node.json is missing");
+        }
+
+        let settings = self.settings_from_log(named_addresses(request).await?, damaged).await;
+        settings.context("swarm/node.json is missing or damaged")
     }
 
     /// This manager's own view isn't enough, because it may have failed to start, be cut off from
@@ -216,17 +246,22 @@ fn refusal(objection: Objection) -> Fault {
 
 /// Returns the previous addresses, unless the request specifies new ones.
 async fn addresses(request: &InitOptions, known: &MemberSettings) -> Result<MemberSettings, Fault> {
+    let mut settings = match named_addresses(request).await? {
+        Some(addresses) => MemberSettings::new(addresses, Vec::new()),
+        None => known.clone(),
+    };
+    settings.remotes = vec![settings.advertise.to_string()];
+    Ok(settings)
+}
+
+async fn named_addresses(request: &InitOptions) -> Result<Option<address::Addresses>, Fault> {
     let listen = &request.listen_addr;
     let advertise = &request.advertise_addr;
     let path = &request.data_path_addr;
-    let is_named = !advertise.is_empty() || !path.is_empty() || listen != LISTEN_DEFAULT;
-    let mut settings = known.clone();
-    if is_named {
-        let addresses = address::read(listen, advertise, path).await?;
-        settings = MemberSettings::new(addresses, Vec::new());
+    if advertise.is_empty() && path.is_empty() && listen == LISTEN_DEFAULT {
+        return Ok(None);
     }
-    settings.remotes = vec![settings.advertise.to_string()];
-    Ok(settings)
+    address::read(listen, advertise, path).await.map(Some)
 }
 
 fn rejection(message: &str) -> Fault {

@@ -49,7 +49,7 @@ impl Membership {
                 self.check_name(&mut has_failed).await;
             }
         };
-        tokio::join!(checks, notices, names, self.retry_failed_starts());
+        tokio::join!(checks, notices, names, self.probe_disks(), self.retry_failed_starts());
     }
 
     /// Returns this member's addresses and the host's interfaces, if those have all of them.

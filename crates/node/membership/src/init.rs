@@ -138,8 +138,8 @@ impl Membership {
             }
 
             // Outside a cluster there is no state to keep, so create a new cluster, as Docker does.
-            let has_cluster = || self.dir.load().map(|known| known.is_some() || self.dir.has_log());
-            if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
+            let has_cluster = || self.dir.has_log() || !matches!(self.dir.load(), Ok(None));
+            if request.force_new_cluster && has_cluster() {
                 return self.force_new_cluster(&request).await;
             }
             let mut active = self.change().await;

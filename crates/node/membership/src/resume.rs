@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use supervision::Backoff;
 
+use crate::rebuilt_files::DamagedLog;
 use crate::swarm_dir::MemberSettings;
 use crate::{Active, Member, Membership, copies, unlock};
 
@@ -53,6 +54,7 @@ impl Membership {
 
     async fn start_stored(self: &Arc<Self>, active: &mut Active, stored: Result<MemberSettings>) {
         let earlier = active.error.take();
+        let stored = self.rebuild_garbled_settings(stored).await;
         let listen = stored.as_ref().ok().map(|settings| settings.listen);
         if let Ok(settings) = &stored {
             self.restore_network_map(settings).await;
@@ -81,6 +83,7 @@ impl Membership {
         if let Some(original) = self.dir.original() {
             anyhow::bail!(copies::rejection(&original));
         }
+        self.rebuild_lost_identity(DamagedLog::Refuse).await?;
         // A locked manager can't check for its original, so it must not take a new address yet.
         let role = self.dir.tls()?.identity().role;
         if let Some(original) = self.find_original(&settings).await {

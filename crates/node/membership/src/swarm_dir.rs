@@ -158,6 +158,15 @@ impl SwarmDir {
         Ok(NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?)
     }
 
+    /// Says what is wrong with the key or the certificates, if trying again won't help.
+    pub(crate) fn identity_damage(&self) -> Option<String> {
+        match self.identity().load() {
+            Ok(None) => Some("this node's certificate is missing".to_owned()),
+            Ok(Some(_)) => self.tls().err().map(|error| format!("{error:#}")),
+            Err(error) => error.is_damage().then(|| error.to_string()),
+        }
+    }
+
     pub(crate) fn missing_log(&self) -> String {
         format!("the Raft files are missing from {}", self.raft().display())
     }
@@ -207,7 +216,7 @@ impl SwarmDir {
     /// Returns `None` if this node is not in a cluster.
     pub(crate) fn load(&self) -> Result<Option<MemberSettings>> {
         let path = self.settings();
-        let Some(mut settings) = read_json::<MemberSettings>(&path)? else { return Ok(None) };
+        let Some(settings) = read_json::<MemberSettings>(&path)? else { return Ok(None) };
         if settings.format != FORMAT {
             bail!(
                 "{}: format {} is not supported, only {FORMAT} is",
@@ -215,11 +224,22 @@ impl SwarmDir {
                 settings.format
             );
         }
+        self.with_names(settings).map(Some)
+    }
+
+    /// Adds the settings that have their own file.
+    pub(crate) fn with_names(&self, mut settings: MemberSettings) -> Result<MemberSettings> {
         if let Some(names) = self.load_names()? {
             settings.joined_by = names.joined_by;
             settings.advertise_name = names.advertise_name;
         }
-        Ok(Some(settings))
+        Ok(settings)
+    }
+
+    /// Valid JSON with other fields doesn't count, because a later release may have written it.
+    pub(crate) fn has_garbled_settings(&self) -> bool {
+        let bytes = fs::read(self.settings());
+        bytes.is_ok_and(|it| serde_json::from_slice::<serde_json::Value>(&it).is_err())
     }
 
     fn load_names(&self) -> Result<Option<Names>> {

@@ -41,7 +41,7 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
 
     host.stop().unwrap();
     let settings = data.join("swarm/node.json");
-    fs::write(&settings, "{").unwrap();
+    fs::write(&settings, "{}").unwrap();
     host.start().unwrap();
     let rejected = |words: &[&str]| host.shoal(words).unwrap().failure().unwrap();
     assert!(rejected(&["node", "ls"]).contains("node.json is damaged"));
@@ -50,11 +50,43 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     host.stop().unwrap();
     fs::remove_file(&settings).unwrap();
     host.start().unwrap();
-    assert!(rejected(&["swarm", "init", "--force-new-cluster"]).contains("node.json is missing"));
     run(host, &format!("swarm init --advertise-addr {}", host.address()));
     let mut entries = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
     let old = entries.find(|path| path.to_string_lossy().contains("swarm.orphaned-")).unwrap();
     assert!(fs::read_dir(old.join("raft")).unwrap().count() > 0);
+}
+
+#[test]
+fn the_log_and_its_key_are_enough_to_start_a_manager() {
+    let lab = running(1, 1, "web", 2).unwrap();
+    let host = lab.host(1);
+    let dir = host.data_dir().join("swarm");
+    let nodes = || host.run("node ls --format {{.ID}}:{{.Status}}");
+    let before = nodes().unwrap();
+    let restart_after = |damage: &dyn Fn()| {
+        host.stop().unwrap();
+        damage();
+        host.start().unwrap();
+    };
+    let wait_for_cluster = |what: &str| {
+        let label = || host.run(&format!("node update --label-add after={what} h2"));
+        eventually(what, LONG, || Ok(label().is_ok() && nodes()? == before)).unwrap();
+    };
+
+    for name in ["certificates/node.crt", "certificates/node.key", "certificates/ca.crt"] {
+        restart_after(&|| fs::write(dir.join(name), "").unwrap());
+        wait_for_cluster(name);
+    }
+    restart_after(&|| {
+        fs::write(dir.join("node.json"), [0; 200]).unwrap();
+        fs::remove_file(dir.join("certificates/node.key")).unwrap();
+    });
+    wait_for_cluster("node.json");
+
+    restart_after(&|| fs::remove_file(dir.join("node.json")).unwrap());
+    host.run("swarm init --force-new-cluster").unwrap();
+    wait_for_cluster("force");
+    host.run("service scale web=4").unwrap();
 }
 
 #[test]

@@ -95,6 +95,7 @@ mod second_writers;
 mod service;
 mod shared_images;
 mod shares;
+mod sick_disks;
 mod signals;
 mod sites;
 mod slot_data;

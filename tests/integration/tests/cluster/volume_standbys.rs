@@ -62,6 +62,10 @@ fn a_standby_whose_disk_hangs_is_replaced() {
     let _stall = lab.host(3).stall_volumes_disk().unwrap();
     wait_for_status(manager, "the standby's copy of volume data is");
 
-    eventually("a new standby", 2 * LONG, || Ok(status(manager).contains("No problems"))).unwrap();
+    eventually("the disk to be the only problem", 2 * LONG, || {
+        let text = status(manager);
+        Ok(text.contains("1 problem") && text.contains("node h3: the disk of"))
+    })
+    .unwrap();
     wait_for_sync(lab.host(2), lab.host(4), "written afterwards");
 }

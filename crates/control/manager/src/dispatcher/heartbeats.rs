@@ -9,7 +9,9 @@ use dispatch::{ClockReading, ClockVerdict, lost_tasks};
 use interfaces::Clock;
 use interfaces::network::CONDITION_BYTES_MAX;
 use types::limits::{BEHIND_AFTER, CONDITION_PORTS_MAX};
-use types::{ConditionCode, NodeCondition, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
+use types::{
+    ConditionCode, Feature, NodeCondition, NodeId, NodeState, NodeStatus, TaskId, TaskStatus,
+};
 use wire::v1;
 
 use super::event_loop::Dispatcher;
@@ -92,8 +94,10 @@ impl Dispatcher {
         let reported = self.sessions.get(&node).and_then(|session| session.conditions.clone());
         let paths = reported.is_some().then(|| self.path_condition(node)).flatten();
         let mut conditions = reported.unwrap_or_else(|| kept(false).collect());
-        conditions.retain(|it| {
-            !matches!(it.code, ConditionCode::DataPathBehind | ConditionCode::Awaited)
+        conditions.retain(|it| match it.code {
+            ConditionCode::DataPathBehind | ConditionCode::Awaited => false,
+            ConditionCode::DiskFailing => self.view.supports(Feature::DiskChecks),
+            _ => true,
         });
         let behind =
             self.sessions.get(&node).and_then(|s| s.network_map.is_behind(self.clock.monotonic()));

@@ -69,6 +69,7 @@ impl World {
             free_bytes_floor: 1,
             proposal_timeout: Millis::from_secs(3),
             leaderless_timeout: Millis::from_secs(5),
+            hang_timeout: Millis::from_secs(1),
             check_period: Millis(1_000 + below(2_000)),
             scrub_period: Millis(1_000 + below(5_000)),
             ..StoreTuning::default()

@@ -36,7 +36,7 @@ use crate::timers::RaftTimers;
 use crate::transport::{Dialer, Listener};
 use crate::wal::{Wal, WalOptions};
 use crate::write_queue::WriteQueue;
-use crate::{compare, scrub, seed, snapshot_trigger, tasks};
+use crate::{compare, hung_leader, scrub, seed, snapshot_trigger, tasks};
 
 /// The disk and the network that a store runs on.
 pub(crate) struct Environment {
@@ -84,6 +84,7 @@ pub(super) async fn start<M: Machine>(
     let (may_lead, may_lead_rx) = watch::channel(true);
     let monitor = DiskMonitor { core: Arc::clone(&core), space_tx, may_lead: may_lead_rx };
     thread.spawn("raft-disk", monitor.run());
+    thread.spawn("raft-hang", hung_leader::run(Arc::clone(&core)));
     thread.spawn("raft-timers", RaftTimers { core: Arc::clone(&core) }.run());
     let (snapshot_entries, entries_rx) = watch::channel(tuning.snapshot_entries);
     thread.spawn("raft-snapshots", snapshot_trigger::run(core.raft.clone(), entries_rx));

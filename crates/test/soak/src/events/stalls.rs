@@ -83,7 +83,7 @@ fn disk_stalls(manager: Machine<'_>) -> Result<()> {
     })
 }
 
-/// Shoal can't detect a volume's disk that hangs. A primary that was paused during a failover runs
+/// A volume whose disk hangs doesn't fail over. A primary that was paused during a failover runs
 /// until its shim has resumed too, which the test would count as a second writer.
 fn move_database_off(machine: Machine<'_>) -> Result<()> {
     machine.world.place_database(|node| node != machine).map(drop)
