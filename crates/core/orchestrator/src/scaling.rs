@@ -79,11 +79,13 @@ fn scale_down<'a>(
 ) -> KeptSlots<'a> {
     let had = live.len();
     let mut order = order_by_crowding(decision, live);
-    // With `data-{{.Task.Slot}}`, going from one replica to two and back must keep `data-1`.
-    if decision.service.spec.has_data_named_after_slots() {
+    // With `data-{{.Task.Slot}}`, going from one replica to two and back must keep `data-1`, even
+    // if only the second replica is next to the service's other volumes.
+    let is_numbered = decision.service.spec.has_data_named_after_slots();
+    if is_numbered {
         order.sort_by_key(|slot| slot.key);
     }
-    let has_data = node_with_first_data(decision).and_then(|node| {
+    let has_data = node_with_first_data(decision).filter(|_| !is_numbered).and_then(|node| {
         // During an update, the slot's current task may have no node yet.
         let is_there = |task: &Task| task.desired <= TaskState::Running && task.node == Some(node);
         let has_task = |slot: &&SlotView<'_>| slot.tasks.iter().any(|task| is_there(task));

@@ -69,8 +69,8 @@ fn volumes_never_have_two_writers() {
 #[test]
 fn edits_of_a_stack_file_endanger_no_database() {
     // In seed 56, a volume is renamed before its node has reported it. In 93 and 138, a service is
-    // scaled up while its volume moves.
-    for seed in (1..=5).chain([56, 93, 138]) {
+    // scaled up while its volume moves. In 90187, it is scaled down while its first slot waits.
+    for seed in (1..=5).chain([56, 93, 138, 90_187]) {
         let outcome = run(SimPlan::for_edits(seed));
         assert_eq!(outcome.violation, None, "sim --edits --seed {seed}\n{}", outcome.state);
     }
