@@ -159,6 +159,8 @@ fn seeds_with_rare_races_keep_the_guarantees() {
     }
     // A service grows during a paused update, when its good version has no tasks left.
     play_in_every_world(&mut search, 1_402_028);
+    // A service grows after its second replica was the only one.
+    play_in_every_world(&mut search, 1_410_054);
     // Another replica wants the host port on the node that has the first one's directory.
     play_in_every_world(&mut search, 980_003);
     // A rollback interrupts an update, and returns to a version that was interrupted too.

@@ -3,8 +3,10 @@
 //! In a world with a local directory, every process writes to it as soon as it starts. The data is
 //! on the first node where the only replica has done so while the managers could hear of it.
 
+use std::collections::BTreeSet;
+
 use base::Timestamp;
-use types::{NodeId, SlotKey};
+use types::{NodeId, SlotKey, TaskState};
 
 use super::Observer;
 use crate::checker::cluster::Cluster;
@@ -15,6 +17,8 @@ use crate::checker::setup::{Data, Mode};
 pub(super) struct Home {
     pub node: NodeId,
     since: Timestamp,
+    /// The last only replica keeps the data when the service grows, whatever its number.
+    slot: SlotKey,
 }
 
 impl Observer {
@@ -24,20 +28,31 @@ impl Observer {
             return;
         }
 
+        if let Some(home) = &mut self.home {
+            let wanted = cluster.tasks().filter(|task| task.desired <= TaskState::Running);
+            let slots = BTreeSet::from_iter(wanted.filter_map(|task| task.slot_key()));
+            match slots.first().filter(|_| slots.len() == 1 && cluster.replicas() == Some(1)) {
+                Some(only) => home.slot = *only,
+                None if !slots.contains(&home.slot) => home.slot = SlotKey::Replica(1),
+                None => {}
+            }
+        }
+
         let mut processes = cluster.processes();
         let only = processes.next().filter(|_| processes.next().is_none());
         let Some((host, task)) = only.filter(|_| cluster.replicas() == Some(1)) else { return };
         let is_alone = cluster.tasks().all(|it| it.id == task.assignment.id || !it.is_active());
         let is_listed = cluster.view().task(task.assignment.id).is_some_and(|it| it.is_active());
         if host.is_well() && is_alone && is_listed && task.is_working(cluster.now()) {
-            self.home.get_or_insert(Home { node: host.id, since: cluster.now() });
+            let slot = task.assignment.slot;
+            self.home.get_or_insert(Home { node: host.id, since: cluster.now(), slot });
         }
     }
 
     pub(super) fn check_data(&mut self, cluster: &Cluster, host: &Host, task: Assignment) {
         let Some(home) = self.home.filter(|home| home.node != host.id) else { return };
         let is_listed = cluster.view().task(task.id).is_some_and(|it| it.is_active());
-        let has_data = task.slot == SlotKey::Replica(1) || cluster.replicas() == Some(1);
+        let has_data = task.slot == home.slot || cluster.replicas() == Some(1);
         if has_data && is_listed && task.received > home.since {
             let detail = format!(
                 "{} starts on {}, and its data is on {}",
