@@ -2,8 +2,8 @@
 //! would never replace it.
 //!
 //! A disk hangs if it stores nothing for several seconds, while enough other managers to form a
-//! quorum have stored newer entries. For example, nothing happens if all disks stall together, or if
-//! one of the two followers is down. The handover itself needs no write on the leader.
+//! quorum have stored newer entries. For example, nothing happens if all disks stall together, or
+//! if one of the two followers is down. The handover itself needs no write on the leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -102,8 +102,8 @@ impl Snapshot {
         Some(words)
     }
 
-    /// A version on trial only counts while no earlier one has worked. For example, if v1 has worked
-    /// and v2 was deployed at zero replicas, a failed v3 returns to v1.
+    /// A version on trial only counts while no earlier one has worked. For example, if v1 has
+    /// worked and v2 was deployed at zero replicas, a failed v3 returns to v1.
     fn is_good_version(&self, service: &Service, number: u64) -> bool {
         if let Some(baseline) = service.baseline().filter(|it| it.version <= number) {
             // A baseline may have failed too, if no version has ever worked.

@@ -42,7 +42,9 @@ impl Membership {
     /// one thread.
     async fn probe_disk(&self, dir: &Path, probed: Option<&Path>) -> Option<String> {
         let device = Arc::new(OnceLock::new());
-        let (own, probed, found) = (dir.to_owned(), probed.map(Path::to_owned), device.clone());
+        let own = dir.to_owned();
+        let probed = probed.map(Path::to_owned);
+        let found = Arc::clone(&device);
         let mut write = tokio::task::spawn_blocking(move || probe(&own, probed.as_deref(), &found));
 
         let mut watch = HangWatch::default();

@@ -102,7 +102,7 @@ impl Membership {
         })
     }
 
-    /// Also rebuilds a lost certificate. Without a usable `node.json`, the settings come from the log.
+    /// Also rebuilds a lost certificate. Without a usable `node.json`, the log has the settings.
     async fn settings_to_force(
         &self,
         active: &Active,

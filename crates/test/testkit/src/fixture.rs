@@ -15,8 +15,7 @@
 //! balance web moves=2 since=11:59:00
 //! task    web.1 @a running desired=shutdown rev=old age=90s ran=5s exit=1
 //! task    web.2 @a failed error=rebooted    or `error=full`, for a full disk
-//! task    web.3 @a failed cause=disk-full   a stated cause, which overrides the error
-//! task    web.4 @a starting message=pulling  its node's message, as one word
+//! task    web.3 @a failed cause=disk-full   a stated cause, and `message=` with one word
 //! tally   web.1 attempts=2 resume=12:00:05
 //! reason  web scheduler no-suitable-node since=11:59:58 count=2 no suitable node (…)
 //! volume  data @a for=web standby=b to=b shoal.copies=1   for a service with mount=data[:ro]

@@ -20,7 +20,8 @@ fn with_own_disk(host: usize, role: &str) -> Lab {
 #[test]
 fn a_leader_whose_disk_hangs_makes_way_and_catches_up() {
     let lab = with_own_disk(1, "manager");
-    let (hung, other) = (lab.host(1), lab.host(2));
+    let hung = lab.host(1);
+    let other = lab.host(2);
 
     let stalled = hung.stall_disk().unwrap();
     // Its result may be unknown, because the leader changes before it is answered.
@@ -38,7 +39,8 @@ fn a_leader_whose_disk_hangs_makes_way_and_catches_up() {
 fn a_worker_with_a_read_only_disk_is_reported_and_gets_no_tasks() {
     let lab = with_own_disk(2, "worker");
     load_image(&lab).unwrap();
-    let (manager, sick) = (lab.host(1), lab.host(2));
+    let manager = lab.host(1);
+    let sick = lab.host(2);
 
     sick.fail_disk().unwrap();
     eventually("the report", LONG + Duration::from_secs(10), || {
