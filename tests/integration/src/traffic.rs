@@ -70,7 +70,9 @@ pub fn whoami_with_marker(to: SocketAddr, word: &str) -> Result<WhoamiResponse> 
     let question = format!("GET / HTTP/1.1\r\nHost: {word}\r\nConnection: close\r\n\r\n");
     stream.write_all(question.as_bytes())?;
     let mut text = String::new();
-    stream.read_to_string(&mut text)?;
+    let from = stream.local_addr()?;
+    let read = stream.read_to_string(&mut text);
+    read.with_context(|| format!("from {from} to {to}, after {text:?}"))?;
     let (_, body) = text.split_once("\r\n\r\n").with_context(|| format!("answer `{text}`"))?;
     parse(body)
 }
