@@ -31,14 +31,14 @@ use crate::tls::{NodeTls, PROTOCOL_HTTP, TlsError};
 pub use crate::verify::{ExpectedPeer, PeerMismatch};
 
 /// Opens one connection per call, to the address in the URI.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct TlsDialer {
     config: Arc<ClientConfig>,
     own_route: OwnRoute,
     detours: Detours,
     takes_detours: bool,
     /// Set for urgent connections.
-    redial_period: Option<Duration>,
+    redial_period: Option<Arc<dyn Fn() -> Duration + Send + Sync>>,
 }
 
 /// A TCP connection, or a stream that another manager passes on.
@@ -62,9 +62,10 @@ impl TlsDialer {
     }
 
     /// Returns a dialer whose connections give up soon on a path that has failed, and are back
-    /// within `redial_period` of its return. Their peer must never stop reading.
+    /// within `redial_period` of its return. That is asked for each connection. Their peer must
+    /// never stop reading.
     #[must_use]
-    pub fn urgent(self, redial_period: Duration) -> Self {
+    pub fn urgent(self, redial_period: Arc<dyn Fn() -> Duration + Send + Sync>) -> Self {
         Self { redial_period: Some(redial_period), ..self }
     }
 }
@@ -173,7 +174,8 @@ impl TlsDialer {
 
     async fn connect(&self, address: &str) -> io::Result<TcpStream> {
         let connecting = async {
-            let Some(period) = self.redial_period else { return streams::dial(address).await };
+            let Some(period) = &self.redial_period else { return streams::dial(address).await };
+            let period = period();
             let tcp = socket::connect_repeatedly(address, period).await?;
             socket::make_urgent(&tcp, period * 2).map(|()| tcp)
         };

@@ -23,14 +23,15 @@ use openraft::raft::{
 use openraft::{RaftMetrics, RaftNetworkFactory, RaftNetworkV2};
 use streams::Progress;
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
-use wire::raft_v1::{self as pb, snapshot_part::Part};
+use wire::raft_v1::{self as pb, append_response::Outcome, snapshot_part::Part};
 
 use crate::convert::{self, ConvertError};
 use crate::lag::CatchUp;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_QUEUED, SNAPSHOT_STALL_TIMEOUT};
-use crate::options::RaftTiming;
+use crate::pacing::Pacing;
 use crate::raft_types::{Ballot, Peer, Types};
 use crate::reversion::Reversion;
 use crate::snapshot::SnapshotFile;
@@ -48,7 +49,7 @@ pub(crate) struct ClientFactory {
     pub(crate) own: u64,
     pub(crate) own_address: String,
     pub(crate) dialer: Arc<dyn Dialer>,
-    pub(crate) timing: RaftTiming,
+    pub(crate) pacing: Arc<Pacing>,
     pub(crate) reversion: Arc<Reversion>,
     pub(crate) catch_up: Arc<CatchUp>,
     /// Notified if a snapshot can't be read.
@@ -82,12 +83,12 @@ impl RaftNetworkFactory<Types> for ClientFactory {
 }
 
 impl ClientFactory {
-    pub(crate) fn new(own: u64, peer: &Peer, dialer: Arc<dyn Dialer>, timing: RaftTiming) -> Self {
+    pub(crate) fn new(own: u64, peer: &Peer, dialer: Arc<dyn Dialer>, pacing: Arc<Pacing>) -> Self {
         Self {
             own,
             own_address: peer.address.clone(),
             dialer,
-            timing,
+            pacing,
             reversion: Arc::default(),
             catch_up: Arc::default(),
             scrub_requests: Arc::default(),
@@ -104,7 +105,14 @@ impl ClientFactory {
             let reason = status.message();
             tracing::error!(raft.peer = target, reason, "cannot connect to a Raft member");
         });
-        Client { target, peer: node.clone(), factory: self.clone(), client, purpose }
+        Client {
+            target,
+            peer: node.clone(),
+            factory: self.clone(),
+            client,
+            purpose,
+            is_answering: false,
+        }
     }
 
     /// Returns a member's entry if it differs from `known`.
@@ -126,6 +134,9 @@ pub(crate) struct Client {
     factory: ClientFactory,
     client: Result<Arc<dyn Rpcs>, Status>,
     purpose: Purpose,
+    /// The member has accepted the last heartbeat, so the next one measures only the link. The
+    /// first also waits for a connection, and perhaps for the member to return.
+    is_answering: bool,
 }
 
 impl Client {
@@ -162,10 +173,14 @@ impl Client {
         }
     }
 
+    /// A response that comes after the current lease still shows how slow the link is.
+    fn longest_lease(&self) -> Duration {
+        self.factory.pacing.fastest().slowest().election_max()
+    }
+
     async fn request_vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
         is_pre_vote: bool,
     ) -> Result<VoteResponse<Types>, RpcError> {
         if !self.factory.reversion.is_covered_by(rpc.last_log_id) {
@@ -174,7 +189,8 @@ impl Client {
 
         let request = convert::vote_request(self.route(), rpc, is_pre_vote);
         let client = self.client()?;
-        let response = self.unary(RPCTypes::Vote, option.soft_ttl(), client.vote(request)).await?;
+        let response =
+            self.unary(RPCTypes::Vote, self.longest_lease(), client.vote(request)).await?;
         convert::vote_response(response).map_err(|error| malformed(&error))
     }
 }
@@ -221,11 +237,20 @@ impl RaftNetworkV2<Types> for Client {
                 Pin::new(&mut answers).peek().await;
                 Ok(answers)
             };
-            // openraft sends no further heartbeat until this one ends, and a manager of release 0.2
-            // doesn't respond while its disk is busy. A response after the lease would be useless.
-            let lease = self.factory.timing.election_max();
             let answers = match self.purpose {
-                Purpose::Heartbeats => self.unary(RPCTypes::AppendEntries, lease, opening).await?,
+                // openraft sends no further heartbeat until this one ends.
+                Purpose::Heartbeats => {
+                    let sent_at = std::mem::take(&mut self.is_answering).then(Instant::now);
+                    let limit = self.longest_lease();
+                    let mut answers = self.unary(RPCTypes::AppendEntries, limit, opening).await?;
+                    let answer = Pin::new(&mut answers).peek().await;
+                    let outcome = answer.and_then(|it| it.as_ref().ok()?.outcome.as_ref());
+                    self.is_answering = outcome.is_some_and(|it| !matches!(it, Outcome::Higher(_)));
+                    if let Some(sent_at) = sent_at.filter(|_| self.is_answering) {
+                        self.factory.pacing.note_delay(sent_at.elapsed());
+                    }
+                    answers
+                }
                 _ => opening.await.map_err(|status| rpc_error(&status))?,
             };
 
@@ -245,17 +270,17 @@ impl RaftNetworkV2<Types> for Client {
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        self.request_vote(rpc, option, false).await
+        self.request_vote(rpc, false).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        self.request_vote(rpc, option, true).await
+        self.request_vote(rpc, true).await
     }
 
     async fn full_snapshot(
@@ -327,9 +352,8 @@ impl RaftNetworkV2<Types> for Client {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let floor = self.factory.timing.heartbeat();
-        let cap = self.factory.timing.election_max();
-        let mut delays = supervision::Backoff::new(floor, cap);
+        let timing = self.factory.pacing.fastest();
+        let mut delays = supervision::Backoff::new(timing.heartbeat(), timing.election_max());
         Some(Backoff::new(std::iter::repeat_with(move || delays.next_delay())))
     }
 }

@@ -10,15 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant as _, Raft, ServerState};
+use openraft::{Instant as _, ServerState};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::limits::{SEGMENT_BYTES, SPACE_PERIOD, SPACE_TRANSFER_RETRY};
 use crate::machine::Machine;
-use crate::options::StoreTuning;
+use crate::pacing::Pacing;
 use crate::raft_types::Types;
-use crate::state_machine::StateMachine;
 use crate::store::Core;
 use crate::tasks;
 
@@ -83,7 +82,7 @@ impl<M: Machine> DiskMonitor<M> {
             let waited = transferred.is_none_or(|at| at.elapsed() > SPACE_TRANSFER_RETRY);
             if (!may_lead || self.awaits_repair())
                 && waited
-                && give_up_leadership(&self.core.raft, self.core.tuning, &mut requested).await
+                && give_up_leadership(&self.core, &mut requested).await
             {
                 transferred = Some(Instant::now());
             }
@@ -187,19 +186,19 @@ fn bytes_to_free(free: u64, floor: u64, before: &DiskSpace) -> u64 {
 /// Asks the most up-to-date reachable voter to take over. Voters that were `asked` before are tried
 /// last. Returns `false` if this manager doesn't lead.
 pub(crate) async fn give_up_leadership<M: Machine>(
-    raft: &Raft<Types, StateMachine<M>>,
-    tuning: StoreTuning,
+    core: &Core<M>,
     requested: &mut BTreeSet<u64>,
 ) -> bool {
+    let Core { raft, pacing, .. } = core;
     let target = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
             return false;
         }
-        let next = best_successor(&metrics, tuning, requested).or_else(|| {
+        let next = best_successor(&metrics, pacing, requested).or_else(|| {
             requested.clear();
-            best_successor(&metrics, tuning, requested)
+            best_successor(&metrics, pacing, requested)
         });
         requested.extend(next);
         next
@@ -218,10 +217,10 @@ pub(crate) async fn give_up_leadership<M: Machine>(
 
 pub(crate) fn best_successor(
     metrics: &openraft::RaftMetrics<Types>,
-    tuning: StoreTuning,
+    pacing: &Pacing,
     without: &BTreeSet<u64>,
 ) -> Option<u64> {
-    let lease = tuning.timing.election_max() * 2;
+    let lease = pacing.lease() * 2;
     let other = |id: &u64| *id != metrics.id && !without.contains(id);
     let voters = metrics.membership_config.voter_ids().filter(other);
     let received = |id: &u64| {

@@ -41,7 +41,7 @@ pub(crate) async fn run<M: Machine>(core: Arc<Core<M>>) {
         if checks == CHECKS_PER_TIMEOUT {
             tracing::error!("this manager's disk hangs, so another one has to lead");
             tasks::reached("hung leader makes way");
-            give_up_leadership(&core.raft, core.tuning, &mut requested).await;
+            give_up_leadership(&core, &mut requested).await;
             checks = 0;
         }
     }

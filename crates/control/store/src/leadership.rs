@@ -56,12 +56,12 @@ pub(crate) async fn watch_metrics<M: Machine>(
     reported: watch::Sender<RaftLeadership>,
 ) {
     let Core { raft, halt, last_leader_contact: last_contact, .. } = &*core;
-    let timing = core.tuning.timing;
-    let patience = LEADER_SILENCE_MIN.max(timing.election_max() * 3);
     let mut last_entry = (None, Instant::now());
     let mut metrics = raft.metrics();
     let mut halted = halt.watch();
     loop {
+        let timing = core.pacing.timing();
+        let patience = LEADER_SILENCE_MIN.max(timing.election_max() * 3);
         if let Err(fatal) = &metrics.borrow_watched().running_state
             && !matches!(fatal, openraft::errors::Fatal::Stopped)
         {

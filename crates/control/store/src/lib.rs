@@ -34,6 +34,7 @@ mod machine;
 mod membership;
 mod observe;
 mod options;
+mod pacing;
 mod raft_runtime;
 mod raft_types;
 mod record_file;

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use crate::disk_monitor::best_successor;
 use crate::errors::{MembershipError, ProposeError};
-use crate::leadership::has_quorum;
 use crate::limits::{MEMBERS_MAX, PROMOTE_LAG_MAX, PROMOTE_POLL, TRANSFER_LIMIT};
 use crate::machine::Machine;
 use crate::raft_types::{Peer, Types};
@@ -209,7 +208,7 @@ impl<M: Machine> RaftStore<M> {
         let target = {
             let metrics = self.core().raft.metrics();
             let metrics = metrics.borrow_watched();
-            best_successor(&metrics, self.core().tuning, &BTreeSet::new()).ok_or_else(|| {
+            best_successor(&metrics, &self.core().pacing, &BTreeSet::new()).ok_or_else(|| {
                 match metrics.membership_config.voter_ids().count().saturating_sub(1) {
                     0 => MembershipError::LastManager,
                     voters => {
@@ -250,7 +249,7 @@ impl<M: Machine> RaftStore<M> {
             let leads = leadership.wait_for(|now| {
                 now.leader.as_ref().is_some_and(|leader| leader.raft_id == raft_id)
             });
-            let pause = self.core().tuning.timing.election_max();
+            let pause = self.core().pacing.lease();
             match tokio::time::timeout(pause, leads).await {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(_)) => return Err(self.stopped().into()),
@@ -319,13 +318,6 @@ impl<M: Machine> RaftStore<M> {
             }
             tokio::time::sleep(PROMOTE_POLL).await;
         }
-    }
-
-    fn leads_without_lease(&self) -> bool {
-        let metrics = self.core().raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let lease = self.core().tuning.timing.election_max();
-        metrics.state == ServerState::Leader && !has_quorum(&metrics, lease)
     }
 
     /// `None` when the change should be tried again.

@@ -36,6 +36,7 @@ pub struct StoreOptions<M: Machine> {
 /// Limits and timings of the store that may be tuned.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreTuning {
+    /// The shortest timeouts. They grow with the delays that a manager sees.
     pub timing: RaftTiming,
     /// A snapshot is written after this many entries.
     pub snapshot_entries: u64,
@@ -106,7 +107,8 @@ impl RaftTiming {
 
 impl StoreTuning {
     pub(crate) fn config(&self) -> Result<Config, ConfigError> {
-        let RaftTiming { heartbeat, election_min, election_max } = self.timing;
+        // openraft's timeouts are fixed, so it gets the longest, and `timers` acts sooner.
+        let RaftTiming { heartbeat, election_min, election_max } = self.timing.slowest();
         let config = Config {
             cluster_name: "shoal".to_owned(),
             heartbeat_interval: heartbeat.0,

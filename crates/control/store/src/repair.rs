@@ -18,6 +18,7 @@ use crate::disk::{Disk, RealDisk};
 use crate::health::DamageKind;
 use crate::history::History;
 use crate::options::RaftTiming;
+use crate::pacing::Pacing;
 use crate::raft_types::Peer;
 use crate::report::{self, Report, is_quorum};
 use crate::salvage::Salvaged;
@@ -93,7 +94,8 @@ impl TrustedLog {
 /// Asks the manager at this address for the state of its store.
 pub fn ask_for_log(tls: &Arc<NodeTls>, address: &str) -> BoxFuture<'static, Reply<LogSummary>> {
     // The answer is worth waiting for, unlike a heartbeat's.
-    let dialer = GrpcDialer { tls: Arc::clone(tls), timing: RaftTiming::WAN };
+    let dialer =
+        GrpcDialer { tls: Arc::clone(tls), pacing: Arc::new(Pacing::new(RaftTiming::WAN)) };
     let address = address.to_owned();
     Box::pin(async move { ask(&dialer, &address).await })
 }
@@ -116,7 +118,7 @@ pub fn confirm_repair(
     leader: String,
 ) -> BoxFuture<'static, Result<TrustedLog, Advice>> {
     let node = tls.identity().node;
-    let dialer = GrpcDialer { tls: Arc::clone(tls), timing };
+    let dialer = GrpcDialer { tls: Arc::clone(tls), pacing: Arc::new(Pacing::new(timing)) };
     Box::pin(async move { confirm(&dialer, node, &leader).await })
 }
 

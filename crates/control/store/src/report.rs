@@ -122,7 +122,7 @@ pub(crate) async fn prepare<M: Machine>(
     is_member: bool,
     request: pb::CheckRequest,
 ) -> pb::CheckResponse {
-    let patience = core.tuning.timing.election_max() * 4;
+    let patience = core.pacing.lease() * 4;
 
     // A caller that this manager doesn't know may look, but may not cause any work.
     let is_renewed = request.renew
@@ -175,7 +175,7 @@ pub(crate) fn leads<M: Machine>(core: &Core<M>) -> bool {
     let metrics = metrics.borrow_watched();
     core.halt.reason().is_none()
         && metrics.state == ServerState::Leader
-        && has_quorum(&metrics, core.tuning.timing.election_max() * 2)
+        && has_quorum(&metrics, core.pacing.lease() * 2)
 }
 
 /// A follower applies a checkpoint a moment after the leader.

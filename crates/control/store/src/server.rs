@@ -24,7 +24,7 @@ use crate::machine::Machine;
 use crate::raft_types::{Ballot, LogId, SnapshotMeta, Types};
 use crate::snapshot::SnapshotFile;
 use crate::store::Core;
-use crate::timers::LeaderCall;
+use crate::timers::{LeaderCall, end_lease};
 use crate::transport::{Caller, Messages, Rpcs};
 use crate::{codec, report, tasks};
 
@@ -90,7 +90,7 @@ impl<M: Machine> RaftService<M> {
     /// Candidates don't count. Two outdated members would otherwise keep each other from ever
     /// accepting a leader that neither knows.
     fn has_other_leader(&self, metrics: &RaftMetrics<Types>, caller: Option<u64>) -> bool {
-        let lease = self.core.tuning.timing.election_max() * 2;
+        let lease = self.core.pacing.lease() * 2;
         let last_heartbeat = self.core.last_heartbeat.lock().as_ref().map(|call| call.at);
         let follows_other = last_heartbeat.is_some_and(|at| at.elapsed() < lease)
             && self.core.saved_vote().is_none_or(|vote| Some(vote.leader_id.node_id) != caller);
@@ -216,8 +216,17 @@ impl<M: Machine> Rpcs for RaftService<M> {
             return Err(Status::failed_precondition("the candidate lacks committed entries"));
         }
 
+        // openraft's own lease is the longest possible one, and can't be renewed once it has ended.
+        let pacing = &self.core.pacing;
+        let has_leader = pacing.last_call().is_some_and(|at| at.elapsed() < pacing.lease());
+        if !has_leader {
+            end_lease(&self.core, followed).await;
+        }
+
         let response = if message.pre { raft.pre_vote(vote).await } else { raft.vote(vote).await };
-        Ok(convert::to_vote_message(&response.map_err(stopped)?))
+        let mut response = response.map_err(stopped)?;
+        response.vote_granted &= !(message.pre && has_leader && followed.committed);
+        Ok(convert::to_vote_message(&response))
     }
 
     async fn snapshot(
@@ -307,6 +316,7 @@ impl<M: Machine> AppendCall<M> {
         request.leader_commit = request.leader_commit.filter(|_| follows && self.logs_match);
 
         if is_current(core, &request.vote) {
+            core.pacing.note_call(request.vote);
             let entries = request.entries.iter().map(|entry| entry.log_id);
             let ids = request.prev_log_id.into_iter().chain(entries);
             core.contradiction.check_entries(request.vote.leader_id, ids)?;

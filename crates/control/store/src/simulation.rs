@@ -24,6 +24,7 @@ mod faults;
 mod host;
 mod invariants;
 mod keys;
+mod leases;
 mod minority;
 mod network;
 mod operator;
@@ -50,6 +51,7 @@ const RARE_PATHS: &[&str] = &[
     "contradicting leader",
     "contradicting snapshot",
     "crashed copy restarted",
+    "deposed leader checked",
     "damaged file rewritten",
     "damaged log rewritten",
     "digest outvoted",

@@ -34,6 +34,7 @@ use crate::leadership::{LeaderRef, RaftLeadership};
 use crate::limits::{HEAL_LIMIT, PROPOSAL_BYTES_MAX, PROPOSE_RETRY, SHUTDOWN_LIMIT};
 use crate::machine::Machine;
 use crate::options::StoreOptions;
+use crate::pacing::Pacing;
 use crate::raft_types::{Leader, Payload, Types};
 use crate::state_machine::StateMachine;
 use crate::thread::RaftThread;
@@ -102,11 +103,13 @@ impl<M: Machine> RaftStore<M> {
         wal_options: WalOptions,
         options: StoreOptions<M>,
     ) -> Result<Self, OpenError> {
-        let timing = options.tuning.timing;
-        let dialer = Arc::new(GrpcDialer { tls: Arc::clone(&options.tls), timing });
+        let pacing = Arc::new(Pacing::new(options.tuning.timing));
+        let tls = Arc::clone(&options.tls);
+        let dialer = Arc::new(GrpcDialer { tls, pacing: Arc::clone(&pacing) });
         let (listener, divert) = GrpcListener::new(Arc::clone(&options.tls));
         let listener = Box::new(listener);
-        Self::open_in(Environment { disk, wal_options, dialer, listener, divert }, options).await
+        let environment = Environment { disk, wal_options, pacing, dialer, listener, divert };
+        Self::open_in(environment, options).await
     }
 
     pub(crate) async fn open_in(
@@ -297,22 +300,28 @@ impl<M: Machine> RaftStore<M> {
         let mut backoff = Backoff::new(PROPOSE_RETRY, self.core().tuning.timing.heartbeat());
         loop {
             self.check_writable(room, payload.len())?;
-            // Unconstrained: it is handed over at the first poll, whatever else the task polls.
-            let write = self.inner.writes.write(Payload(payload.clone()), leader);
-            let write = tokio::task::unconstrained(write);
-            // A timeout doesn't withdraw the entry. It may still be committed, so the outcome is
-            // unknown.
-            let forward = match tokio::time::timeout_at(deadline, write).await {
-                // Neither does a halt, because the followers may have received it.
-                Err(_) | Ok(None) => return Err(ProposeError::Unknown),
-                Ok(Some(Ok(response))) => return response.data.take().ok_or(ProposeError::Unknown),
-                Ok(Some(Err(ClientWriteError::ForwardToLeader(forward)))) => forward,
-                Ok(Some(Err(_))) => return Err(ProposeError::Unknown),
-            };
-            // Nothing was stored. A leader's lease is only valid once a majority has responded.
-            if forward.reason != ForwardReason::LeaseExpired {
-                return Err(ProposeError::NotLeader { leader: leader_of(&forward) });
+            // Such an entry would stay in the log with an unknown outcome.
+            if !self.leads_without_lease() {
+                // Unconstrained: it is handed over at the first poll, whatever else the task polls.
+                let write = self.inner.writes.write(Payload(payload.clone()), leader);
+                let write = tokio::task::unconstrained(write);
+                // A timeout doesn't withdraw the entry. It may still be committed, so the outcome
+                // is unknown.
+                let forward = match tokio::time::timeout_at(deadline, write).await {
+                    // Neither does a halt, because the followers may have received it.
+                    Err(_) | Ok(None) => return Err(ProposeError::Unknown),
+                    Ok(Some(Ok(response))) => {
+                        return response.data.take().ok_or(ProposeError::Unknown);
+                    }
+                    Ok(Some(Err(ClientWriteError::ForwardToLeader(forward)))) => forward,
+                    Ok(Some(Err(_))) => return Err(ProposeError::Unknown),
+                };
+                if forward.reason != ForwardReason::LeaseExpired {
+                    return Err(ProposeError::NotLeader { leader: leader_of(&forward) });
+                }
             }
+
+            // Nothing was stored. A leader's lease is only valid once a majority has responded.
             if started.elapsed() > self.quorum_timeout() {
                 return Err(ProposeError::NoQuorum);
             }
@@ -328,7 +337,8 @@ impl<M: Machine> RaftStore<M> {
             let read = self.core().raft.ensure_linearizable(ReadPolicy::ReadIndex);
             let forward = match tokio::time::timeout(self.quorum_timeout(), read).await {
                 Ok(Ok(_)) => return Ok(()),
-                Err(_) => return Err(ReadError::NoQuorum),
+                // The timeout may have grown meanwhile.
+                Err(_) => None,
                 Ok(Err(RaftError::Fatal(_))) => return Err(self.stopped().into_read()),
                 Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => None,
                 Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
@@ -372,7 +382,14 @@ impl<M: Machine> RaftStore<M> {
 
     /// How long a majority may take to confirm a leader.
     pub(crate) fn quorum_timeout(&self) -> Duration {
-        self.core().tuning.timing.election_max() * 4
+        self.core().pacing.lease() * 4
+    }
+
+    pub(crate) fn leads_without_lease(&self) -> bool {
+        let metrics = self.core().raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.state == openraft::ServerState::Leader
+            && !crate::leadership::has_quorum(&metrics, self.core().pacing.lease())
     }
 
     pub(crate) fn stopped(&self) -> ProposeError {

@@ -61,11 +61,14 @@ pub(super) fn start(shared: &SharedWorld, world: &mut World, number: usize) {
 
 pub(super) fn environment(
     disk: &FaultyDisk,
+    options: &StoreOptions<super::chain::Chain>,
     dialer: Arc<dyn Dialer>,
     listener: Box<dyn Listener>,
 ) -> Environment {
     let divert = ProtocolDivert::new(b"unused", tokio::sync::mpsc::channel(1).0);
-    Environment { disk: Arc::new(disk.clone()), wal_options: WAL_OPTIONS, dialer, listener, divert }
+    let pacing = Arc::new(crate::pacing::Pacing::new(options.tuning.timing));
+    let disk = Arc::new(disk.clone());
+    Environment { disk, wal_options: WAL_OPTIONS, pacing, dialer, listener, divert }
 }
 
 async fn run(net: Interface) {
@@ -306,7 +309,7 @@ async fn open_store(net: Interface, raft_id: u64, key: DataKey) -> Result<(), Op
     let disk = shared.lock().hosts[number].disk.clone();
     let before = disk.contents();
     let log = shared.lock().hosts[number].log.clone();
-    let environment = environment(&disk, Arc::new(net.clone()), Box::new(net));
+    let environment = environment(&disk, &options, Arc::new(net.clone()), Box::new(net));
     let opened = Store::open_in(environment, StoreOptions { on_apply, ..options }).await;
 
     let mut world = shared.lock();

@@ -12,7 +12,9 @@
 //!    one leader, and all files verify.
 //! 8. **Minority:** no cluster is forced beside a reachable leader, and a reverted host can't harm
 //!    the others.
-//! 9. **Replay:** a seed gives the same trace twice, which a test of its own checks.
+//! 9. **Leases:** whatever each manager's timeouts are, a confirmed read has every acknowledged
+//!    write, and a leader's confirmation is older than the writes of its successors.
+//! 10. **Replay:** a seed gives the same trace twice, which a test of its own checks.
 //!
 //! Once a disk has forgotten something without a trace, the first two only cover the writes that
 //! [`super::oracle`] counts as secured. Even then, no manager may give up an applied entry without
@@ -166,7 +168,8 @@ pub(super) fn examine(shared: &SharedWorld, copy: CrashedCopy) {
             }
         })),
         1 => process.clone().spawn(Box::pin(async move {
-            let alone = daemon::environment(&disk, Arc::new(Unplugged), Box::new(Unplugged));
+            let alone =
+                daemon::environment(&disk, &options, Arc::new(Unplugged), Box::new(Unplugged));
             match Store::open_in(alone, options).await {
                 Ok(store) if store.halted().borrow().is_some() => fail("restart: a copy halts"),
                 Ok(_) | Err(OpenError::Condemned(_)) => tasks::reached("crashed copy restarted"),

@@ -15,6 +15,8 @@ pub(super) struct Oracle {
     /// By lineage and index.
     applied: BTreeMap<[u64; 2], Link>,
     pub(super) acknowledged: Vec<Link>,
+    /// When each of those writes was acknowledged.
+    pub(super) acknowledged_at: Vec<tokio::time::Instant>,
     pub(super) rejected: Vec<u64>,
     /// By lineage.
     secured: BTreeMap<u64, Secured>,

@@ -23,7 +23,7 @@ use super::{commands, daemon, faults, minority};
 use crate::disk::Disk;
 use crate::disk::faulty::FaultyDisk;
 use crate::wal::WalOptions;
-use crate::{ProposeError, RaftStore, StoreOptions, StoreTuning, report};
+use crate::{ProposeError, RaftStore, RaftTiming, StoreOptions, StoreTuning, report};
 
 pub(super) const HOSTS: usize = 5;
 /// Small enough that rolls, purges and transfers overlap all the time.
@@ -37,6 +37,8 @@ pub(super) type Store = RaftStore<Chain>;
 pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     pub(super) tuning: StoreTuning,
+    /// The configured timing of each host.
+    timings: [RaftTiming; HOSTS],
     pub(super) retained_snapshots: u64,
     load: Load,
     /// The time until which nothing gets from the first host to the second.
@@ -74,9 +76,15 @@ impl World {
             scrub_period: Millis(1_000 + below(5_000)),
             ..StoreTuning::default()
         };
+        let do_timings_differ = one_in(3);
+        let timing = |_| {
+            let election_max = Millis(360 + if do_timings_differ { below(700) } else { 0 });
+            RaftTiming { election_min: Millis(election_max.0 / 2), election_max, ..RaftTiming::LAN }
+        };
         let mut world = Self {
             hosts: Vec::new(),
             tuning,
+            timings: std::array::from_fn(timing),
             retained_snapshots: below(3),
             load: choose(&[Load::RealProposals, Load::Padding(1_200), Load::Padding(6_000)])
                 .unwrap(),
@@ -189,7 +197,7 @@ impl World {
             tls: Arc::clone(&TLS),
             machine: Chain::default(),
             on_apply: Box::new(|_| {}),
-            tuning: self.tuning,
+            tuning: StoreTuning { timing: self.timings[host], ..self.tuning },
         }
     }
 }
@@ -310,6 +318,7 @@ pub(super) async fn while_writing(world: &SharedWorld, scenario: impl Future<Out
                 let leader = choose(&world.lock().leaders());
                 leader.into_iter().for_each(|leader| _ = write(world, leader));
             }
+            (0..HOSTS).for_each(|host| super::leases::read(world, host));
         }
     };
     tokio::select! {
@@ -342,7 +351,11 @@ async fn submit(shared: &SharedWorld, store: &Store, write: u64, payload: Vec<u8
     let outcome = store.propose(payload).await;
     note(&format!("write {write}: {:?}", outcome.as_ref().map(|link| link.index)));
     match &outcome {
-        Ok(link) => shared.lock().oracle.acknowledged.push(*link),
+        Ok(link) => {
+            let mut world = shared.lock();
+            world.oracle.acknowledged.push(*link);
+            world.oracle.acknowledged_at.push(Instant::now());
+        }
         Err(ProposeError::Unknown) => {}
         Err(_) => shared.lock().oracle.rejected.push(write),
     }

@@ -22,6 +22,7 @@ use crate::identity::Owner;
 use crate::lag::{CatchUp, EntryAges};
 use crate::machine::Machine;
 use crate::options::StoreTuning;
+use crate::pacing::Pacing;
 use crate::raft_types::{Ballot, Peer, Types};
 use crate::report::RepairTurn;
 use crate::reversion::Reversion;
@@ -38,6 +39,7 @@ pub(crate) struct Core<M: Machine> {
     pub(crate) peer: Peer,
     pub(crate) owner: Owner,
     pub(crate) tuning: StoreTuning,
+    pub(crate) pacing: Arc<Pacing>,
     pub(crate) dialer: Arc<dyn Dialer>,
 
     pub(crate) disk: Arc<dyn Disk>,
@@ -89,7 +91,7 @@ impl<M: Machine> Core<M> {
             return true;
         }
         let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(&id).copied().flatten());
-        acked.is_some_and(|at| at.elapsed() < self.tuning.timing.election_max() * 3)
+        acked.is_some_and(|at| at.elapsed() < self.pacing.lease() * 3)
     }
 
     /// Stops the store, and keeps it from starting again with these files.

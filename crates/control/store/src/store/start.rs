@@ -26,6 +26,7 @@ use crate::limits::ADDRESS_BYTES_MAX;
 use crate::log_store::LogStore;
 use crate::machine::Machine;
 use crate::options::{StoreOptions, StoreTuning};
+use crate::pacing::Pacing;
 use crate::raft_types::{LogId, Peer, Types};
 use crate::server::RaftService;
 use crate::snapshot::SnapshotStore;
@@ -42,6 +43,7 @@ use crate::{compare, hung_leader, scrub, seed, snapshot_trigger, tasks};
 pub(crate) struct Environment {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) wal_options: WalOptions,
+    pub(crate) pacing: Arc<Pacing>,
     pub(crate) dialer: Arc<dyn Dialer>,
     pub(crate) listener: Box<dyn Listener>,
     /// Feeds the listener.
@@ -56,7 +58,7 @@ pub(super) async fn start<M: Machine>(
     if options.address.len() > ADDRESS_BYTES_MAX {
         return Err(OpenError::Address);
     }
-    let Environment { disk, wal_options, dialer, listener, divert } = environment;
+    let Environment { disk, wal_options, pacing, dialer, listener, divert } = environment;
     let owner = Owner::of(&options);
     let StoreOptions { key, node, address, machine, on_apply, tuning, .. } = options;
 
@@ -69,7 +71,7 @@ pub(super) async fn start<M: Machine>(
         .map_err(OpenError::Snapshot)?;
 
     let peer = Peer { node: node.as_u128(), address };
-    let parts = Parts { owner, peer, tuning, dialer, disk, key, files, progress, halt };
+    let parts = Parts { owner, peer, tuning, pacing, dialer, disk, key, files, progress, halt };
     let thread = RaftThread::start().map_err(OpenError::Thread)?;
     let starting = thread.spawn("raft-start", parts.start(machine, last_served, listener));
     let core = starting.await.map_err(|_| OpenError::Panicked)??;
@@ -144,6 +146,7 @@ struct Parts {
     owner: Owner,
     peer: Peer,
     tuning: StoreTuning,
+    pacing: Arc<Pacing>,
     dialer: Arc<dyn Dialer>,
     disk: Arc<dyn Disk>,
     key: DataKey,
@@ -161,9 +164,9 @@ impl Parts {
         last_served: Option<LogId>,
         listener: Box<dyn Listener>,
     ) -> Result<Arc<Core<M>>, OpenError> {
-        let Self { owner, peer, tuning, dialer, disk, key, files, progress, halt } = self;
+        let Self { owner, peer, tuning, pacing, dialer, disk, key, files, progress, halt } = self;
         let config = tuning.config().map_err(|it| OpenError::Timing { reason: it.to_string() })?;
-        let network = ClientFactory::new(owner.raft_id, &peer, Arc::clone(&dialer), tuning.timing);
+        let network = ClientFactory::new(owner.raft_id, &peer, Arc::clone(&dialer), pacing);
         let mut log = LogStore::new(files.wal.clone(), last_served);
         let end = log.get_log_state().await.map_err(raft_error)?.last_log_id;
 
@@ -191,6 +194,7 @@ impl Parts {
             peer,
             owner,
             tuning,
+            pacing: network.pacing,
             dialer,
             disk,
             key,

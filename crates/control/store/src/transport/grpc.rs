@@ -25,7 +25,7 @@ use wire::raft_v1::{self as pb};
 use super::{Acceptor, Caller, Dialer, Listener, Messages, Rpcs};
 use crate::errors::OpenError;
 use crate::limits::{CONNECTIONS_QUEUED, MESSAGE_BYTES_MAX};
-use crate::options::RaftTiming;
+use crate::pacing::Pacing;
 use crate::raft_types::Peer;
 use crate::tasks;
 
@@ -37,7 +37,7 @@ const FRAME_BYTES: u32 = 256 * 1024;
 
 pub(crate) struct GrpcDialer {
     pub(crate) tls: Arc<NodeTls>,
-    pub(crate) timing: RaftTiming,
+    pub(crate) pacing: Arc<Pacing>,
 }
 
 impl GrpcDialer {
@@ -62,7 +62,8 @@ impl GrpcDialer {
 #[tonic::async_trait]
 impl Dialer for GrpcDialer {
     fn connect(&self, peer: &Peer) -> Result<Arc<dyn Rpcs>, Status> {
-        self.open(peer, |dialer| dialer.urgent(self.timing.election_max()))
+        let pacing = Arc::clone(&self.pacing);
+        self.open(peer, |dialer| dialer.urgent(Arc::new(move || pacing.lease())))
     }
 
     fn connect_for_snapshot(&self, peer: &Peer) -> Result<Arc<dyn Rpcs>, Status> {

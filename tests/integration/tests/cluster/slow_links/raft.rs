@@ -76,13 +76,6 @@ fn a_manager_joins_from_a_snapshot_over_a_busy_link() {
     }
     let lab = booted(2).unwrap();
     let [first, second] = [1, 2].map(|number| lab.host(number));
-    let config = lab.folder().join("shoal.toml");
-    std::fs::write(&config, "raft_timing = \"wan\"\n").unwrap();
-    for host in lab.hosts() {
-        host.stop().unwrap();
-        host.set_daemon_options(&["--config", config.to_str().unwrap()]);
-        host.start().unwrap();
-    }
     first.run(&format!("swarm init --advertise-addr {}", first.address())).unwrap();
     fill_snapshot(&lab);
     second.limit_link(FAST, SLOW).unwrap();
@@ -124,4 +117,21 @@ fn a_snapshot_is_sent_again_after_its_receiver_has_hung() {
     assert!(!slow.log().contains("snapshot installed"));
     assert_catches_up(&lab);
     assert!(slow.log().contains("snapshot installed"));
+}
+
+#[test]
+fn a_quorum_over_a_busy_link_keeps_its_leader_and_accepts_writes() {
+    if !is_long_run() {
+        return;
+    }
+    let lab = joined(3, 0).unwrap();
+    let [leader, slow] = [1, 2].map(|number| lab.host(number));
+    lab.host(3).kill().unwrap();
+    slow.limit_link(FAST, SLOW).unwrap();
+    let _busy = leader.fill_queue_to(slow).unwrap();
+
+    for number in 0..20 {
+        leader.run(&format!("node update --label-add n={number} h1")).unwrap();
+    }
+    assert_eq!(leader.leader().unwrap(), "h1");
 }
