@@ -38,6 +38,7 @@ pub fn joined(managers: usize, workers: usize) -> Result<Lab> {
     let lab = booted(managers + workers)?;
     let first = lab.host(1);
     first.shoal(&["swarm", "init", "--advertise-addr", first.address()])?.ok()?;
+    first.run("volume backups --key")?;
     for (index, host) in lab.hosts().iter().enumerate().skip(1) {
         host.join(first, if index < managers { "manager" } else { "worker" })?;
     }

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+pub mod advice;
 pub mod backups;
 pub mod busybox;
 pub mod cli;

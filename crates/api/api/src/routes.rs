@@ -260,6 +260,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(PUT, "/shoal/node/maintenance", Node, Admin, node::host_maintenance::receive)
         .on(POST, "/shoal/node/maintenance", Node, Admin, node::host_maintenance::handle)
         .on(POST, "/shoal/swarm/address", Here, Admin, membership::set_address)
+        .on(POST, "/shoal/swarm/confirm-host", Here, Admin, membership::confirm_host)
         .on(POST, "/shoal/node/stop", Here, Admin, membership::stop_everything)
 }
 
@@ -297,6 +298,8 @@ fn recovery_routes(table: RouteTable) -> RouteTable {
             cluster::volumes::local_backups,
         )
         .on(GET, "/shoal/backup-key", Read, Admin, cluster::volumes::key)
+        .on(POST, "/shoal/backup-key", Write, Admin, cluster::volumes::use_key)
+        .on(POST, "/shoal/backup-key/confirm", Write, Admin, cluster::volumes::confirm_key)
 }
 
 fn container_routes(table: RouteTable) -> RouteTable {

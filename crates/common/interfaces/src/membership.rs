@@ -27,6 +27,8 @@ pub struct MembershipInfo {
     pub error: String,
     /// The address of a host that runs a rejected copy of this node.
     pub copy: Option<String>,
+    /// What a node without a session has tried, and what to do about it.
+    pub outage: Option<String>,
 }
 
 pub trait MembershipView: Send + Sync {

@@ -44,8 +44,16 @@ pub async fn connect(
     tls: &Arc<NodeTls>,
     node: Id,
 ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
+    connect_to(tcp, tls, ExpectedPeer { node: Some(node) }).await
+}
+
+pub(crate) async fn connect_to(
+    tcp: TcpStream,
+    tls: &Arc<NodeTls>,
+    expected: ExpectedPeer,
+) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
     crate::socket::configure(&tcp)?;
-    let config = tls.client_config_for(ExpectedPeer { node: Some(node) }, None, PROTOCOL_HTTP);
+    let config = tls.client_config_for(expected, None, PROTOCOL_HTTP);
     let connector = TlsConnector::from(config.map_err(io::Error::other)?);
     // The verifier reads the subject, not this name.
     let name = ServerName::try_from(CertificateRole::Worker.organizational_unit())

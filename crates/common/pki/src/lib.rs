@@ -30,6 +30,7 @@ mod remote_unlock;
 pub mod renewal;
 mod rotation;
 mod shares;
+pub mod signpost;
 pub mod socket;
 pub mod tls;
 pub mod token;

@@ -247,9 +247,12 @@ impl<'a> ServiceDecision<'a> {
         self.templates().flat_map(|it| &it.spec.networks).any(|it| !it.addresses.is_empty())
     }
 
-    /// `true` if the task is on a node that can still report, and has not ended.
+    /// `true` if the task is on a node that can still report, has not ended, and has not lost the
+    /// lease of a volume.
     pub(crate) fn is_live(&self, task: &Task) -> bool {
-        task.holds_resources() && self.view.node_of(task).is_some_and(|node| !node.is_lost())
+        task.holds_resources()
+            && self.view.node_of(task).is_some_and(|node| !node.is_lost())
+            && !self.view.has_lost_volume_lease(task)
     }
 
     /// Gives a slot its first task, or its first since it was stopped. `slot` has its earlier ones.

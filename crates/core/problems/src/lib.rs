@@ -16,6 +16,7 @@ mod nodes;
 mod notify;
 mod paths;
 mod releases;
+mod remedy;
 mod requests;
 mod restore;
 mod schedules;
@@ -42,6 +43,7 @@ use types::{
 
 pub use diagnosis::{Finding, Topic, diagnose};
 pub use notify::ProblemTimeline;
+pub use remedy::{Command, Remedy};
 pub use stacks::{expiry_obstacle, running_work, runs_pre_deploy};
 
 /// A message that has waited this long is a problem of its own.
@@ -223,6 +225,8 @@ pub struct Problem {
     pub message: String,
     /// The next step for the user.
     pub hint: String,
+    /// The command in the hint that clears the problem, if there is one.
+    pub command: Option<Command>,
     /// Problems with the same cause are sent as one alert.
     pub cause: String,
     /// Its cause if no node were to blame. It stays the same when a node goes down.
@@ -249,6 +253,7 @@ impl Problem {
             subject,
             message,
             hint,
+            command: None,
             own_cause: cause.clone(),
             cause,
             effects: Vec::new(),

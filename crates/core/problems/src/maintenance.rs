@@ -4,6 +4,7 @@ use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::labels;
 
+use crate::remedy::Command;
 use crate::{Problem, ProblemKind, Subject};
 
 /// A running command can't renew its lock while its own manager restarts.
@@ -22,9 +23,12 @@ pub(crate) fn find(view: &Snapshot, now: Timestamp) -> Option<Problem> {
         message = format!("{message}, and node {} is still drained", node.hostname());
     }
     let abort = match view.has_unfinished_upgrade() {
-        true => "`shoal swarm upgrade --abort`",
-        false => "`shoal node reboot --abort`",
+        true => Command::new("swarm upgrade --abort"),
+        false => Command::new("node reboot --abort"),
     };
     let hint = format!("repeat the command to resume it, or run {abort}");
-    Some(Problem::new(ProblemKind::MaintenanceUnfinished, Subject::cluster(), message, hint))
+    Some(
+        Problem::new(ProblemKind::MaintenanceUnfinished, Subject::cluster(), message, hint)
+            .cleared_by(abort),
+    )
 }

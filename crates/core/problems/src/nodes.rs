@@ -4,6 +4,7 @@ use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::{ConditionCode, Node, NodeCondition};
 
+use crate::remedy::Command;
 use crate::{LiveFacts, Problem, ProblemKind, Subject, paths};
 
 /// A node renews its certificate with a fifth of its lifetime left at the latest. With a tenth
@@ -11,8 +12,8 @@ use crate::{LiveFacts, Problem, ProblemKind, Subject, paths};
 const CERTIFICATE_SHARE: u64 = 10;
 const CERTIFICATE_WARNING_MAX: Millis = Millis::from_secs(7 * 86_400);
 const CA_WARNING: Millis = Millis::from_secs(90 * 86_400);
-const SLOW_LINK_HINT: &str =
-    "if a manager's link is slow or busy, set `raft_timing = \"wan\"` on all managers";
+const SLOW_LINK_HINT: &str = "if it is up, check its link and its load";
+
 pub(crate) const SESSION_TOPIC: &str = "session";
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
@@ -30,7 +31,7 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
             } else if !node.is_lost() {
                 let conditions = node.status.conditions.iter();
                 let own = conditions.filter(|item| !paths::explains(facts, node, item));
-                found.extend(own.filter_map(|item| condition(node, item)));
+                found.extend(own.filter_map(|item| condition(view, node, item)));
                 found.extend(
                     facts.disconnected_nodes.contains(&node.id).then(|| disconnected(node)),
                 );
@@ -112,17 +113,21 @@ fn delayed_replacement(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
         count => format!("{count} silent nodes"),
     };
 
-    Some(Problem::new(
-        ProblemKind::ReplacementDelayed,
-        Subject::cluster(),
-        format!(
-            "the leader is waiting before it replaces the tasks of {nodes}, because it is new, \
+    let replace = Command::new("swarm replace-tasks");
+    Some(
+        Problem::new(
+            ProblemKind::ReplacementDelayed,
+            Subject::cluster(),
+            format!(
+                "the leader is waiting before it replaces the tasks of {nodes}, because it is new, \
              was paused, or has lost most nodes at once"
-        ),
-        "check the network; if the hosts are really lost, run `shoal swarm replace-tasks` to end \
-         the wait"
-            .to_owned(),
-    ))
+            ),
+            format!(
+                "check the network; if the hosts are really lost, run {replace} to end the wait"
+            ),
+        )
+        .cleared_by(replace),
+    )
 }
 
 pub(crate) fn subject(node: &Node) -> Subject {
@@ -132,7 +137,10 @@ pub(crate) fn subject(node: &Node) -> Subject {
 fn down(view: &Snapshot, node: &Node, now: Timestamp) -> Problem {
     let name = node.hostname();
     let message = format!("node {name} has been down since {}", node.status.since);
-    let mut hint = format!("bring the host back, or see what it holds with `shoal explain {name}`");
+    let mut hint = format!(
+        "bring the host back, or see what it holds with `shoal explain {name}`; if it is up, \
+         `shoal status` on it says why it can't connect"
+    );
 
     let is_from_backup =
         view.restore_info().is_some_and(|it| it.is_recent(now) && node.meta.created < it.at);
@@ -148,13 +156,18 @@ fn down(view: &Snapshot, node: &Node, now: Timestamp) -> Problem {
 
 fn unheard(view: &Snapshot, node: &Node) -> Problem {
     let message = format!("node {} has not reconnected since the restore", node.hostname());
-    let manager = view.managers().find_map(|it| it.manager.as_ref());
-    let hint = format!(
-        "if the host is lost, run `shoal node rm {}`; otherwise run `shoal swarm rejoin {}` on it",
-        view.unambiguous_node_name(node.id),
-        manager.map_or("ADDRESS", |manager| &manager.address)
-    );
-    Problem::new(ProblemKind::NodeDown, subject(node), message, hint).caused_by(Some(node.id))
+    let rejoin = rejoin(view, node);
+    let name = view.unambiguous_node_name(node.id);
+    let hint = format!("if the host is lost, run `shoal node rm {name}`; otherwise run {rejoin}");
+    let problem = Problem::new(ProblemKind::NodeDown, subject(node), message, hint);
+    problem.cleared_by(rejoin).caused_by(Some(node.id))
+}
+
+fn rejoin(view: &Snapshot, node: &Node) -> Command {
+    let managers = view.managers().filter(|it| !it.is_lost() && it.id != node.id);
+    let mut managers = managers.chain(view.managers());
+    let address = managers.find_map(|it| it.manager.as_ref()).map_or("ADDRESS", |it| &it.address);
+    Command::new(&format!("swarm rejoin {address}")).on(node.hostname())
 }
 
 fn quorum(view: &Snapshot, facts: &LiveFacts) -> Option<Problem> {
@@ -225,10 +238,16 @@ fn lagging_manager(node: &Node, facts: &LiveFacts) -> Problem {
     Problem::new(ProblemKind::ManagerBehind, subject(node), message, hint).caused_by(Some(node.id))
 }
 
-fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
+fn condition(view: &Snapshot, node: &Node, condition: &NodeCondition) -> Option<Problem> {
     let name = node.hostname();
     let message = format!("node {name}: {}", condition.message);
     let explain = || format!("run `shoal explain {name}`, and check that node's daemon log");
+    let cleared_by = |command: Command, purpose: &str| {
+        let hint = format!("run {command}{purpose}");
+        let problem =
+            Problem::new(ProblemKind::NodeUnhealthy, subject(node), message.clone(), hint);
+        Some(problem.cleared_by(command).about(&condition_topic(condition.code)))
+    };
     let (kind, hint) = match condition.code {
         // The services whose ports are taken report that, and a shutdown is deliberate.
         ConditionCode::PortTaken | ConditionCode::ShuttingDown => return None,
@@ -252,7 +271,19 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
             "turn the copy off, or run `shoal swarm leave --force` on it".to_owned(),
         ),
         ConditionCode::AddressLost => {
-            (ProblemKind::NodeUnhealthy, "run `shoal swarm set-address` on that node".to_owned())
+            return cleared_by(Command::new("swarm set-address").on(name), "");
+        }
+        ConditionCode::OtherMachine => {
+            let purpose = " if the old machine stays off; if this is a copy, turn it off";
+            return cleared_by(Command::new("swarm confirm-host").on(name), purpose);
+        }
+        ConditionCode::SnapshotFailed => {
+            (ProblemKind::BackupFailed, "check that host's disk; it tries again every 30 s".into())
+        }
+        // A quorum of several managers outweighs what one node has seen.
+        ConditionCode::ManagersBehind if view.managers().count() > 1 => {
+            let purpose = ", unless a manager with the later state is down and can be started";
+            return cleared_by(rejoin(view, node), purpose);
         }
         ConditionCode::LoopFailing => (
             ProblemKind::SetAside,
@@ -281,9 +312,8 @@ fn condition(node: &Node, condition: &NodeCondition) -> Option<Problem> {
         ConditionCode::ManagersBehind => (
             ProblemKind::NodeUnhealthy,
             "if a manager with the later state is down, start it; to continue with the older \
-             state, demote all but one manager, and run `shoal swarm init --force-new-cluster` on \
-             it"
-            .to_owned(),
+             state, run `shoal swarm init --force-new-cluster` on the manager"
+                .to_owned(),
         ),
         ConditionCode::UnlockKeyStale => (
             ProblemKind::NodeUnhealthy,
@@ -356,7 +386,7 @@ mod tests {
         };
         assert_eq!(hint(&["behind"]), "don't stop another manager until behind has caught up");
         assert_eq!(hint(&["behind", "off"]), "bring back or replace off");
-        assert!(hint(&["a"]).contains("raft_timing"));
+        assert!(hint(&["a"]).contains("check its link"));
         assert!(stalled(node("a"), &facts).hint.starts_with("keep a running"));
         assert!(stalled(node("a"), &LiveFacts::default()).hint.contains("stop its daemon"));
     }
@@ -366,7 +396,7 @@ mod tests {
         let view = testkit::fixture("node a ready").view;
         let node = view.node(testkit::node_id("a")).unwrap();
         for code in ConditionCode::ALL {
-            let problem = condition(node, &NodeCondition::new(code, "bad"));
+            let problem = condition(&view, node, &NodeCondition::new(code, "bad"));
             let is_finding = problem.is_some_and(|it| it.is_host_finding());
             assert_eq!(is_finding, code == ConditionCode::HostFindings, "{code:?}");
         }

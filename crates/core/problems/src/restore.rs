@@ -6,14 +6,17 @@ use std::collections::BTreeSet;
 use state::Snapshot;
 use types::{NodeId, Volume};
 
+use crate::remedy::Command;
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
 pub(crate) fn find(view: &Snapshot) -> impl Iterator<Item = Problem> {
     let rehearsal = view.is_rehearsal().then(|| {
         let message = "this cluster is a rehearsal: backups, jobs, alerts and certificate orders \
                        are off";
-        let hint = "when you have finished, run `shoal swarm leave --force` on its hosts";
-        Problem::new(ProblemKind::Rehearsal, Subject::cluster(), message.into(), hint.into())
+        let leave = Command::new("swarm leave --force");
+        let hint = format!("when you have finished, run {leave} on its hosts");
+        Problem::new(ProblemKind::Rehearsal, Subject::cluster(), message.into(), hint)
+            .cleared_by(leave)
     });
     view.volumes().filter_map(|volume| needs_restore(view, volume)).chain(rehearsal)
 }
@@ -41,11 +44,13 @@ fn needs_restore(view: &Snapshot, volume: &Volume) -> Option<Problem> {
     let has_no_copy = is_gone(volume.primary?) && volume.standby.is_none_or(is_gone);
     (has_no_copy && !volume.services.is_empty() && volume.policy().backup.is_some()).then(|| {
         let name = &volume.name;
+        let restore = Command::new(&format!("volume restore {}", view.volume_argument(volume)));
         Problem::new(
             ProblemKind::VolumeUnavailable,
             Subject::volume(volume),
             format!("the nodes that had volume {name} are gone"),
-            format!("run `shoal volume restore {}`", view.volume_argument(volume)),
+            format!("run {restore}"),
         )
+        .cleared_by(restore)
     })
 }

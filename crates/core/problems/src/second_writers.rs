@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use state::Snapshot;
 use types::labels::SHARED_DATA;
 
+use crate::remedy::Command;
 use crate::{Problem, ProblemKind, Subject};
 
 pub(crate) fn find(view: &Snapshot) -> impl Iterator<Item = Problem> {
@@ -23,11 +24,10 @@ pub(crate) fn find(view: &Snapshot) -> impl Iterator<Item = Problem> {
             "service {name} writes to {}, which container {} on node {node} has too",
             writer.data, writer.container
         );
-        let hint = format!(
-            "run `shoal compose -p {project} down` on {node}; to run both, give {name} the label \
-             {SHARED_DATA}=true"
-        );
-        let problem = Problem::new(ProblemKind::DataHeld, Subject::service(service), message, hint);
+        let down = Command::new(&format!("compose -p {project} down")).on(&node);
+        let hint = format!("run {down}; to run both, give {name} the label {SHARED_DATA}=true");
+        let problem = Problem::new(ProblemKind::DataHeld, Subject::service(service), message, hint)
+            .cleared_by(down);
         by_service.entry(service.id).or_insert(problem);
     }
     by_service.into_values()

@@ -8,6 +8,7 @@ use rollout::{SlotOutcome, SlotRules, SlotView};
 use state::{Census, Snapshot, TaskEnd, TaskPhase, task_counts};
 use types::{NodeId, ReasonCode, RestartCondition, Service, SlotKey, Task, TaskState};
 
+use crate::remedy::Command;
 use crate::{LiveFacts, Problem, ProblemKind, Subject, Urgency};
 
 /// A rolling update always lacks the tasks that it is replacing. Each gets this long to start.
@@ -208,8 +209,13 @@ impl ServiceCheck<'_> {
              replacement can't be placed: {}",
             self.name, reason.message
         );
-        let hint = format!("add a node, or run `shoal node update --availability active {node}`");
-        Some(self.problem(ProblemKind::DrainBlocked, message, hint).about(AVAILABILITY))
+        let activate = Command::new(&format!("node update --availability active {node}"));
+        let hint = format!("add a node, or run {activate}");
+        Some(
+            self.problem(ProblemKind::DrainBlocked, message, hint)
+                .cleared_by(activate)
+                .about(AVAILABILITY),
+        )
     }
 
     /// The node that is down and that took a missing task, or its volume, with it.
@@ -295,8 +301,9 @@ impl ServiceCheck<'_> {
 
     fn job_problem(&self, message: String) -> Problem {
         let name = self.name;
-        let hint = format!("read `shoal service logs {name}`, then try `shoal service run {name}`");
-        self.problem(ProblemKind::JobFailed, message, hint)
+        let run = Command::new(&format!("service run {name}"));
+        let hint = format!("read `shoal service logs {name}`, then try {run}");
+        self.problem(ProblemKind::JobFailed, message, hint).cleared_by(run)
     }
 }
 

@@ -10,6 +10,7 @@ use types::git_follow::GitFollow;
 use types::stack::{DeployOutcome, DeployRun, DeployState, StackRecord};
 use types::{Service, Task, TaskState, labels};
 
+use crate::remedy::Command;
 use crate::services::{ROLLBACK_NOTICE, is_recently_rolled_back};
 use crate::{Problem, ProblemKind, Subject};
 
@@ -49,6 +50,7 @@ pub(crate) fn deploy_failure(view: &Snapshot, run: &DeployRun, now: Timestamp) -
         || view.service_by_name(service).is_some_and(|it| is_recently_rolled_back(view, it, now));
     let is_changed = || view.members_of_stack(stack).any(|it| it.meta.spec_version > run.version);
     let is_news = || now.since(run.started) < ROLLBACK_NOTICE && !is_reported() && !is_changed();
+    let rollback = Command::new(&format!("stack rollback {stack}"));
     let (message, hint) = match state {
         DeployState::Stopped if service.is_empty() => (
             format!("the deploy of stack {stack} has only been stored in part"),
@@ -60,19 +62,19 @@ pub(crate) fn deploy_failure(view: &Snapshot, run: &DeployRun, now: Timestamp) -
                 notes.join("; ")
             ),
             format!(
-                "deploy a fixed release, or run `shoal stack rollback {stack}` if the earlier one \
-                 can still use the data"
+                "deploy a fixed release, or run {rollback} if the earlier one can still use the data"
             ),
         ),
         DeployState::RolledBack if is_news() => (
             format!("the deploy of stack {stack} was rolled back: {cause}"),
-            format!(
-                "deploy a fixed release, or accept the rollback with `shoal stack rollback {stack}`"
-            ),
+            format!("deploy a fixed release, or accept the rollback with {rollback}"),
         ),
         _ => return None,
     };
-    Some(Problem::new(ProblemKind::DeployFailed, Subject::named("stack", stack), message, hint))
+    let problem =
+        Problem::new(ProblemKind::DeployFailed, Subject::named("stack", stack), message, hint);
+    let is_partial = *state == DeployState::Stopped && service.is_empty();
+    Some(if is_partial { problem } else { problem.cleared_by(rollback) })
 }
 
 /// Returns the reason why the removal of an expired stack must not begin yet.
@@ -120,12 +122,16 @@ pub(crate) fn overdue(view: &Snapshot, stack: &StackRecord, now: Timestamp) -> O
         ("is still running", "check the leader's clock and log")
     };
 
-    Some(Problem::new(
-        ProblemKind::ExpiryOverdue,
-        Subject::named("stack", name),
-        format!("stack {name} expired at {}, but {reason}", expiry.at),
-        format!("{step}, or run `shoal stack rm {name}`"),
-    ))
+    let remove = Command::new(&format!("stack rm {name}"));
+    Some(
+        Problem::new(
+            ProblemKind::ExpiryOverdue,
+            Subject::named("stack", name),
+            format!("stack {name} expired at {}, but {reason}", expiry.at),
+            format!("{step}, or run {remove}"),
+        )
+        .cleared_by(remove),
+    )
 }
 
 /// The error itself is left out, because it may quote a decrypted value.

@@ -3,6 +3,7 @@
 use base::{Millis, Timestamp};
 use types::ApiToken;
 
+use crate::remedy::Command;
 use crate::{Problem, ProblemKind, Subject};
 
 const NOTICE_MAX: Millis = Millis::from_secs(14 * 24 * 60 * 60);
@@ -17,10 +18,14 @@ pub(crate) fn expiry(token: &ApiToken, now: Timestamp) -> Option<Problem> {
     }
 
     let verb = if now < *expires { "expires" } else { "expired" };
-    Some(Problem::new(
-        ProblemKind::TokenExpiring,
-        Subject::named("token", name),
-        format!("token {name} {verb} at {expires}"),
-        format!("replace it with `shoal token create`, then run `shoal token rm {name}`"),
-    ))
+    let remove = Command::new(&format!("token rm {name}"));
+    Some(
+        Problem::new(
+            ProblemKind::TokenExpiring,
+            Subject::named("token", name),
+            format!("token {name} {verb} at {expires}"),
+            format!("replace it with `shoal token create`, then run {remove}"),
+        )
+        .cleared_by(remove),
+    )
 }

@@ -4,6 +4,7 @@ use base::Timestamp;
 use state::{Snapshot, StoredObject};
 use types::{LossCause, Volume, VolumeCondition, WriteLoss};
 
+use crate::remedy::Command;
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
 /// Adds these problems to `found`, and corrects those of services that their volume explains.
@@ -54,10 +55,11 @@ fn writes_lost(view: &Snapshot, volume: &Volume, loss: &WriteLoss) -> Problem {
     };
     let message = format!("volume {name} {event}{place}{doubt}");
     let argument = view.volume_argument(volume);
-    let hint =
-        format!("recover any data that you need, then run `shoal volume dismiss-loss {argument}`");
+    let dismiss = Command::new(&format!("volume dismiss-loss {argument}"));
+    let hint = format!("recover any data that you need, then run {dismiss}");
     // Each loss is an alert of its own, which stays open after the node has returned.
     Problem::new(ProblemKind::WritesLost, Subject::volume(volume), message, hint)
+        .cleared_by(dismiss)
         .about(&format!("loss-{}", at.0))
 }
 

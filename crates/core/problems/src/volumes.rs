@@ -5,6 +5,7 @@ use state::{Snapshot, StoredObject};
 use types::volume_policy::ON_OWN_FILE_SYSTEM;
 use types::{FailoverRisk, NodeId, Schedule, Volume, WriteLoss};
 
+use crate::remedy::Command;
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
 
 /// How late a backup may be, and how late while one is being written.
@@ -18,6 +19,7 @@ pub(crate) const SETUP_TOPIC: &str = "failover";
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
     let mut found = Vec::from_iter(cluster_backup(view, now));
+    found.extend(unsaved_key(view));
     for volume in view.volumes().filter(|volume| volume.primary.is_some()) {
         view.isolate("problems", StoredObject::Volume(volume.key()), || {
             found.extend(standby(view, facts, volume));
@@ -27,6 +29,23 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
         });
     }
     found
+}
+
+fn unsaved_key(view: &Snapshot) -> Option<Problem> {
+    let effect = match view.cluster()?.backup_key_state {
+        types::BackupKeyState::Saved => return None,
+        types::BackupKeyState::InUse => "they can't be restored after its loss",
+        types::BackupKeyState::Unsaved => "none are taken",
+    };
+    let is_needed = view.supports(types::Feature::BackupRecords) && !view.is_rehearsal();
+    (is_needed && view.has_volume_backups()).then(|| {
+        let message = format!(
+            "only this cluster is known to have the password of its volume backups, so {effect}"
+        );
+        let fetch = Command::new("volume backups --key");
+        let hint = format!("run {fetch}, and store the password somewhere else");
+        Problem::new(ProblemKind::BackupAtRisk, Subject::cluster(), message, hint).cleared_by(fetch)
+    })
 }
 
 /// An earlier release applied the labels of all services with one volume name to the same data.
@@ -120,7 +139,8 @@ fn missed(
 }
 
 fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Problem> {
-    let policy = volume.policy().backup.filter(|_| !view.is_rehearsal())?;
+    let policy =
+        volume.policy().backup.filter(|_| !view.is_rehearsal() && !view.awaits_backup_key())?;
     let name = &volume.name;
     let argument = view.volume_argument(volume);
     let state = &volume.backups;
@@ -152,14 +172,29 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
             (ProblemKind::BackupOverdue, format!("the backup of volume {name} was due at {due}"))
         }
     };
-    let hint = format!("run `shoal volume ls --cluster`, then `shoal volume backup {argument}`");
-    let problem = Problem::new(kind, Subject::volume(volume), message, hint).about(BACKUP);
+    // Only a verification that succeeds clears one that has failed.
+    let is_unverified = state.backup.error.is_none() && state.verify.error.is_some();
+    let action = if is_unverified { "verify" } else { "backup" };
+    let retry = Command::new(&format!("volume {action} {argument}"));
+    let hint = format!("run `shoal volume ls --cluster`, then {retry}");
+    let problem =
+        Problem::new(kind, Subject::volume(volume), message, hint).cleared_by(retry).about(BACKUP);
     let is_overdue = kind == ProblemKind::BackupOverdue;
     Some(problem.caused_by(if_lost(view, volume.primary).filter(|_| is_overdue)))
 }
 
 fn cluster_backup(view: &Snapshot, now: Timestamp) -> Option<Problem> {
     let cluster = view.cluster().filter(|_| !view.is_rehearsal())?;
+    if cluster.has_outdated_export() {
+        let message = "the last cluster backup is from before the CA rotation, so no node could \
+                       rejoin a cluster that is restored from it";
+        let hint = "take a new one with `shoal swarm backup FILE`";
+        let kind = ProblemKind::BackupOverdue;
+        return Some(
+            Problem::new(kind, Subject::cluster(), message.into(), hint.into()).about(BACKUP),
+        );
+    }
+
     let backup = cluster.backup.as_ref()?;
     let (kind, message) = match &backup.attempts.error {
         Some(error) => (ProblemKind::BackupFailed, format!("the cluster backup failed: {error}")),

@@ -260,6 +260,10 @@ impl Snapshot {
         self.with_cluster(stamp, events, |c| c.format_level = c.format_level.max(level))?;
         if !had_slot_data && self.follows(Gate::SlotData) {
             self.mark_upgraded_slots(stamp, events);
+            if self.has_volume_backups() {
+                let state = types::BackupKeyState::InUse;
+                self.with_cluster(stamp, events, |c| c.backup_key_state = state)?;
+            }
         }
         self.enforce_image_trust(events);
         Ok(())

@@ -229,6 +229,12 @@ pub enum Change {
     },
     /// Has no effect once there is one.
     SetBackupKey(types::RedactedString),
+    /// A user has the password of the volumes' backups, or brings another. From level 8 on.
+    SaveBackupKey(Option<types::RedactedString>),
+    /// A user has stored a one-off cluster backup with this trust digest. From level 8 on.
+    RecordExport {
+        trust: String,
+    },
     /// Replaces the owners of all floating IPs. From level 5 on.
     SetFloatingIps(Vec<types::floating_ip::FloatingIp>),
     /// Replaces the scheduled cluster backup. With `expect`, it has no effect unless the present
@@ -322,6 +328,8 @@ impl ChangeAuthor {
             | Change::SetJoinTokens { .. }
             | Change::SetUnlockKey(_)
             | Change::SetClusterBackup { .. }
+            | Change::SaveBackupKey(_)
+            | Change::RecordExport { .. }
             | Change::SetClusterPlugin { .. }
             | Change::BeginCaRotation(_)
             | Change::CreateNode(_)

@@ -152,6 +152,23 @@ impl Snapshot {
         Ok(())
     }
 
+    /// `true` if a volume or a service's mount asks for backups.
+    #[must_use]
+    pub fn has_volume_backups(&self) -> bool {
+        let of_volumes = self.volumes().map(|volume| &volume.labels);
+        let mounts = self.services().flat_map(|service| &service.spec.task.container.mounts);
+        let mut all = of_volumes.chain(mounts.map(types::Mount::volume_labels));
+        all.any(|labels| labels.contains_key(types::volume_policy::BACKUP))
+    }
+
+    /// `true` if a backup could not be read after the loss of the cluster, and so isn't taken.
+    #[must_use]
+    pub fn awaits_backup_key(&self) -> bool {
+        let state = self.cluster().map(|cluster| cluster.backup_key_state);
+        self.supports(types::Feature::BackupRecords)
+            && state == Some(types::BackupKeyState::Unsaved)
+    }
+
     /// The volumes that the task's slot follows.
     pub fn volumes_of(&self, task: &Task) -> impl Iterator<Item = &Arc<Volume>> {
         let service = (!self.volumes.is_empty()).then(|| self.service(task.service)).flatten();
@@ -179,6 +196,17 @@ impl Snapshot {
                 // its turn.
                 (is_elsewhere || !is_usable) && self.mounts_volume(task, &volume.name)
             })
+    }
+
+    /// `true` if one of the task's volumes has failed over. The task was killed before that, but a
+    /// disk that hangs may keep it from exiting.
+    #[must_use]
+    pub fn has_lost_volume_lease(&self, task: &Task) -> bool {
+        self.volumes_of(task).any(|volume| {
+            let failover = volume.handover.filter(|it| it.kind == types::HandoverKind::Failover);
+            failover.is_some_and(|it| Some(it.from) == task.node && volume.primary != task.node)
+                && self.mounts_volume(task, &volume.name)
+        })
     }
 
     /// `true` if the task's own template has a volume that its service follows.

@@ -1,4 +1,5 @@
-//! The schedule on which the leader writes the cluster backup, and the result of the last attempt.
+//! The schedule on which the leader writes the cluster backup, the result of the last attempt, and
+//! what users have been given to restore backups with.
 
 use base::{Millis, Timestamp};
 
@@ -25,6 +26,17 @@ pub struct ClusterBackup {
     /// The value of [`Cluster::trust`] in that file.
     pub trust: String,
     pub skips_images: bool,
+}
+
+/// Whether the password of the volumes' backups exists outside the cluster. The numbers are stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BackupKeyState {
+    /// Nobody has fetched it, so no volume is backed up.
+    #[default]
+    Unsaved = 0,
+    /// Nobody is known to have it, but backups were set up before the upgrade to format level 8.
+    InUse = 1,
+    Saved = 2,
 }
 
 /// A recorded time that is further ahead than this comes from a clock that was wrong.
@@ -70,11 +82,22 @@ impl Cluster {
     /// manager that is restored from it.
     #[must_use]
     pub fn has_outdated_backup(&self) -> bool {
-        // A manager that only knows the old CA rejects the certificates of a staged rotation.
-        let has_new_ca = self.ca_rotation.is_none()
-            || matches!(self.ca_phase(), Some(crate::CaPhase::Renew | crate::CaPhase::Retire));
-        has_new_ca
+        self.has_new_ca()
             && self.backup.as_ref().is_some_and(|it| it.done.is_some() && it.trust != self.trust)
+    }
+
+    /// The same for the last one-off backup, unless there is a schedule.
+    #[must_use]
+    pub fn has_outdated_export(&self) -> bool {
+        self.has_new_ca()
+            && self.backup.is_none()
+            && self.exported_trust.as_ref().is_some_and(|trust| *trust != self.trust)
+    }
+
+    /// A manager that only knows the old CA rejects the certificates of a staged rotation.
+    fn has_new_ca(&self) -> bool {
+        self.ca_rotation.is_none()
+            || matches!(self.ca_phase(), Some(crate::CaPhase::Renew | crate::CaPhase::Retire))
     }
 
     /// When the leader should write the next scheduled backup.

@@ -25,8 +25,10 @@ pub enum Feature {
     /// The leader commits a deploy as a whole and stores its result, and a rollback restores a
     /// whole release.
     Releases,
-    /// The managers store that a node's disk fails.
+    /// The managers store that a node's disk fails, or is in another machine.
     DiskChecks,
+    /// The managers record which backups and backup passwords are outside the cluster.
+    BackupRecords,
 }
 
 impl Feature {
@@ -41,7 +43,8 @@ impl Feature {
             | Self::VolumeTransfers
             | Self::RunOutcomes
             | Self::Releases
-            | Self::DiskChecks => level >= 8,
+            | Self::DiskChecks
+            | Self::BackupRecords => level >= 8,
         }
     }
 }

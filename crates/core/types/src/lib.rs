@@ -91,7 +91,7 @@ pub use caller::{AccessRole, Caller, CallerTransport, Permission};
 pub use capability::{CAPABILITIES, Capability};
 pub use cause::{FaultCause, RetainCause, TaskCause, UpdateCause};
 pub use cluster::{Cluster, ClusterSpec, ForcedInfo, RaftGroupId, Removals, RestoreInfo};
-pub use cluster_backup::ClusterBackup;
+pub use cluster_backup::{BackupKeyState, ClusterBackup};
 pub use cluster_ca::{CaPhase, CaRotation, ExternalCa, OutgoingCa};
 pub use constraint::{
     Constraint, ConstraintComparison, ConstraintKey, ConstraintOperator, NodeAttributes,
@@ -174,8 +174,8 @@ pub use validate::{
     validate_udp_ports, validate_volume_name,
 };
 pub use volume::{
-    HandoverKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus,
-    Volume, VolumeHandover, VolumePhase, WriterState,
+    DiskActivity, HandoverKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState,
+    ScrubStatus, Volume, VolumeHandover, VolumePhase, WriterState,
 };
 pub use volume_health::{FailoverRisk, LossCause, VolumeCondition, WriteLoss};
 pub use volume_job::{

@@ -290,3 +290,7 @@ pub const MESH_PREFIX: u8 = 20;
 /// path such as `../data` still resolves below [`CONFINED_PREFIX`].
 pub const CONFINED_DIR: &str = "/.shoal/confined/cli/run/work/files";
 pub const CONFINED_PREFIX: &str = "/.shoal";
+
+/// How the names of a manager's own snapshots begin, and the file beside them that has their key.
+pub const SNAPSHOT_PREFIX: &str = "snapshot-";
+pub const SNAPSHOT_KEY_FILE: &str = "key";

@@ -28,6 +28,21 @@ pub fn late_after(max_loss: Millis) -> Millis {
     Millis(max_loss.0.saturating_sub((max_loss.0 / 6).max(1_200)))
 }
 
+/// The age of a copy at which a primary starts to test its disk. A disk that hangs must be found
+/// well before [`late_after`].
+#[must_use]
+pub fn overdue_after(policy: &VolumePolicy) -> Millis {
+    let period = policy.sync_period().0;
+    Millis(period + (late_after(policy.max_loss).0.saturating_sub(period) / 4).min(4_000))
+}
+
+/// `true` if a standby whose copy has this age can answer its primary, and still lose no more than
+/// `max_loss` in a failover.
+#[must_use]
+pub fn is_answer_in_time(max_loss: Millis, copy_age: Millis) -> bool {
+    copy_age.0.saturating_add(ack_grace(max_loss).0) <= max_loss.0
+}
+
 /// What the managers know about a primary that has stopped answering. All spans end now.
 #[derive(Clone, Copy, Debug)]
 pub struct Outage {

@@ -283,10 +283,14 @@ pub enum ConditionCode {
     NetworkFailed = 21,
     /// A disk with its data hangs, is read-only or fails, so it accepts no new tasks.
     DiskFailing = 22,
+    /// Its data directory has been started on another machine, so it holds no volume lease.
+    OtherMachine = 23,
+    /// A manager that can't write its snapshot of the cluster.
+    SnapshotFailed = 24,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 24] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -309,6 +313,8 @@ impl ConditionCode {
         Self::Awaited,
         Self::NetworkFailed,
         Self::DiskFailing,
+        Self::OtherMachine,
+        Self::SnapshotFailed,
     ];
 
     #[must_use]

@@ -203,6 +203,26 @@ pub struct ReplicaReport {
     pub missing_image: Option<String>,
     /// The first attempt to fetch that image is still under way.
     pub is_fetching_image: bool,
+    /// On a primary whose syncs are overdue: whether its disk is to blame.
+    pub disk: DiskActivity,
+    /// On a standby that has restarted, and so doesn't know its copy's age: the `shoal.max-loss`
+    /// that it has never let the primary exceed.
+    pub kept_max_loss: Option<Millis>,
+    /// That standby is still checking its copy, and keeping the promise of its earlier daemon.
+    pub is_resuming: bool,
+}
+
+/// How long a primary's disk has completed no write. Each step keeps the effects of those before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskActivity {
+    #[default]
+    Working = 0,
+    /// The primary no longer asks its standby for more time, so its tasks pause at `max-loss`.
+    Stalled = 1,
+    /// It doesn't let the managers renew its lease either.
+    Unleased = 2,
+    /// That lease has expired, so its tasks are killed even if they can't exit.
+    Hung = 3,
 }
 
 /// Whether the primary's containers can have written anything since the last sync.
@@ -413,6 +433,9 @@ impl ReplicaReport {
             is_disk_full: false,
             missing_image: None,
             is_fetching_image: false,
+            disk: DiskActivity::Working,
+            kept_max_loss: None,
+            is_resuming: false,
         }
     }
 }

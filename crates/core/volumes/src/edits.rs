@@ -49,6 +49,7 @@ pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<S
     let mut warnings = Vec::new();
     for service in edit.services.iter().filter_map(|name| decided.service_by_name(name)) {
         let old = edit.before.service(service.id);
+        crate::backup_key::check_service(edit.before, old.map(|old| &**old), service)?;
         warnings.extend(others.check(after, old.map(|old| &**old), service)?);
         let new = ServiceData::of(after, service);
         if service.spec.mode.is_job() {

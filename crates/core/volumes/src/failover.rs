@@ -10,8 +10,8 @@ use types::limits::{BEAT_PERIOD_MAX, SUSPICION_PERIOD};
 use types::loss_bound::{self, Outage};
 use types::volume_policy::LEASE_PROMISE;
 use types::{
-    HandoverKind, JobOutcome, LossGuard, NodeId, ReplicaReport, ReplicaState, ScrubStatus, Task,
-    TaskState, Volume, VolumePhase, WriterState,
+    DiskActivity, HandoverKind, JobOutcome, LossGuard, NodeId, ReplicaReport, ReplicaState,
+    ScrubStatus, Task, TaskState, Volume, VolumePhase, WriterState,
 };
 
 use crate::group::{VolumeGroup, is_in_use, tasks};
@@ -84,15 +84,26 @@ fn is_fenced(input: VolumeInput<'_>, volume: &Volume) -> bool {
     match is_primary_down(input, volume) {
         true => volume.primary.is_some_and(|primary| input.is_fenced(primary)),
         // A primary that has confirmed this phase starts no task, even if the data returns.
-        false => input.is_known_to_primary(volume) && !is_in_use(input.view, volume),
+        false => {
+            input.is_known_to_primary(volume)
+                && (!is_in_use(input.view, volume) || input.disk(volume) == DiskActivity::Hung)
+        }
     }
+}
+
+/// `true` while the primary's disk has stalled, and the volume could fail over if it hangs.
+pub(crate) fn awaits_disk(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    input.disk(volume) != DiskActivity::Working
+        && volume.standby.is_some_and(|standby| input.is_responsive(standby))
+        && input.problem(volume, volume.standby).is_none()
 }
 
 /// `true` until the standby reports that its lease promise has expired. The standby would not
 /// promote its copy any sooner, and a primary that comes back before then loses nothing.
 fn may_have_standby_lease(input: VolumeInput<'_>, volume: &Volume) -> bool {
-    let silence = input.replica(volume, volume.standby).and_then(|copy| copy.primary_silence);
-    volume.phase != VolumePhase::Missing && silence.is_some_and(|silence| silence < LEASE_PROMISE)
+    let Some(copy) = input.replica(volume, volume.standby) else { return false };
+    let is_heard = copy.primary_silence.is_some_and(|silence| silence < LEASE_PROMISE);
+    copy.is_resuming || volume.phase != VolumePhase::Missing && is_heard
 }
 
 /// `true` if the standby may not have reported the last sync before the primary lost its data. A
@@ -237,6 +248,11 @@ fn max_possible_loss(
     let is_enforced = is_standby && volume.loss_guard == LossGuard::Enforced;
     if is_enforced && has_every_write(input, volume, standby, copy) {
         return Some(Millis::ZERO);
+    }
+
+    if copy.copy_age.is_none() {
+        let max_loss = volume.policy().max_loss;
+        return copy.kept_max_loss.filter(|_| is_enforced).map(|kept| kept.max(max_loss));
     }
 
     // A standby that has restarted may have answered the primary up to then, and a former standby

@@ -4,6 +4,7 @@
 //! second while there are volumes. It returns changes to the volumes' records, which the nodes then
 //! act on. Volumes that share a task change their primary together, in one atomic change.
 
+mod backup_key;
 mod binding;
 mod condition;
 pub mod csi;

@@ -13,7 +13,7 @@ pub(crate) fn decide(input: VolumeInput<'_>, volume: &mut Volume) {
         return;
     }
     let has_tasks = volume.phase.admits_tasks() || volume.phase == VolumePhase::Stopping;
-    if !has_tasks || failover::is_stranded(input, volume) {
+    if !has_tasks || failover::is_stranded(input, volume) || failover::awaits_disk(input, volume) {
         return;
     }
     let Some(report) = input.replica(volume, volume.primary) else { return };

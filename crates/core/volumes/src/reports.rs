@@ -128,6 +128,10 @@ impl<'a> VolumeInput<'a> {
             && !self.lacks_data(volume)
     }
 
+    pub(crate) fn disk(self, volume: &Volume) -> types::DiskActivity {
+        self.replica(volume, volume.primary).map(|report| report.disk).unwrap_or_default()
+    }
+
     pub(crate) fn lacks_data(self, volume: &Volume) -> bool {
         self.primary_report(volume).is_some_and(|report| report.volumes.lacks_data(volume))
             || self.newer_copy(volume).is_some()

@@ -176,6 +176,9 @@ pub(crate) fn stranding(input: VolumeInput<'_>, volume: &Volume) -> (String, Str
     let primary = node_name(input, volume.primary);
     match failover::is_primary_down(input, volume) {
         true => (format!("{primary} is down"), primary),
+        false if input.disk(volume) == types::DiskActivity::Hung => {
+            (format!("its disk on {primary} hangs"), "the disk".to_owned())
+        }
         false => {
             let failure =
                 input.replica(volume, volume.primary).and_then(|item| item.failure.as_ref());

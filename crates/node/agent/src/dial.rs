@@ -177,7 +177,9 @@ impl SessionDialer<NodeMessage, ManagerMessage> for GrpcDialer {
     }
 
     async fn find_leader(&self, manager: &str) -> Option<String> {
-        let mut client = self.connector.spare_client(manager).await.ok()?;
+        let Ok(mut client) = self.connector.spare_client(manager).await else {
+            return pki::signpost::ask(manager, &self.connector.tls).await;
+        };
         let leader = client.managers(ManagersRequest::default()).await.ok()?.into_inner().leader;
         self.connector.tls.detours().add(&leader, manager);
         Some(leader).filter(|leader| !leader.is_empty())

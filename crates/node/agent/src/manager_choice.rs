@@ -14,6 +14,7 @@ const BACKOFF_CAP: Millis = Millis::from_secs(5);
 /// must not keep the node from reaching the others.
 const DIAL_TIMEOUT_FIRST: Millis = Millis::from_secs(3);
 const DIAL_TIMEOUT_MAX: Millis = Millis::from_secs(10);
+const OUTAGE_ROUNDS: u32 = 5;
 /// Maximum number of remembered addresses.
 const MANAGERS_MAX: usize = 64;
 /// How long an attempt runs before the other managers are asked, and may replace it.
@@ -167,6 +168,11 @@ impl ManagerChoice {
     #[must_use]
     pub fn dial_timeout(&self) -> Millis {
         DIAL_TIMEOUT_FIRST.saturating_mul(u64::from(self.rounds()) + 1).min(DIAL_TIMEOUT_MAX)
+    }
+
+    /// `true` once so many rounds have failed that an election doesn't explain it.
+    pub(crate) fn has_tried_all(&self) -> bool {
+        self.rounds() >= OUTAGE_ROUNDS
     }
 
     /// Returns the number of failed rounds through all managers.

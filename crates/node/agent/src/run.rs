@@ -470,6 +470,18 @@ where
         if self.orders.send_if_modified(|orders| std::mem::take(&mut orders.connected)) {
             tracing::info!(why, "lost the connection to the manager");
         }
+
+        if self.managers.has_tried_all() {
+            let tried = self.managers.all_except(None);
+            let outage = Some(options::Outage { tried, last_error: why.to_owned() });
+            // Readers look it up, and nothing has to act on it.
+            self.orders.send_if_modified(|orders| {
+                if std::mem::replace(&mut orders.outage, outage).is_none() {
+                    tracing::warn!(why, "no manager has accepted this node: see `shoal info`");
+                }
+                false
+            });
+        }
     }
 
     fn handle_message(&mut self, message: ManagerMessage) -> Result<(), DbError> {
@@ -479,6 +491,9 @@ where
             session.leader_checks = 0;
         }
         let is_contact = !matches!(message.message, Some(In::Redirect(_)) | None);
+        if is_contact && self.orders.borrow().outage.is_some() {
+            self.orders.send_modify(|orders| orders.outage = None);
+        }
         match message.message {
             Some(order) if self.is_ignored(&order) => self.reconsider(&order),
             Some(In::Welcome(welcome)) => self.follow(welcome)?,
@@ -487,8 +502,12 @@ where
                 crate::images::apply_update(self.node.images.as_ref(), images)
             }
             Some(In::Redirect(redirect)) => {
+                let why = match redirect.leader.as_str() {
+                    "" => "the manager knows of no leader".to_owned(),
+                    leader => format!("the manager has named {leader} as the leader"),
+                };
                 self.managers.redirected(redirect.leader);
-                self.close_session("redirected to another manager");
+                self.close_session(&why);
             }
             Some(In::Directive(directive)) => self.apply_directive(directive)?,
             Some(In::Assignments(assignments)) => self.assign(assignments)?,

@@ -38,11 +38,12 @@ type Probe = fn(&DoctorOptions) -> Vec<Finding>;
 /// Runs every check. One that hangs or panics doesn't stop the others.
 #[must_use]
 pub fn examine(options: &DoctorOptions) -> Vec<Finding> {
-    let probes: [(Check, Probe); 13] = [
+    let probes: [(Check, Probe); 14] = [
         (Check::KernelVersion, |_| vec![kernel::version()]),
         (Check::KernelFeatures, |_| vec![kernel::features(), kernel::encryption(), kernel::ipv6()]),
         (Check::Cgroups, |_| kernel::cgroups()),
         (Check::Storage, |options| vec![storage::data_dir(&options.data_dir)]),
+        (Check::Storage, |options| Vec::from_iter(storage::membership(&options.data_dir))),
         (Check::DiskSpace, |options| vec![storage::space(options)]),
         (Check::RaftStore, |options| Vec::from_iter(storage::raft_store(&options.data_dir))),
         (Check::RaftStore, |options| Vec::from_iter(storage::raft_overwrites(&options.data_dir))),

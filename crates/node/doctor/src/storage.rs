@@ -108,6 +108,22 @@ pub(crate) fn raft_store(data_dir: &Path) -> Option<Finding> {
     })
 }
 
+pub(crate) fn membership(data_dir: &Path) -> Option<Finding> {
+    let check = Check::Storage;
+    let dir = SwarmDir::new(data_dir);
+    if let Some(damage) = dir.lost_membership() {
+        return Some(check.error(damage, membership::JOIN_AGAIN));
+    }
+
+    dir.lacks_settings().then(|| {
+        check.warning(
+            "this host was in a cluster, but swarm/node.json is missing",
+            "run `shoal swarm join` again, or on the only manager `shoal swarm init \
+             --force-new-cluster`",
+        )
+    })
+}
+
 /// Warns if a full disk would fail the writes to the Raft log's preallocated segments.
 pub(crate) fn raft_overwrites(data_dir: &Path) -> Option<Finding> {
     let dir = SwarmDir::new(data_dir).raft();

@@ -95,7 +95,13 @@ impl Membership {
             anyhow::bail!("it cannot reach the leader at {leader} directly");
         }
         let settings = member.settings;
+        let mut active = self.active.lock().await;
+        let running = active.member.as_mut().context("it is not running as a member")?;
+        std::mem::take(&mut running.signpost).shutdown().await;
         let opened = peers::trial::listen(settings.listen, secret, peers::trial::DIAL_TIME).await;
+        // It waits for the port, in case the promotion fails.
+        self.start_signpost(running);
+
         opened.with_context(|| format!("it cannot listen on {}", settings.listen))?;
         Ok(Some(settings.advertise))
     }

@@ -207,6 +207,7 @@ impl Membership {
             warnings.push(format!("WARNING: The new cluster has {text}"));
         }
 
+        self.snapshot_before(crate::snapshots::Reason::ForcedCluster, view.clone()).await;
         let followed = TaskDb::open(&self.dir.tasks()).and_then(|db| db.epoch());
         let view = view.skipping_to_epoch(followed.map_err(|error| internal(&error.into()))?);
         let view = view.forced(NodeId(tls.identity().node), index, self.clock.now());

@@ -49,7 +49,10 @@ impl Membership {
                 self.check_name(&mut has_failed).await;
             }
         };
-        tokio::join!(checks, notices, names, self.probe_disks(), self.retry_failed_starts());
+        let snapshots = supervision::Restarts::new("snapshots", "this node");
+        let snapshots = snapshots.run(|| self.keep_snapshots());
+        let starts = self.retry_failed_starts();
+        tokio::join!(checks, notices, names, self.probe_disks(), snapshots, starts);
     }
 
     /// Returns this member's addresses and the host's interfaces, if those have all of them.

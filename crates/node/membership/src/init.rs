@@ -72,6 +72,8 @@ impl InitPlan {
             restored: None,
             plugins: Vec::new(),
             floating_ips: Vec::new(),
+            backup_key_state: types::BackupKeyState::Unsaved,
+            exported_trust: None,
             forced: None,
             removals: Default::default(),
             unknown_writers: Default::default(),

@@ -43,9 +43,16 @@ impl LeaderContact {
 }
 
 impl Membership {
-    /// Leaves the cluster, which stops the tasks and deletes all cluster state.
-    pub fn leave(self: &Arc<Self>, force: bool) -> BoxFuture<'_, Result<(), Fault>> {
+    /// Leaves the cluster, which stops the tasks and deletes the cluster's state. Returns the
+    /// directory of a manager's snapshots, which may be the last copy of that.
+    pub fn leave(
+        self: &Arc<Self>,
+        force: bool,
+    ) -> BoxFuture<'_, Result<Option<std::path::PathBuf>, Fault>> {
         Box::pin(async move {
+            if !force {
+                self.wait_until_retired().await;
+            }
             let mut active = self.change().await;
             if active.member.is_none() && active.error.is_none() && !active.locked {
                 return Err(interfaces::membership::not_a_member());
@@ -63,6 +70,7 @@ impl Membership {
             }
             let permit = checks::check_log(&self.dir, force)?;
 
+            let cluster = self.dir.tls().ok().map(|tls| types::ClusterId(tls.identity().cluster));
             let contact = active.member.as_ref().and_then(LeaderContact::of);
             if let Some(member) = &mut active.member {
                 self.parts.volumes.sync_volumes_before_stop().await;
@@ -84,6 +92,7 @@ impl Membership {
             self.set_condition(types::ConditionCode::ShuttingDown, None);
             self.set_condition(types::ConditionCode::StoreDamaged, None);
             self.set_condition(types::ConditionCode::StoreStopped, None);
+            self.set_condition(types::ConditionCode::OtherMachine, None);
             self.parts.image_sharing.forget_cluster();
             let graces = self.stop_graces();
             // Remove the membership file first.
@@ -95,7 +104,7 @@ impl Membership {
             if let Some(LeaderContact { tls, managers }) = contact {
                 leader_calls::leave(&tls, &managers, REPORT_TIMEOUT).await;
             }
-            Ok(())
+            Ok(cluster.and_then(|cluster| self.snapshots_of(cluster)))
         })
     }
 

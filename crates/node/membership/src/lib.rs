@@ -17,6 +17,7 @@ mod disk_space;
 mod enter;
 mod excluded_manager;
 mod force_new_cluster;
+mod former_manager;
 mod host_checks;
 mod incoming_calls;
 mod init;
@@ -24,6 +25,7 @@ mod join;
 mod kept_logs;
 mod leader_calls;
 mod leave;
+mod machine;
 mod manager_files;
 mod readdress;
 mod rebuilt_files;
@@ -37,6 +39,7 @@ mod role_change;
 #[cfg(test)]
 mod rpc_access;
 mod shutdown;
+mod snapshots;
 mod status;
 mod stopped_manager;
 mod stored_map;
@@ -73,6 +76,7 @@ pub use cluster_backup::{BackupContents, BackupStream, RestoreSource};
 pub use incoming_calls::{CallHandler, Connection};
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
 pub use restore::{RestoreMode, RestoreOutcome};
+pub use role_change::wait_until_demoted;
 pub use status::{MembershipStatus, StatusWatch};
 pub use swarm_dir::{SwarmDir, Verification};
 pub use volume_users::VolumeUsers;
@@ -85,6 +89,10 @@ use swarm_dir::MemberSettings;
 
 /// How long init and join wait for the managers to agree.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The remedy for a worker that has lost its identity.
+pub const JOIN_AGAIN: &str = "run `shoal swarm leave --force`, and join it again with the command \
+                              from `shoal swarm join-token worker`";
 
 /// The daemon's settings that a membership needs.
 #[derive(Clone, Debug)]
@@ -173,6 +181,8 @@ struct Member {
     raft_dir: PathBuf,
     agent: AgentHandle,
     background: TaskGroup,
+    /// Holds the port of a former manager.
+    signpost: TaskGroup,
     agent_task: TaskGroup,
     stop_agent: watch::Sender<bool>,
 }
@@ -302,6 +312,7 @@ impl Membership {
         manager: Option<RunningManager>,
     ) -> Result<Member> {
         self.report_trusted_cas(&tls);
+        self.check_machine();
         *self.identity.lock() = self.dir.identity().load().ok().flatten();
         let (stop_agent, stopped) = watch::channel(false);
         let options = self.agent_options(&settings, &tls, manager.is_some());
@@ -323,7 +334,8 @@ impl Membership {
         agent_task.spawn("agent", agent);
         let background = self.start_background(&settings, &tls, &handle);
         let binding = ManagerBinding::of(&settings);
-        Ok(Member {
+        let mut member = Member {
+            signpost: TaskGroup::default(),
             settings,
             binding,
             tls,
@@ -335,7 +347,9 @@ impl Membership {
             agent_task,
             stop_agent,
             background,
-        })
+        };
+        self.start_signpost(&mut member);
+        Ok(member)
     }
 
     fn agent_options(
@@ -379,7 +393,11 @@ impl Membership {
         tasks.spawn("role", role_change::run(Arc::clone(self), agent.directives.clone()));
         tasks.spawn("store-repair", repair::run(Arc::clone(self)));
         let node = NodeId(tls.identity().node);
-        tasks.spawn("volumes", self.parts.volumes.run(node, agent.volumes.clone()));
+        let machine = match self.has_condition(ConditionCode::OtherMachine) {
+            true => node_volumes::Machine::Unconfirmed,
+            false => node_volumes::Machine::Known,
+        };
+        tasks.spawn("volumes", self.parts.volumes.run(node, machine, agent.volumes.clone()));
 
         let networks = Arc::clone(&self.parts.networks);
         tasks.spawn(
@@ -420,6 +438,7 @@ impl Membership {
 
 async fn stop_member(mut member: Member) {
     member.background.abort();
+    member.signpost.shutdown().await;
     member.agent_task.stop(|| _ = member.stop_agent.send_replace(true)).await;
     if let Some(manager) = member.manager {
         manager.stop().await;

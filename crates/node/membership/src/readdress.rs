@@ -136,7 +136,7 @@ impl Membership {
         }
     }
 
-    async fn restart(
+    pub(super) async fn restart(
         self: &Arc<Self>,
         active: &mut MembershipChange<'_>,
         settings: MemberSettings,
@@ -174,6 +174,10 @@ impl Membership {
         }
         let address = settings.advertise;
         let started = async {
+            // Such a copy is only started on purpose.
+            if self.dir.original().is_some() {
+                self.record_machine()?;
+            }
             self.dir.set_original(None)?;
             self.dir.save(&settings)?;
             self.restart(&mut active, settings).await
@@ -208,8 +212,13 @@ impl Membership {
             tokio::time::timeout(JOIN_TIMEOUT, answered).await.map(|it| it.map(|it| it.clone()))
         else {
             let message = "the new address is saved, but this node cannot reach a leader from it";
-            let hint =
-                "it keeps trying. If the managers have moved too, run `shoal swarm rejoin ADDRESS`";
+            let hint = match member.manager {
+                Some(_) => "it keeps trying, and `shoal status` says what to do if that fails",
+                None => {
+                    "it keeps trying. If the managers have moved too, run `shoal swarm rejoin \
+                         ADDRESS`"
+                }
+            };
             return Err(Fault::new(ErrorCode::TimedOut, message).hint(hint));
         };
         if let Some(original) = &answer.original {

@@ -209,7 +209,11 @@ impl Membership {
             let remotes = add_default_ports(&[address.to_owned()])?;
             let leader = leader_calls::leader_at(&member.tls, &remotes[0], PROBE_TIMEOUT).await;
             let leader = leader.map_err(|reason| {
-                rejection(format!("no manager of this swarm at {address}: {reason}"))
+                rejection(format!("no manager of this swarm at {address}: {reason}")).hint(
+                    "if it rejects the certificate because it was restored from before a CA \
+                     rotation, restore a newer backup; or run `shoal swarm leave` here, and join \
+                     again",
+                )
             })?;
             let present = member.agent.directives.borrow().leader.clone();
             match leader_calls::leader_at(&member.tls, &present, PROBE_TIMEOUT).await {

@@ -67,7 +67,10 @@ impl Membership {
                 active.set_lock(listen.filter(|_| !self.awaits_remote_unlock()));
             }
             Err(error) => {
-                let error = format!("{error:#}");
+                let error = match self.dir.lost_membership() {
+                    Some(_) => format!("{error:#}. To repair this node, {}", crate::JOIN_AGAIN),
+                    None => format!("{error:#}"),
+                };
                 if earlier.as_ref() != Some(&error) {
                     tracing::error!(error, "cannot resume this node's swarm membership");
                 }
@@ -85,11 +88,12 @@ impl Membership {
         }
         self.rebuild_lost_identity(DamagedLog::Refuse).await?;
         // A locked manager can't check for its original, so it must not take a new address yet.
-        let role = self.dir.tls()?.identity().role;
+        let pki::NodeIdentity { role, cluster, .. } = self.dir.tls()?.identity();
         if let Some(original) = self.find_original(&settings).await {
             anyhow::bail!(self.record_rejection(&original));
         }
 
+        self.snapshot_before_upgrade(types::ClusterId(cluster)).await;
         let started = self.start_member(self.follow_host(settings)?).await;
         if role == pki::CertificateRole::Worker || self.dir.has_log() {
             return started;

@@ -67,7 +67,47 @@ fn node_role(certified: CertificateRole) -> NodeRole {
     }
 }
 
+/// Waits on the leader until a node that was just demoted no longer counts toward the quorum.
+///
+/// # Errors
+/// The other managers haven't confirmed that in time.
+pub async fn wait_until_demoted(cluster: &manager::ClusterApi, node: &Node) -> Result<(), Fault> {
+    let is_pending = || {
+        let view = cluster.snapshot();
+        view.node(node.id)
+            .is_some_and(|it| it.manager.is_some() && it.spec.role == NodeRole::Worker)
+    };
+    // A leader that demotes itself can't watch its successor finish.
+    let demoted = async {
+        while is_pending() && cluster.is_leader() {
+            tokio::time::sleep(VOTE_POLL_PERIOD).await;
+        }
+    };
+
+    tokio::time::timeout(JOIN_TIMEOUT, demoted).await.map_err(|_| {
+        let message = format!("node {} is being demoted, but is still a manager", node.hostname());
+        Fault::new(ErrorCode::TimedOut, message).hint("keep it running, and see `shoal status`")
+    })
+}
+
 impl Membership {
+    /// Lets a demotion that is under way stop this node's manager, so that it can leave as a worker.
+    pub(super) async fn wait_until_retired(&self) {
+        let is_retiring = || {
+            let member = self.status.member_now()?;
+            let id = types::NodeId(member.tls.identity().node);
+            let wanted = member.manager?.snapshot().node(id)?.spec.role;
+            let ordered = member.orders.borrow().role;
+            [Some(wanted), ordered].contains(&Some(NodeRole::Worker)).then_some(())
+        };
+        let retired = async {
+            while is_retiring().is_some() {
+                tokio::time::sleep(VOTE_POLL_PERIOD).await;
+            }
+        };
+        let _ = tokio::time::timeout(JOIN_TIMEOUT, retired).await;
+    }
+
     /// Waits on a manager until a node that was just promoted can vote.
     pub async fn wait_until_promoted(&self, node: &Node) -> Result<(), Fault> {
         let promoted = async {
@@ -129,6 +169,7 @@ impl Membership {
                 member.settings.set_remotes(managers);
                 self.dir.save(&member.settings)?;
                 self.retire_manager(member, managers).await?;
+                std::mem::take(&mut member.signpost).shutdown().await;
 
                 let started = self.start_manager(&member.settings, &member.tls).await;
                 member.manager = Some(self.discard_log_on_failure(started)?);
@@ -136,6 +177,8 @@ impl Membership {
             }
             RoleStep::Retire => {
                 self.retire_manager(member, managers).await?;
+                self.record_demotion();
+                self.start_signpost(member);
                 tracing::info!("this node is now a worker");
             }
         }
@@ -161,7 +204,13 @@ impl Membership {
         let is_replaced =
             !self.dir.has_log() || is_sound && self.leader_has_log(&member.tls, managers).await;
         match last_copy::check(Deletion::RaftLog { is_forced: false, is_replaced }) {
-            Ok(permit) => self.dir.clear_raft(permit)?,
+            Ok(permit) => {
+                let identity = member.tls.identity();
+                if identity.role == CertificateRole::Worker && self.dir.has_log() {
+                    self.remove_snapshots(types::ClusterId(identity.cluster))?;
+                }
+                self.dir.clear_raft(permit)?;
+            }
             Err(_) => self.dir.set_log_aside(self.clock.now(), KeptReason::Superseded)?,
         }
         member.stopped = None;

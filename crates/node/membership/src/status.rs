@@ -325,6 +325,14 @@ impl StatusWatch {
             address: member.settings.advertise.ip().to_string(),
             managers,
             error,
+            outage: orders.outage.as_ref().filter(|_| !orders.removed).map(|outage| {
+                format!(
+                    "it has tried {}, and the last error was: {}. If the managers are up at \
+                     another address, run `shoal swarm rejoin ADDRESS`",
+                    outage.tried.join(", "),
+                    outage.last_error
+                )
+            }),
             copy: copies::running_copy(&orders).map(str::to_owned),
         }
     }

@@ -167,6 +167,22 @@ impl SwarmDir {
         }
     }
 
+    /// Names the damaged file that keeps a node without a Raft log out of its cluster for good.
+    #[must_use]
+    pub fn lost_membership(&self) -> Option<String> {
+        if self.has_log() || !self.settings().exists() {
+            return None;
+        }
+        let garbled = || format!("{} is damaged", self.settings().display());
+        self.has_garbled_settings().then(garbled).or_else(|| self.identity_damage())
+    }
+
+    /// `true` if the node has a cluster's certificate, but no longer counts itself as a member.
+    #[must_use]
+    pub fn lacks_settings(&self) -> bool {
+        matches!(self.load(), Ok(None)) && self.tasks().exists()
+    }
+
     pub(crate) fn missing_log(&self) -> String {
         format!("the Raft files are missing from {}", self.raft().display())
     }
@@ -229,7 +245,15 @@ impl SwarmDir {
 
     /// Adds the settings that have their own file.
     pub(crate) fn with_names(&self, mut settings: MemberSettings) -> Result<MemberSettings> {
-        if let Some(names) = self.load_names()? {
+        let names = match self.load_names() {
+            // The node works without them until an address changes.
+            Err(error) if error.is::<serde_json::Error>() => {
+                tracing::warn!("{error:#}, so this node no longer follows any DNS name");
+                None
+            }
+            names => names?,
+        };
+        if let Some(names) = names {
             settings.joined_by = names.joined_by;
             settings.advertise_name = names.advertise_name;
         }

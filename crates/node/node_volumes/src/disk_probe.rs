@@ -1,67 +1,102 @@
-//! Finds out whether a standby whose copy is falling behind has a disk that hangs.
+//! Tells a disk that hangs from one that is busy. The node and its volumes share this one test.
 //!
-//! Such a node still answers lease requests, so nobody else can tell it from a slow link or a busy
-//! primary.
+//! A disk stalls while a small write waits and its device completes no other. For example, a write
+//! that waits behind a large copy only shows a busy disk.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::Path;
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use base::Millis;
+use nix::sys::stat::{major, minor};
+use tokio::task::JoinHandle;
 
-use crate::shared_state::VolumeStatus;
-use crate::worker::VolumeWorker;
-use crate::{TICK, blocking, now};
+/// A disk hangs once it has stalled for this long, which is the kernel's usual request timeout.
+pub const HANG_TIME: Duration = Duration::from_secs(30);
+const STEP: Duration = Duration::from_millis(250);
 
-/// A working disk can be slow, but not this slow for a few bytes.
-const HANG_TIME: Millis = Millis::from_secs(30);
-
-impl VolumeStatus {
-    /// A disk that keeps up with the stream isn't hanging, however long it delays the probe.
-    pub(crate) fn hanging_disk(&self) -> Option<String> {
-        let since = self.probe_began_at?.max(self.stream_progress_at);
-        (now().0.saturating_sub(since.0) >= HANG_TIME.0)
-            .then(|| "its disk has not completed a write for 30 s".to_owned())
-    }
+/// One write and sync. It holds a thread until the disk responds, so start only one at a time.
+pub struct DiskProbe {
+    write: JoinHandle<io::Result<()>>,
+    device: Arc<OnceLock<u64>>,
+    stall: StallWatch,
 }
 
-impl VolumeWorker {
-    /// Never returns. A copy that keeps up costs nothing.
-    pub(crate) async fn watch_disk(&self) {
-        let period = self.volume.policy().sync_period();
-        loop {
-            tokio::time::sleep(period.as_duration()).await;
-            let must_probe = {
-                let status = self.shared.status();
-                let is_late = status.synced_at.is_none_or(|at| at.0 + 2 * period.0 < now().0);
-                is_late && status.probe_began_at.is_none()
-            };
-            if !must_probe {
-                continue;
-            }
+pub enum ProbeStep {
+    Done(io::Result<()>),
+    Busy,
+    Stalled(Duration),
+}
 
-            self.shared.status().probe_began_at = Some(now());
-            let worker = self.clone();
-            // The write outlives this role if it hangs, and so does the problem in the report.
-            let mut probe = std::pin::pin!(blocking(move || {
-                let path = worker.host.scratch_dir().join(format!("{}-probe", worker.shared.id));
-                // The syncs report errors. Only the time matters here.
-                let _ = write_durably(&path);
-                worker.shared.status().probe_began_at = None;
-                Ok(())
-            }));
-            // The regular reports read the disk, and may be hanging too.
-            while tokio::time::timeout(TICK, &mut probe).await.is_err() {
-                self.host.publish();
-            }
+impl DiskProbe {
+    /// `open` returns a file in `dir`, or `None` if there is nothing to test.
+    pub fn start(
+        dir: PathBuf,
+        open: impl FnOnce(&Path) -> io::Result<Option<File>> + Send + 'static,
+    ) -> Self {
+        let device = Arc::new(OnceLock::new());
+        let found = Arc::clone(&device);
+        let write = tokio::task::spawn_blocking(move || {
+            let metadata = fs::metadata(&dir)?;
+            found.get_or_init(|| metadata.dev());
+
+            let Some(file) = open(&dir)? else { return Ok(()) };
+            file.write_all_at(&[1; 4096], 0)?;
+            file.sync_data()
+        });
+        Self { write, device, stall: StallWatch::default() }
+    }
+
+    /// Waits for a moment. It must not be called again after [`ProbeStep::Done`].
+    pub async fn step(&mut self) -> ProbeStep {
+        match tokio::time::timeout(STEP, &mut self.write).await {
+            Ok(result) => ProbeStep::Done(result.unwrap_or_else(|error| Err(error.into()))),
+            Err(_) => self.stall.step(self.device.get().and_then(|it| completed_writes(*it))),
         }
     }
 }
 
-fn write_durably(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let mut file = File::create(path)?;
-    file.write_all(b"probe")?;
-    file.sync_data()?;
-    fs::remove_file(path)
+#[derive(Default)]
+struct StallWatch {
+    writes: Option<u64>,
+    /// Counted in steps, so that a pause of this process doesn't look like a hang.
+    length: Duration,
+}
+
+impl StallWatch {
+    fn step(&mut self, writes: Option<u64>) -> ProbeStep {
+        let before = std::mem::replace(&mut self.writes, writes);
+        if before.is_some() && before != writes {
+            self.length = Duration::ZERO;
+            return ProbeStep::Busy;
+        }
+
+        self.length += STEP;
+        ProbeStep::Stalled(self.length)
+    }
+}
+
+/// Returns `None` for a file system without a single block device, such as Btrfs or ZFS.
+fn completed_writes(device: u64) -> Option<u64> {
+    let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+    fs::read_to_string(path).ok()?.split_whitespace().nth(4)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_completes_other_writes_does_not_hang() {
+        let first_hang = |writes: fn(u64) -> Option<u64>| {
+            let mut watch = StallWatch::default();
+            let hangs = |step: &u64| matches!(watch.step(writes(step / 4)), ProbeStep::Stalled(it) if it >= HANG_TIME);
+            (1..1_200).find(hangs).map(|step| step / 4)
+        };
+        assert_eq!(first_hang(|second| Some(second / 20)), None);
+        assert_eq!(first_hang(|second| Some(second.min(100))), Some(130));
+        assert_eq!(first_hang(|_| None), Some(30));
+    }
 }

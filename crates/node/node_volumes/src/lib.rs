@@ -13,7 +13,9 @@ mod directory;
 mod disk_probe;
 mod group_commit;
 mod group_sync;
+mod hung_disk;
 mod jobs;
+mod loss_record;
 mod primary;
 mod promotion;
 mod reconnect;
@@ -44,9 +46,18 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use types::{NodeId, NodeVolumes, VolumeId};
 
+pub use crate::disk_probe::{DiskProbe, HANG_TIME, ProbeStep};
 pub use crate::jobs::{earlier_targets, list_backups, open_target};
 pub use crate::service::VolumeService;
 use crate::shared_state::{LocalVolumeData, SharedVolume};
+
+/// Whether the node's disk is in the machine that it is known to belong to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Machine {
+    Known,
+    /// It may be a copy, which must act as neither a primary nor a standby.
+    Unconfirmed,
+}
 
 /// The state that the workers of all volumes on this node share.
 struct VolumeHost {
@@ -76,6 +87,7 @@ async fn run(
     runtime: ContainerRuntime,
     links: VolumeWorkerChannels,
     ports: reconnect::StandbyPorts,
+    machine: Machine,
 ) {
     let VolumeWorkerChannels {
         node: id,
@@ -113,7 +125,8 @@ async fn run(
     helpers.spawn(essential("last-sync", shutdown::sync_before_stop(Arc::clone(&node), stop)));
 
     loop {
-        let all = orders.borrow_and_update().clone();
+        let mut all = orders.borrow_and_update().clone();
+        all.retain(|order| machine == Machine::Known || !order.volume.is_leased());
         loops.distribute_orders(all);
         tokio::select! {
             biased;

@@ -50,6 +50,7 @@ impl VolumeWorker {
             status.last_sync = None;
             status.writers = writer_state::WriterHistory::default();
             status.problem = None;
+            status.disk = types::DiskActivity::Working;
         }
         self.host.publish();
         if let Some(standby) = self.volume.standby {
@@ -89,16 +90,23 @@ impl VolumeWorker {
     }
 
     async fn renew_lease(&self, standby: NodeId) {
+        let mut probe = None;
         loop {
+            self.wait_for_disk(&mut probe).await;
             if let Ok(stream) = (self.host.open_peer)(standby).await {
-                let _ = self.renew_lease_on(standby, stream).await;
+                let _ = self.renew_lease_on(standby, stream, &mut probe).await;
                 self.shared.close_stream.send_replace(());
             }
             tokio::time::sleep(TICK).await;
         }
     }
 
-    async fn renew_lease_on(&self, standby: NodeId, mut stream: PeerStream) -> io::Result<()> {
+    async fn renew_lease_on(
+        &self,
+        standby: NodeId,
+        mut stream: PeerStream,
+        probe: &mut Option<crate::DiskProbe>,
+    ) -> io::Result<()> {
         let mut bytes = Vec::new();
         let generation = self.volume.generation;
         Frame::Questions(self.header()).write(&mut bytes)?;
@@ -108,6 +116,7 @@ impl VolumeWorker {
                 tokio::time::sleep(TICK).await;
                 continue;
             }
+            self.wait_for_disk(probe).await;
             let writers = self.observe_writers();
             bytes.push(writer_state::to_request(writers));
             // The lease counts from before the request is sent, and the standby's promise from

@@ -299,6 +299,7 @@ impl VolumeWorker {
         std::mem::take(&mut *self.shared.checksums.lock());
         let mut status = self.shared.status();
         status.synced_at = None;
+        status.kept_max_loss = None;
         status.verified_at = None;
         status.damaged_blocks = 0;
     }

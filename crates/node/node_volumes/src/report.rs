@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use base::Millis;
 use runtime::VolumeDirError;
 use types::{
-    LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus, VolumePhase,
+    DiskActivity, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, ScrubStatus,
+    VolumePhase,
 };
 
 pub(crate) use self::health::DirectoryHealth;
@@ -138,10 +139,12 @@ impl VolumeHost {
     }
 
     fn replicas(&self) -> Vec<ReplicaReport> {
-        self.volumes.lock().values().filter_map(|slot| self.replica(slot)).collect()
+        let stalled = self.stalled_volumes();
+        let disk = |slot: &SharedVolume| stalled.get(&slot.id).copied().unwrap_or_default();
+        self.volumes.lock().values().filter_map(|slot| self.replica(slot, disk(slot))).collect()
     }
 
-    fn replica(&self, slot: &SharedVolume) -> Option<ReplicaReport> {
+    fn replica(&self, slot: &SharedVolume, disk: DiskActivity) -> Option<ReplicaReport> {
         let mut status = slot.status();
         let order = slot.orders.borrow();
         let volume = order.as_ref().map(|order| &order.volume);
@@ -170,7 +173,10 @@ impl VolumeHost {
             false => self.runtime.check_no_standalone_user(&slot.name),
         };
         let since = |at: Millis| Millis(now().0.saturating_sub(at.0));
+        let hang = (disk == DiskActivity::Hung).then(|| "its disk hangs".to_owned());
+        let kept_max_loss = status.kept_max_loss.filter(|_| state == ReplicaState::Complete);
         let problem = match &status.failure {
+            _ if hang.is_some() => hang.clone(),
             // The managers start a volume empty only where there is no problem.
             Some(failure) => health.failing.contains(&slot.id).then(|| failure.clone()),
             None => in_the_way.err().map(|error| error.to_string()).or(status.problem.clone()),
@@ -193,7 +199,11 @@ impl VolumeHost {
             problem: problem.or_else(|| health.unreadable.clone()).or(status.hanging_disk()),
             remark: remark(health.nested.get(&slot.id), &status, generation),
             outcome: status.outcome.clone(),
-            failure: status.failure.clone(),
+            failure: hang.or_else(|| status.failure.clone()),
+            disk,
+            kept_max_loss,
+            is_resuming: kept_max_loss.is_some()
+                && since(status.standby_since) < types::volume_policy::LEASE_PROMISE,
             scrub: state.is_copy().then(|| ScrubStatus {
                 verified_age: status.verified_at.map(since),
                 damaged_blocks: status.damaged_blocks,

@@ -57,7 +57,12 @@ impl VolumeService {
     }
 
     /// Runs the workers of one membership until the future is dropped.
-    pub fn run(self: &Arc<Self>, node: NodeId, ends: VolumeChannels) -> BoxFuture<'static, ()> {
+    pub fn run(
+        self: &Arc<Self>,
+        node: NodeId,
+        machine: crate::Machine,
+        ends: VolumeChannels,
+    ) -> BoxFuture<'static, ()> {
         let VolumeChannels { orders, report, answers: acks } = ends;
         let (arrivals, incoming) = mpsc::channel(INCOMING_MAX);
         let (stop_requests, stop) = mpsc::channel(1);
@@ -77,6 +82,7 @@ impl VolumeService {
             self.runtime.clone(),
             VolumeWorkerChannels { node, orders, report, acks, open, incoming, stop },
             ports,
+            machine,
         ))
     }
 

@@ -40,6 +40,8 @@ pub(crate) struct SharedVolume {
     pub(crate) member: Mutex<Weak<GroupMember>>,
     /// On the standby: what is known about the copy while it is closed.
     pub(crate) checksums: Mutex<CopyChecksums>,
+    /// On the standby: held while that file changes.
+    pub(crate) loss_record: Arc<tokio::sync::Mutex<crate::loss_record::LossRecord>>,
     status: Mutex<VolumeStatus>,
 }
 
@@ -68,8 +70,15 @@ pub(crate) struct VolumeStatus {
     pub(crate) has_sync_stream: bool,
     /// When a sync stream last read or wrote anything.
     pub(crate) stream_progress_at: Millis,
-    /// On the standby: the start of a test write that has yet to complete.
-    pub(crate) probe_began_at: Option<Millis>,
+    /// On the standby: a test write is under way, and for how long its disk has stalled.
+    pub(crate) is_probing: bool,
+    pub(crate) stall: std::time::Duration,
+    /// On the primary: the result of its test writes.
+    pub(crate) disk: types::DiskActivity,
+    /// When this daemon last took on the standby's role.
+    pub(crate) standby_since: Millis,
+    /// The `shoal.max-loss` that an earlier daemon has recorded for this copy.
+    pub(crate) kept_max_loss: Option<Millis>,
     pub(crate) writers: WriterHistory,
     pub(crate) last_sync: Option<SyncStats>,
     /// The last delay after a pause that was too long. A complete sync resets it.
@@ -100,6 +109,7 @@ impl VolumeStatus {
         if moment(&self.data) != moment(&found) {
             self.synced_at = None;
             self.verified_at = None;
+            self.kept_max_loss = None;
             self.primary_writers = WriterState::Active;
         }
         self.data = found;
@@ -142,7 +152,11 @@ impl SharedVolume {
             lease_requested_at: None,
             has_sync_stream: false,
             stream_progress_at: Millis::ZERO,
-            probe_began_at: None,
+            is_probing: false,
+            stall: std::time::Duration::ZERO,
+            disk: types::DiskActivity::Working,
+            standby_since: now(),
+            kept_max_loss: None,
             writers: WriterHistory::default(),
             last_sync: None,
             backoff_ticks: 0,
@@ -169,6 +183,7 @@ impl SharedVolume {
             directory_lock: Mutex::default(),
             member: Mutex::default(),
             checksums: Mutex::default(),
+            loss_record: Arc::default(),
             status,
         };
         (Arc::new(slot), arrived)

@@ -82,6 +82,7 @@ async fn serve(node: &VolumeHost, primary: NodeId, mut stream: PeerStream) -> io
             if before != writers {
                 node.publish();
             }
+            node.record_answer(&slot).await?;
             stream.write_u8(request).await?;
             stream.flush().await
         })
@@ -104,6 +105,7 @@ impl VolumeWorker {
     pub(crate) async fn run_standby(&self, streams: &mut mpsc::Receiver<IncomingStream>) {
         // Start with a full promise, because an earlier daemon may have just given one.
         self.shared.status().promise = LeasePromise::new(now());
+        self.shared.status().standby_since = now();
         self.shared.status().primary_writers = WriterState::Active;
         if self.shared.status().data.is_none() {
             self.shared.set_local_data(self.volume.generation, ReplicaState::Partial);
@@ -132,11 +134,18 @@ impl VolumeWorker {
         }
     }
 
-    /// Opens a complete copy, which checks its state and its journal.
+    /// Opens a complete copy, which checks its state and its journal, and loads its hashes.
     fn report_stored_damage(&self) -> io::Result<()> {
         let head = Replica::read_header(&self.host.copy_dir(self.shared.id))?;
         let complete = head.filter(|head| head.round > 0);
-        complete.map_or(Ok(()), |head| self.with_copy(Replica::open, &head, |_| Ok(())))
+        let Some(head) = complete else { return Ok(()) };
+
+        // Without its hashes, the copy can't be checked before a failover.
+        if self.with_copy(Replica::open, &head, |copy| Ok(copy.checksums().is_complete()))? {
+            self.host.load_loss_record(&self.shared);
+            self.host.publish();
+        }
+        Ok(())
     }
 
     /// Reports the end of the lease promise at once, because a failover waits for it. Returns the
@@ -163,7 +172,9 @@ impl VolumeWorker {
     fn silent_since(&self) -> Option<Millis> {
         let status = self.shared.status();
         status.data.as_ref()?.copy_of?;
-        status.primary_heard_at.filter(|at| now().0.saturating_sub(at.0) > SUSPICIOUS_SILENCE.0)
+        let heard_at =
+            status.primary_heard_at.or(status.kept_max_loss.map(|_| status.standby_since));
+        heard_at.filter(|at| now().0.saturating_sub(at.0) > SUSPICIOUS_SILENCE.0)
     }
 
     fn check_during_silence(&self, since: Millis) -> io::Result<()> {

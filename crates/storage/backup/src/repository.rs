@@ -229,8 +229,7 @@ fn find_key(target: &BackupTarget, password: &str) -> io::Result<Option<MasterKe
 
 fn other_password(target: &BackupTarget) -> io::Error {
     invalid_data(format!(
-        "{} has a different password: add the one from `shoal volume backups --key` with `restic \
-         key add`",
+        "{} has a different password: pass that one to `shoal volume backups --use-key`",
         target.name()
     ))
 }

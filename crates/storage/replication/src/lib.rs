@@ -10,6 +10,7 @@ mod blocks;
 mod error;
 pub mod frame;
 mod group_commit;
+mod hash_log;
 mod journal;
 mod listing;
 mod local_copy;

@@ -1,7 +1,7 @@
 //! A copy on the standby's disk.
 //!
-//! It consists of `objects/NUMBER`, a file for each inode of the primary, and `state`, which has
-//! the tree. A sync in progress adds its `journal`, and its state as `prepared`, then `committed`.
+//! It consists of `objects/NUMBER`, a file for each inode of the primary, `state`, which has the
+//! tree, and `hashes`. A sync in progress adds its `journal`, and its state as `prepared`, then `committed`.
 //! An object that the state names is written only from the journal of a committed sync, and doing
 //! that twice does no harm. New objects are written at once.
 //!
@@ -112,11 +112,14 @@ impl Replica {
             take_sizes_from_objects(&mut state.tree, dir);
         }
 
-        let mut checksums =
-            Some(checksums).filter(|checksums| checksums.head == state.head).unwrap_or_default();
+        let latest = Self::read_header(dir)?.unwrap_or_default();
+        let known = Some(checksums).filter(|checksums| checksums.head == state.head);
+        let is_loaded = known.is_none();
+        let known = known.or_else(|| CopyChecksums::load(dir, &[&state.head, &latest]));
+        let mut checksums = known.unwrap_or_default();
         checksums.head = state.head.clone();
         checksums.note_awaiting_repair(damage.blocks());
-        checksums.use_seed(Self::read_header(dir)?.map_or(0, |head| head.seed));
+        checksums.use_seed(latest.seed);
         let mut copy = Self {
             dir: dir.to_owned(),
             sizes: state.tree.sizes(),
@@ -134,6 +137,9 @@ impl Replica {
             free_budget: 0,
         };
         copy.apply()?;
+        if is_loaded {
+            copy.checksums.retain(&copy.sizes);
+        }
         Ok(copy)
     }
 
@@ -330,6 +336,7 @@ impl Replica {
             }
         }
         fsync_all(&Vec::from_iter(touched.into_iter().map(|object| self.path(object))))?;
+        self.checksums.save(&self.dir, &state.head)?;
         rename(&self.dir, COMMITTED, STATE)?;
 
         self.checksums.note_committed(&state.head);

@@ -1,12 +1,13 @@
 //! Reads the standby's copy back from its disk, and remembers which blocks are damaged.
 //!
-//! The primary normally supplies the hashes. The standby also keeps its own in memory, so that it
-//! can check the copy when the primary is down or from an earlier release.
+//! The primary normally supplies the hashes. The standby also keeps its own, so that it can check
+//! the copy when the primary is down.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 
 use base::Millis;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -16,6 +17,7 @@ use crate::blocks::{
     subtract,
 };
 use crate::frame::{BlockData, BlockHashes, BlockRun, CheckRequest, DamageReport, SyncHeader};
+use crate::hash_log::{self, HashChange, HashFrame};
 use crate::sync_pass::now;
 use crate::{BLOCK_BYTES, Replica, invalid_data};
 
@@ -28,6 +30,8 @@ pub struct CopyChecksums {
     /// The expected hashes by object, `UNKNOWN` where the standby has not seen a block yet.
     expected: BTreeMap<u64, Vec<u64>>,
     stored: usize,
+    /// What the log on disk lacks, or `None` if it has to be written again.
+    unsaved: Option<Vec<HashChange>>,
     /// The primary has compared every expected hash with its own.
     is_complete: bool,
     damaged: BTreeMap<u64, Vec<Range<usize>>>,
@@ -54,6 +58,60 @@ impl CopyChecksums {
         self.verified_at
     }
 
+    /// `true` if there are hashes for the whole copy.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Returns the stored hashes, if they are those of one of these syncs.
+    pub(crate) fn load(dir: &Path, heads: &[&SyncHeader]) -> Option<Self> {
+        let frames = hash_log::read(dir);
+        let last = frames.last().filter(|frame| heads.contains(&&frame.head))?;
+        let mut loaded = Self { seed: last.seed, is_complete: last.is_complete, ..Self::default() };
+        for HashChange { object, first, hashes } in frames.iter().flat_map(|it| &it.changes) {
+            match hashes.is_empty() {
+                true => loaded.note_size(*object, first * BLOCK_BYTES),
+                false => loaded.expect(*object, *first as usize, hashes),
+            }
+        }
+        Some(loaded)
+    }
+
+    /// Stores the hashes as those of this sync. A copy works without them, so a full disk only
+    /// costs a restarted standby its automatic failover.
+    pub(crate) fn save(&mut self, dir: &Path, head: &SyncHeader) -> io::Result<()> {
+        let Self { seed, is_complete, .. } = *self;
+        let frame = |changes| HashFrame { head: head.clone(), seed, is_complete, changes };
+        let saved = match self.unsaved.take().filter(|_| hash_log::can_append(dir, self.stored)) {
+            _ if !self.damaged.is_empty() => return hash_log::remove(dir),
+            Some(changes) => hash_log::append(dir, &frame(changes)),
+            None => {
+                let whole = self.expected.iter().map(|(object, hashes)| HashChange {
+                    object: *object,
+                    first: 0,
+                    hashes: hashes.clone(),
+                });
+                hash_log::replace(dir, &frame(whole.collect()))
+            }
+        };
+        self.unsaved = saved.is_ok().then(Vec::new);
+        saved.or_else(|_| hash_log::remove(dir))
+    }
+
+    /// Forgets the objects that the copy doesn't have, because their numbers may be used again.
+    pub(crate) fn retain(&mut self, sizes: &BTreeMap<u64, u64>) {
+        let strays = self.expected.keys().filter(|object| !sizes.contains_key(object)).copied();
+        Vec::from_iter(strays).into_iter().for_each(|object| self.note_size(object, 0));
+    }
+
+    fn note_change(&mut self, object: u64, first: usize, hashes: &[u64]) {
+        self.unsaved.take_if(|changes| changes.len() >= UNSAVED_MAX);
+        if let Some(changes) = &mut self.unsaved {
+            changes.push(HashChange { object, first: first as u64, hashes: hashes.to_vec() });
+        }
+    }
+
     pub(crate) fn damaged_objects(&self) -> Vec<u64> {
         self.damaged.keys().copied().collect()
     }
@@ -63,6 +121,7 @@ impl CopyChecksums {
             self.seed = seed;
             self.expected.clear();
             self.stored = 0;
+            self.unsaved = None;
             self.is_complete = false;
         }
     }
@@ -79,9 +138,11 @@ impl CopyChecksums {
 
     /// Forgets everything beyond an object's new size.
     pub(crate) fn note_size(&mut self, object: u64, size: u64) {
-        if let Some(expected) = self.expected.get_mut(&object) {
-            self.stored -= expected.len().saturating_sub(block_count(size));
-            expected.truncate(block_count(size));
+        let blocks = block_count(size);
+        if let Some(expected) = self.expected.get_mut(&object).filter(|it| it.len() > blocks) {
+            self.stored -= expected.len() - blocks;
+            expected.truncate(blocks);
+            self.note_change(object, blocks, &[]);
         }
         if size == 0 {
             self.expected.remove(&object);
@@ -134,7 +195,10 @@ impl CopyChecksums {
                 .extend(std::iter::repeat_n(UNKNOWN_HASH, growth));
         }
         let own = self.expected.get_mut(&object).into_iter().flatten().skip(first);
-        own.zip(hashes).for_each(|(own, hash)| *own = *hash);
+        let changed = own.zip(hashes).filter(|(own, hash)| **own != **hash);
+        if changed.map(|(own, hash)| *own = *hash).count() > 0 {
+            self.note_change(object, first, hashes);
+        }
     }
 }
 
@@ -185,7 +249,7 @@ impl Replica {
             let Some(mut file) = self.open_uncached(object, &ranges)? else { continue };
             for (run, range) in runs.iter().zip(ranges) {
                 self.checksums.expect(object, range.start, &run.hashes);
-                self.compare(&mut reader, &mut file, object, range.start, &run.hashes);
+                self.compare(&mut reader, &mut file, object, range.start, &run.hashes)?;
             }
         }
         if let Some(age) = check.pass_age_ms.filter(|_| self.checksums.damaged_blocks() == 0) {
@@ -232,7 +296,7 @@ impl Replica {
                 let expected =
                     range.clone().map(|at| known.get(at).copied().unwrap_or(UNKNOWN_HASH));
                 let expected: Vec<u64> = expected.collect();
-                self.compare(&mut reader, &mut file, object, first, &expected);
+                self.compare(&mut reader, &mut file, object, first, &expected)?;
             }
             left = left.saturating_sub(range.len() + 1);
             (from, start) = match object.checked_add(1) {
@@ -266,7 +330,7 @@ impl Replica {
         let length = file.as_ref().map_or(0, |file| file.metadata.len());
         if length < size {
             let lacking = (length / BLOCK_BYTES) as usize..block_count(size);
-            self.checksums.note_damaged(object, std::iter::once(lacking).collect());
+            self.note_damaged(object, std::iter::once(lacking).collect())?;
         } else if let Some(file) = file.as_ref().filter(|_| length > size) {
             file.file.set_len(size)?;
         }
@@ -298,7 +362,7 @@ impl Replica {
         object: u64,
         first: usize,
         expected: &[u64],
-    ) {
+    ) -> io::Result<()> {
         let size = self.sizes.get(&object).copied().unwrap_or(0);
         let mut damaged = Vec::new();
         for piece in pieces(first..first + expected.len()) {
@@ -314,7 +378,14 @@ impl Replica {
                 }
             }
         }
-        self.checksums.note_damaged(object, damaged);
+        self.note_damaged(object, damaged)
+    }
+
+    /// The next daemon might not find the damage again before a failover.
+    fn note_damaged(&mut self, object: u64, found: Vec<Range<usize>>) -> io::Result<()> {
+        let is_first = !found.is_empty() && self.checksums.damaged.is_empty();
+        self.checksums.note_damaged(object, found);
+        if is_first { hash_log::remove(&self.dir) } else { Ok(()) }
     }
 }
 
@@ -332,6 +403,9 @@ fn read_hashes(
 
 /// 256 MiB of hashes cover 256 GiB. Beyond that, only the primary's hashes find damage.
 const STORED_MAX: usize = 32 * 1024 * 1024;
+
+/// After more changes than this, writing all hashes again is as cheap.
+const UNSAVED_MAX: usize = 100_000;
 
 /// An object with more damaged runs counts as damaged from the first run to the last.
 const RUNS_MAX: usize = 4_096;

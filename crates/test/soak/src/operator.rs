@@ -96,6 +96,7 @@ impl World {
         self.nodes().try_for_each(Machine::power_on)?;
         // Frequent snapshots make them overlap with every fault.
         self.node(1).run("swarm init --snapshot-interval 20")?;
+        self.node(1).run("volume backups --key")?;
         self.nodes().skip(1).try_for_each(Machine::join)?;
         if self.plan.has_autolock { self.turn_on_autolock() } else { Ok(()) }
     }

@@ -8,6 +8,7 @@ pub fn cluster(hosts: usize) -> Lab {
     let lab = booted(hosts).unwrap();
     let first = lab.host(1);
     run(first, &format!("swarm init --availability drain --advertise-addr {}", first.address()));
+    run(first, "volume backups --key");
     lab.host(2).join(first, "worker").unwrap();
     load_image(&lab).unwrap();
     lab

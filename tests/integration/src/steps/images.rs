@@ -15,6 +15,7 @@ pub fn cluster(hosts: usize, members: usize) -> Lab {
     }
     let first = lab.host(1);
     run(first, &format!("swarm init --advertise-addr {}", first.address()));
+    run(first, "volume backups --key");
     lab.hosts()[1..members].iter().for_each(|host| host.join(first, "worker").unwrap());
     lab
 }

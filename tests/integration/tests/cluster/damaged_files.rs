@@ -137,3 +137,37 @@ fn a_log_that_hangs_and_a_store_that_stops_are_reported() {
         .unwrap();
     }
 }
+
+#[test]
+fn a_worker_survives_damage_to_any_of_its_files_or_names_the_repair() {
+    let lab = integration::joined(1, 1).unwrap();
+    let worker = lab.host(2);
+    let swarm = worker.data_dir().join("swarm");
+    let listed = worker.inside("find", &[swarm.to_str().unwrap(), "-type", "f"]).unwrap();
+    let mut files = listed.lines().unwrap();
+    files.push(swarm.join("names.json").display().to_string());
+    assert!(files.len() >= 6, "{files:?}");
+
+    let damages: &[fn(&[u8]) -> Vec<u8>] = &[|all| all[..all.len() / 2].to_vec(), |_| Vec::new()];
+    for damage in &damages[..if testkit::is_long_run() { 2 } else { 1 }] {
+        for file in &files {
+            worker.stop().unwrap();
+            std::fs::write(file, damage(&std::fs::read(file).unwrap_or_default())).unwrap();
+            worker.start().unwrap();
+
+            let state = || worker.run("info --format {{.Swarm.LocalNodeState}}");
+            integration::eventually(file, integration::LONG, || Ok(state()?.trim() != "pending"))
+                .unwrap();
+            if state().unwrap().trim() == "active" {
+                continue;
+            }
+            for command in ["status", "doctor"] {
+                let output = worker.attempt(command).unwrap();
+                let text = format!("{}{}", output.out, output.err);
+                assert!(text.contains("`shoal swarm leave --force`"), "{file}: {output:?}");
+            }
+            worker.run("swarm leave --force").unwrap();
+            worker.join(lab.host(1), "worker").unwrap();
+        }
+    }
+}

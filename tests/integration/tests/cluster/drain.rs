@@ -69,6 +69,7 @@ fn drained_nodes_hand_over_their_images_and_the_last_copy_is_a_warning() {
     let lab = integration::booted(3).unwrap();
     let [manager, first, second] = [1, 2, 3].map(|number| lab.host(number));
     manager.run(&format!("swarm init --advertise-addr {}", manager.address())).unwrap();
+    manager.run("volume backups --key").unwrap();
     let context = lab.folder().join("context");
     fs::create_dir(&context).unwrap();
     fs::write(context.join("Dockerfile"), "FROM scratch\nCOPY Dockerfile /\n").unwrap();

@@ -4,10 +4,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod acme;
+mod advice;
 mod alerts;
 mod all_killed;
 mod api_robustness;
 mod autolock;
+mod backup_key;
 mod bad_input;
 mod bad_manager;
 mod bridge_ports;
@@ -101,6 +103,7 @@ mod sites;
 mod slot_data;
 mod slow_links;
 mod slow_manager;
+mod snapshots;
 mod ssh;
 mod stack_history;
 mod stack_releases;

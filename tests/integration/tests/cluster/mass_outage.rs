@@ -1,5 +1,6 @@
 //! Cuts off most nodes at once, and ends the leader's wait for them as `shoal status` advises.
 
+use integration::steps::advice::follow_advice;
 use integration::{IMAGE, LONG, eventually, joined};
 
 #[test]
@@ -19,7 +20,7 @@ fn tasks_stay_on_silent_nodes_until_a_user_ends_the_wait() {
     assert!(status.contains("3 silent nodes") && status.contains("replace-tasks"), "{status}");
     assert_eq!(manager.tasks("web").unwrap().len(), 4);
 
-    let ended = manager.run("swarm replace-tasks").unwrap();
+    let ended = follow_advice(&lab, manager, "replacement-delayed");
     assert_eq!(ended.trim(), "Replacing the tasks of h2, h3, h4.");
     assert!(!manager.shoal(&["status"]).unwrap().out.contains("replace-tasks"));
     eventually("the tasks to move", LONG, || Ok(manager.spread("web")?.get("h1") == Some(&4)))

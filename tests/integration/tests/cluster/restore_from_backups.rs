@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use integration::steps::advice::follow_advice;
 use integration::steps::backups::{backup, cluster};
 use integration::steps::cli::{CREATE, run};
 use integration::steps::images::{create_image, has, wait_for_copies};
@@ -73,7 +74,7 @@ fn a_cluster_that_has_lost_every_host_comes_back_with_its_images_and_newest_data
 
     run(new, "node rm h1 h2");
     assert!(shoal(new, "status").out.contains("`shoal volume restore data`"));
-    run(new, "volume restore data");
+    follow_advice(&lab, new, "volume-unavailable");
     assert_eq!(fs::read_to_string(orders(new)).unwrap(), "newest");
     assert!(shoal(new, "status").out.contains("was restored from a backup, and lost"));
     run(new, "volume dismiss-loss data");

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use integration::steps::advice::follow_advice;
 use integration::steps::cli::run;
 use integration::steps::sites::{current_path, is_long_run};
 use integration::{
@@ -196,7 +197,7 @@ fn damage_that_only_the_promotion_finds_is_shown() {
     wait_for_column(manager, "Status", |status| status.contains("a copy with 1 damaged blocks"));
 
     wait_for_status(manager, "`shoal volume dismiss-loss data`");
-    run(manager, "volume dismiss-loss data");
+    follow_advice(&lab, manager, "writes-lost");
     assert!(!status(manager).contains("dismiss-loss"));
 }
 

@@ -63,6 +63,10 @@ pub(crate) enum Command {
     Import(import::Import),
     /// Change the address at which other nodes reach this one, keeping its containers running
     SetAddress(address::SetAddress),
+    /// Confirm that this node's disk has moved to this machine, so that it may use replicated volumes
+    ///
+    /// Make sure that the old machine stays off. If this is a copy, run `swarm leave --force` instead.
+    ConfirmHost,
     /// Reconnect this node to a manager that has moved or been restored at a new address
     ///
     /// The node keeps its identity, containers and volumes.
@@ -256,6 +260,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Restore(args) => backup::restore(daemon, &args).await,
         Command::Import(args) => Box::pin(import::run(daemon, &args)).await,
         Command::SetAddress(args) => address::set(daemon, &args).await,
+        Command::ConfirmHost => address::confirm_host(daemon).await,
         Command::Rejoin { address } => backup::rejoin(daemon, &address).await,
         Command::Unknown { remove: Some(service), .. } => {
             backup::remove_unknown(daemon, &service).await

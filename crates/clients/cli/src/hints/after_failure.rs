@@ -75,8 +75,14 @@ async fn connect(host: &Host) -> Option<Daemon> {
 }
 
 async fn for_worker(daemon: &mut Daemon, line: &CommandLine) -> Option<String> {
-    let swarm = daemon.get::<Info>("/info").await.ok()?.swarm;
+    let Info { swarm, warnings, .. } = daemon.get::<Info>("/info").await.ok()?;
     let manager = swarm.remote_managers?.into_iter().next().filter(|_| !swarm.control_available)?;
+    // A node without a session only remembers who was a manager.
+    if swarm.local_node_state != "active" {
+        let mut warnings = warnings.iter().filter_map(|it| it.strip_prefix("WARNING: "));
+        let outage = warnings.find(|it| it.starts_with(docker_api::object::DISCONNECTED));
+        return Some(outage.unwrap_or("this node is still connecting to the managers").to_owned());
+    }
 
     let host = manager.addr.rsplit_once(':').map_or(manager.addr.as_str(), |(host, _)| host);
     let command = line.names.join(" ");

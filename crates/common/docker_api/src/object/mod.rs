@@ -149,3 +149,6 @@ pub(crate) mod time {
         Ok(Timestamp(ns / 1_000_000))
     }
 }
+
+/// Begins the warning in `/info` that says why a node has no session with a manager.
+pub const DISCONNECTED: &str = "This node cannot reach a leader";

@@ -15,6 +15,12 @@ pub struct Problem {
     pub object_id: String,
     pub message: String,
     pub hint: String,
+    /// The words after `shoal` of the command in the hint that clears the problem.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub command: Vec<String>,
+    /// The node to run that on, unless any manager will do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command_node: Option<String>,
     /// The same for problems that are sent as one alert.
     pub cause: String,
     /// Replaces the message and the hint for people, if the managers know more.

@@ -238,6 +238,9 @@ impl From<ReplicaReport> for v1::ReplicaReport {
             disk_full: report.is_disk_full,
             missing_image: report.missing_image,
             fetching_image: report.is_fetching_image,
+            disk: report.disk as i32,
+            kept_max_loss_ms: report.kept_max_loss.map(|time| time.0),
+            resuming: report.is_resuming,
             enforced_loss_ms: report.enforced_loss.map(|time| time.0),
             scrub: report.scrub.map(|scrub| v1::Scrub {
                 verified_age_ms: scrub.verified_age.map(|time| time.0),
@@ -282,6 +285,14 @@ impl TryFrom<v1::ReplicaReport> for ReplicaReport {
             is_disk_full: form.disk_full,
             missing_image: form.missing_image,
             is_fetching_image: form.fetching_image,
+            disk: match form.disk {
+                1 => types::DiskActivity::Stalled,
+                2 => types::DiskActivity::Unleased,
+                3 => types::DiskActivity::Hung,
+                _ => types::DiskActivity::Working,
+            },
+            kept_max_loss: form.kept_max_loss_ms.map(Millis),
+            is_resuming: form.resuming,
             enforced_loss: form.enforced_loss_ms.map(Millis),
             scrub: form.scrub.map(|scrub| ScrubStatus {
                 verified_age: scrub.verified_age_ms.map(Millis),

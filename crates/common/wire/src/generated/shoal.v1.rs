@@ -1893,6 +1893,12 @@ pub struct Cluster {
     /// level 8
     #[prost(message, repeated, tag = "32")]
     pub unknown_writers: ::prost::alloc::vec::Vec<UnknownWriters>,
+    /// level 8; 0 unsaved, 1 in use since an earlier level, 2 saved
+    #[prost(int32, tag = "33")]
+    pub backup_key_state: i32,
+    /// level 8
+    #[prost(string, optional, tag = "34")]
+    pub exported_trust: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The data that one node's unknown tasks and Compose projects write to.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2438,6 +2444,10 @@ pub enum ConditionCode {
     NetworkFailed = 21,
     /// needs format level 8
     DiskFailing = 22,
+    /// needs format level 8
+    OtherMachine = 23,
+    /// needs format level 8
+    SnapshotFailed = 24,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2469,6 +2479,8 @@ impl ConditionCode {
             Self::Awaited => "CONDITION_CODE_AWAITED",
             Self::NetworkFailed => "CONDITION_CODE_NETWORK_FAILED",
             Self::DiskFailing => "CONDITION_CODE_DISK_FAILING",
+            Self::OtherMachine => "CONDITION_CODE_OTHER_MACHINE",
+            Self::SnapshotFailed => "CONDITION_CODE_SNAPSHOT_FAILED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2497,6 +2509,8 @@ impl ConditionCode {
             "CONDITION_CODE_AWAITED" => Some(Self::Awaited),
             "CONDITION_CODE_NETWORK_FAILED" => Some(Self::NetworkFailed),
             "CONDITION_CODE_DISK_FAILING" => Some(Self::DiskFailing),
+            "CONDITION_CODE_OTHER_MACHINE" => Some(Self::OtherMachine),
+            "CONDITION_CODE_SNAPSHOT_FAILED" => Some(Self::SnapshotFailed),
             _ => None,
         }
     }
@@ -2824,6 +2838,13 @@ pub struct ReplicaReport {
     pub missing_image: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(bool, tag = "29")]
     pub fetching_image: bool,
+    /// 0 working, 1 stalled, 2 unleased, 3 hung
+    #[prost(int32, tag = "30")]
+    pub disk: i32,
+    #[prost(uint64, optional, tag = "31")]
+    pub kept_max_loss_ms: ::core::option::Option<u64>,
+    #[prost(bool, tag = "32")]
+    pub resuming: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Scrub {

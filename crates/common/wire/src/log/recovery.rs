@@ -27,6 +27,10 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             Form::RemoveVolume(form::RemoveVolume { name: key.clone(), version: *version })
         }
         Change::SetBackupKey(key) => Form::SetBackupKey(key.0.clone()),
+        Change::SaveBackupKey(key) => {
+            Form::SaveBackupKey(key.clone().map(|key| key.0).unwrap_or_default())
+        }
+        Change::RecordExport { trust } => Form::RecordExport(trust.clone()),
         Change::SetFloatingIps(all) => {
             Form::SetFloatingIps(form::SetFloatingIps { all: all.iter().map(Into::into).collect() })
         }
@@ -83,6 +87,10 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
         Form::SetVolume(volume) => Change::SetVolume(Box::new(volume.try_into()?)),
         Form::RemoveVolume(f) => Change::RemoveVolume { key: f.name, version: f.version },
         Form::SetBackupKey(key) => Change::SetBackupKey(types::RedactedString(key)),
+        Form::SaveBackupKey(key) => {
+            Change::SaveBackupKey((!key.is_empty()).then_some(types::RedactedString(key)))
+        }
+        Form::RecordExport(trust) => Change::RecordExport { trust },
         Form::SetFloatingIps(f) => Change::SetFloatingIps(
             f.all.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         ),

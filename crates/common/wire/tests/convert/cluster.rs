@@ -30,6 +30,8 @@ fn a_cluster_round_trips() {
         }),
         plugins: Vec::new(),
         floating_ips: Vec::new(),
+        backup_key_state: types::BackupKeyState::Saved,
+        exported_trust: Some("t".into()),
         forced: None,
         removals: Default::default(),
         unknown_writers: Default::default(),

@@ -142,6 +142,9 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetRecord(Arc::new(types::Record::GitFollow(Box::new(warned_git_follow())))),
         Change::RemoveVolume { key: "data".into(), version: 4 },
         Change::SetBackupKey(types::RedactedString("word".into())),
+        Change::SaveBackupKey(None),
+        Change::SaveBackupKey(Some(types::RedactedString("word".into()))),
+        Change::RecordExport { trust: "digest".into() },
         Change::SetClusterBackup {
             expect: Some(base::Timestamp(4)),
             backup: Some(Box::new(cluster_backup())),

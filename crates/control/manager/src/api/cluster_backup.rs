@@ -1,11 +1,14 @@
-//! Stores the setup of the scheduled cluster backup, and the result of each attempt.
+//! Stores the setup of the scheduled cluster backup, the result of each attempt, and what users have
+//! been given to restore backups with.
 
 use interfaces::Store;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};
-use types::{ClusterBackup, ErrorCode, Fault};
+use types::{BackupKeyState, ClusterBackup, ErrorCode, Fault, Feature, RedactedString};
 
-use super::{ClusterApi, ClusterRequest};
+use super::{ClusterApi, ClusterRequest, cluster_record};
 use crate::leader::proposal_fault;
+
+const KEY_BYTES_MAX: usize = 1_024;
 
 impl ClusterRequest {
     /// Rejects work that a rehearsal must leave to the real cluster.
@@ -29,6 +32,51 @@ impl ClusterRequest {
         backup.iter().try_for_each(|backup| self.check_cluster_backup(backup))?;
         let change = Change::SetClusterBackup { expect: None, backup: backup.map(Box::new) };
         self.write(vec![change]).await.map(drop)
+    }
+
+    /// Records that a user has the password of the volumes' backups. Until the upgrade is complete,
+    /// nothing waits for that.
+    pub async fn confirm_backup_key(&self) -> Result<(), Fault> {
+        let is_saved = cluster_record(&self.view)?.backup_key_state == BackupKeyState::Saved;
+        if is_saved || !self.view.supports(Feature::BackupRecords) {
+            return Ok(());
+        }
+        self.write(vec![Change::SaveBackupKey(None)]).await.map(drop)
+    }
+
+    /// Takes over the password of another cluster's backups.
+    pub async fn use_backup_key(&self, key: RedactedString) -> Result<(), Fault> {
+        let refusal = |message: String| Fault::new(ErrorCode::FailedPrecondition, message);
+        if key.0.is_empty() || key.0.len() > KEY_BYTES_MAX || key.0.contains(char::is_control) {
+            return Err(Fault::invalid("--use-key", "must contain only the password, on one line"));
+        }
+        if !self.view.supports(Feature::BackupRecords) {
+            return Err(refusal(
+                "the password can't change until all managers are upgraded".into(),
+            ));
+        }
+
+        let is_other = cluster_record(&self.view)?.backup_key != key;
+        let has_backups = |it: &&std::sync::Arc<types::Volume>| {
+            it.backups.repository.is_some() || it.backup_done.is_some()
+        };
+        if let Some(volume) = self.view.volumes().find(has_backups).filter(|_| is_other) {
+            let message = format!("volume {} has backups with the present password", volume.name);
+            return Err(refusal(message).hint(
+                "add the password from `shoal volume backups --key` to the other repository, with \
+                 `restic key add`",
+            ));
+        }
+        self.write(vec![Change::SaveBackupKey(Some(key))]).await.map(drop)
+    }
+
+    /// Records that a user has received a whole one-off backup, which has this trust digest.
+    pub async fn record_export(&self, trust: String) -> Result<(), Fault> {
+        let is_known = cluster_record(&self.view)?.exported_trust.as_ref() == Some(&trust);
+        if is_known || !self.view.supports(Feature::BackupRecords) {
+            return Ok(());
+        }
+        self.write(vec![Change::RecordExport { trust }]).await.map(drop)
     }
 }
 

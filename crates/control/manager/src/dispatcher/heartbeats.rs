@@ -96,7 +96,10 @@ impl Dispatcher {
         let mut conditions = reported.unwrap_or_else(|| kept(false).collect());
         conditions.retain(|it| match it.code {
             ConditionCode::DataPathBehind | ConditionCode::Awaited => false,
-            ConditionCode::DiskFailing => self.view.supports(Feature::DiskChecks),
+            ConditionCode::DiskFailing | ConditionCode::OtherMachine => {
+                self.view.supports(Feature::DiskChecks)
+            }
+            ConditionCode::SnapshotFailed => self.view.supports(Feature::BackupRecords),
             _ => true,
         });
         let behind =

@@ -47,6 +47,13 @@ impl Snapshot {
                     cluster.backup_key.clone_from(key);
                 }
             }),
+            Change::SaveBackupKey(key) => self.with_cluster(stamp, events, |cluster| {
+                cluster.backup_key_state = types::BackupKeyState::Saved;
+                key.iter().for_each(|key| cluster.backup_key.clone_from(key));
+            }),
+            Change::RecordExport { trust } => self.with_cluster(stamp, events, |cluster| {
+                cluster.exported_trust = Some(trust.clone())
+            }),
             Change::SetFloatingIps(all) => {
                 self.with_cluster(stamp, events, |cluster| cluster.floating_ips.clone_from(all))
             }

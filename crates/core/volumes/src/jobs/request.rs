@@ -56,6 +56,11 @@ pub fn request_job(
     if input.view.is_rehearsal() && matches!(action, VolumeAction::Backup | VolumeAction::Prune) {
         return Err(JobRefusal::Impossible("backups are off in a rehearsal".into()));
     }
+    if *action == VolumeAction::Backup
+        && let Some(reason) = crate::backup_key::job_blocker(input.view)
+    {
+        return Err(JobRefusal::Impossible(reason));
+    }
 
     let group = VolumeGroup::of(input.view, volume);
     let node = choose_node(input, volume, &group, action)?;

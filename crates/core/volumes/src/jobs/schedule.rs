@@ -14,6 +14,7 @@ use crate::group::VolumeGroup;
 /// A verification downloads the whole backup, so it is retried less eagerly.
 const VERIFY_RETRY_FIRST: Millis = Millis::from_secs(300);
 const VERIFY_RETRY_LONGEST: Millis = Millis::from_secs(24 * 3_600);
+const FIRST_BACKUP_DELAY: Millis = Millis::from_secs(10);
 /// A recorded time that is further ahead than this comes from a clock that was wrong.
 const CLOCK_MARGIN: Millis = Millis::from_secs(600);
 
@@ -52,6 +53,19 @@ pub(super) fn next_backup(volume: &Volume) -> Option<Timestamp> {
     }
     let attempts = AttemptHistory { last: volume.backup_tried, ..volume.backups.backup.clone() };
     next(&volume.policy().backup?.schedule, &attempts, RETRY_FIRST, RETRY_LONGEST)
+}
+
+/// A new schedule doesn't wait for its first turn, but only until the volume's tasks have had a
+/// moment to create their data. For example, a database isn't backed up while it initializes.
+fn awaits_first_backup(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let is_new = volume.backup_done.is_none() && volume.backups.backup.error.is_none();
+    let has_settled = |task: &types::Task| {
+        task.status.state == types::TaskState::Running
+            && input.now.since(task.status.ran_since) >= FIRST_BACKUP_DELAY
+    };
+    is_new
+        && input.view.supports(types::Feature::BackupRecords)
+        && crate::group::tasks(input.view, volume).any(|task| has_settled(task))
 }
 
 fn next_verify(volume: &Volume) -> Option<Timestamp> {
@@ -95,6 +109,7 @@ pub(super) fn begin(input: VolumeInput<'_>, group: &mut VolumeGroup) {
                 && match action {
                     VolumeAction::Backup => {
                         paused_since(volume).is_none()
+                            && !input.view.awaits_backup_key()
                             && input.local(&volume.name, volume.primary).is_some()
                     }
                     _ => {
@@ -109,7 +124,8 @@ pub(super) fn begin(input: VolumeInput<'_>, group: &mut VolumeGroup) {
             _ => next_prune,
         };
         let is_due = |volume: &&Volume| {
-            next(volume).is_some_and(|next| next <= input.now) && takes_part(volume)
+            let is_first = action == VolumeAction::Backup && awaits_first_backup(input, volume);
+            (is_first || next(volume).is_some_and(|next| next <= input.now)) && takes_part(volume)
         };
         let Some(due) = group.volumes.iter().find(is_due) else { continue };
         let (Some(node), first) = (due.primary, due.id) else { continue };

@@ -72,6 +72,8 @@ pub struct NodeDirectives {
     /// A manager reported that this node was removed from the cluster.
     pub removed: bool,
     pub connected: bool,
+    /// Set once every known manager has failed to give this node a session.
+    pub outage: Option<Outage>,
     /// Address of the manager of the last session.
     pub leader: String,
     /// The managers have marked this node as ready, and may assign tasks to it.
@@ -88,6 +90,13 @@ pub struct NodeDirectives {
     pub plugins: Option<Vec<types::ClusterPlugin>>,
     /// `None` until a manager has sent them.
     pub csi: Option<types::csi::CsiOrders>,
+}
+
+/// Why a node has no session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outage {
+    pub tried: Vec<String>,
+    pub last_error: String,
 }
 
 /// The daemon's handle to its agent.

@@ -111,6 +111,12 @@ impl Volumes {
             .iter()
             .filter_map(|item| Some((VolumeId::from_bytes(&item.id)?, item.number)))
         {
+            let report = self.report.borrow();
+            let replica = report.as_ref().and_then(|report| report.replica(key.0));
+            if replica.is_some_and(|it| it.disk >= types::DiskActivity::Unleased) {
+                continue;
+            }
+
             let requested = self.asked.entry(key).or_default();
             *requested = Millis(response.asked_ms).max(*requested);
         }

@@ -92,6 +92,8 @@ pub(super) fn cluster() -> Cluster {
         restored: None,
         plugins: Vec::new(),
         floating_ips: Vec::new(),
+        backup_key_state: types::BackupKeyState::Saved,
+        exported_trust: None,
         forced: None,
         removals: Default::default(),
         unknown_writers: Default::default(),

@@ -175,6 +175,7 @@ fn a_remote_client_sends_a_build_context_and_fetches_a_backup() {
     host.set_daemon_options(&["--config", config.to_str().unwrap()]);
     host.start().unwrap();
     host.run(&format!("swarm init --advertise-addr {}", host.address())).unwrap();
+    host.run("volume backups --key").unwrap();
     create_configs(&lab, 6);
 
     client.limit_link(SLOW, SLOW).unwrap();

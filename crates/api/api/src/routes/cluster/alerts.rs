@@ -40,6 +40,8 @@ pub(super) async fn diagnosed_problems(cluster: &ClusterRequest) -> Vec<Problem>
     let mut shown = Vec::from_iter(found.into_iter().map(show));
     for (index, diagnosis) in join_all(findings).await {
         shown[index].hint.clone_from(&diagnosis.next_step.text);
+        shown[index].command.clone_from(&diagnosis.next_step.command);
+        shown[index].command_node = None;
         shown[index].diagnosis = Some(diagnosis);
     }
     shown
@@ -79,6 +81,8 @@ fn show(problem: manager::api::Problem) -> Problem {
         object_id: problem.subject.id,
         message: problem.message,
         hint: problem.hint,
+        command_node: problem.command.as_ref().and_then(|it| it.node.clone()),
+        command: problem.command.map(|it| it.words).unwrap_or_default(),
         cause: problem.cause,
         diagnosis: None,
     }

@@ -54,7 +54,17 @@ pub(crate) async fn backup(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     let contents = contents(&request);
     let membership = membership(&request)?;
     let backup = membership.export_cluster(&cluster, &key, contents).await?;
-    Ok(with_warning(docker_api::stream("application/octet-stream", backup.file), backup.warning))
+
+    // This only runs once the client has read the whole file.
+    let trust = manager::api::cluster_record(&cluster.view)?.trust.clone();
+    let recorded = futures::stream::once(async move {
+        if let Err(fault) = cluster.record_export(trust).await {
+            tracing::warn!(%fault, "cannot record the cluster backup");
+        }
+        Ok(bytes::Bytes::new())
+    });
+    let file = futures::StreamExt::chain(backup.file, recorded);
+    Ok(with_warning(docker_api::stream("application/octet-stream", file), backup.warning))
 }
 
 pub(crate) async fn schedule(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {

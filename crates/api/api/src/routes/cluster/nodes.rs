@@ -76,7 +76,13 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
         cluster.hand_over_before_demotion(node).await?;
     }
     let has_new_site = spec.labels.get(SITE) != node.spec.labels.get(SITE);
+    let is_demoted = spec.role == NodeRole::Worker && node.manager.is_some();
     cluster.update_node(node.id, spec_version, spec).await?;
+
+    // The caller may stop that node next, and the quorum must no longer count on it.
+    if is_demoted {
+        membership::wait_until_demoted(&cluster.api, node).await?;
+    }
 
     // The caller may stop another manager next, and the quorum then needs this one.
     if is_promoted_now {

@@ -131,6 +131,17 @@ pub(crate) async fn key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     }
 }
 
+pub(crate) async fn confirm_key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    cluster.confirm_backup_key().await?;
+    Ok(docker_api::empty())
+}
+
+pub(crate) async fn use_key(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
+    let BackupKey { key } = request.json().await?;
+    cluster.use_backup_key(types::RedactedString(key)).await?;
+    Ok(docker_api::empty())
+}
+
 pub(crate) async fn backups(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let volume = cluster.backed_up_volume(&request.parameter)?;
     let response = read_backups(&cluster, &volume, request).await?;

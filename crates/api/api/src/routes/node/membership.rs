@@ -175,6 +175,11 @@ pub(crate) async fn set_address(node: Arc<Node>, request: ApiRequest) -> ApiResu
     Ok(docker_api::with_warning(response, node.membership.forwarding_warning().map(label_warning)))
 }
 
+pub(crate) async fn confirm_host(node: Arc<Node>, _: ApiRequest) -> ApiResult {
+    run_to_completion(async move { node.membership.confirm_machine().await }).await?;
+    Ok(docker_api::empty())
+}
+
 /// Stops the standalone containers and then the tasks, even if some of the former fail to stop.
 pub(crate) async fn stop_everything(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let is_member = run_to_completion(async move {
@@ -189,8 +194,12 @@ pub(crate) async fn stop_everything(node: Arc<Node>, _: ApiRequest) -> ApiResult
 
 pub(crate) async fn leave(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let force = request.query.flag("force");
-    run_to_completion(async move { node.membership.leave(force).await }).await?;
-    Ok(docker_api::empty())
+    let kept = run_to_completion(async move { node.membership.leave(force).await }).await?;
+    let note = kept.map(|dir| {
+        let dir = dir.display();
+        format!("NOTE: {dir} keeps snapshots of the cluster, with its secrets, for a week.")
+    });
+    Ok(docker_api::with_warning(docker_api::empty(), note))
 }
 
 pub(crate) async fn unlock(node: Arc<Node>, mut request: ApiRequest) -> ApiResult {

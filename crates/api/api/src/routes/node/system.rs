@@ -263,6 +263,11 @@ async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
     let mut warnings = Vec::from_iter(facts.copy.map(|address| {
         format!("WARNING: A copy of this node is running at {address}. The swarm has rejected it.")
     }));
+    warnings.extend(
+        facts
+            .outage
+            .map(|outage| format!("WARNING: {}: {outage}", docker_api::object::DISCONNECTED)),
+    );
     if let MembershipStatus::Manager(cluster) = node.status.get().await
         && cluster.is_caught_up()
     {

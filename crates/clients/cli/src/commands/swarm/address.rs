@@ -26,3 +26,8 @@ pub(super) async fn set(daemon: &mut Daemon, args: &SetAddress) -> Result<(), Cl
         daemon.post(&format!("/shoal/swarm/address?{query}"), &()).await?;
     print_line(format!("This node's address is now {address}."))
 }
+
+pub(super) async fn confirm_host(daemon: &mut Daemon) -> Result<(), CliError> {
+    daemon.execute(http::Method::POST, "/shoal/swarm/confirm-host").await?;
+    print_line("This machine is confirmed as the node's host.")
+}

@@ -63,7 +63,8 @@ pub(crate) struct Backup {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Restore {
-    /// File with the encryption key [default: prompt for it, or read standard input]
+    /// File with the encryption key [default: a snapshot's own key; or prompt for it, or read
+    /// standard input]
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -188,9 +189,16 @@ fn source(args: &Restore) -> Result<(Option<String>, Body), CliError> {
     }
 }
 
+/// A manager's own snapshots have their key beside them, unless autolock is on.
+fn snapshot_key(file: &Path) -> Option<PathBuf> {
+    let is_snapshot = file.file_name()?.to_str()?.starts_with(types::limits::SNAPSHOT_PREFIX);
+    Some(file.with_file_name(types::limits::SNAPSHOT_KEY_FILE))
+        .filter(|it| is_snapshot && it.exists())
+}
+
 pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), CliError> {
     let (from, file) = source(args)?;
-    let key = match &args.key_file {
+    let key = match &args.key_file.clone().or_else(|| snapshot_key(&args.file)) {
         Some(path) => read_text("--key-file", path)?,
         None => crate::commands::login::read_secret("Enter the backup key: ")?,
     };

@@ -87,9 +87,13 @@ pub(crate) enum Command {
     },
     /// List a volume's backups or the volumes without any, or print the backups' password
     Backups {
-        /// Print the password that restic needs to read the backups
+        /// Print the backups' password. Store it outside the cluster: no volume is backed up before
+        /// this, and none can be restored without it
         #[arg(long, conflicts_with_all = ["format", "quiet", "node"])]
         key: bool,
+        /// Use the password in this file from now on, to restore the backups of another cluster
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "format", "quiet", "node", "volume"])]
+        use_key: Option<std::path::PathBuf>,
         #[command(flatten)]
         format: ListFormat,
         /// Volume name; omit it to list the volumes that have no backups
@@ -194,7 +198,20 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         }
         Command::Backups { key: true, .. } => {
             let BackupKey { key } = daemon.get("/shoal/backup-key").await?;
-            return print_line(key);
+            print_line(key)?;
+            let confirmed = daemon.execute(http::Method::POST, "/shoal/backup-key/confirm").await;
+            // A cluster without a leader needs its password most, and an older leader waits for none.
+            if let Err(error) = confirmed
+                && error.code != Some(types::ErrorCode::NotFound)
+            {
+                eprintln!("WARNING: cannot record that you have the password: {}", error.message);
+            }
+            return Ok(());
+        }
+        Command::Backups { use_key: Some(path), .. } => {
+            let key = crate::flags::spec::environment::read_text("--use-key", &path)?;
+            daemon.post::<()>("/shoal/backup-key", &BackupKey { key: key.trim().into() }).await?;
+            return print_line("Backups and restores now use that password.");
         }
         Command::Backups { volume: Some(volume), node, format, .. } => {
             return backups(daemon, &node.qualify(&volume), &format).await;

@@ -1,0 +1,46 @@
+//! A volume's backups can be restored with only their password and their target.
+
+use std::fs;
+
+use integration::steps::advice::follow_advice;
+use integration::steps::cli::run;
+use integration::{Host, IMAGE, LONG, booted, eventually, load_image};
+
+#[test]
+fn the_password_comes_before_the_first_backup_and_is_enough_for_a_new_cluster() {
+    let lab = booted(2).unwrap();
+    load_image(&lab).unwrap();
+    let [old, new] = [1, 2].map(|number| lab.host(number));
+    let label = format!("shoal.backup={}/share", lab.folder().display());
+    let create = format!(
+        "service create --name db --mount source=data,target=/data,volume-label={label} {IMAGE}"
+    );
+    let rows = |host: &Host| host.data_dir().join("volumes/data/_data/rows");
+    for host in [old, new] {
+        run(host, &format!("swarm init --advertise-addr {}", host.address()));
+    }
+
+    let refusal = old.attempt(&create).unwrap().failure().unwrap();
+    assert!(refusal.contains("`shoal volume backups --key`"), "{refusal}");
+    assert_eq!(run(old, "service ls -q"), "");
+
+    // A node sets the labels of its own volumes without asking the managers.
+    run(old, &format!("volume create --label {label} data"));
+    fs::write(rows(old), "committed").unwrap();
+    let password = lab.folder().join("password");
+    fs::write(&password, follow_advice(&lab, old, "backup-at-risk")).unwrap();
+    run(old, &create);
+    eventually("the first backup", LONG, || Ok(!old.run("volume backups -q data")?.is_empty()))
+        .unwrap();
+    run(old, "swarm leave --force");
+
+    run(new, &format!("volume backups --use-key {}", password.display()));
+    run(new, &create);
+    // The backup of the new, empty volume must not hide the old one.
+    eventually("a backup of the new volume", LONG, || {
+        Ok(new.run("volume backups -q data")?.lines().count() == 2)
+    })
+    .unwrap();
+    eventually("the restore", LONG, || new.run("volume restore data").map(|_| true)).unwrap();
+    assert_eq!(fs::read_to_string(rows(new)).unwrap(), "committed");
+}
