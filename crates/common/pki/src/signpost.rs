@@ -19,7 +19,7 @@ use crate::{ExpectedPeer, NodeTls, TlsConn, accept_stream, direct};
 const ANSWERS_AT_ONCE: usize = 16;
 const ADDRESS_BYTES_MAX: u64 = 64;
 
-/// Sends the result of `leader` to each node of the cluster that connects. Runs until it is dropped.
+/// Sends the result of `leader` to each node of the cluster that connects. It never returns.
 ///
 /// # Errors
 /// Fails only if the build lacks TLS 1.3.

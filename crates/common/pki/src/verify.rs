@@ -100,11 +100,13 @@ impl ServerCertVerifier for ServerVerifier {
             return Err(refuse(PeerMismatch::Cluster(claimed.cluster)));
         }
 
+        // So does this, because a former manager that listens as a worker is no manager.
         let role = self.role.unwrap_or(claimed.role);
-        let found = self.tls.trust().check_server(end_entity, intermediates, role, now)?;
-        if found.role != role {
-            return Err(refuse(PeerMismatch::Role(found.role)));
+        if claimed.role != role {
+            return Err(refuse(PeerMismatch::Role(claimed.role)));
         }
+
+        let found = self.tls.trust().check_server(end_entity, intermediates, role, now)?;
         match self.expected.node {
             Some(expected) if expected != found.node => {
                 Err(refuse(PeerMismatch::Node { expected, found: found.node }))

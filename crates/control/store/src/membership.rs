@@ -297,6 +297,14 @@ impl<M: Machine> RaftStore<M> {
     ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + self.core().tuning.proposal_timeout.as_duration();
         loop {
+            // Without a lease, the change would stay in the log with an unknown outcome.
+            while self.leads_without_lease() {
+                if Instant::now() > deadline {
+                    return Err(MembershipError::InProgress);
+                }
+                tokio::time::sleep(PROMOTE_POLL).await;
+            }
+
             let retain = matches!(retain, Retain::Yes);
             let changing = self.core().raft.change_membership(change.clone(), retain);
             let outcome = tokio::time::timeout_at(deadline, changing).await;
@@ -309,10 +317,6 @@ impl<M: Machine> RaftStore<M> {
                 return Err(error);
             }
 
-            // openraft logs an error for each attempt, and none can succeed without a lease.
-            while self.leads_without_lease() && Instant::now() <= deadline {
-                tokio::time::sleep(PROMOTE_POLL).await;
-            }
             if Instant::now() > deadline {
                 return Err(MembershipError::InProgress);
             }

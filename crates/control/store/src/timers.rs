@@ -1,5 +1,5 @@
-//! Starts an election once the leader has been silent for this manager's current timeout, or at once
-//! if its process has exited. It also turns off the heartbeat timer while a manager is alone.
+//! Starts an election once the leader has been silent for this manager's current timeout, or at
+//! once if its process has exited. It also turns off the heartbeat timer while a manager is alone.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

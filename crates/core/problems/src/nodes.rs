@@ -14,6 +14,12 @@ const CERTIFICATE_WARNING_MAX: Millis = Millis::from_secs(7 * 86_400);
 const CA_WARNING: Millis = Millis::from_secs(90 * 86_400);
 const SLOW_LINK_HINT: &str = "if it is up, check its link and its load";
 
+const DISK_HINT: &str = "see that host's kernel log, and repair or replace the disk; the node gets \
+                         no new tasks until then";
+const REVERTED_HINT: &str = "if a manager with the later state is down, start it; to continue with \
+                             the older state, run `shoal swarm init --force-new-cluster` on the \
+                             manager";
+
 pub(crate) const SESSION_TOPIC: &str = "session";
 
 pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Problem> {
@@ -156,8 +162,15 @@ fn down(view: &Snapshot, node: &Node, now: Timestamp) -> Problem {
 
 fn unheard(view: &Snapshot, node: &Node) -> Problem {
     let message = format!("node {} has not reconnected since the restore", node.hostname());
-    let rejoin = rejoin(view, node);
     let name = view.unambiguous_node_name(node.id);
+    // The host that the cluster was restored on has become a new node.
+    if view.managers().any(|it| it.id != node.id && it.hostname() == node.hostname()) {
+        let hint = format!("if the cluster was restored on that host, run `shoal node rm {name}`");
+        let problem = Problem::new(ProblemKind::NodeDown, subject(node), message, hint);
+        return problem.caused_by(Some(node.id));
+    }
+
+    let rejoin = rejoin(view, node);
     let hint = format!("if the host is lost, run `shoal node rm {name}`; otherwise run {rejoin}");
     let problem = Problem::new(ProblemKind::NodeDown, subject(node), message, hint);
     problem.cleared_by(rejoin).caused_by(Some(node.id))
@@ -238,16 +251,38 @@ fn lagging_manager(node: &Node, facts: &LiveFacts) -> Problem {
     Problem::new(ProblemKind::ManagerBehind, subject(node), message, hint).caused_by(Some(node.id))
 }
 
+/// The command that clears a node's condition, and what to check before running it.
+fn command_for(
+    view: &Snapshot,
+    node: &Node,
+    code: ConditionCode,
+) -> Option<(Command, &'static str)> {
+    let local = |line| Command::new(line).on(node.hostname());
+    match code {
+        ConditionCode::AddressLost => Some((local("swarm set-address"), "")),
+        ConditionCode::OtherMachine => {
+            let caveat = " if the old machine stays off; if this is a copy, turn it off";
+            Some((local("swarm confirm-host"), caveat))
+        }
+        // A quorum of several managers outweighs what one node has seen.
+        ConditionCode::ManagersBehind if view.managers().count() > 1 => {
+            let caveat = ", unless a manager with the later state is down and can be started";
+            Some((rejoin(view, node), caveat))
+        }
+        _ => None,
+    }
+}
+
 fn condition(view: &Snapshot, node: &Node, condition: &NodeCondition) -> Option<Problem> {
     let name = node.hostname();
     let message = format!("node {name}: {}", condition.message);
     let explain = || format!("run `shoal explain {name}`, and check that node's daemon log");
-    let cleared_by = |command: Command, purpose: &str| {
-        let hint = format!("run {command}{purpose}");
-        let problem =
-            Problem::new(ProblemKind::NodeUnhealthy, subject(node), message.clone(), hint);
-        Some(problem.cleared_by(command).about(&condition_topic(condition.code)))
-    };
+    if let Some((command, caveat)) = command_for(view, node, condition.code) {
+        let hint = format!("run {command}{caveat}");
+        let problem = Problem::new(ProblemKind::NodeUnhealthy, subject(node), message, hint);
+        return Some(problem.cleared_by(command).about(&condition_topic(condition.code)));
+    }
+
     let (kind, hint) = match condition.code {
         // The services whose ports are taken report that, and a shutdown is deliberate.
         ConditionCode::PortTaken | ConditionCode::ShuttingDown => return None,
@@ -260,31 +295,12 @@ fn condition(view: &Snapshot, node: &Node, condition: &NodeCondition) -> Option<
             let problem = Problem::new(ProblemKind::DiskNearlyFull, subject(node), message, hint);
             return Some(problem);
         }
-        ConditionCode::DiskFailing => (
-            ProblemKind::NodeUnhealthy,
-            "see that host's kernel log, and repair or replace the disk; the node gets no new \
-             tasks until then"
-                .to_owned(),
-        ),
+        ConditionCode::DiskFailing => (ProblemKind::NodeUnhealthy, DISK_HINT.to_owned()),
         ConditionCode::Cloned => (
             ProblemKind::NodeUnhealthy,
             "turn the copy off, or run `shoal swarm leave --force` on it".to_owned(),
         ),
-        ConditionCode::AddressLost => {
-            return cleared_by(Command::new("swarm set-address").on(name), "");
-        }
-        ConditionCode::OtherMachine => {
-            let purpose = " if the old machine stays off; if this is a copy, turn it off";
-            return cleared_by(Command::new("swarm confirm-host").on(name), purpose);
-        }
-        ConditionCode::SnapshotFailed => {
-            (ProblemKind::BackupFailed, "check that host's disk; it tries again every 30 s".into())
-        }
-        // A quorum of several managers outweighs what one node has seen.
-        ConditionCode::ManagersBehind if view.managers().count() > 1 => {
-            let purpose = ", unless a manager with the later state is down and can be started";
-            return cleared_by(rejoin(view, node), purpose);
-        }
+        ConditionCode::SnapshotFailed => (ProblemKind::BackupFailed, "check its disk".into()),
         ConditionCode::LoopFailing => (
             ProblemKind::SetAside,
             "this is a bug in Shoal: report it with that node's daemon log".to_owned(),
@@ -309,12 +325,7 @@ fn condition(view: &Snapshot, node: &Node, condition: &NodeCondition) -> Option<
             ProblemKind::NodeUnhealthy,
             "once you know that nothing is missing, delete that directory".to_owned(),
         ),
-        ConditionCode::ManagersBehind => (
-            ProblemKind::NodeUnhealthy,
-            "if a manager with the later state is down, start it; to continue with the older \
-             state, run `shoal swarm init --force-new-cluster` on the manager"
-                .to_owned(),
-        ),
+        ConditionCode::ManagersBehind => (ProblemKind::NodeUnhealthy, REVERTED_HINT.to_owned()),
         ConditionCode::UnlockKeyStale => (
             ProblemKind::NodeUnhealthy,
             "keep the previous key, and free some disk space on that node".to_owned(),

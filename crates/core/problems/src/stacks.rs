@@ -62,7 +62,8 @@ pub(crate) fn deploy_failure(view: &Snapshot, run: &DeployRun, now: Timestamp) -
                 notes.join("; ")
             ),
             format!(
-                "deploy a fixed release, or run {rollback} if the earlier one can still use the data"
+                "deploy a fixed release, or run {rollback} if the earlier one can still use the \
+                 data"
             ),
         ),
         DeployState::RolledBack if is_news() => (

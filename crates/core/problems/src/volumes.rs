@@ -172,6 +172,16 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
             (ProblemKind::BackupOverdue, format!("the backup of volume {name} was due at {due}"))
         }
     };
+    // A backup of the new data would become the one that a restore chooses.
+    let other_password = types::volume_policy::OTHER_PASSWORD;
+    if state.backup.error.as_ref().is_some_and(|error| error.contains(other_password)) {
+        let hint = format!(
+            "to get a lost cluster's data back, run `shoal volume backups --use-key FILE`, and \
+             then `shoal volume restore {argument}`; otherwise choose another target"
+        );
+        return Some(Problem::new(kind, Subject::volume(volume), message, hint).about(BACKUP));
+    }
+
     // Only a verification that succeeds clears one that has failed.
     let is_unverified = state.backup.error.is_none() && state.verify.error.is_some();
     let action = if is_unverified { "verify" } else { "backup" };

@@ -21,6 +21,8 @@ pub(crate) const BACKUP_LABELS: [&str; 7] = [
     TIME_ZONE,
 ];
 
+/// Part of the error about a repository that another cluster has created.
+pub const OTHER_PASSWORD: &str = "has a different password";
 /// Part of the warning about a backup that would be lost with its volume. Nodes of every release
 /// send this text, and the volume's record keeps it.
 pub const ON_OWN_FILE_SYSTEM: &str = "is on the volume's own file system";

@@ -8,7 +8,9 @@ use types::{ErrorCode, Fault, Service};
 
 const REASON: &str = "only this cluster has the password of its backups, so they could not be \
                       restored after its loss";
-const REMEDY: &str = "run `shoal volume backups --key`, and store the password somewhere else";
+const REMEDY: &str = "run `shoal volume backups --key`, and store the password somewhere else; \
+                      to restore a lost cluster's backups, run `shoal volume backups --use-key \
+                      FILE` instead";
 
 /// Refuses a service that sets up backups. One that had them before can still be updated.
 pub(crate) fn check_service(

@@ -23,6 +23,9 @@ use crate::{CONFIRMATION_MAX, VolumeInput, VolumeTimers, jobs, moves};
 /// A standby reports its copies every second.
 const REPORT_DELAY_MAX: Millis = Millis(1_500);
 
+/// Covers the nodes' clocks, and a primary that was heard while its tasks were paused.
+const REVERT_MARGIN: Millis = Millis::from_secs(90);
+
 pub(crate) fn is_stranded(input: VolumeInput<'_>, volume: &Volume) -> bool {
     volume.phase == VolumePhase::Missing || is_primary_down(input, volume)
 }
@@ -252,7 +255,12 @@ fn max_possible_loss(
 
     if copy.copy_age.is_none() {
         let max_loss = volume.policy().max_loss;
-        return copy.kept_max_loss.filter(|_| is_enforced).map(|kept| kept.max(max_loss));
+        let kept = copy.kept_max_loss.filter(|_| is_enforced)?.max(max_loss);
+        // That record goes back in time with the standby's disk, if that is reverted to a snapshot.
+        let heard = input.facts.last_heard.get(&volume.primary?).map(|at| input.since(*at));
+        let age = input.now.since(copy.synced_at?);
+        let is_reverted = heard.is_some_and(|silence| age.0 > silence.0 + kept.0 + REVERT_MARGIN.0);
+        return (!is_reverted).then_some(kept);
     }
 
     // A standby that has restarted may have answered the primary up to then, and a former standby

@@ -184,7 +184,7 @@ impl VolumeGroup {
 
     /// Checks that the node can keep the group's data, even if its tasks don't fit there for now.
     fn check_storage(&self, input: VolumeInput<'_>, node: &Node) -> Result<(), &'static str> {
-        if !node.is_available() {
+        if !node.is_available() || node.status.has(types::ConditionCode::OtherMachine) {
             return Err("it does not accept tasks");
         }
         let report = input

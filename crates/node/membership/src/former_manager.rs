@@ -1,8 +1,7 @@
 //! Keeps a demoted manager's port open for 30 days, to tell the nodes that were off meanwhile where
 //! the leader is.
 //!
-//! The port is only open while this node has a session. Otherwise a restore or a forced cluster
-//! would take it for a manager that refuses to answer.
+//! The port is only open while this node has a session. Without one, it knows no leader.
 
 use std::fs;
 use std::sync::Arc;

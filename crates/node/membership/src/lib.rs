@@ -76,7 +76,6 @@ pub use cluster_backup::{BackupContents, BackupStream, RestoreSource};
 pub use incoming_calls::{CallHandler, Connection};
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
 pub use restore::{RestoreMode, RestoreOutcome};
-pub use role_change::wait_until_demoted;
 pub use status::{MembershipStatus, StatusWatch};
 pub use swarm_dir::{SwarmDir, Verification};
 pub use volume_users::VolumeUsers;
@@ -129,6 +128,8 @@ pub struct Membership {
     handlers: Handlers,
     /// Held during a scheduled cluster backup, which reads and rewrites the catalog of images.
     backing_up: Mutex<()>,
+    /// Held while this manager's snapshots change.
+    snapshots: Mutex<Option<snapshots::Progress>>,
     /// The key and certificates in use. It is held while their files are written.
     identity: parking_lot::Mutex<Option<StoredIdentity>>,
 }
@@ -205,6 +206,7 @@ impl Membership {
             active: Mutex::default(),
             handlers: Handlers::default(),
             backing_up: Mutex::default(),
+            snapshots: Mutex::default(),
             identity: parking_lot::Mutex::default(),
         }
     }

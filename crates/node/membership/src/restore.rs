@@ -297,7 +297,7 @@ fn add_replica(view: &mut Snapshot, node: NodeId, images: &[ImageKey]) -> Result
     apply(view, ChangeAuthor::Dispatch, changes)
 }
 
-fn apply(view: &mut Snapshot, author: ChangeAuthor, changes: Vec<Change>) -> Result<()> {
+pub(crate) fn apply(view: &mut Snapshot, author: ChangeAuthor, changes: Vec<Change>) -> Result<()> {
     let stamp = EntryStamp { index: view.index(), time: view.time() };
     Ok(view.apply(stamp, &ChangeSet { author, changes }, &mut Vec::new())?)
 }

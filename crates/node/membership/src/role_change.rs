@@ -67,31 +67,35 @@ fn node_role(certified: CertificateRole) -> NodeRole {
     }
 }
 
-/// Waits on the leader until a node that was just demoted no longer counts toward the quorum.
-///
-/// # Errors
-/// The other managers haven't confirmed that in time.
-pub async fn wait_until_demoted(cluster: &manager::ClusterApi, node: &Node) -> Result<(), Fault> {
-    let is_pending = || {
-        let view = cluster.snapshot();
-        view.node(node.id)
-            .is_some_and(|it| it.manager.is_some() && it.spec.role == NodeRole::Worker)
-    };
-    // A leader that demotes itself can't watch its successor finish.
-    let demoted = async {
-        while is_pending() && cluster.is_leader() {
-            tokio::time::sleep(VOTE_POLL_PERIOD).await;
-        }
-    };
-
-    tokio::time::timeout(JOIN_TIMEOUT, demoted).await.map_err(|_| {
-        let message = format!("node {} is being demoted, but is still a manager", node.hostname());
-        Fault::new(ErrorCode::TimedOut, message).hint("keep it running, and see `shoal status`")
-    })
-}
-
 impl Membership {
-    /// Lets a demotion that is under way stop this node's manager, so that it can leave as a worker.
+    /// Waits on a manager until a node that was just demoted no longer counts toward the quorum.
+    pub async fn wait_until_demoted(
+        &self,
+        cluster: &manager::ClusterApi,
+        node: &Node,
+    ) -> Result<(), Fault> {
+        let is_pending = || {
+            let view = cluster.snapshot();
+            let now = view.node(node.id);
+            now.is_some_and(|it| it.manager.is_some() && it.spec.role == NodeRole::Worker)
+        };
+        // A manager that demotes itself gets no more entries, so it only sees itself stop.
+        let is_manager = || self.status.member_now().is_some_and(|it| it.manager.is_some());
+        let is_own = self.status.member_now().is_some_and(|it| it.tls.identity().node == node.id.0);
+        let demoted = async {
+            while is_pending() && (!is_own || is_manager()) {
+                tokio::time::sleep(VOTE_POLL_PERIOD).await;
+            }
+        };
+
+        tokio::time::timeout(JOIN_TIMEOUT, demoted).await.map_err(|_| {
+            let message =
+                format!("node {} is being demoted, but is still a manager", node.hostname());
+            Fault::new(ErrorCode::TimedOut, message).hint("keep it running, and see `shoal status`")
+        })
+    }
+
+    /// Lets a demotion that is under way stop this node's manager, before the node leaves.
     pub(super) async fn wait_until_retired(&self) {
         let is_retiring = || {
             let member = self.status.member_now()?;
@@ -207,7 +211,7 @@ impl Membership {
             Ok(permit) => {
                 let identity = member.tls.identity();
                 if identity.role == CertificateRole::Worker && self.dir.has_log() {
-                    self.remove_snapshots(types::ClusterId(identity.cluster))?;
+                    self.remove_snapshots(types::ClusterId(identity.cluster)).await?;
                 }
                 self.dir.clear_raft(permit)?;
             }

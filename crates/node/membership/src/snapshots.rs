@@ -26,7 +26,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(30);
 const REVIEW_PERIOD: Duration = Duration::from_secs(3_600);
 
 /// What the loop knows about the running manager.
-struct Progress {
+pub(super) struct Progress {
     /// The state at the last look.
     view: Snapshot,
     /// The state before a CA rotation, until it is stored.
@@ -40,12 +40,13 @@ struct Progress {
 impl Membership {
     /// Runs until it is dropped.
     pub(super) async fn keep_snapshots(&self) {
-        let mut progress = None;
         let mut expired_at: Option<Instant> = None;
         loop {
             clock::next_tick(POLL_PERIOD).await;
             let own = match self.status.get_now() {
-                MembershipStatus::Manager(cluster) => Some(cluster.snapshot()),
+                MembershipStatus::Manager(cluster) if self.is_current(&cluster) => {
+                    Some(cluster.snapshot())
+                }
                 MembershipStatus::None | MembershipStatus::Worker => None,
                 // The snapshots may be what this manager has to be restored from.
                 _ => continue,
@@ -64,13 +65,33 @@ impl Membership {
             }
 
             match own {
-                Some(view) => self.follow_state(&mut progress, view).await,
+                Some(_) => self.refresh_snapshots().await,
                 None => {
-                    progress = None;
+                    *self.snapshots.lock().await = None;
                     self.set_condition(ConditionCode::SnapshotFailed, None);
                 }
             }
         }
+    }
+
+    /// Brings a running manager's snapshots up to date. A command that changes the unlock key or
+    /// the CA calls this before and afterwards, so that its effect on them is in place at once.
+    pub async fn refresh_snapshots(&self) {
+        let mut progress = self.snapshots.lock().await;
+        if let MembershipStatus::Manager(cluster) = self.status.get_now()
+            && self.is_current(&cluster)
+        {
+            self.follow_state(&mut progress, cluster.snapshot()).await;
+        }
+    }
+
+    /// An outdated state must not pass for today's, and a demoted manager's must not come back.
+    fn is_current(&self, cluster: &manager::ClusterApi) -> bool {
+        let is_active = self.status.member_now().is_some_and(|member| {
+            member.orders.borrow().connected
+                && member.tls.identity().role == pki::CertificateRole::Manager
+        });
+        is_active && cluster.is_caught_up()
     }
 
     async fn follow_state(&self, known: &mut Option<Progress>, view: Snapshot) {
@@ -145,7 +166,8 @@ impl Membership {
     }
 
     /// Deletes a demoted manager's snapshots, once the leader has confirmed that it has more.
-    pub(super) fn remove_snapshots(&self, cluster: ClusterId) -> io::Result<()> {
+    pub(super) async fn remove_snapshots(&self, cluster: ClusterId) -> io::Result<()> {
+        let _progress = self.snapshots.lock().await;
         safefs::remove(SnapshotDir::new(&self.snapshots_root(), cluster).path())
     }
 
@@ -171,20 +193,20 @@ fn update(
 ) -> io::Result<Duration> {
     let cluster = view.cluster().ok_or(io::ErrorKind::NotFound)?;
     let key = dir.key(&cluster.unlock_key)?;
-    let review = dir.review(&key, earlier_unlock_key)?;
+    let review = dir.review(&cluster.unlock_key, earlier_unlock_key)?;
     if let Some(earlier) = before_rotation {
         dir.write(&earlier, Reason::CaRotation, &key, now)?;
     }
 
     // Nodes reject a manager that is restored with a retired CA.
     let has_ca = |trust: &String| *trust == cluster.trust || cluster.ca_rotation.is_some();
-    let newest = review.newest.filter(|(at, trust)| *at <= now && has_ca(trust));
+    let newest = review.newest.clone().filter(|(at, trust)| *at <= now && has_ca(trust));
     let left = newest.and_then(|(at, _)| PERIOD.0.checked_sub(now.since(at).0));
     if left.is_none() {
         dir.write(view, Reason::Schedule, &key, now)?;
     }
 
-    dir.finish(&review.unreadable, &cluster.unlock_key)?;
+    dir.finish(&review, &cluster.unlock_key, now)?;
     Ok(Millis(left.unwrap_or(PERIOD.0)).as_duration())
 }
 
@@ -236,7 +258,7 @@ mod tests {
         fs::write(files(&dir).last().unwrap(), "damaged").unwrap();
         at(66);
         let key = fs::read_to_string(dir.path().join("key")).unwrap();
-        assert_eq!(files(&dir).iter().filter(|file| opens(file, &key)).count(), files(&dir).len());
+        assert_eq!(files(&dir).iter().filter(|file| opens(file, &key)).count(), 3);
         assert_eq!(at(67), Duration::from_secs(11 * 3_600));
     }
 
@@ -269,7 +291,13 @@ mod tests {
         let dir = SnapshotDir::new(root.path(), id);
         update(&dir, &view, None, "", Timestamp(1)).unwrap();
 
-        for (own, days, is_kept) in [(Some(id), 30, true), (None, 7, true), (None, 8, false)] {
+        for (own, days, is_kept) in [
+            (None, 1, true),
+            (Some(id), 30, true),
+            (None, 40, true),
+            (None, 47, true),
+            (None, 48, false),
+        ] {
             directory::expire(root.path(), own, Timestamp(days * 24 * HOUR_MS)).unwrap();
             assert_eq!(dir.path().exists(), is_kept);
         }

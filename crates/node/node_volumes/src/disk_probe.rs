@@ -92,7 +92,10 @@ mod tests {
     fn a_disk_that_completes_other_writes_does_not_hang() {
         let first_hang = |writes: fn(u64) -> Option<u64>| {
             let mut watch = StallWatch::default();
-            let hangs = |step: &u64| matches!(watch.step(writes(step / 4)), ProbeStep::Stalled(it) if it >= HANG_TIME);
+            let hangs = |step: &u64| {
+                let step = watch.step(writes(step / 4));
+                matches!(step, ProbeStep::Stalled(length) if length >= HANG_TIME)
+            };
             (1..1_200).find(hangs).map(|step| step / 4)
         };
         assert_eq!(first_hang(|second| Some(second / 20)), None);

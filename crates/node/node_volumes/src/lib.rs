@@ -126,7 +126,7 @@ async fn run(
 
     loop {
         let mut all = orders.borrow_and_update().clone();
-        all.retain(|order| machine == Machine::Known || !order.volume.is_leased());
+        all.retain(|order| machine == Machine::Known || !order.volume.policy().is_replicated);
         loops.distribute_orders(all);
         tokio::select! {
             biased;

@@ -55,9 +55,9 @@ impl VolumeHost {
                 return Ok(());
             }
 
-            match std::fs::remove_file(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed.and_then(|()| sync_parent(&path))?,
+            // On a read-only disk, even the removal of a missing file fails.
+            if path.try_exists()? {
+                std::fs::remove_file(&path).and_then(|()| sync_parent(&path))?;
             }
             *known = LossRecord::Absent;
             Ok(())

@@ -229,8 +229,9 @@ fn find_key(target: &BackupTarget, password: &str) -> io::Result<Option<MasterKe
 
 fn other_password(target: &BackupTarget) -> io::Error {
     invalid_data(format!(
-        "{} has a different password: pass that one to `shoal volume backups --use-key`",
-        target.name()
+        "{} {}: pass that one to `shoal volume backups --use-key`",
+        target.name(),
+        types::volume_policy::OTHER_PASSWORD
     ))
 }
 

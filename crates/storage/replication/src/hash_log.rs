@@ -82,3 +82,30 @@ fn encode(frame: &HashFrame) -> Vec<u8> {
     let body = frame.encode_to_vec();
     [&(body.len() as u64).to_le_bytes()[..], &hash(0, &body).to_le_bytes(), &body].concat()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::CopyChecksums;
+
+    #[test]
+    fn hashes_are_only_loaded_for_the_last_sync_whose_frame_is_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let heads = [1, 2].map(|round| SyncHeader { round, ..SyncHeader::default() });
+        let loads = || heads.each_ref().map(|it| CopyChecksums::load(dir.path(), &[it]).is_some());
+        let mut checksums = CopyChecksums::default();
+        heads.iter().for_each(|head| checksums.save(dir.path(), head).unwrap());
+        assert_eq!(loads(), [false, true]);
+
+        let whole = fs::read(dir.path().join(FILE)).unwrap();
+        for length in 0..whole.len() {
+            fs::write(dir.path().join(FILE), &whole[..length]).unwrap();
+            assert!(!loads()[1], "{length}");
+        }
+        assert_eq!(loads(), [true, false]);
+
+        checksums.note_damaged(1, std::iter::once(0..1).collect());
+        checksums.save(dir.path(), &heads[1]).unwrap();
+        assert_eq!(loads(), [false, false]);
+    }
+}

@@ -1,9 +1,9 @@
 //! A copy on the standby's disk.
 //!
 //! It consists of `objects/NUMBER`, a file for each inode of the primary, `state`, which has the
-//! tree, and `hashes`. A sync in progress adds its `journal`, and its state as `prepared`, then `committed`.
-//! An object that the state names is written only from the journal of a committed sync, and doing
-//! that twice does no harm. New objects are written at once.
+//! tree, and `hashes`. A sync in progress adds its `journal`, and its state as `prepared`, then
+//! `committed`. An object that the state names is written only from the journal of a committed
+//! sync, and doing that twice does no harm. New objects are written at once.
 //!
 //! A copy whose journal or state is damaged keeps what is intact, because it may be the last one.
 //! It reports damaged blocks, across restarts too, until the primary has repaired it.
@@ -117,6 +117,10 @@ impl Replica {
         let is_loaded = known.is_none();
         let known = known.or_else(|| CopyChecksums::load(dir, &[&state.head, &latest]));
         let mut checksums = known.unwrap_or_default();
+        if is_loaded && checksums.head == state.head && latest != state.head {
+            checksums.retain(&state.tree.sizes());
+            checksums.note_incomplete();
+        }
         checksums.head = state.head.clone();
         checksums.note_awaiting_repair(damage.blocks());
         checksums.use_seed(latest.seed);

@@ -69,6 +69,7 @@ impl CopyChecksums {
         let frames = hash_log::read(dir);
         let last = frames.last().filter(|frame| heads.contains(&&frame.head))?;
         let mut loaded = Self { seed: last.seed, is_complete: last.is_complete, ..Self::default() };
+        loaded.head = last.head.clone();
         for HashChange { object, first, hashes } in frames.iter().flat_map(|it| &it.changes) {
             match hashes.is_empty() {
                 true => loaded.note_size(*object, first * BLOCK_BYTES),
@@ -103,6 +104,15 @@ impl CopyChecksums {
     pub(crate) fn retain(&mut self, sizes: &BTreeMap<u64, u64>) {
         let strays = self.expected.keys().filter(|object| !sizes.contains_key(object)).copied();
         Vec::from_iter(strays).into_iter().for_each(|object| self.note_size(object, 0));
+    }
+
+    /// The objects that a sync has created are missing from the hashes of the sync before it.
+    pub(crate) fn note_incomplete(&mut self) {
+        self.is_complete = false;
+    }
+
+    fn has_all(&self, sizes: &BTreeMap<u64, u64>) -> bool {
+        sizes.iter().all(|(object, size)| *size == 0 || self.expected.contains_key(object))
     }
 
     fn note_change(&mut self, object: u64, first: usize, hashes: &[u64]) {
@@ -254,6 +264,9 @@ impl Replica {
         }
         if let Some(age) = check.pass_age_ms.filter(|_| self.checksums.damaged_blocks() == 0) {
             self.checksums.verified_at = Some(Millis(now().0.saturating_sub(age)));
+            if !self.checksums.is_complete {
+                self.checksums.is_complete = self.checksums.has_all(&self.sizes);
+            }
         }
         let runs = self.checksums.damaged.iter().flat_map(|(object, ranges)| {
             let run = |range: &Range<usize>| (range.start as u32, range.len() as u32);

@@ -24,18 +24,21 @@
 //!
 //! An invalid line causes a panic that quotes it.
 
+mod cluster;
+
+use self::cluster::cluster;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Id, Millis, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, EntryStamp, Snapshot, SnapshotBuilder};
 use types::{
-    Availability, Cluster, ClusterId, ClusterSpec, ContainerSpec, DeviceRequest, FailureAction,
-    JobRun, Labels, MountKind, Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState,
-    NodeStatus, ObjectMeta, Placement, Platform, PortSpec, PublishMode, Rebalance, ReplicatedJob,
-    Resources, RestartCondition, RestartHistory, Revision, Service, ServiceId, ServiceMode,
-    ServiceReason, ServiceSpec, Slot, SlotKey, Task, TaskId, TaskSpec, TaskState, TaskStatus,
-    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
+    Availability, Cluster, ClusterSpec, ContainerSpec, DeviceRequest, FailureAction, JobRun,
+    Labels, MountKind, Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState, NodeStatus,
+    ObjectMeta, Placement, Platform, PortSpec, PublishMode, Rebalance, ReplicatedJob, Resources,
+    RestartCondition, RestartHistory, Revision, Service, ServiceId, ServiceMode, ServiceReason,
+    ServiceSpec, Slot, SlotKey, Task, TaskId, TaskSpec, TaskState, TaskStatus, UpdateConfig,
+    UpdateOrder, UpdateState, UpdateStatus,
 };
 
 /// A snapshot, the time of the decision, and names for what is in it.
@@ -321,42 +324,6 @@ impl Builder {
         self.volumes.into_iter().for_each(|volume| restore.volume(volume));
         let view = restore.finish().expect("a fixture's references fit together");
         Fixture { view, now: self.now }
-    }
-}
-
-fn cluster(spec: ClusterSpec) -> Cluster {
-    Cluster {
-        id: ClusterId::MIN,
-        meta: ObjectMeta::default(),
-        spec,
-        ca_certificate: String::new(),
-        ca_key: String::new(),
-        worker_token: String::new(),
-        manager_token: String::new(),
-        unlock_key: String::new(),
-        trust: String::new(),
-        ca_rotation: None,
-        restored: None,
-        plugins: Vec::new(),
-        floating_ips: Vec::new(),
-        backup_key_state: types::BackupKeyState::Unsaved,
-        exported_trust: None,
-        forced: None,
-        removals: Default::default(),
-        unknown_writers: Default::default(),
-        backup_key: types::RedactedString::default(),
-        backup: None,
-        format_level: types::limits::FORMAT_LEVEL,
-        epoch: 1,
-        data_path_port: 4789,
-        encryption_ports: types::limits::ENCRYPTION_PORTS_DEFAULT,
-        network_key_generation: 1,
-        address_pools: Vec::new(),
-        address_pool_mask: 24,
-        next_node_number: 1,
-        ula_prefix: "fd12:3456:789a::/48".parse().ok(),
-        next_vni: types::limits::VNI_MIN,
-        next_ports: BTreeMap::new(),
     }
 }
 

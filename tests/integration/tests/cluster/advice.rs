@@ -51,8 +51,10 @@ fn a_worker_that_was_off_learns_the_managers_from_a_former_one_or_says_what_it_h
     let state = "info --format {{.Swarm.LocalNodeState}}";
     eventually("the worker's return", LONG, || Ok(worker.run(state)?.trim() == "active")).unwrap();
 
+    run(manager, "swarm init --force-new-cluster");
+
     // The port has to be free again for the manager, and `leave` must not overtake a demotion.
-    run(manager, "node promote h1");
+    eventually("the promotion", LONG, || manager.run("node promote h1").map(|_| true)).unwrap();
     run(manager, "node demote h1");
     run(former, "swarm leave");
 }

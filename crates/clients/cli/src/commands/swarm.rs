@@ -63,9 +63,9 @@ pub(crate) enum Command {
     Import(import::Import),
     /// Change the address at which other nodes reach this one, keeping its containers running
     SetAddress(address::SetAddress),
-    /// Confirm that this node's disk has moved to this machine, so that it may use replicated volumes
+    /// Confirm that this node's disk has moved to this machine, for replicated volumes
     ///
-    /// Make sure that the old machine stays off. If this is a copy, run `swarm leave --force` instead.
+    /// Make sure that the old machine stays off. On a copy, run `swarm leave --force` instead.
     ConfirmHost,
     /// Reconnect this node to a manager that has moved or been restored at a new address
     ///

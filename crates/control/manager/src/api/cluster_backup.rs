@@ -1,5 +1,5 @@
-//! Stores the setup of the scheduled cluster backup, the result of each attempt, and what users have
-//! been given to restore backups with.
+//! Stores the setup of the scheduled cluster backup, the result of each attempt, and what users
+//! have been given to restore backups with.
 
 use interfaces::Store;
 use state::{Change, ChangeAuthor, ChangeSet, Proposal};

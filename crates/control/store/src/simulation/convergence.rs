@@ -1,5 +1,7 @@
 //! Checks whether the nodes have settled on one cluster, and what that cluster has kept.
 
+use openraft::async_runtime::watch::WatchReceiver;
+
 use super::chain::Chain;
 use super::host::Host;
 use super::scheduler::fail;
@@ -13,7 +15,15 @@ pub(super) fn check(shared: &SharedWorld, probes: &mut Vec<u64>) -> Result<(), S
 
     let probe = state.links.iter().rfind(|link| probes.contains(&link.write));
     if probe.is_none_or(|link| link.lineage != state.lineage) {
-        probes.push(world::write(shared, leader));
+        // Probes that don't wait for each other would be more than a slow link can carry.
+        let metrics = shared.lock().hosts[leader].store().unwrap().core().raft.metrics();
+        let is_idle = {
+            let now = metrics.borrow_watched();
+            now.last_log_index == now.last_applied.map(|id| id.index)
+        };
+        if is_idle {
+            probes.push(world::write(shared, leader));
+        }
         return Err("no write succeeds".to_owned());
     }
 

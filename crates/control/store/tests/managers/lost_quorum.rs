@@ -11,7 +11,7 @@ use crate::support::{Cluster, id, leader, small_floor, wait};
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_membership_change_without_a_quorum_logs_one_error() {
+async fn a_membership_change_without_a_quorum_stores_nothing_and_logs_no_error() {
     let cluster = Cluster::new(small_floor());
     let mut nodes = cluster.managers(2).await;
     let first = leader(&nodes).await;
@@ -25,16 +25,12 @@ async fn a_membership_change_without_a_quorum_logs_one_error() {
         tracing_subscriber::fmt().with_max_level(Level::ERROR).with_writer(log.reopen().unwrap());
     let errors = || std::fs::read_to_string(log.path()).unwrap().lines().count();
     let adding = store.add_learner(3, id(3), &address).with_subscriber(subscriber.finish());
-    let watching = async {
-        wait("the first error", || errors() > 0).await;
-        tokio::time::sleep(QUIET_PERIOD).await;
-    };
     tokio::select! {
         biased;
         added = adding => assert!(added.is_err()),
-        () = watching => {}
+        () = tokio::time::sleep(QUIET_PERIOD) => {}
     }
 
-    assert_eq!(errors(), 1);
+    assert_eq!((errors(), store.members().len()), (0, 2));
     nodes[first].kill().await;
 }

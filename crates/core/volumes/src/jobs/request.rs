@@ -44,21 +44,7 @@ pub fn request_job(
     request: &JobRequest,
 ) -> Result<Vec<Volume>, JobRefusal> {
     let action = &request.action;
-    let needs_backups = request.source.is_none() && !matches!(action, VolumeAction::Use { .. });
-    if needs_backups && volume.policy().backup.is_none() {
-        let reason = "backups are not configured: add the label shoal.backup=/DIRECTORY or \
-                      shoal.backup=s3://BUCKET/PREFIX to the volume in its stack file, or repeat \
-                      its mount with `shoal service update --mount-add \
-                      source=VOLUME,target=PATH,volume-label=shoal.backup=/DIRECTORY`"
-            .to_owned();
-        return Err(JobRefusal::Impossible(reason));
-    }
-    if input.view.is_rehearsal() && matches!(action, VolumeAction::Backup | VolumeAction::Prune) {
-        return Err(JobRefusal::Impossible("backups are off in a rehearsal".into()));
-    }
-    if *action == VolumeAction::Backup
-        && let Some(reason) = crate::backup_key::job_blocker(input.view)
-    {
+    if let Some(reason) = obstacle(input, volume, request) {
         return Err(JobRefusal::Impossible(reason));
     }
 
@@ -109,6 +95,23 @@ pub fn request_job(
             Some(VolumeJob { is_rescue: is_stranded && job.fetches_first(), ..job.clone() });
     }
     Ok(members)
+}
+
+/// Why the job is impossible, whatever state the volume is in.
+fn obstacle(input: VolumeInput<'_>, volume: &Volume, request: &JobRequest) -> Option<String> {
+    let action = &request.action;
+    let needs_backups = request.source.is_none() && !matches!(action, VolumeAction::Use { .. });
+    if needs_backups && volume.policy().backup.is_none() {
+        let reason = "backups are not configured: add the label shoal.backup=/DIRECTORY or \
+                      shoal.backup=s3://BUCKET/PREFIX to the volume in its stack file, or repeat \
+                      its mount with `shoal service update --mount-add \
+                      source=VOLUME,target=PATH,volume-label=shoal.backup=/DIRECTORY`";
+        return Some(reason.to_owned());
+    }
+    if input.view.is_rehearsal() && matches!(action, VolumeAction::Backup | VolumeAction::Prune) {
+        return Some("backups are off in a rehearsal".into());
+    }
+    crate::backup_key::job_blocker(input.view).filter(|_| *action == VolumeAction::Backup)
 }
 
 /// Ends the volume's backup, verification or prune, and returns the records of all volumes in that

@@ -6,7 +6,6 @@ use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, DialledSession, SessionDialer, SessionLink};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use types::ConditionCode;
 use types::limits::{BEAT_PERIOD_MAX, HEARTBEAT_DEFAULT};
 use types::volume_policy::LEASE;
 use wire::v1::{ManagerMessage, NodeMessage};
@@ -113,9 +112,7 @@ where
                 session.record_reply(at);
                 session.idle_until = Millis(next_due.0.saturating_sub(BEAT_PERIOD_MAX.0));
                 self.contact.heard(session.last_received.max(session.idle_until));
-                let is_moved = |it: &types::NodeCondition| it.code == ConditionCode::OtherMachine;
-                let may_hold_leases = !self.conditions.borrow().iter().any(is_moved);
-                if may_hold_leases && session.heartbeats.settings.borrow().renews_leases {
+                if session.heartbeats.settings.borrow().renews_leases {
                     self.volumes.take_leases(&ack);
                 }
             }

@@ -302,8 +302,16 @@ where
             .flat_map(|task| task.mounted.clone())
             .collect();
         let is_from_managers = self.volumes.has_received_orders;
-        let new =
-            VolumeStatuses { volumes: self.volumes.standings(), of_survivors, is_from_managers };
+        let mut volumes = self.volumes.standings();
+        if self.conditions.borrow().iter().any(|it| it.code == types::ConditionCode::OtherMachine) {
+            for status in
+                volumes.values_mut().flatten().filter(|it| it.volume.policy().is_replicated)
+            {
+                status.is_open = false;
+                status.asked = None;
+            }
+        }
+        let new = VolumeStatuses { volumes, of_survivors, is_from_managers };
         if *self.volumes.standings.borrow() != new {
             self.volumes.standings.send_replace(new);
         }

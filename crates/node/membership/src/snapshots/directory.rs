@@ -19,8 +19,10 @@ use crate::restore::parse_key;
 /// Has the release that wrote the last snapshot.
 const RELEASE_FILE: &str = "release";
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
-/// A week after the node has left, since the last snapshot may be half a day older than that.
-const FORMER_CLUSTER_PERIOD: Millis = Millis::from_secs(7 * 86_400 + 12 * 3_600);
+/// Has the time since which this node is no manager of the cluster.
+const LEFT_FILE: &str = "left";
+/// How long snapshots stay that are of a former cluster, or that can't be read.
+const GRACE_PERIOD: Millis = Millis::from_secs(7 * 86_400);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
@@ -55,7 +57,7 @@ pub(super) struct SnapshotDir(PathBuf);
 pub(super) struct Review {
     /// The time and the trust digest of the last scheduled snapshot that is intact.
     pub(super) newest: Option<(Timestamp, String)>,
-    pub(super) unreadable: Vec<PathBuf>,
+    pub(super) unreadable: Vec<(Timestamp, PathBuf)>,
 }
 
 impl SnapshotDir {
@@ -74,7 +76,7 @@ impl SnapshotDir {
     /// The key for new files. Without autolock, it is created if it is missing or damaged.
     pub(super) fn key(&self, unlock_key: &str) -> io::Result<DataKey> {
         self.0.ancestors().skip(1).take(1).chain([&*self.0]).try_for_each(create_dir)?;
-        if let Some(key) = parse_key(unlock_key).ok().or_else(|| self.stored_key()) {
+        if let Some(key) = parse_key(unlock_key).ok().or(self.stored_key()?) {
             return Ok(key);
         }
 
@@ -83,8 +85,11 @@ impl SnapshotDir {
         Ok(key.to_data_key())
     }
 
-    fn stored_key(&self) -> Option<DataKey> {
-        parse_key(fs::read_to_string(self.0.join(SNAPSHOT_KEY_FILE)).ok()?.trim()).ok()
+    fn stored_key(&self) -> io::Result<Option<DataKey>> {
+        match fs::read(self.0.join(SNAPSHOT_KEY_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => Ok(parse_key(String::from_utf8_lossy(&bytes?).trim()).ok()),
+        }
     }
 
     pub(super) fn write(
@@ -105,9 +110,11 @@ impl SnapshotDir {
         others.iter().rev().skip(reason.kept() - 1).try_for_each(|(_, old)| fs::remove_file(old))
     }
 
-    /// Reads every file, and encrypts those again that have an earlier key.
-    pub(super) fn review(&self, key: &DataKey, earlier_unlock_key: &str) -> io::Result<Review> {
-        let earlier = [self.stored_key(), parse_key(earlier_unlock_key).ok()];
+    /// Reads every file, and encrypts those again that have an earlier key. They also get the
+    /// current unlock key, so that a restore doesn't bring back one that has been discarded.
+    pub(super) fn review(&self, unlock_key: &str, earlier_unlock_key: &str) -> io::Result<Review> {
+        let key = &self.key(unlock_key)?;
+        let earlier = [self.stored_key()?, parse_key(earlier_unlock_key).ok()];
         let mut review = Review::default();
         for (time, path) in list(&self.0)? {
             let bytes = fs::read(&path)?;
@@ -115,10 +122,13 @@ impl SnapshotDir {
             let view = match open(key) {
                 Some(view) => view,
                 None => {
-                    let Some(view) = earlier.iter().flatten().find_map(open) else {
-                        review.unreadable.push(path);
+                    let Some(mut view) = earlier.iter().flatten().find_map(open) else {
+                        review.unreadable.push((time, path));
                         continue;
                     };
+                    let change = state::Change::SetUnlockKey(unlock_key.to_owned());
+                    crate::restore::apply(&mut view, state::ChangeAuthor::Api, vec![change])
+                        .map_err(io::Error::other)?;
                     write_verified(&path, &view, key, time)?;
                     view
                 }
@@ -131,9 +141,15 @@ impl SnapshotDir {
         Ok(review)
     }
 
-    /// Removes what the current key has replaced. An intact snapshot must exist.
-    pub(super) fn finish(&self, unreadable: &[PathBuf], unlock_key: &str) -> io::Result<()> {
-        for path in unreadable {
+    /// Removes what the current key has replaced. An intact snapshot must exist. A file that can't
+    /// be read may only have an earlier unlock key, so it stays for a while.
+    pub(super) fn finish(
+        &self,
+        review: &Review,
+        unlock_key: &str,
+        now: Timestamp,
+    ) -> io::Result<()> {
+        for (_, path) in review.unreadable.iter().filter(|(at, _)| now.since(*at) > GRACE_PERIOD) {
             tracing::warn!(path = %path.display(), "removing a snapshot that can't be read");
             safefs::remove(path)?;
         }
@@ -147,12 +163,16 @@ pub(super) fn expire(root: &Path, own: Option<ClusterId>, now: Timestamp) -> io:
     let Ok(entries) = fs::read_dir(root) else { return Ok(()) };
     for entry in entries {
         let dir = entry?.path();
-        let is_cluster = dir.file_name().and_then(|it| it.to_str()?.parse::<ClusterId>().ok());
-        if is_cluster.is_some()
-            && Some(&dir) != own.as_ref()
-            && list(&dir)?.last().is_none_or(|(time, _)| now.since(*time) > FORMER_CLUSTER_PERIOD)
-        {
-            safefs::remove(&dir)?;
+        if dir.file_name().and_then(|it| it.to_str()?.parse::<ClusterId>().ok()).is_none() {
+            continue;
+        }
+
+        let mark = dir.join(LEFT_FILE);
+        match safefs::read_record(&mark).ok().flatten().map(Timestamp) {
+            _ if Some(&dir) == own.as_ref() => safefs::remove(&mark)?,
+            Some(left) if now.since(left) > GRACE_PERIOD => safefs::remove(&dir)?,
+            Some(_) => {}
+            None => safefs::write_record(&mark, &now.0)?,
         }
     }
     Ok(())

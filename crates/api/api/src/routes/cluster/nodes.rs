@@ -81,7 +81,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
 
     // The caller may stop that node next, and the quorum must no longer count on it.
     if is_demoted {
-        membership::wait_until_demoted(&cluster.api, node).await?;
+        super::cluster_backup::membership(&request)?.wait_until_demoted(&cluster.api, node).await?;
     }
 
     // The caller may stop another manager next, and the quorum then needs this one.

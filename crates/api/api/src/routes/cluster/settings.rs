@@ -72,6 +72,7 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     let mut spec = spec.to_spec(&known.spec);
     respell(LabelObject::Cluster, &mut spec.labels, Some(&known.spec.labels));
     let ignored = docker_api::label_warning(LabelObject::Cluster, &spec.labels);
+    refresh_snapshots(&mut request).await;
     let warning = cluster.update_cluster(spec_version, spec, add_address_pools, &ca).await?;
     for (wanted, role) in [(rotate_worker, NodeRole::Worker), (rotate_manager, NodeRole::Manager)] {
         if wanted {
@@ -81,7 +82,16 @@ pub(crate) async fn update(cluster: ClusterRequest, mut request: ApiRequest) -> 
     if rotate_unlock_key {
         cluster.rotate_unlock_key().await?;
     }
+    refresh_snapshots(&mut request).await;
     Ok(docker_api::with_warning(docker_api::with_warning(docker_api::empty(), ignored), warning))
+}
+
+/// The leader's snapshots follow a new unlock key, and precede a new CA.
+async fn refresh_snapshots(request: &mut ApiRequest) {
+    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+    let Ok(membership) = super::cluster_backup::membership(request) else { return };
+    let refreshed = tokio::spawn(async move { membership.refresh_snapshots().await });
+    let _ = tokio::time::timeout(PATIENCE, refreshed).await;
 }
 
 /// Empty when managers are not locked.

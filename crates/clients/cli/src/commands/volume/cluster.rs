@@ -92,7 +92,8 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with_all = ["format", "quiet", "node"])]
         key: bool,
         /// Use the password in this file from now on, to restore the backups of another cluster
-        #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "format", "quiet", "node", "volume"])]
+        #[arg(long, value_name = "FILE")]
+        #[arg(conflicts_with_all = ["key", "format", "quiet", "node", "volume"])]
         use_key: Option<std::path::PathBuf>,
         #[command(flatten)]
         format: ListFormat,
@@ -196,23 +197,8 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             ]);
             (volume, format!("{action}?{options}"))
         }
-        Command::Backups { key: true, .. } => {
-            let BackupKey { key } = daemon.get("/shoal/backup-key").await?;
-            print_line(key)?;
-            let confirmed = daemon.execute(http::Method::POST, "/shoal/backup-key/confirm").await;
-            // A cluster without a leader needs its password most, and an older leader waits for none.
-            if let Err(error) = confirmed
-                && error.code != Some(types::ErrorCode::NotFound)
-            {
-                eprintln!("WARNING: cannot record that you have the password: {}", error.message);
-            }
-            return Ok(());
-        }
-        Command::Backups { use_key: Some(path), .. } => {
-            let key = crate::flags::spec::environment::read_text("--use-key", &path)?;
-            daemon.post::<()>("/shoal/backup-key", &BackupKey { key: key.trim().into() }).await?;
-            return print_line("Backups and restores now use that password.");
-        }
+        Command::Backups { key: true, .. } => return print_key(daemon).await,
+        Command::Backups { use_key: Some(path), .. } => return use_key(daemon, &path).await,
         Command::Backups { volume: Some(volume), node, format, .. } => {
             return backups(daemon, &node.qualify(&volume), &format).await;
         }
@@ -231,6 +217,26 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     let path = format!("{ALL}/{}/{action}", percent_encode(&node.qualify(&volume)));
     let VolumeOutcome { message } = daemon.post(&path, &()).await?;
     print_line(message)
+}
+
+async fn print_key(daemon: &mut Daemon) -> Result<(), CliError> {
+    let BackupKey { key } = daemon.get("/shoal/backup-key").await?;
+    print_line(key)?;
+
+    // A cluster without a leader needs its password most, and an older leader waits for none.
+    let confirmed = daemon.execute(http::Method::POST, "/shoal/backup-key/confirm").await;
+    if let Err(error) = confirmed
+        && error.code != Some(types::ErrorCode::NotFound)
+    {
+        eprintln!("WARNING: cannot record that you have the password: {}", error.message);
+    }
+    Ok(())
+}
+
+async fn use_key(daemon: &mut Daemon, path: &std::path::Path) -> Result<(), CliError> {
+    let key = crate::flags::spec::environment::read_text("--use-key", path)?;
+    daemon.post::<()>("/shoal/backup-key", &BackupKey { key: key.trim().into() }).await?;
+    print_line("Backups now use that password. Restore each volume before you back it up.")
 }
 
 /// A time from `volume backups` selects that backup, even if it was truncated to seconds.
