@@ -38,7 +38,7 @@ const COMMANDS: &[(&str, &[Group])] = &[
     (
         "shoal swarm",
         &[
-            ("Membership", "init join join-token leave set-address rejoin"),
+            ("Membership", "init join join-token leave set-address confirm-host rejoin"),
             ("Settings and upgrades", "inspect update upgrade import"),
             ("Keys", "ca unlock unlock-key rotate-network-key"),
             ("Backup and recovery", "backup restore unknown replace-tasks"),

@@ -148,11 +148,12 @@ fn a_worker_survives_damage_to_any_of_its_files_or_names_the_repair() {
     files.push(swarm.join("names.json").display().to_string());
     assert!(files.len() >= 6, "{files:?}");
 
-    let damages: &[fn(&[u8]) -> Vec<u8>] = &[|all| all[..all.len() / 2].to_vec(), |_| Vec::new()];
-    for damage in &damages[..if testkit::is_long_run() { 2 } else { 1 }] {
+    let kept_percents: &[usize] = if testkit::is_long_run() { &[50, 0] } else { &[50] };
+    for percent in kept_percents {
         for file in &files {
             worker.stop().unwrap();
-            std::fs::write(file, damage(&std::fs::read(file).unwrap_or_default())).unwrap();
+            let whole = std::fs::read(file).unwrap_or_default();
+            std::fs::write(file, &whole[..whole.len() * percent / 100]).unwrap();
             worker.start().unwrap();
 
             let state = || worker.run("info --format {{.Swarm.LocalNodeState}}");

@@ -65,7 +65,7 @@ fn awaits_first_backup(input: VolumeInput<'_>, volume: &Volume) -> bool {
     };
     is_new
         && input.view.supports(types::Feature::BackupRecords)
-        && crate::group::tasks(input.view, volume).any(|task| has_settled(task))
+        && crate::group::tasks(input.view, volume).any(has_settled)
 }
 
 fn next_verify(volume: &Volume) -> Option<Timestamp> {
