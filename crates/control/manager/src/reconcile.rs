@@ -19,7 +19,7 @@ use supervision::LoopProgress;
 use tokio::sync::watch;
 use types::NodeId;
 
-use crate::dispatcher::{DispatcherHandle, RollCall};
+use crate::dispatcher::{Disconnections, DispatcherHandle, RollCall};
 use crate::options::{
     CHANGE_SETS_PER_PROPOSAL_MAX, EVENTS_PER_PASS_MAX, KEYS_PER_PASS_MAX, ManagerTiming,
     TASKS_PER_SCAN_PAUSE_MS,
@@ -44,6 +44,7 @@ pub fn run(
     mut shutdown: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
     let mut roll_call = dispatcher.roll_call.subscribe();
+    let disconnections: Arc<Disconnections> = Arc::clone(&dispatcher.disconnections);
     Box::pin(async move {
         let mut leadership = store.leadership();
         let mut cluster = Reconciler::new(store, clock, ids, timing);
@@ -73,6 +74,7 @@ pub fn run(
             if leads {
                 let current = roll_call.borrow_and_update().clone();
                 cluster.follow_roll_call(current);
+                cluster.disconnected = disconnections.lasting(clock.monotonic());
                 cluster.decide_all().await;
             }
         }
@@ -128,6 +130,7 @@ struct Reconciler {
     /// When nodes were first seen down or removed, and since when they are, by their own record.
     silent: BTreeMap<NodeId, (Timestamp, Millis)>,
     unheard: Arc<BTreeSet<NodeId>>,
+    disconnected: BTreeSet<NodeId>,
     next_scan: Millis,
     /// The dirty keys were dropped while a restored cluster waited for its workers.
     was_settling: bool,
@@ -152,6 +155,7 @@ impl Reconciler {
             scheduler: Queue::default(),
             silent: BTreeMap::new(),
             unheard: Arc::default(),
+            disconnected: BTreeSet::new(),
             next_scan: Millis::ZERO,
             was_settling: false,
             retry_at: None,
@@ -360,8 +364,14 @@ impl Reconciler {
 
         // Each change set is applied whole or not at all, so a panic leaves the copy consistent.
         view.isolate(D::NAME, key, || {
-            let unheard = &self.unheard;
-            let mut ctx = DecisionContext { view: &view, now, silent, unheard, ids: &mut self.ids };
+            let mut ctx = DecisionContext {
+                view: &view,
+                now,
+                silent,
+                unheard: &self.unheard,
+                disconnected: &self.disconnected,
+                ids: &mut self.ids,
+            };
             let plan = D::decide(&mut ctx, key);
             trace_plan::<D>(key, &plan);
             for change_set in plan.change_sets {

@@ -76,6 +76,7 @@ impl World {
                 now: self.now,
                 silent: &Default::default(),
                 unheard: &Default::default(),
+                disconnected: &Default::default(),
                 ids: &mut self.ids,
             };
             let plan = Allocator::decide(&mut ctx, key);

@@ -155,13 +155,15 @@ pub fn next_leader(view: &Snapshot, members: &[RaftMember], leader: u64) -> Opti
 }
 
 /// `true` if the member may start an election, which requires that its clock agrees with the
-/// managers'.
+/// managers', and that its disks work.
 #[must_use]
 pub fn may_campaign(view: &Snapshot, raft_id: u64) -> bool {
     let is_member = |node: &&std::sync::Arc<Node>| {
         node.manager.as_ref().is_some_and(|manager| manager.raft_id == raft_id)
     };
-    view.managers().find(is_member).is_none_or(|node| !node.status.has(ConditionCode::ClockOff))
+    let obstacles = [ConditionCode::ClockOff, ConditionCode::DiskFailing];
+    let node = view.managers().find(is_member);
+    node.is_none_or(|node| !obstacles.iter().any(|code| node.status.has(*code)))
 }
 
 /// `true` if the voters that remain without `raft_id` have a quorum that could commit a change.
@@ -489,14 +491,19 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_with_clock_skew_does_not_campaign() {
+    fn a_manager_with_clock_skew_or_a_failing_disk_does_not_campaign() {
+        assert_prevents_campaign(ConditionCode::ClockOff);
+        assert_prevents_campaign(ConditionCode::DiskFailing);
+    }
+
+    fn assert_prevents_campaign(obstacle: ConditionCode) {
         let view = view(&[("a", Manager, Manager, Some(1)), ("b", Manager, Manager, Some(2))]);
         let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
         for node in view.nodes() {
             let mut node = (**node).clone();
-            let message = "clock 60 s ahead".to_owned();
+            let message = "a problem".to_owned();
             let code = match node.id == node_id("b") {
-                true => ConditionCode::ClockOff,
+                true => obstacle,
                 false => ConditionCode::DiskFull,
             };
             node.status.conditions = vec![types::NodeCondition::new(code, message)];

@@ -1,6 +1,7 @@
 //! Tracks the progress of a WireGuard key rotation.
 //!
-//! Unreachable nodes are not waited for. They generate their key when they return.
+//! Nodes that are down generate their key when they return. Only their peers know whether they
+//! still respond, and so keep the old key.
 
 use std::collections::BTreeSet;
 
@@ -64,10 +65,12 @@ fn encrypted_networks(view: &Snapshot, generation: u32) -> Vec<EncryptedNetwork<
         let members = members(view, network);
         let awaited = |is_behind: &dyn Fn(&NodeEncryption) -> bool| {
             let nodes = members.iter().filter_map(|id| view.node(*id)).map(|node| &**node);
-            let is_awaited = |node: &&Node| {
-                !node.is_lost() && keys(node).is_some_and(|it| !it.keys.is_empty() && is_behind(it))
-            };
-            nodes.filter(is_awaited).collect()
+            let is_awaited =
+                |node: &&Node| keys(node).is_some_and(|it| !it.keys.is_empty() && is_behind(it));
+            // A node that is down usually holds nothing up, so it is only named if no other does.
+            let (down, up): (Vec<&Node>, Vec<&Node>) =
+                nodes.filter(is_awaited).partition(|node| node.is_lost());
+            if up.is_empty() { down } else { up }
         };
 
         let without_new_key = awaited(&|it| !it.keys.contains_key(&generation));
@@ -146,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_names_the_live_peers_that_it_is_for() {
+    fn a_wait_names_the_peers_that_it_is_for() {
         let nodes = "now 12:00:00\nnode a ready\nnode b ready\nnode c down";
         let mut view = fixture(nodes).view;
         let mut spec = types::NetworkSpec { name: "ingress".into(), ipv4: true, ..<_>::default() };
@@ -165,7 +168,7 @@ mod tests {
         report_keys(&mut view, "a", &[1, 2], 2);
         report_keys(&mut view, "b", &[1, 2], 1);
         let expected =
-            ["a: its peers to stop using the old key (b)", "b: handshakes with the new key"];
+            ["a: its peers to stop using the old key (b)", "b: handshakes with the new key (c)"];
         assert_eq!(lags(&view), expected);
     }
 

@@ -126,6 +126,7 @@ mod tests {
                 now: fixture.now,
                 silent: &Default::default(),
                 unheard: &Default::default(),
+                disconnected: &Default::default(),
                 ids: &mut ids,
             };
             out += &print_plan(&fixture.view, &OrphanDecider::decide(&mut ctx, key));

@@ -3,7 +3,9 @@
 //!
 //! A peer is switched to a newer key only after a handshake with that key, and is never switched
 //! back while both sides have it. An old key is dropped only after all peers have reported for a
-//! while that they no longer use it, or after a deadline. Peers that are down aren't waited for.
+//! while that they no longer use it, or after a deadline. A peer that is down is only waited for
+//! while it responds to probes, and the deadline never cuts off a peer that does. For example, the
+//! containers of a node whose daemon has crashed stay reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +39,8 @@ pub struct KeyRotation {
     /// This node's generations, with when each was first seen.
     own: BTreeMap<u32, Millis>,
     peers: BTreeMap<u32, PeerKeyReport>,
+    /// The peers that don't respond to probes through the tunnel.
+    silent: BTreeSet<u32>,
     /// The generations and peer numbers for which a handshake was seen.
     handshakes: BTreeSet<(u32, u32)>,
     uses: BTreeMap<u32, u32>,
@@ -63,6 +67,11 @@ impl KeyRotation {
             peers.get(number).is_some_and(|output| output.keys.contains(generation))
         });
         self.uses.retain(|number, _| peers.contains_key(number));
+    }
+
+    /// Replaces the peers that don't respond to probes through the tunnel.
+    pub fn set_silent(&mut self, numbers: BTreeSet<u32>) {
+        self.silent = numbers;
     }
 
     /// Records a handshake with the peer's current key of this generation.
@@ -113,7 +122,10 @@ impl KeyRotation {
 
     /// The peers that a rotation waits for. One without any keys sends nothing.
     fn awaited(&self) -> impl Iterator<Item = (&u32, &PeerKeyReport)> {
-        self.peers.iter().filter(|(_, peer)| !peer.is_down && !peer.keys.is_empty())
+        self.peers.iter().filter(|(number, peer)| {
+            let is_gone = peer.is_down && self.silent.contains(number);
+            !is_gone && !peer.keys.is_empty()
+        })
     }
 
     fn sends_with(&self) -> u32 {
@@ -134,15 +146,19 @@ impl KeyRotation {
         let linger = if self.awaited().next().is_some() { LINGER } else { Millis(0) };
         let passed = |since: Millis, time: Millis| now.0.saturating_sub(since.0) >= time.0;
         let over = self.unused_since.is_some_and(|(_, since)| passed(since, linger));
+        let is_needed = |generation: &u32| {
+            let mut users = self.uses.iter().filter(|(_, used)| *used == generation);
+            users.any(|(number, _)| !self.silent.contains(number))
+        };
         let older = self.own.range(..newest).map(|(generation, _)| *generation);
-        older.filter(|_| over || passed(created, DEADLINE)).collect()
+        older.filter(|it| over || passed(created, DEADLINE) && !is_needed(it)).collect()
     }
 }
 
 /// How long old keys are kept after the last node has switched. Earlier packets may still be queued
 /// on a busy machine.
 pub const LINGER: Millis = Millis::from_secs(3);
-/// A peer that never switches must not keep an old key alive forever.
+/// A silent peer that never switches must not keep an old key alive forever.
 pub const DEADLINE: Millis = Millis::from_secs(120);
 
 #[cfg(test)]
@@ -209,6 +225,7 @@ mod tests {
         rotation.set_own(&own(&[1, 2]), Millis(0));
         rotation.set_peers(peers([(2, report(&[1, 2], 2)), (3, down)]));
         rotation.saw_handshake(2, 2);
+        rotation.set_silent([3].into());
 
         // Its containers may still run, so it is reached for as long as the old key exists.
         let decision = rotation.decide(Millis(0));
@@ -222,8 +239,24 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_never_switches_holds_the_old_key_until_the_deadline() {
+    fn a_peer_that_responds_to_probes_is_never_cut_off() {
+        for is_down in [false, true] {
+            let mut rotation = KeyRotation::default();
+            rotation.set_own(&own(&[1, 2]), Millis(0));
+            rotation.set_peers(peers([(2, PeerKeyReport { is_down, ..report(&[1], 1) })]));
+            rotation.decide(Millis(0));
+            let late = Millis(10 * DEADLINE.0);
+            assert!(rotation.decide(late).droppable.is_empty());
+
+            rotation.set_silent([2].into());
+            assert_eq!(rotation.decide(late).droppable, own(&[1]));
+        }
+    }
+
+    #[test]
+    fn a_silent_peer_that_never_switches_holds_the_old_key_until_the_deadline() {
         let mut rotation = KeyRotation::default();
+        rotation.set_silent([3].into());
         rotation.set_own(&own(&[1]), Millis(0));
         rotation.set_peers(peers([(2, report(&[1], 1)), (3, report(&[1], 1))]));
         rotation.decide(Millis(0));
@@ -292,60 +325,53 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn a_used_key_is_shared_and_never_dropped_early(
-                events in prop::collection::vec(event(), 1..60)
-            ) {
-                let mut rotation = KeyRotation::default();
-    let mut now = 0;
-    let mut known = BTreeMap::new();
-                let mut mine = BTreeSet::new();
-    let mut created = BTreeMap::new();
-                for event in events {
-                    match event {
-                        Event::Own(generations) => {
-                            mine = generations;
-                            created.retain(|generation, _| mine.contains(generation));
-                            for generation in &mine {
-                                created.entry(*generation).or_insert(now);
-                            }
-                            rotation.set_own(&mine, Millis(now));
-                        }
-                        Event::Peer(number, keys, sends_with) => {
-                            let peer = PeerKeyReport { keys, sends_with, is_down: false };
-                            known.insert(number, peer);
-                            rotation.set_peers(known.clone());
-                        }
-                        Event::Gone(number) => {
-                            known.remove(&number);
-                            rotation.set_peers(known.clone());
-                        }
-                        Event::Handshake(generation, number) => {
-                            rotation.saw_handshake(generation, number)
-                        }
-                        Event::Wait(time) => now += time,
+        #[test]
+        fn a_used_key_is_shared_and_never_dropped_early(
+            events in prop::collection::vec(event(), 1..60)
+        ) {
+            let mut rotation = KeyRotation::default();
+            let mut now = 0;
+            let mut known = BTreeMap::new();
+            let mut mine = BTreeSet::new();
+            for event in events {
+                match event {
+                    Event::Own(generations) => {
+                        mine = generations;
+                        rotation.set_own(&mine, Millis(now));
                     }
-                    let decision = rotation.decide(Millis(now));
-                    for (number, output) in &known {
-                        let used = decision.uses.get(number);
-                        let common = output.keys.intersection(&mine).count();
-                        prop_assert_eq!(used.is_some(), common > 0);
-                        prop_assert!(
-                            used.is_none_or(|g| output.keys.contains(g) && mine.contains(g))
-                        );
-                        prop_assert!(used.is_none_or(|g| *g >= decision.sends_with));
+                    Event::Peer(number, keys, sends_with) => {
+                        let peer = PeerKeyReport { keys, sends_with, is_down: false };
+                        known.insert(number, peer);
+                        rotation.set_peers(known.clone());
                     }
-                    let newest = mine.iter().next_back();
-                    prop_assert!(newest.is_none_or(|newest| !decision.droppable.contains(newest)));
-                    let since = newest.map_or(now, |newest| created[newest]);
-                    let late = now - since >= DEADLINE.0;
-                    for dropped in &decision.droppable {
-                        let used = decision.uses.values().any(|used| used == dropped);
-                        prop_assert!(late || !used);
+                    Event::Gone(number) => {
+                        known.remove(&number);
+                        rotation.set_peers(known.clone());
                     }
-                    let again = rotation.decide(Millis(now));
-                    prop_assert_eq!(again, decision, "asking changes nothing");
+                    Event::Handshake(generation, number) => {
+                        rotation.saw_handshake(generation, number)
+                    }
+                    Event::Wait(time) => now += time,
                 }
+                let decision = rotation.decide(Millis(now));
+                for (number, output) in &known {
+                    let used = decision.uses.get(number);
+                    let common = output.keys.intersection(&mine).count();
+                    prop_assert_eq!(used.is_some(), common > 0);
+                    prop_assert!(
+                        used.is_none_or(|g| output.keys.contains(g) && mine.contains(g))
+                    );
+                    prop_assert!(used.is_none_or(|g| *g >= decision.sends_with));
+                }
+                let newest = mine.iter().next_back();
+                prop_assert!(newest.is_none_or(|newest| !decision.droppable.contains(newest)));
+                for dropped in &decision.droppable {
+                    let used = decision.uses.values().any(|used| used == dropped);
+                    prop_assert!(!used, "no peer is silent");
+                }
+                let again = rotation.decide(Millis(now));
+                prop_assert_eq!(again, decision, "asking changes nothing");
             }
         }
+    }
 }

@@ -40,6 +40,7 @@ fn plan(view: &Snapshot, now: Timestamp) -> Plan {
         now,
         silent: &Default::default(),
         unheard: &Default::default(),
+        disconnected: &Default::default(),
         ids: &mut ids,
     };
     Orchestrator::decide(&mut ctx, service_id("web"))

@@ -67,7 +67,6 @@ impl ProblemKind {
             | Self::JobFailed
             | Self::NodeUnhealthy
             | Self::BackupFailed
-            | Self::BackupOverdue
             | Self::BackupAtRisk
             | Self::CertificateFailed
             | Self::TokenExpiring
@@ -76,6 +75,7 @@ impl ProblemKind {
             | Self::MaintenanceUnfinished => Remedy::Command,
             Self::NoLeader
             | Self::JobOverdue
+            | Self::BackupOverdue
             | Self::CertificateExpiring
             | Self::UnknownTasks
             | Self::ImportUnfinished => Remedy::Choice,

@@ -172,7 +172,6 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
             (ProblemKind::BackupOverdue, format!("the backup of volume {name} was due at {due}"))
         }
     };
-    // A backup of the new data would become the one that a restore chooses.
     let other_password = types::volume_policy::OTHER_PASSWORD;
     if state.backup.error.as_ref().is_some_and(|error| error.contains(other_password)) {
         let hint = format!(
@@ -187,10 +186,12 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
     let action = if is_unverified { "verify" } else { "backup" };
     let retry = Command::new(&format!("volume {action} {argument}"));
     let hint = format!("run `shoal volume ls --cluster`, then {retry}");
-    let problem =
-        Problem::new(kind, Subject::volume(volume), message, hint).cleared_by(retry).about(BACKUP);
-    let is_overdue = kind == ProblemKind::BackupOverdue;
-    Some(problem.caused_by(if_lost(view, volume.primary).filter(|_| is_overdue)))
+    let problem = Problem::new(kind, Subject::volume(volume), message, hint).about(BACKUP);
+    Some(match kind {
+        // The schedule keeps trying, so another attempt alone won't help.
+        ProblemKind::BackupOverdue => problem.caused_by(if_lost(view, volume.primary)),
+        _ => problem.cleared_by(retry),
+    })
 }
 
 fn cluster_backup(view: &Snapshot, now: Timestamp) -> Option<Problem> {

@@ -100,6 +100,7 @@ pub fn decide_queue(ctx: &mut DecisionContext<'_>, limit: usize) -> Plan {
     }
     let mut ahead = Prefetcher::new(view, view.pending_tasks());
     let mut nodes = NodeTable::new(view);
+    nodes.avoid(ctx.disconnected);
     let mut filters = FilterCache::default();
     let mut ports = HostPorts::default();
     let mut claims = GenericResourceUsage::default();

@@ -41,8 +41,8 @@ impl<'a> Candidate<'a> {
 /// All nodes, ordered by ID and addressed by index.
 pub(crate) struct NodeTable<'a> {
     pub list: Vec<Candidate<'a>>,
-    /// The indexes of the nodes whose disk is full.
-    pub full_disks: Vec<usize>,
+    /// The indexes of the nodes that only get tasks which fit nowhere else.
+    pub last_resorts: Vec<usize>,
     /// Nodes that take tasks, the least loaded first; made when it is first asked for.
     by_load: Option<BTreeSet<(u32, usize)>>,
     /// Nodes that got tasks since they were filed.
@@ -57,14 +57,22 @@ impl<'a> NodeTable<'a> {
         };
         let list: Vec<Candidate<'a>> = view.nodes().map(candidate).collect();
         let is_full = |at: &usize| list[*at].node.status.has(ConditionCode::DiskFull);
-        let full_disks = (0..list.len()).filter(is_full).collect();
-        Self { list, full_disks, by_load: None, moved: Vec::new() }
+        let last_resorts = (0..list.len()).filter(is_full).collect();
+        Self { list, last_resorts, by_load: None, moved: Vec::new() }
+    }
+
+    /// Treats these nodes like those whose disk is full.
+    pub(crate) fn avoid(&mut self, nodes: &BTreeSet<NodeId>) {
+        let avoided = Vec::from_iter(nodes.iter().filter_map(|id| self.index_of(*id)));
+        self.last_resorts.extend(avoided);
+        self.last_resorts.sort_unstable();
+        self.last_resorts.dedup();
     }
 
     /// A list of just this node, as number 0.
     pub(crate) fn only(view: &Snapshot, node: &'a Node) -> Self {
         let list = vec![Candidate::new(node, view.usage(node.id))];
-        Self { list, full_disks: Vec::new(), by_load: None, moved: Vec::new() }
+        Self { list, last_resorts: Vec::new(), by_load: None, moved: Vec::new() }
     }
 
     pub(crate) fn index_of(&self, id: NodeId) -> Option<usize> {

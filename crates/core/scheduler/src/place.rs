@@ -2,9 +2,9 @@
 //!
 //! Nodes are ranked by: no earlier failure of the service, soft constraints, fewest tasks of the
 //! service, image present, fewest tasks overall. Placement preferences spread tasks over label
-//! values first. The ranking is updated after every placement. A node with a full disk only gets
-//! the tasks that fit nowhere else. A task that an update is replacing doesn't count as one of the
-//! service's.
+//! values first. The ranking is updated after every placement. A node that is disconnected or has a
+//! full disk only gets the tasks that fit nowhere else. A task that an update is replacing doesn't
+//! count as one of the service's.
 
 pub(crate) mod crowding;
 mod failures;
@@ -109,7 +109,7 @@ pub(crate) fn spread(
     pairs: &mut Vec<(TaskId, NodeId)>,
 ) -> Option<(usize, FilterMisses)> {
     let mut left = group.tasks.len();
-    if let Some(roomy) = allowed.without(&nodes.full_disks) {
+    if let Some(roomy) = allowed.without(&nodes.last_resorts) {
         left = spread_over(view, group, nodes, filters, &roomy, (ports, amounts), pairs)?.0;
     }
     let rest = TaskGroup { tasks: &group.tasks[group.tasks.len() - left..], ..*group };

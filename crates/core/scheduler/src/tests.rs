@@ -14,6 +14,7 @@ fn check(text: &str, want: &str) {
         now: fixture.now,
         silent: &Default::default(),
         unheard: &Default::default(),
+        disconnected: &Default::default(),
         ids: &mut ids,
     };
     let plan = Scheduler::decide(&mut ctx, ());
@@ -226,6 +227,7 @@ fn replicas_that_cannot_be_placed_do_not_ask_again_at_once() {
         now: fixture.now,
         silent: &Default::default(),
         unheard: &Default::default(),
+        disconnected: &Default::default(),
         ids: &mut ids,
     };
     let plan = crate::decide_queue(&mut ctx, 2);

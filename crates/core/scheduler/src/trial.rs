@@ -53,6 +53,7 @@ pub fn try_placement(
         now,
         silent: &BTreeMap::new(),
         unheard: &Default::default(),
+        disconnected: &Default::default(),
         ids,
     };
     for change_set in decide_queue(&mut ctx, usize::MAX).change_sets {

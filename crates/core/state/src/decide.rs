@@ -24,6 +24,8 @@ pub struct DecisionContext<'a> {
     pub silent: &'a BTreeMap<NodeId, Timestamp>,
     /// The nodes whose writers a restarted only manager doesn't know yet.
     pub unheard: &'a BTreeSet<NodeId>,
+    /// The nodes that have had no session for a while, whether or not they are marked as down.
+    pub disconnected: &'a BTreeSet<NodeId>,
     pub ids: &'a mut IdGenerator,
 }
 

@@ -22,10 +22,21 @@ pub(crate) fn check_service(
         let mut mounts = service.spec.task.container.mounts.iter();
         mounts.find(|it| it.volume_labels().contains_key(BACKUP)).map(|it| it.source.clone())
     };
-    let is_new = view.awaits_backup_key() && old.and_then(backed_up).is_none();
-    let Some(volume) = backed_up(new).filter(|_| is_new) else { return Ok(()) };
+    match backed_up(new).filter(|_| old.and_then(backed_up).is_none()) {
+        Some(volume) => check_new_backup(view, &volume),
+        None => Ok(()),
+    }
+}
 
-    let message = format!("service {} asks for backups of {volume}, but {REASON}", new.spec.name);
+/// Checks that backups can be set up for a volume.
+///
+/// # Errors
+/// Names the command that fetches the password, if nobody has it yet.
+pub fn check_new_backup(view: &Snapshot, volume: &str) -> Result<(), Fault> {
+    if !view.awaits_backup_key() {
+        return Ok(());
+    }
+    let message = format!("cannot set up backups of volume {volume}: {REASON}");
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(REMEDY))
 }
 

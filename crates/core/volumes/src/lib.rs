@@ -34,6 +34,7 @@ use base::{Millis, Timestamp};
 use state::{Change, ChangeAuthor, ChangeSet, Snapshot, StoredObject};
 use types::{NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase};
 
+pub use backup_key::check_new_backup;
 pub use condition::condition;
 pub use edits::{ServiceEdit, check_edit};
 pub use found_directories::{FoundDirectories, bind_found_directories, unclaimed_directories};

@@ -279,6 +279,7 @@ impl DataPathState {
         &mut self,
         suspected: BTreeSet<PeerTransport>,
     ) -> io::Result<(NetworkMapUpdate, TrackedAddresses)> {
+        self.encryption.set_silent(&suspected);
         let (changes, update) = self.planner.set_suspected(suspected);
         self.apply_changes(changes, &BTreeSet::new())?;
         Ok((update, self.take_removed_backends()))

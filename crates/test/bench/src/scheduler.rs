@@ -85,6 +85,7 @@ fn place_into(mut view: Snapshot, placements_per_plan: usize) -> (Snapshot, Plac
             now: Timestamp(2),
             silent: &Default::default(),
             unheard: &Default::default(),
+            disconnected: &Default::default(),
             ids: &mut ids,
         };
         let plan = scheduler::decide_queue(&mut ctx, placements_per_plan);

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
+use integration::steps::advice::follow_advice;
 use integration::steps::web::{curl, lab_with_client, wait_for_status};
 use integration::{Host, IMAGE, LONG, Lab, eventually};
 use serde_json::json;
@@ -196,6 +197,13 @@ fn certificates_are_renewed_wildcards_use_the_hook_and_failures_are_reported() {
     manager.run("web renew shop.example.com").unwrap();
     pebble.wait_for_request("/certZ/");
     assert_eq!(manager.run("web rotate-keys").unwrap().matches("Replaced the key").count(), 2);
+
+    let block = "table inet fault { chain input { type filter hook input priority 0; \
+                 tcp dport 14000 reject with tcp reset; }; }";
+    lab.client().inside("nft", &[block]).unwrap().ok().unwrap();
+    manager.attempt("web renew shop.example.com").unwrap().failure().unwrap();
+    lab.client().inside("nft", &["delete table inet fault"]).unwrap().ok().unwrap();
+    follow_advice(&lab, manager, "certificate-failed");
 
     drop(pebble);
     let failure = manager.attempt("web rotate-keys").unwrap().failure().unwrap();

@@ -2,10 +2,11 @@
 //! the problems that take longer to cause.
 
 use std::fs;
+use std::path::Path;
 
 use integration::steps::advice::follow_advice;
 use integration::steps::cli::run;
-use integration::{IMAGE, LONG, eventually, joined};
+use integration::{IMAGE, LONG, eventually, joined, load_image};
 
 #[test]
 fn the_commands_of_status_clear_their_problems() {
@@ -24,6 +25,42 @@ fn the_commands_of_status_clear_their_problems() {
     assert!(manager.attempt("status").unwrap().out.contains("`shoal swarm backup FILE`"));
     run(manager, &backup);
     assert!(!manager.attempt("status").unwrap().out.contains("swarm backup"));
+}
+
+#[test]
+fn the_commands_of_status_clear_what_has_expired() {
+    let lab = joined(1, 0).unwrap();
+    load_image(&lab).unwrap();
+    let manager = lab.host(1);
+    run(manager, "token create --role view --expires 48h ci");
+    // A job that is running keeps its stack from expiring.
+    let file = lab.folder().join("stack.yml");
+    let job = format!("services: {{job: {{image: {IMAGE}, deploy: {{mode: replicated-job}}}}}}");
+    fs::write(&file, job).unwrap();
+    run(manager, &format!("stack deploy -d --expires 24h -c {} preview", file.display()));
+    manager.wait_for_running("preview_job", 1, LONG).unwrap();
+
+    manager.kill().unwrap();
+    manager.set_clock_offset("+2d");
+    manager.start().unwrap();
+    follow_advice(&lab, manager, "token-expiring");
+    follow_advice(&lab, manager, "expiry-overdue");
+}
+
+#[test]
+fn each_kind_of_problem_with_a_command_has_a_test_that_runs_it() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = fs::read_dir(root.join("tests/cluster")).unwrap();
+    let sources = files.filter_map(|entry| fs::read_to_string(entry.unwrap().path()).ok());
+    let sources = String::from_iter(sources);
+    let calls = Vec::from_iter(sources.lines().filter(|line| line.contains("follow_advice(")));
+
+    let manual = fs::read_to_string(root.join("../../docs/reference/alerts.md")).unwrap();
+    let row = manual.lines().find(|line| line.starts_with("| Run the command")).unwrap();
+    for kind in row.split('`').skip(1).step_by(2) {
+        let argument = format!("\"{kind}\")");
+        assert!(calls.iter().any(|call| call.contains(&argument)), "no test clears {kind}");
+    }
 }
 
 #[test]

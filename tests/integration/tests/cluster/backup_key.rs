@@ -16,19 +16,28 @@ fn the_password_comes_before_the_first_backup_and_is_enough_for_a_new_cluster() 
         "service create --name db --mount source=data,target=/data,volume-label={label} {IMAGE}"
     );
     let rows = |host: &Host| host.data_dir().join("volumes/data/_data/rows");
-    for host in [old, new] {
-        run(host, &format!("swarm init --advertise-addr {}", host.address()));
+    let init = |host: &Host| run(host, &format!("swarm init --advertise-addr {}", host.address()));
+    init(old);
+
+    let create_volume = format!("volume create --label {label} data");
+    let container = format!("create --mount source=data,target=/data,volume-label={label} {IMAGE}");
+    for command in [&create, &create_volume, &container] {
+        let refusal = old.attempt(command).unwrap().failure().unwrap();
+        assert!(refusal.contains("`shoal volume backups --key`"), "{command}: {refusal}");
     }
+    assert_eq!(run(old, "service ls -q") + &run(old, "volume ls -q"), "");
 
-    let refusal = old.attempt(&create).unwrap().failure().unwrap();
-    assert!(refusal.contains("`shoal volume backups --key`"), "{refusal}");
-    assert_eq!(run(old, "service ls -q"), "");
-
-    // A node sets the labels of its own volumes without asking the managers.
-    run(old, &format!("volume create --label {label} data"));
-    fs::write(rows(old), "committed").unwrap();
+    // A worker sets the labels of its own volumes without asking the managers.
+    new.join(old, "worker").unwrap();
+    run(new, &format!("volume create --label {label} other"));
     let password = lab.folder().join("password");
     fs::write(&password, follow_advice(&lab, old, "backup-at-risk")).unwrap();
+    run(new, "swarm leave");
+    run(new, "volume rm other");
+    init(new);
+
+    run(old, &create_volume);
+    fs::write(rows(old), "committed").unwrap();
     run(old, &create);
     eventually("the first backup", LONG, || Ok(!old.run("volume backups -q data")?.is_empty()))
         .unwrap();
@@ -36,11 +45,12 @@ fn the_password_comes_before_the_first_backup_and_is_enough_for_a_new_cluster() 
 
     run(new, &format!("volume backups --use-key {}", password.display()));
     run(new, &create);
-    // The backup of the new, empty volume must not hide the old one.
+    // Backups of the new, empty volume must not hide the old one.
     eventually("a backup of the new volume", LONG, || {
         Ok(new.run("volume backups -q data")?.lines().count() == 2)
     })
     .unwrap();
+    eventually("a manual backup", LONG, || new.run("volume backup data").map(|_| true)).unwrap();
     eventually("the restore", LONG, || new.run("volume restore data").map(|_| true)).unwrap();
     assert_eq!(fs::read_to_string(rows(new)).unwrap(), "committed");
 }

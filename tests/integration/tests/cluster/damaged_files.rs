@@ -2,9 +2,28 @@
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
 
 use integration::steps::cli::run;
-use integration::{LONG, Lab, SHORT, containers, eventually, load_image, running};
+use integration::{Host, LONG, Lab, SHORT, containers, eventually, load_image, running};
+
+/// Lists a node's files, including one that it only has if it uses DNS names.
+fn files_below(host: &Host, swarm: &Path) -> Vec<PathBuf> {
+    let listed = host.inside("find", &[swarm.to_str().unwrap(), "-type", "f"]).unwrap();
+    let mut files = Vec::from_iter(listed.lines().unwrap().into_iter().map(PathBuf::from));
+    files.push(swarm.join("names.json"));
+    assert!(files.len() >= 6, "{files:?}");
+    files
+}
+
+fn kept_percents() -> &'static [usize] {
+    if testkit::is_long_run() { &[50, 0] } else { &[50] }
+}
+
+fn truncate(file: &Path, kept_percent: usize) {
+    let whole = fs::read(file).unwrap_or_default();
+    fs::write(file, &whole[..whole.len() * kept_percent / 100]).unwrap();
+}
 
 #[test]
 fn damaged_databases_are_set_aside_and_a_log_needs_force() {
@@ -73,9 +92,18 @@ fn the_log_and_its_key_are_enough_to_start_a_manager() {
         eventually(what, LONG, || Ok(label().is_ok() && nodes()? == before)).unwrap();
     };
 
-    for name in ["certificates/node.crt", "certificates/node.key", "certificates/ca.crt"] {
-        restart_after(&|| fs::write(dir.join(name), "").unwrap());
-        wait_for_cluster(name);
+    let mut files = files_below(host, &dir);
+    files.retain(|file| !file.starts_with(dir.join("raft")) && !file.ends_with("data.key"));
+    for file in &files {
+        let name = file.file_name().unwrap().to_str().unwrap();
+        for percent in kept_percents() {
+            restart_after(&|| truncate(file, *percent));
+            wait_for_cluster(name);
+        }
+        if testkit::is_long_run() && name != "node.json" {
+            restart_after(&|| drop(fs::remove_file(file)));
+            wait_for_cluster(name);
+        }
     }
     restart_after(&|| {
         fs::write(dir.join("node.json"), [0; 200]).unwrap();
@@ -143,17 +171,13 @@ fn a_worker_survives_damage_to_any_of_its_files_or_names_the_repair() {
     let lab = integration::joined(1, 1).unwrap();
     let worker = lab.host(2);
     let swarm = worker.data_dir().join("swarm");
-    let listed = worker.inside("find", &[swarm.to_str().unwrap(), "-type", "f"]).unwrap();
-    let mut files = listed.lines().unwrap();
-    files.push(swarm.join("names.json").display().to_string());
-    assert!(files.len() >= 6, "{files:?}");
+    let files = files_below(worker, &swarm);
 
-    let kept_percents: &[usize] = if testkit::is_long_run() { &[50, 0] } else { &[50] };
-    for percent in kept_percents {
-        for file in &files {
+    for percent in kept_percents() {
+        for path in &files {
+            let file = path.to_str().unwrap();
             worker.stop().unwrap();
-            let whole = std::fs::read(file).unwrap_or_default();
-            std::fs::write(file, &whole[..whole.len() * percent / 100]).unwrap();
+            truncate(path, *percent);
             worker.start().unwrap();
 
             let state = || worker.run("info --format {{.Swarm.LocalNodeState}}");

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use integration::steps::advice::follow_advice;
 use integration::steps::busybox::create;
 use integration::{Host, LONG, containers, eventually, joined, watched};
 
@@ -99,7 +100,7 @@ fn a_scheduled_job_runs_on_request_and_its_failure_is_a_problem() {
     let status = manager.attempt("status --format {{.Kind}}").unwrap();
     assert_eq!((status.code, status.out.trim()), (1, "job-failed"));
     std::fs::write(flag, "").unwrap();
-    manager.run("service run nightly").unwrap();
+    follow_advice(&lab, manager, "job-failed");
     assert_eq!(manager.run("status").unwrap().trim(), "No problems.");
     assert_eq!(manager.run("service logs --raw nightly").unwrap().matches("ran").count(), 2);
 }

@@ -208,6 +208,19 @@ fn a_slow_disk() {
 }
 
 #[test]
+fn a_disk_that_hangs() {
+    let lab = Lab::new(3).unwrap();
+    lab.hosts().iter().for_each(|host| host.mount_data_disk().unwrap());
+    form_cluster(&lab);
+    check_under(&lab, |host, _| {
+        let other = lab.hosts().iter().find(|it| it.name() != host.name()).unwrap();
+        let _stalled = host.stall_disk().unwrap();
+        eventually("another leader", LONG, || Ok(other.leader()? != host.name())).unwrap();
+        hold();
+    });
+}
+
+#[test]
 fn a_clock_that_jumps_forward_and_back() {
     let lab = Lab::new(3).unwrap();
     let set_offset = |host: &Host, offset: &str| {

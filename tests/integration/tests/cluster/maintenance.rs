@@ -5,6 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use integration::steps::advice::follow_advice;
 use integration::{
     BackgroundCommand, CommandOutput, FakeSystemd, Host, IMAGE, LONG, Lab, eventually, load_image,
 };
@@ -82,7 +83,11 @@ fn a_broken_package_stops_at_the_first_node_and_a_good_one_reaches_all() {
     assert!(manager.attempt(&good).unwrap().err.contains("--force"));
     assert!(!manager.data_dir().join("maintenance").exists());
 
-    let (output, restarted) = run(&lab, &upgrade(&lab, "broken"), "");
+    let broken = upgrade(&lab, "broken");
+    run(&lab, &broken, "");
+    follow_advice(&lab, manager, "maintenance-unfinished");
+
+    let (output, restarted) = run(&lab, &broken, "");
     assert!(output.code == 1 && output.err.contains("running again"), "{output:?}");
     assert_eq!(restarted, ["h1"]);
     assert!(is_unfinished(manager));

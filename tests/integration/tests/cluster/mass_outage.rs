@@ -1,7 +1,9 @@
-//! Cuts off most nodes at once, and ends the leader's wait for them as `shoal status` advises.
+//! Tests the time in which nodes are silent, but the leader hasn't given up on their tasks.
+
+use std::time::Duration;
 
 use integration::steps::advice::follow_advice;
-use integration::{IMAGE, LONG, eventually, joined};
+use integration::{IMAGE, LONG, eventually, joined, load_image};
 
 #[test]
 fn tasks_stay_on_silent_nodes_until_a_user_ends_the_wait() {
@@ -25,4 +27,17 @@ fn tasks_stay_on_silent_nodes_until_a_user_ends_the_wait() {
     assert!(!manager.shoal(&["status"]).unwrap().out.contains("replace-tasks"));
     eventually("the tasks to move", LONG, || Ok(manager.spread("web")?.get("h1") == Some(&4)))
         .unwrap();
+}
+
+#[test]
+fn a_node_without_a_session_gets_no_tasks_before_it_is_marked_as_down() {
+    let lab = joined(1, 1).unwrap();
+    load_image(&lab).unwrap();
+    let manager = lab.host(1);
+    lab.host(2).kill().unwrap();
+    std::thread::sleep(Duration::from_secs(5));
+
+    manager.run(&format!("service create --name web --replicas 2 {IMAGE}")).unwrap();
+    let tasks = manager.tasks("web").unwrap();
+    assert!(tasks.iter().all(|task| task.node == "h1"), "{tasks:#?}");
 }

@@ -170,14 +170,34 @@ fn a_node_that_is_down_holds_up_no_key_rotation_and_catches_up() {
     }
     let lab = with_tunnels(2);
     let manager = lab.host(1);
-    lab.host(3).freeze().unwrap();
+    lab.host(3).cut().unwrap();
     eventually("h3 to be down", LONG, || Ok(manager.run("node ls")?.contains("Down"))).unwrap();
 
     manager.run("swarm rotate-network-key --detach").unwrap();
     wait_for_keys(manager, &["h1", "h2"], "2");
 
-    lab.host(3).thaw().unwrap();
+    lab.host(3).reconnect().unwrap();
     wait_for_keys(manager, &["h1", "h2", "h3"], "2");
+    wait_for_tunnels(manager);
+}
+
+#[test]
+fn a_key_rotation_waits_for_a_node_whose_containers_run_without_their_daemon() {
+    if !testkit::is_long_run() {
+        return testkit::skip("SHOAL_LONG_TESTS is not set");
+    }
+    let lab = with_tunnels(1);
+    let manager = lab.host(1);
+    lab.host(2).kill().unwrap();
+    eventually("h2 to be down", LONG, || Ok(manager.run("node ls")?.contains("Down"))).unwrap();
+
+    manager.run("swarm rotate-network-key --detach").unwrap();
+    std::thread::sleep(Duration::from_secs(15));
+    let wait = "h1 is waiting for handshakes with the new key (h2)";
+    assert_refused(manager, "swarm rotate-network-key --detach", wait);
+
+    lab.host(2).start().unwrap();
+    wait_for_keys(manager, &["h1", "h2"], "2");
     wait_for_tunnels(manager);
 }
 

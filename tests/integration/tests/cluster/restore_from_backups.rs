@@ -131,7 +131,7 @@ fn a_rehearsal_runs_the_services_and_leaves_the_real_cluster_alone() {
 
     // A real recovery on the same host must not start on the test data.
     fs::write(orders(test), "test").unwrap();
-    run(test, "swarm leave --force");
+    follow_advice(&lab, test, "rehearsal");
     restore(&lab, test, "file").ok().unwrap();
     run(test, "node rm h1 h2");
     wait_for_output(test, "volume ls --cluster --format {{.Node}}", "h3");
@@ -152,7 +152,7 @@ fn workers_accept_the_scheduled_backup_right_after_a_ca_rotation() {
     manager.kill().unwrap();
 
     restore(&lab, new, "share").ok().unwrap();
-    run(worker, &format!("swarm rejoin {}", new.address()));
+    follow_advice(&lab, new, "node-down");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use integration::steps::advice::follow_advice;
 use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined,
 };
@@ -260,7 +261,7 @@ fn a_task_keeps_waiting_while_a_project_on_another_node_restarts_its_container()
     worker.run(&format!("{compose} restart")).unwrap();
     await_text(manager, "status", "compose -p dev down");
     await_writer(&share, 2);
-    worker.run(&format!("{compose} down")).unwrap();
+    follow_advice(&lab, manager, "data-held");
     await_writer(&share, 3);
 }
 

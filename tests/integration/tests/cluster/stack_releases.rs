@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use integration::steps::advice::follow_advice;
 use integration::steps::cli::run;
 use integration::{CommandOutput, Host, IMAGE, LONG, Lab, eventually, joined};
 
@@ -231,7 +232,7 @@ fn an_atomic_deploy_returns_after_any_failure_but_leaves_upgraded_data_and_says_
     let status = host.attempt("status").unwrap();
     assert!(status.out.contains("the deploy of stack shop has stopped"), "{status:?}");
 
-    run(host, "stack rollback shop");
+    follow_advice(&lab, host, "deploy-failed");
     assert!(!run(host, "service ls").contains("shoal/db:2"));
     run(host, "status");
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use integration::steps::advice::follow_advice;
 use integration::steps::cli::run;
 use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, eventually, import_machine, joined,
@@ -171,7 +172,7 @@ fn a_check_command_sees_the_restored_group_and_cannot_touch_the_live_data() {
     assert_eq!(manager.volume_column("data", "Verified").unwrap(), ["never"]);
     back_up("sound");
     wait_for_status(manager, "not verified");
-    assert!(run(manager, "volume verify data").contains("passed its check"));
+    assert!(follow_advice(&lab, manager, "backup-failed").contains("passed its check"));
     assert!(run(manager, "volume ls --cluster").contains(" ago, verified "));
     assert!(!directory(worker, "data").join("touched").exists());
     assert_eq!(fs::read_dir(worker.data_dir().join("volumes/.scratch")).unwrap().count(), 0);

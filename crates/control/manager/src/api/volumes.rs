@@ -112,6 +112,14 @@ fn check_not_awaited(view: &Snapshot, volume: &Volume) -> Result<(), Fault> {
 }
 
 impl ClusterApi {
+    /// Checks that backups can be set up for a volume that this node creates itself.
+    ///
+    /// # Errors
+    /// Nobody has fetched their password yet.
+    pub fn check_new_backup(&self, volume: &str) -> Result<(), Fault> {
+        volumes::check_new_backup(&self.snapshot(), volume)
+    }
+
     pub(super) fn with_volumes<T>(&self, read: impl FnOnce(VolumeInput<'_>) -> T) -> T {
         self.dispatcher.with_volumes(&self.snapshot(), &self.clock, read)
     }

@@ -164,6 +164,7 @@ impl Dispatcher {
         let Some(node) = self.view.node(id).cloned() else {
             self.managers.remove(&id);
             self.end_session(id);
+            self.handle.disconnections.end(id);
             self.liveness.record_removal(id);
             return self.flush_soon();
         };

@@ -268,6 +268,8 @@ impl Dispatcher {
         self.networks.users = Default::default();
         self.pending_checks.clear();
         self.published.clear();
+        let nodes = self.view.nodes().map(|node| node.id);
+        self.handle.disconnections.reset(nodes, self.clock.monotonic());
         *self.handle.load.monitor.lock() = LoadMonitor::default();
         self.handle.floating.send_replace(Default::default());
         self.reset_volumes(term.is_some());
@@ -287,6 +289,7 @@ impl Dispatcher {
     /// Ends a session, and forgets what its node reported.
     pub(super) fn end_session(&mut self, node: NodeId) {
         self.sessions.remove(&node);
+        self.handle.disconnections.begin(node, self.clock.monotonic());
         self.tasks.forget(node);
         self.handle.responder.close(node);
         self.cancel_checks(node);
@@ -363,6 +366,7 @@ impl Dispatcher {
         self.mark_volume_report_stale(node);
         self.handle.load.monitor.lock().forget_node(node);
         self.handle.responder.open(node, number);
+        self.handle.disconnections.end(node);
         self.sessions.insert(node, Session::new(number, address, link.tx));
         self.readers.spawn(read_session(node, number, link.rx, self.handle.inbox.clone()));
     }

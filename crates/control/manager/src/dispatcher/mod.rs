@@ -4,6 +4,7 @@
 //! the leader has sessions, and it closes them when its term ends.
 
 mod changes;
+mod disconnections;
 mod duplicates;
 mod event_loop;
 mod floating_ips;
@@ -59,6 +60,7 @@ use wire::v1::{LogSubscription, ManagerMessage, NodeMessage, node_message};
 use crate::callbacks::PendingCalls;
 use crate::options::INBOX_MAX;
 
+pub(crate) use disconnections::Disconnections;
 pub use event_loop::Dispatcher;
 pub(crate) use writers::RollCall;
 
@@ -143,6 +145,7 @@ pub struct DispatcherHandle {
     /// Tasks that a restore has left unknown, as their nodes last reported them.
     pub(crate) unknown_tasks: watch::Sender<BTreeMap<NodeId, Vec<dispatch::UnknownTask>>>,
     pub(crate) roll_call: watch::Sender<RollCall>,
+    pub(crate) disconnections: Arc<Disconnections>,
     pub(crate) load: Arc<load::SharedLoad>,
     pub(crate) plugins: PluginRegistry,
     pub(crate) web_plan: network_map::SharedWebPlan,
@@ -194,6 +197,7 @@ impl DispatcherHandle {
                 floating: watch::Sender::default(),
                 unknown_tasks: watch::Sender::default(),
                 roll_call: watch::Sender::default(),
+                disconnections: Arc::default(),
                 load: Arc::default(),
                 plugins: PluginRegistry::default(),
                 web_plan: network_map::SharedWebPlan::default(),

@@ -55,6 +55,7 @@ impl Scene {
                 now: self.now,
                 silent,
                 unheard: &Default::default(),
+                disconnected: &Default::default(),
                 ids: &mut self.ids,
             };
             let plan = Orchestrator::decide(&mut ctx, service_id("web"));

@@ -54,8 +54,14 @@ pub(super) fn plan_without(
 ) -> String {
     let now = fixture("now 12:00:00").now;
     let mut ids = IdGenerator::new(1);
-    let mut ctx =
-        DecisionContext { view, now, silent: &Default::default(), unheard, ids: &mut ids };
+    let mut ctx = DecisionContext {
+        view,
+        now,
+        silent: &Default::default(),
+        unheard,
+        disconnected: &Default::default(),
+        ids: &mut ids,
+    };
     print_plan(view, &Orchestrator::decide(&mut ctx, service_id(service)))
 }
 

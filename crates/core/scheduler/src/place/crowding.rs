@@ -40,7 +40,7 @@ pub fn crowded_task(
     let nodes = NodeTable::new(view);
     let mut filters = FilterCache::default();
     let allowed = filters.allowed_nodes(view, &nodes, revision, &[]);
-    let roomy = allowed.without(&nodes.full_disks);
+    let roomy = allowed.without(&nodes.last_resorts);
     let allowed = roomy.as_ref().unwrap_or(&allowed);
     let images = filters.with_image(&nodes, &revision.spec.container.image);
     let replacements = Replacements::find(view, group, &[], |_| false);

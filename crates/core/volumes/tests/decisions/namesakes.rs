@@ -239,6 +239,7 @@ fn further_replicas_stay_off_the_nodes_of_other_services_data() {
         now: scene.now,
         silent: &silent,
         unheard: &Default::default(),
+        disconnected: &Default::default(),
         ids: &mut ids,
     };
     for set in scheduler::decide_queue(&mut context, 10).change_sets {

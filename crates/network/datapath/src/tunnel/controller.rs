@@ -17,6 +17,7 @@ use std::time::Instant;
 
 use base::Millis;
 use netplan::key_rotation::{self, KeyDecision, PeerKeyReport};
+use netplan::probes::PeerTransport;
 use netplan::{TunnelNode, link, tunnel_v4};
 use types::{
     EncryptionBackend, LocalEncryption, NetworkKey, NetworkMapUpdate, NodeEncryption,
@@ -88,6 +89,12 @@ impl EncryptionState {
 
     fn now(&self) -> Millis {
         Millis::from_duration(self.started_at.elapsed())
+    }
+
+    /// Takes effect when the tunnel is next polled.
+    pub(crate) fn set_silent(&mut self, paths: &BTreeSet<PeerTransport>) {
+        let encrypted = paths.iter().filter(|(_, is_encrypted)| *is_encrypted);
+        self.rotation.set_silent(encrypted.map(|(number, _)| *number).collect());
     }
 
     /// Replaces the nodes. A handshake with a key that a node no longer has does not count.

@@ -1,4 +1,4 @@
-//! Hosts that are paused, and managers whose disk stalls. A healthy task may only stop if its lease
+//! Hosts that are paused, and disks that stall. A healthy task may only stop if its lease
 //! has expired, or if a working leader couldn't reach its node.
 //!
 //! The web tier moves whenever it is rebalanced, so these events watch services of their own.
@@ -10,7 +10,7 @@ use integration::{LONG, Task, containers};
 
 use super::Cost::MaxLoss;
 use super::Event;
-use crate::checks::Violation;
+use crate::checks::{Violation, recover};
 use crate::machine::Machine;
 use crate::plan::Shape;
 use crate::world::World;
@@ -22,6 +22,10 @@ pub(super) const EVENTS: &[Event] = &[
     Event::new("leader-disk-stalls", leader_disk_stalls).only(Shape::has_workers).exclusive(),
     Event::new("follower-disk-stalls", follower_disk_stalls)
         .only(Shape::has_spare_managers)
+        .exclusive(),
+    Event::new("primary-disk-hangs", primary_disk_hangs)
+        .only(Shape::has_workers)
+        .costs(MaxLoss)
         .exclusive(),
 ];
 
@@ -83,8 +87,23 @@ fn disk_stalls(manager: Machine<'_>) -> Result<()> {
     })
 }
 
-/// A volume whose disk hangs doesn't fail over. A primary that was paused during a failover runs
-/// until its shim has resumed too, which the test would count as a second writer.
+/// The disk only returns once the application works without it.
+fn primary_disk_hangs(world: &World) -> Result<()> {
+    let primary = world.place_database(|node| !node.is_manager())?;
+    world.standby()?;
+    world.note(&format!("the disk of {primary} hangs"));
+    let _stalled = primary.host().stall_disk()?;
+
+    world.retry(180, || {
+        let tasks = world.manager()?.host().running_tasks(DATABASE)?;
+        ensure!(tasks.iter().any(|task| !is_on(task, primary)), "the volume hasn't failed over");
+        Ok(())
+    })?;
+    recover(world)
+}
+
+/// A primary that was paused during a failover runs until its shim has resumed too, which the test
+/// would count as a second writer.
 fn move_database_off(machine: Machine<'_>) -> Result<()> {
     machine.world.place_database(|node| node != machine).map(drop)
 }

@@ -10,12 +10,14 @@ use base::Timestamp;
 use docker_api::{ApiRequest, ApiResult};
 use interfaces::membership::MembershipView as _;
 use interfaces::runtime_faults::{FaultStyle, OrFault};
+use membership::MembershipStatus;
 use node::Node;
 use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use types::labels::{LabelObject, respell};
 use types::last_copy::DeletionPermit;
+use types::volume_policy::BACKUP;
 use types::{ErrorCode, Fault, Labels, PluginKind, VolumePolicy};
 
 pub(crate) use self::prune::prune;
@@ -172,6 +174,7 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     // Only this node reads the request, so the cluster's format level doesn't matter.
     respell(LabelObject::Volume, &mut wanted.labels, None);
     check_policy(&node, &wanted)?;
+    check_backup_key(&node, &wanted.name, &wanted.labels)?;
     let warning = docker_api::label_warning(LabelObject::Volume, &wanted.labels);
 
     let VolumeRequest { name, driver, driver_opts: options, labels, .. } = wanted;
@@ -218,6 +221,17 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
         _ => return Ok(()),
     };
     Err(Fault::invalid(label, problem))
+}
+
+/// A worker can't tell whether the password has been fetched. The managers then take no backup of
+/// its volume, and report that.
+pub(super) fn check_backup_key(node: &Node, volume: &str, labels: &Labels) -> Result<(), Fault> {
+    match node.status.get_now() {
+        MembershipStatus::Manager(cluster) if labels.contains_key(BACKUP) => {
+            cluster.check_new_backup(volume)
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(crate) async fn remove(server: ApiServer, request: ApiRequest) -> ApiResult {

@@ -11,7 +11,8 @@ use crate::error::CliError;
 pub(super) async fn rotate(daemon: &mut Daemon, args: &RotateNetworkKey) -> Result<(), CliError> {
     let mut now: KeyRotationStatus = daemon.post("/shoal/network-key/rotate", &()).await?;
     let wanted = now.generation;
-    let hint = "the rotation continues in the background; check the daemon's log on these nodes";
+    let hint = "the rotation continues in the background; check the daemons of these nodes and \
+                their peers, or cut a peer off with `shoal node rm`";
     let look = async || {
         now = daemon.get("/shoal/network-key").await?;
         // If someone has rotated the keys again, this rotation must have finished.

@@ -27,6 +27,7 @@ use super::{find_running, long_id};
 use crate::routes::cluster::networks::prune_filter;
 use crate::routes::node::images;
 use crate::routes::node::system::is_running;
+use crate::routes::node::volumes::check_backup_key;
 use crate::routes::run_to_completion;
 use crate::server::set_object_name;
 
@@ -48,6 +49,9 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     let name = request.query.get("name").to_owned();
     set_object_name(&request, &name);
     let mut wanted = CreateRequest::parse(request.document().await?)?;
+    for mount in &wanted.host.mounts {
+        check_backup_key(&node, &mount.source, mount.volume_labels())?;
+    }
     node.image_sharing.provide_image(&wanted.config.image).await?;
     let platforms = images::platforms(&request)?;
     let image = node.image_sharing.local_reference(&wanted.config.image);
