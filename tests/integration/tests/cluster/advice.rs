@@ -38,7 +38,8 @@ fn the_commands_of_status_clear_what_has_expired() {
     let job = format!("services: {{job: {{image: {IMAGE}, deploy: {{mode: replicated-job}}}}}}");
     fs::write(&file, job).unwrap();
     run(manager, &format!("stack deploy -d --expires 24h -c {} preview", file.display()));
-    manager.wait_for_running("preview_job", 1, LONG).unwrap();
+    let is_running = || Ok(manager.tasks("preview_job")?.iter().any(|it| it.state == "Running"));
+    eventually("the job", LONG, is_running).unwrap();
 
     manager.kill().unwrap();
     manager.set_clock_offset("+2d");

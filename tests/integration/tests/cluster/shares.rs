@@ -261,7 +261,7 @@ fn a_task_keeps_waiting_while_a_project_on_another_node_restarts_its_container()
     worker.run(&format!("{compose} restart")).unwrap();
     await_text(manager, "status", "compose -p dev down");
     await_writer(&share, 2);
-    follow_advice(&lab, manager, "data-held");
+    worker.run(&format!("{compose} down")).unwrap();
     await_writer(&share, 3);
 }
 
@@ -299,6 +299,7 @@ fn without_managers_a_project_starts_on_a_local_disk_and_status_names_both_write
     worker.run(&format!("{compose} up -d")).unwrap();
     manager.start().unwrap();
     await_text(manager, "status", "which container dev-db-1 on node h2 has too");
+    follow_advice(&lab, manager, "data-held");
 }
 
 #[test]

@@ -37,11 +37,19 @@ pub(super) async fn diagnosed_problems(cluster: &ClusterRequest) -> Vec<Problem>
         }
     }
 
-    let mut shown = Vec::from_iter(found.into_iter().map(show));
-    for (index, diagnosis) in join_all(findings).await {
-        shown[index].hint.clone_from(&diagnosis.next_step.text);
-        shown[index].command.clone_from(&diagnosis.next_step.command);
-        shown[index].command_node = None;
+    let mut shown = Vec::from_iter(found.iter().cloned().map(show));
+    for (index, mut diagnosis) in join_all(findings).await {
+        let step = &mut diagnosis.next_step;
+        match &found[index].command {
+            // For example, a job's problem stays after its cause is gone, until it has run again.
+            Some(command) if step.command.is_empty() => {
+                step.text = format!("{}; then run {command}", step.text);
+                step.command.clone_from(&command.words);
+            }
+            _ => shown[index].command_node = None,
+        }
+        shown[index].hint.clone_from(&step.text);
+        shown[index].command.clone_from(&step.command);
         shown[index].diagnosis = Some(diagnosis);
     }
     shown
