@@ -385,6 +385,11 @@ impl WeakServer {
 pub(crate) async fn cluster_of(node: &Node) -> Result<ClusterApi, Fault> {
     match node.status.get().await {
         MembershipStatus::Manager(cluster) => Ok(*cluster),
+        MembershipStatus::None => {
+            let fault = MembershipStatus::None.not_a_manager();
+            let dir = membership::SwarmDir::new(&node.options.data_dir);
+            Err(dir.advice_for_unused_log().into_iter().fold(fault, Fault::hint))
+        }
         other => Err(other.not_a_manager()),
     }
 }

@@ -93,10 +93,7 @@ fn instance_id(path: &Path) -> Result<String> {
         if id.len() == INSTANCE_CHARS && id.bytes().all(|b| b.is_ascii_alphanumeric()) {
             return Ok(id.to_owned());
         }
-        bail!(
-            "{}: the file is damaged: expected {INSTANCE_CHARS} letters and digits",
-            path.display()
-        );
+        tracing::warn!(path = %path.display(), "replacing the damaged instance ID");
     }
     new_instance_id(path)
 }

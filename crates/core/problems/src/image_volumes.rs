@@ -16,18 +16,24 @@ pub(crate) fn find(view: &Snapshot, service: &Service) -> Option<Problem> {
     mounts().next()?;
 
     // A stopped service has only its records, and a global one only its tasks.
-    let bound = view.slot_records_of(&spec.name).flat_map(|record| &record.bindings);
+    let records = view.slot_records_of(&spec.name);
+    let bound = records.flat_map(|it| it.bindings.iter().map(move |binding| (it.slot, binding)));
     let active = view.tasks_of_service(service.id).filter(|task| task.is_active());
-    let mut all = bound.chain(active.flat_map(|task| task.status.written()));
-    all.find_map(|Binding { target, data }| {
+    let written = active.flat_map(|task| {
+        task.status.written().iter().map(move |binding| (task.slot.number(), binding))
+    });
+    bound.chain(written).find_map(|(slot, Binding { target, data })| {
         let Data::ImageVolume { node, name: volume } = data else { return None };
         // Nothing can be copied there, and the task's own problem says how to go on.
         view.node(*node).filter(|node| !node.is_lost())?;
         let is_above = |mount: &&Mount| Path::new(target).starts_with(&mount.target);
         let is_below = |mount: &&Mount| Path::new(&mount.target).starts_with(target);
+        let source =
+            |mount: &Mount| spec.volume_name(mount, slot).unwrap_or_else(|| mount.source.clone());
         let way = match mounts().filter(is_above).max_by_key(|mount| mount.target.len()) {
-            Some(Mount { source, target: top, .. }) => {
-                let below = Path::new(target).strip_prefix(top).ok()?.display();
+            Some(above) => {
+                let source = source(above);
+                let below = Path::new(target).strip_prefix(&above.target).ok()?.display();
                 format!(
                     "-v {source}:/to busybox cp -a /from/. /to/{below}`, and scale it up with the \
                      label {LEAVE_DATA}={volume}"
@@ -36,7 +42,7 @@ pub(crate) fn find(view: &Snapshot, service: &Service) -> Option<Problem> {
             None => format!(
                 "-v {}:/to busybox cp -a /from/. /to`, and scale it up with that mount at \
                  {target} and the label {LEAVE_DATA}={volume}",
-                mounts().find(is_below)?.source
+                source(mounts().find(is_below)?)
             ),
         };
 

@@ -28,9 +28,11 @@ impl Anchor {
     #[must_use]
     pub fn way_to_give_up(&self, spec: &ServiceSpec) -> String {
         match &self.data {
-            Data::ImageVolume { name, .. } => {
-                format!("give up that data with the service label {LEAVE_DATA}={name}")
-            }
+            Data::ImageVolume { name, .. } => format!(
+                "run `{}` if that host has joined again, or give up that data with the service \
+                 label {LEAVE_DATA}={name}",
+                self.move_command(spec)
+            ),
             Data::Directory { .. } => format!(
                 "restore the directory on another node or give it up, and run `{}`",
                 self.move_command(spec)
@@ -195,6 +197,27 @@ impl Snapshot {
     pub fn volume_of(&self, data: &Data) -> Option<&Arc<Volume>> {
         let Data::Volume { id, name, .. } = data else { return None };
         self.volumes_named(name).find(|volume| volume.id == *id)
+    }
+
+    /// Says which service keeps data in its image's `VOLUME` that was meant for this volume.
+    #[must_use]
+    pub fn data_missed_by(&self, volume: &Volume) -> Option<String> {
+        self.placing_services(volume).find_map(|service| {
+            let name = &service.spec.name;
+            let missed = self.slot_records_of(name).find_map(|record| {
+                let (_, mount) =
+                    service.spec.sources_of(record.slot).find(|it| it.0 == volume.name)?;
+                let mut all = record.bindings.iter();
+                all.find(|it| {
+                    matches!(it.data, Data::ImageVolume { .. }) && it.is_nested_with(mount)
+                })
+            })?;
+            Some(format!(
+                "service {name} has its data at {} in an anonymous volume, and not in {}: run \
+                 `shoal status` to see how to move it",
+                missed.target, volume.name
+            ))
+        })
     }
 
     /// The node that has the data, or had it until the node was removed.

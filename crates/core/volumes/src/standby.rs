@@ -5,7 +5,8 @@
 
 use base::Millis;
 use types::{
-    ConditionCode, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase, limits,
+    ConditionCode, DiskActivity, HandoverKind, LossGuard, Node, NodeId, ReplicaState, Volume,
+    VolumePhase, limits,
 };
 
 use crate::former_standby::replace_standby;
@@ -43,6 +44,7 @@ pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &
         let Some(primary) = volume.primary.filter(|primary| {
             input.is_responsive(*primary)
                 && input.is_open(volume)
+                && !may_need_its_copy(input, volume)
                 && (volume.successor.is_none() || input.has_all_reports())
         }) else {
             successor = successor.or(volume.successor);
@@ -72,6 +74,17 @@ pub(crate) fn decide(input: VolumeInput<'_>, memory: &mut VolumeTimers, group: &
         let is_other = |node: &NodeId| ![volume.primary, volume.standby].contains(&Some(*node));
         volume.successor = successor.filter(|node| is_synced && is_other(node));
     }
+}
+
+/// `true` if the primary's disk is in doubt, and the standby could take over. A primary whose disk
+/// hangs stops talking to its standby, which must not be mistaken for a broken link.
+fn may_need_its_copy(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    let primary = volume.primary.and_then(|id| input.view.node(id));
+    let is_in_doubt = input.disk(volume) != DiskActivity::Working
+        || primary.is_some_and(|node| node.status.has(ConditionCode::DiskFailing));
+    is_in_doubt
+        && volume.standby_is_complete
+        && volume.standby.is_some_and(|standby| !input.is_lost(standby))
 }
 
 /// `true` if both nodes report a complete sync to the standby that the stored record names.

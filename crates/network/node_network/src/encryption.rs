@@ -32,6 +32,8 @@ pub(super) struct EncryptionKeys {
     changed: Arc<Notify>,
     /// The keys are not as desired yet.
     unsettled: Arc<Notify>,
+    /// The key files have changed, so netd has to read them again.
+    replaced: Arc<Notify>,
 }
 
 /// Why the loop woke up.
@@ -59,6 +61,7 @@ impl EncryptionKeys {
             has_update: watch::Sender::new(false),
             changed: Arc::default(),
             unsettled: Arc::default(),
+            replaced: Arc::default(),
         }
     }
 
@@ -111,6 +114,7 @@ impl NodeNetwork {
         if reported.as_ref() != Some(&keys) {
             self.path.set_keys(keys.clone()).await?;
             *reported = Some(keys);
+            self.encryption.replaced.notify_one();
             self.encryption.changed.notify_one();
         }
         Ok(())
@@ -147,6 +151,7 @@ impl NodeNetwork {
                 () = &mut shutdown => Wakeup::Shutdown,
                 Ok(()) = tunnels.changed() => Wakeup::Tunnels,
                 Ok(()) = informed.changed() => Wakeup::Tunnels,
+                () = self.encryption.replaced.notified() => Wakeup::Tunnels,
                 Ok(()) = hints.changed(), if has_far => Wakeup::Tunnels,
                 Ok(()) = rotation.changed() => Wakeup::Rotation,
                 () = self.encryption.unsettled.notified() => Wakeup::Rotation,

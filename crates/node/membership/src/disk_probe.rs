@@ -8,12 +8,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use node_volumes::{DiskProbe, HANG_TIME, ProbeStep};
+use node_volumes::{DiskProbe, HANG_TIME, NodeDisk, ProbeStep};
 use types::{ConditionCode, NodeCondition};
 
 use crate::Membership;
 
 const PROBE_PERIOD: Duration = Duration::from_secs(10);
+/// After a stall of this length, the primaries of replicated volumes test their own disks.
+const SUSPECT_TIME: Duration = Duration::from_secs(2);
 /// A volume's name can't begin with a dot.
 const PROBE_FILE: &str = ".disk-probe";
 
@@ -40,12 +42,18 @@ impl Membership {
         let probed = probed.map(Path::to_owned);
         let mut probe = DiskProbe::start(dir.to_owned(), move |dir| open(dir, probed.as_deref()));
         loop {
-            match probe.step().await {
-                ProbeStep::Done(result) => return describe_fault(dir, &result.err()?),
-                ProbeStep::Stalled(length) if length >= HANG_TIME => {
-                    self.report_disk(Some(format!("the disk of {} hangs", dir.display())));
+            let stall = match probe.step().await {
+                ProbeStep::Done(result) => {
+                    self.options.volumes.set_node_disk(NodeDisk::Responsive);
+                    return describe_fault(dir, &result.err()?);
                 }
-                ProbeStep::Stalled(_) | ProbeStep::Busy => {}
+                ProbeStep::Stalled(length) => length,
+                ProbeStep::Busy => Duration::ZERO,
+            };
+            let disk = if stall >= SUSPECT_TIME { NodeDisk::Stalled } else { NodeDisk::Responsive };
+            self.options.volumes.set_node_disk(disk);
+            if stall >= HANG_TIME {
+                self.report_disk(Some(format!("the disk of {} hangs", dir.display())));
             }
         }
     }

@@ -69,6 +69,10 @@ impl Membership {
             Err(error) => {
                 let error = match self.dir.lost_membership() {
                     Some(_) => format!("{error:#}. To repair this node, {}", crate::JOIN_AGAIN),
+                    None if self.dir.has_log() && self.dir.load().is_err() => format!(
+                        "{error:#}. Unless a later release has written node.json, empty that file \
+                         and restart the daemon, which rebuilds it"
+                    ),
                     None => format!("{error:#}"),
                 };
                 if earlier.as_ref() != Some(&error) {

@@ -183,6 +183,15 @@ impl SwarmDir {
         matches!(self.load(), Ok(None)) && self.tasks().exists()
     }
 
+    /// Says how to go on with a Raft log whose node no longer counts itself as a member.
+    #[must_use]
+    pub fn advice_for_unused_log(&self) -> Option<&'static str> {
+        (self.lacks_settings() && self.has_log()).then_some(
+            "this host has a Raft log, but swarm/node.json is missing: if it was the only manager, \
+             run `shoal swarm init --force-new-cluster` to keep its cluster",
+        )
+    }
+
     pub(crate) fn missing_log(&self) -> String {
         format!("the Raft files are missing from {}", self.raft().display())
     }

@@ -24,6 +24,14 @@ pub struct DiskProbe {
     stall: StallWatch,
 }
 
+/// What the node's regular test of its disks has found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NodeDisk {
+    #[default]
+    Responsive,
+    Stalled,
+}
+
 pub enum ProbeStep {
     Done(io::Result<()>),
     Busy,

@@ -1,4 +1,5 @@
-//! Tests a volume's disk while its syncs are overdue, so a volume that keeps up costs nothing.
+//! Tests a volume's disk while its syncs are overdue or one of the node's disks stalls, so a volume
+//! that keeps up costs nothing. Syncs alone prove little, because they may only read the cache.
 //!
 //! A primary whose disk stalls gives up its lease in the steps of [`DiskActivity`], and the volume
 //! then fails over. For example, a stall of 20 seconds only delays the task. A standby just reports
@@ -14,7 +15,7 @@ use nix::fcntl::OFlag;
 use types::volume_policy::{LEASE, LEASE_PROMISE};
 use types::{DiskActivity, LossGuard, VolumeId, loss_bound};
 
-use crate::disk_probe::{DiskProbe, HANG_TIME, ProbeStep};
+use crate::disk_probe::{DiskProbe, HANG_TIME, NodeDisk, ProbeStep};
 use crate::shared_state::{SharedVolume, VolumeStatus};
 use crate::worker::VolumeWorker;
 use crate::{TICK, VolumeHost, now};
@@ -89,11 +90,20 @@ impl VolumeWorker {
         }
     }
 
+    /// Returns once the primary may begin a sync, which renews the standby's promise too.
+    pub(crate) async fn wait_while_unleased(&self) {
+        let disk = || self.host.stalled_volumes().get(&self.shared.id).copied();
+        while disk() >= Some(DiskActivity::Unleased) && self.check_current().is_ok() {
+            self.sleep(TICK).await;
+        }
+    }
+
     fn must_probe(&self) -> bool {
         let Some(volume) = self.shared.record() else { return false };
         let limit = loss_bound::overdue_after(&volume.policy());
         let is_overdue = self.shared.status().synced_at.is_none_or(|at| at.0 + limit.0 < now().0);
-        is_overdue && self.host.could_fail_over(&self.shared)
+        let is_suspect = *self.host.node_disk.borrow() == NodeDisk::Stalled;
+        (is_overdue || is_suspect) && self.host.could_fail_over(&self.shared)
     }
 
     fn set_disk(&self, disk: DiskActivity) {

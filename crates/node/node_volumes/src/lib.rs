@@ -46,7 +46,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use types::{NodeId, NodeVolumes, VolumeId};
 
-pub use crate::disk_probe::{DiskProbe, HANG_TIME, ProbeStep};
+pub use crate::disk_probe::{DiskProbe, HANG_TIME, NodeDisk, ProbeStep};
 pub use crate::jobs::{earlier_targets, list_backups, open_target};
 pub use crate::service::VolumeService;
 use crate::shared_state::{LocalVolumeData, SharedVolume};
@@ -73,6 +73,7 @@ struct VolumeHost {
     /// Held while the disk is read for a report, so async code must never take it.
     publishing: Mutex<()>,
     health: Mutex<report::DirectoryHealth>,
+    node_disk: watch::Receiver<NodeDisk>,
 }
 
 /// Dropping this stops the workers. Their blocking calls return when the order channels close.
@@ -88,6 +89,7 @@ async fn run(
     links: VolumeWorkerChannels,
     ports: reconnect::StandbyPorts,
     machine: Machine,
+    node_disk: watch::Receiver<NodeDisk>,
 ) {
     let VolumeWorkerChannels {
         node: id,
@@ -109,6 +111,7 @@ async fn run(
         sizes: Mutex::default(),
         publishing: Mutex::default(),
         health: Mutex::default(),
+        node_disk,
     });
     let mut loops =
         WorkerLoops { node: Arc::clone(&node), orders: BTreeMap::new(), running: JoinSet::new() };

@@ -36,12 +36,18 @@ pub struct VolumeService {
     runtime: runtime::ContainerRuntime,
     peers: Arc<Peers>,
     channels: watch::Sender<Option<Channels>>,
+    node_disk: watch::Sender<crate::NodeDisk>,
 }
 
 impl VolumeService {
     #[must_use]
     pub fn new(runtime: runtime::ContainerRuntime, peers: Arc<Peers>) -> Self {
-        Self { runtime, peers, channels: watch::Sender::default() }
+        Self { runtime, peers, channels: watch::Sender::default(), node_disk: <_>::default() }
+    }
+
+    /// While one of the node's disks stalls, each primary tests the disk of its volume.
+    pub fn set_node_disk(&self, disk: crate::NodeDisk) {
+        self.node_disk.send_replace(disk);
     }
 
     /// Passes a stream that another node has opened to the workers.
@@ -83,6 +89,7 @@ impl VolumeService {
             VolumeWorkerChannels { node, orders, report, acks, open, incoming, stop },
             ports,
             machine,
+            self.node_disk.subscribe(),
         ))
     }
 

@@ -64,6 +64,7 @@ impl VolumeWorker {
             member,
         };
         while self.check_current().is_ok() {
+            self.wait_while_unleased().await;
             if let Err(error) = schedule.sync_and_wait().await {
                 tokio::select! {
                     biased;

@@ -43,6 +43,7 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     assert!(fs::read_dir(data.join("layers")).unwrap().count() > 1, "its layers are gone");
     load_image(&lab).unwrap();
 
+    fs::write(data.join("instance"), "").unwrap();
     restart_with_damaged(&["swarm/tasks.db"]);
     eventually("the task", LONG, || {
         Ok(host.running_tasks("web")?.len() == 1 && containers(host)? == before)
@@ -63,7 +64,8 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     fs::write(&settings, "{}").unwrap();
     host.start().unwrap();
     let rejected = |words: &[&str]| host.shoal(words).unwrap().failure().unwrap();
-    assert!(rejected(&["node", "ls"]).contains("node.json is damaged"));
+    let refusal = rejected(&["node", "ls"]);
+    assert!(refusal.contains("node.json is damaged") && refusal.contains("empty that file"));
     assert!(rejected(&["swarm", "leave"]).contains("--force"));
 
     host.stop().unwrap();
@@ -112,6 +114,8 @@ fn the_log_and_its_key_are_enough_to_start_a_manager() {
     wait_for_cluster("node.json");
 
     restart_after(&|| fs::remove_file(dir.join("node.json")).unwrap());
+    let refusal = host.attempt("status").unwrap().failure().unwrap();
+    assert!(refusal.contains("`shoal swarm init --force-new-cluster`"), "{refusal}");
     host.run("swarm init --force-new-cluster").unwrap();
     wait_for_cluster("force");
     host.run("service scale web=4").unwrap();

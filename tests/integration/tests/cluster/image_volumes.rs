@@ -86,6 +86,24 @@ fn data_beside_its_mount_stays_with_the_slot_until_the_user_moves_it() {
 }
 
 #[test]
+fn a_volume_that_misses_its_data_is_named_and_gets_no_empty_backup() {
+    let lab = joined(1, 0).unwrap();
+    let manager = lab.host(1);
+    import_database(&lab);
+    let label = format!("volume-label=shoal.backup={}/share", lab.folder().display());
+    let mount = format!("--mount source=data-{{{{.Task.Slot}}}},target=/pg/data,{label}");
+    create(manager, "db", &mount, IMAGE);
+    exec(manager, "db", "echo committed >/pg/rows");
+    eventually("the advice", LONG, || Ok(status(manager).contains("-v data-1:/to"))).unwrap();
+
+    eventually("the refusal", LONG, || {
+        let refusal = manager.attempt("volume backup data-1")?.failure()?;
+        Ok(refusal.contains("service db has its data at /pg in an anonymous volume"))
+    })
+    .unwrap();
+}
+
+#[test]
 fn prune_spares_every_service_and_frees_what_a_removed_stack_has_left() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);

@@ -202,6 +202,22 @@ fn a_key_rotation_waits_for_a_node_whose_containers_run_without_their_daemon() {
 }
 
 #[test]
+fn the_tunnels_use_the_key_that_has_replaced_a_damaged_one() {
+    let lab = with_tunnels(1);
+    let manager = lab.host(1);
+    let key = lab.host(2).data_dir().join("swarm/network-keys/network-key-1");
+    let published = || manager.run("node inspect --format {{.Description.Encryption.Keys}} h2");
+    let before = published().unwrap();
+
+    lab.host(2).kill().unwrap();
+    std::fs::write(key, "").unwrap();
+    lab.host(2).start().unwrap();
+    let has_new_key = || Ok(published().is_ok_and(|it| it != before && it.contains("1:")));
+    eventually("a new key", LONG, has_new_key).unwrap();
+    wait_for_tunnels(manager);
+}
+
+#[test]
 fn a_key_that_cannot_be_written_is_reported_and_the_rotation_names_its_node() {
     if !testkit::is_long_run() {
         return testkit::skip("SHOAL_LONG_TESTS is not set");

@@ -95,6 +95,33 @@ fn a_primary_whose_data_disk_hangs_fails_over() {
     assert_fails_over(&lab);
 }
 
+/// Without changes, the syncs keep succeeding. The primary also has to find the next leader while
+/// its disk hangs.
+#[test]
+fn an_idle_primary_that_leads_fails_over_soon_after_its_disk_has_hung() {
+    if !testkit::is_long_run() {
+        return testkit::skip("set SHOAL_LONG_TESTS=1 to wait until the disk counts as hanging");
+    }
+    let lab = with_own_disk(1, "manager");
+    load_image(&lab).unwrap();
+    let [hung, other] = [1, 2].map(|number| lab.host(number));
+    hung.run("volume create data").unwrap();
+    fs::write(directory(hung).join("before"), "").unwrap();
+    let mount = "--mount source=data,target=/data,volume-label=shoal.copies=1";
+    hung.run(&format!("service create --name db {mount} {IMAGE}")).unwrap();
+    assert_eq!(hung.running_tasks("db").unwrap()[0].node, "h1");
+    wait_for_status(hung, "No problems");
+    std::thread::sleep(Duration::from_secs(20));
+
+    let _stall = hung.stall_disk().unwrap();
+    let task = eventually("the failover", Duration::from_secs(100), || {
+        Ok(other.running_tasks("db")?.into_iter().find(|task| task.node != "h1"))
+    })
+    .unwrap();
+    let standby = lab.hosts().iter().find(|host| host.name() == task.node).unwrap();
+    assert!(directory(standby).join("before").exists());
+}
+
 #[test]
 fn a_primary_whose_volume_disk_hangs_fails_over_and_never_writes_again() {
     if !testkit::is_long_run() {

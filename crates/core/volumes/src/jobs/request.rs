@@ -111,7 +111,14 @@ fn obstacle(input: VolumeInput<'_>, volume: &Volume, request: &JobRequest) -> Op
     if input.view.is_rehearsal() && matches!(action, VolumeAction::Backup | VolumeAction::Prune) {
         return Some("backups are off in a rehearsal".into());
     }
-    crate::backup_key::job_blocker(input.view).filter(|_| *action == VolumeAction::Backup)
+    if *action != VolumeAction::Backup {
+        return None;
+    }
+
+    // Such a backup would succeed, and have nothing in it.
+    let is_empty = input.local(&volume.name, volume.primary).is_some_and(|local| local.is_empty);
+    let missed = || input.view.data_missed_by(volume).filter(|_| is_empty);
+    crate::backup_key::job_blocker(input.view).or_else(missed)
 }
 
 /// Ends the volume's backup, verification or prune, and returns the records of all volumes in that

@@ -74,3 +74,16 @@ fn a_standby_that_the_primary_cannot_reach_is_replaced_after_a_minute() {
     assert_eq!(scene.pass(&mut memory, 59, &["a", "b", "c"]).standby, node("c"));
     assert_eq!(scene.pass(&mut memory, 2, &["a", "b", "c"]).standby, node("b"));
 }
+
+#[test]
+fn a_primary_whose_disk_hangs_keeps_the_standby_that_it_no_longer_calls() {
+    let mut scene = Scene::ready();
+    let mut memory = VolumeTimers::default();
+    scene.has_fresh_copy("c").primary_silence = Some(Millis(5_000));
+    let id = node_id("a");
+    let mut status = scene.view.node(id).unwrap().status.clone();
+    status.conditions = vec![types::NodeCondition::new(types::ConditionCode::DiskFailing, "hangs")];
+    apply(&mut scene.view, ChangeAuthor::Dispatch, Change::SetNodeStatus { id, status });
+
+    assert_eq!(scene.pass(&mut memory, 120, &["a", "b", "c"]).standby, node("c"));
+}

@@ -73,6 +73,12 @@ impl RunningTunnel {
         if !has_same_parts(&self.tunnel, &tunnel) || self.failure().is_some() {
             return Ok(ChangeResult::NeedsRestart);
         }
+        // The daemon replaces a damaged key under the same name. Until then, the old one works.
+        let key_file = tunnel.key_file.clone();
+        let key = run_blocking(move || read_key(&key_file)).await?;
+        if key.is_ok_and(|key| key.public() != self.engine.key()) {
+            return Ok(ChangeResult::NeedsRestart);
+        }
         if self.tunnel.mtu != tunnel.mtu {
             let engine = Arc::clone(&self.engine);
             let mtu = tunnel.mtu;

@@ -42,7 +42,8 @@ where
         let initial = HeartbeatSettings {
             period: HEARTBEAT_DEFAULT,
             lease: None,
-            has_volume_lease: false,
+            // The loop may hang on its disk before it has seen the first heartbeat.
+            has_volume_lease: self.volumes.has_lease(self.node_id),
             has_assignments: false,
             renews_leases: true,
             requests: 0,

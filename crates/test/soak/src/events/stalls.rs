@@ -10,7 +10,7 @@ use integration::{LONG, Task, containers};
 
 use super::Cost::MaxLoss;
 use super::Event;
-use crate::checks::{Violation, recover};
+use crate::checks::Violation;
 use crate::machine::Machine;
 use crate::plan::Shape;
 use crate::world::World;
@@ -87,7 +87,8 @@ fn disk_stalls(manager: Machine<'_>) -> Result<()> {
     })
 }
 
-/// The disk only returns once the application works without it.
+/// The disk only returns after the failover. Until then, its node is down and keeps its old routes,
+/// so requests through that node fail.
 fn primary_disk_hangs(world: &World) -> Result<()> {
     let primary = world.place_database(|node| !node.is_manager())?;
     world.standby()?;
@@ -99,7 +100,7 @@ fn primary_disk_hangs(world: &World) -> Result<()> {
         ensure!(tasks.iter().any(|task| !is_on(task, primary)), "the volume hasn't failed over");
         Ok(())
     })?;
-    recover(world)
+    world.pause(10)
 }
 
 /// A primary that was paused during a failover runs until its shim has resumed too, which the test

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use backup::{BackupList, BackupSnapshot};
 use docker_api::object::{BackupKey, UNREADABLE_HEADER, VolumeBackup, VolumeOutcome};
-use docker_api::{ApiRequest, ApiResult, HttpConnection, percent_encode};
+use docker_api::{ApiRequest, ApiResult, Body, HttpConnection, percent_encode};
+use http::Response;
 use manager::ClusterRequest;
 use manager::api::{JobRequest, cluster_record, find};
 use node::Node;
@@ -46,11 +47,7 @@ pub(crate) async fn use_retained(cluster: ClusterRequest, request: ApiRequest) -
 
 pub(crate) async fn backup(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let volume = cluster.backed_up_volume(&request.parameter)?;
-    let response = run_job(&cluster, &volume, request, VolumeAction::Backup).await?;
-
-    let warnings = cluster.backup_warnings(&volume);
-    let warning = (!warnings.is_empty()).then(|| format!("WARNING: {}", warnings.join("; ")));
-    Ok(docker_api::with_warning(response, warning))
+    run_job(&cluster, &volume, request, VolumeAction::Backup).await
 }
 
 pub(crate) async fn cancel(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
@@ -70,7 +67,18 @@ async fn run_job(
     action: VolumeAction,
 ) -> ApiResult {
     let job = job_request(&request, action)?;
-    message_response(cluster.run_volume_job(volume, &job).await)
+    let response = message_response(cluster.run_volume_job(volume, &job).await)?;
+
+    let mut warnings = Vec::from_iter(cluster.view.data_missed_by(volume));
+    if job.action == VolumeAction::Backup {
+        warnings.extend(cluster.backup_warnings(volume));
+    }
+    Ok(with_warnings(response, &warnings))
+}
+
+fn with_warnings(response: Response<Body>, warnings: &[String]) -> Response<Body> {
+    let warning = (!warnings.is_empty()).then(|| format!("WARNING: {}", warnings.join("; ")));
+    docker_api::with_warning(response, warning)
 }
 
 fn job_request(request: &ApiRequest, action: VolumeAction) -> Result<JobRequest, Fault> {
@@ -96,7 +104,10 @@ pub(crate) async fn restore_from(cluster: ClusterRequest, request: ApiRequest) -
     };
     let job =
         job_request(&request, VolumeAction::Restore { at: backup_time(&request)?, name: None })?;
-    message_response(cluster.restore_volume_from(&request.parameter, &source, job).await)
+    let restored = cluster.restore_volume_from(&request.parameter, &source, job).await;
+    let volume = cluster.volume(&request.parameter).ok();
+    let missed = volume.and_then(|volume| cluster.view.data_missed_by(&volume));
+    Ok(with_warnings(message_response(restored)?, missed.as_slice()))
 }
 
 pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
