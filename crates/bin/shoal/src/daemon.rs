@@ -92,8 +92,9 @@ fn nudge_workers(runtime: tokio::runtime::Handle) -> std::io::Result<()> {
 
 async fn run(mut config: DaemonConfig, kept: api::InheritedSocket) -> Result<()> {
     let metrics = crate::metrics::bind(&mut config).await?;
-    let instance = Instance::open(&config.data_dir)?;
+    let instance = Instance::open(&config.data_dir, &config.run_dir)?;
     create_run_dir(&config)?;
+    instance.keep_copy(&config.run_dir);
     tracing::info!(
         instance = instance.id,
         data_dir = %config.data_dir.display(),

@@ -28,7 +28,7 @@ pub(crate) struct Instance {
 
 impl Instance {
     /// Locks `data_dir`, making it when it is missing.
-    pub(crate) fn open(data_dir: &Path) -> Result<Self> {
+    pub(crate) fn open(data_dir: &Path, run_dir: &Path) -> Result<Self> {
         pki::create_private_dir(data_dir)?;
         if let Err(error) = exclude_other_users(data_dir) {
             tracing::warn!(%error, "the data directory is not private; use one with mode 0700");
@@ -41,7 +41,7 @@ impl Instance {
             bail!("--data-dir {}: in use by another daemon", data_dir.display());
         };
         let id_file = data_dir.join(ID_FILE);
-        let mut id = instance_id(&id_file)?;
+        let mut id = instance_id(&id_file, &run_dir.join(ID_FILE))?;
         let location = fs::canonicalize(data_dir)?;
         let recorded = fs::read(data_dir.join(LOCATION_FILE)).unwrap_or_default();
         if recorded != location.as_os_str().as_bytes() {
@@ -56,6 +56,13 @@ impl Instance {
             }
         }
         Ok(Self { id, _lock: lock })
+    }
+
+    /// The firewall rules and interfaces with this ID last until a reboot, and so does this copy.
+    pub(crate) fn keep_copy(&self, run_dir: &Path) {
+        if let Err(error) = fs::write(run_dir.join(ID_FILE), &self.id) {
+            tracing::warn!(%error, "cannot keep a copy of the instance ID");
+        }
     }
 }
 
@@ -87,20 +94,32 @@ fn is_running_at(original: &Path, id: &str, own: &Path) -> bool {
             .is_ok_and(|lock| Flock::lock(lock, FlockArg::LockSharedNonblock).is_err())
 }
 
-fn instance_id(path: &Path) -> Result<String> {
-    if let Ok(text) = fs::read_to_string(path) {
-        let id = text.trim();
-        if id.len() == INSTANCE_CHARS && id.bytes().all(|b| b.is_ascii_alphanumeric()) {
-            return Ok(id.to_owned());
-        }
-        tracing::warn!(path = %path.display(), "replacing the damaged instance ID");
+fn instance_id(path: &Path, copy: &Path) -> Result<String> {
+    if let Some(id) = read_id(path) {
+        return Ok(id);
     }
-    new_instance_id(path)
+
+    let is_damaged = path.exists();
+    if is_damaged {
+        tracing::warn!(path = %path.display(), "replacing a damaged file");
+    }
+    match read_id(copy).filter(|_| is_damaged) {
+        Some(id) => write_id(path, id),
+        None => new_instance_id(path),
+    }
+}
+
+fn read_id(path: &Path) -> Option<String> {
+    let id = fs::read_to_string(path).ok()?.trim().to_owned();
+    (id.len() == INSTANCE_CHARS && id.bytes().all(|b| b.is_ascii_alphanumeric())).then_some(id)
 }
 
 fn new_instance_id(path: &Path) -> Result<String> {
     let id = id_source()?.generate().to_string();
-    let id = id[Id::TEXT_LEN - INSTANCE_CHARS..].to_owned();
+    write_id(path, id[Id::TEXT_LEN - INSTANCE_CHARS..].to_owned())
+}
+
+fn write_id(path: &Path, id: String) -> Result<String> {
     pki::write_atomic(path, id.as_bytes(), 0o600).context("cannot write the instance ID")?;
     Ok(id)
 }
@@ -121,12 +140,12 @@ mod tests {
     #[test]
     fn a_data_directory_allows_one_daemon_and_keeps_its_id() {
         let dir = std::env::temp_dir().join(format!("shoal-instance-{}", std::process::id()));
-        let first = Instance::open(&dir).unwrap();
-        let error = Instance::open(&dir).err().unwrap();
+        let first = Instance::open(&dir, &dir).unwrap();
+        let error = Instance::open(&dir, &dir).err().unwrap();
         assert!(error.to_string().contains("another daemon"), "{error}");
         let id = first.id.clone();
         drop(first);
-        assert_eq!(Instance::open(&dir).unwrap().id, id);
+        assert_eq!(Instance::open(&dir, &dir).unwrap().id, id);
         #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         fs::remove_dir_all(&dir).unwrap();
     }
@@ -134,14 +153,14 @@ mod tests {
     #[test]
     fn a_copy_only_gets_a_new_id_while_the_original_runs() {
         let dir = std::env::temp_dir().join(format!("shoal-copies-{}", std::process::id()));
-        let original = Instance::open(&dir.join("original")).unwrap();
+        let original = Instance::open(&dir.join("original"), &dir).unwrap();
         let id = original.id.clone();
         let open_copy = |name: &str| {
             fs::create_dir_all(dir.join(name)).unwrap();
             for file in [ID_FILE, LOCATION_FILE] {
                 fs::copy(dir.join("original").join(file), dir.join(name).join(file)).unwrap();
             }
-            Instance::open(&dir.join(name)).unwrap().id
+            Instance::open(&dir.join(name), &dir).unwrap().id
         };
         assert_ne!(open_copy("beside"), id);
         drop(original);

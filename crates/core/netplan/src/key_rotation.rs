@@ -147,8 +147,12 @@ impl KeyRotation {
         let passed = |since: Millis, time: Millis| now.0.saturating_sub(since.0) >= time.0;
         let over = self.unused_since.is_some_and(|(_, since)| passed(since, linger));
         let is_needed = |generation: &u32| {
-            let mut users = self.uses.iter().filter(|(_, used)| *used == generation);
-            users.any(|(number, _)| !self.silent.contains(number))
+            let mut responding = self.awaited().filter(|(number, _)| !self.silent.contains(number));
+            // Without its daemon, a peer can't switch, even if this node already has.
+            responding.any(|(number, peer)| {
+                self.uses.get(number) == Some(generation)
+                    || peer.is_down && peer.sends_with == *generation
+            })
         };
         let older = self.own.range(..newest).map(|(generation, _)| *generation);
         older.filter(|it| over || passed(created, DEADLINE) && !is_needed(it)).collect()
@@ -251,6 +255,16 @@ mod tests {
             rotation.set_silent([2].into());
             assert_eq!(rotation.decide(late).droppable, own(&[1]));
         }
+    }
+
+    #[test]
+    fn a_peer_whose_daemon_dies_before_it_has_switched_is_not_cut_off() {
+        let mut rotation = KeyRotation::default();
+        rotation.set_own(&own(&[1, 2]), Millis(0));
+        rotation.set_peers(peers([(2, PeerKeyReport { is_down: true, ..report(&[1, 2], 1) })]));
+        rotation.saw_handshake(2, 2);
+        let decision = rotation.decide(DEADLINE);
+        assert_eq!((uses(&decision), decision.droppable), (vec![(2, 2)], own(&[])));
     }
 
     #[test]

@@ -53,6 +53,7 @@ fn crowded_slot<'a>(
     let current = kept.iter().filter(|slot| is_first_try(slot)).filter_map(|slot| slot.current());
     let movable: Vec<&Task> = current.map(|task| &**task).filter(is_new).collect();
 
-    let id = scheduler::crowded_task(decision.view, decision.service, decision.revision, &movable)?;
+    let ServiceDecision { view, service, revision, disconnected, .. } = *decision;
+    let id = scheduler::crowded_task(view, service, revision, &movable, disconnected)?;
     kept.iter().copied().find(|slot| slot.current().is_some_and(|task| task.id == id))
 }

@@ -172,6 +172,7 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
             (ProblemKind::BackupOverdue, format!("the backup of volume {name} was due at {due}"))
         }
     };
+    // A backup of the new data would become the one that a restore chooses.
     let other_password = types::volume_policy::OTHER_PASSWORD;
     if state.backup.error.as_ref().is_some_and(|error| error.contains(other_password)) {
         let hint = format!(

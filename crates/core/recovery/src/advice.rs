@@ -44,6 +44,16 @@ pub enum Advice {
 }
 
 impl Advice {
+    /// Returns the advice that is left once a leader has turned up. The next step can take many
+    /// seconds, in which nobody may be told to force a cluster.
+    #[must_use]
+    pub fn beside_leader(self) -> Self {
+        match self {
+            Self::ForceHere | Self::ForceThere(_) | Self::LastResort { .. } => Self::AwaitRepair,
+            other => other,
+        }
+    }
+
     /// Returns the text, which starts like a hint. `raft_dir` is the store's directory.
     #[must_use]
     pub fn describe(&self, raft_dir: &str) -> String {

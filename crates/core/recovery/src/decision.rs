@@ -78,10 +78,15 @@ pub fn decide(store: &StoreState, survey: &Survey) -> Step {
 /// A manager that was started from an old disk image may have a Raft ID that has been removed
 /// since, or lead members that have been replaced.
 fn decide_step_down(own: &LogSummary, survey: &Survey) -> Option<Step> {
-    // A new member replays earlier changes of members before it gets to its own.
-    let node = own.node()?;
-
+    let node = own.node().unwrap_or(survey.node);
     let is_witness = |other: &LogSummary| match own.leads {
+        // A new member replays earlier changes of members before it gets to its own. Only the
+        // leader of a later epoch can tell that it never will.
+        _ if own.node().is_none() => {
+            other.leads
+                && (1..other.epoch).contains(&own.epoch)
+                && !other.members.by_raft_id.contains_key(&own.raft_id)
+        }
         true => other.supersedes(own) || own.lacks_members_of(other),
         false => other.supersedes(own) && !other.members.by_raft_id.contains_key(&own.raft_id),
     };

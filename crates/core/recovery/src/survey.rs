@@ -99,7 +99,7 @@ pub struct IntactManager {
 /// The answers of the other managers.
 #[derive(Clone, Debug)]
 pub struct Survey {
-    node: Id,
+    pub(crate) node: Id,
     own_address: String,
     known: Vec<String>,
     answers: BTreeMap<String, Answer>,

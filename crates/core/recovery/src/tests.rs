@@ -135,6 +135,16 @@ fn a_manager_steps_down_if_its_raft_id_was_replaced_but_not_if_it_lags() {
 }
 
 #[test]
+fn an_image_from_the_moment_of_a_promotion_steps_down_after_a_forced_cluster() {
+    let forced = LogSummary { epoch: 2, ..leading(log(1, &[1, 2, 23], 20, 50)) };
+    let step = decide_running(log(13, &[1], 0, 5), std::slice::from_ref(&forced));
+    assert!(matches!(step, Step::StepDown { has_led: false, .. }), "{step:?}");
+
+    let joining = decide_running(log(23, &[1], 0, 5), &[forced]);
+    assert!(matches!(joining, Step::Wait(_)), "{joining:?}");
+}
+
+#[test]
 fn a_damaged_manager_never_rejoins_through_a_superseded_leader() {
     let all = [1, 2, 3, 4, 5];
     let reverted = forked(leading(log(1, &[1, 2, 3], 20, 30)), 31, 900);

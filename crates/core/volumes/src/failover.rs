@@ -96,8 +96,11 @@ fn is_fenced(input: VolumeInput<'_>, volume: &Volume) -> bool {
 
 /// `true` while the primary's disk has stalled, and the volume could fail over if it hangs.
 pub(crate) fn awaits_disk(input: VolumeInput<'_>, volume: &Volume) -> bool {
-    input.disk(volume) != DiskActivity::Working
-        && volume.standby.is_some_and(|standby| input.is_responsive(standby))
+    input.disk(volume) != DiskActivity::Working && has_working_standby(input, volume)
+}
+
+pub(crate) fn has_working_standby(input: VolumeInput<'_>, volume: &Volume) -> bool {
+    volume.standby.is_some_and(|standby| input.is_responsive(standby))
         && input.problem(volume, volume.standby).is_none()
 }
 

@@ -14,7 +14,7 @@ use crate::group::VolumeGroup;
 use crate::namesakes::is_occupied;
 use crate::successor::must_wait;
 use crate::timers::Wait;
-use crate::{VolumeInput, VolumeTimers};
+use crate::{VolumeInput, VolumeTimers, failover};
 
 /// A standby that has reported a problem is not chosen again for this long.
 const AVOID_PERIOD: Millis = Millis::from_secs(600);
@@ -82,9 +82,11 @@ fn may_need_its_copy(input: VolumeInput<'_>, volume: &Volume) -> bool {
     let primary = volume.primary.and_then(|id| input.view.node(id));
     let is_in_doubt = input.disk(volume) != DiskActivity::Working
         || primary.is_some_and(|node| node.status.has(ConditionCode::DiskFailing));
+    let standby = volume.standby.and_then(|id| input.view.node(id));
     is_in_doubt
         && volume.standby_is_complete
-        && volume.standby.is_some_and(|standby| !input.is_lost(standby))
+        && standby.is_some_and(|node| !node.is_drained())
+        && failover::has_working_standby(input, volume)
 }
 
 /// `true` if both nodes report a complete sync to the standby that the stored record names.

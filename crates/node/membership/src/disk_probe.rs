@@ -44,14 +44,14 @@ impl Membership {
         loop {
             let stall = match probe.step().await {
                 ProbeStep::Done(result) => {
-                    self.options.volumes.set_node_disk(NodeDisk::Responsive);
+                    self.parts.volumes.set_node_disk(NodeDisk::Responsive);
                     return describe_fault(dir, &result.err()?);
                 }
                 ProbeStep::Stalled(length) => length,
                 ProbeStep::Busy => Duration::ZERO,
             };
             let disk = if stall >= SUSPECT_TIME { NodeDisk::Stalled } else { NodeDisk::Responsive };
-            self.options.volumes.set_node_disk(disk);
+            self.parts.volumes.set_node_disk(disk);
             if stall >= HANG_TIME {
                 self.report_disk(Some(format!("the disk of {} hangs", dir.display())));
             }

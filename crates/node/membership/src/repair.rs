@@ -162,6 +162,7 @@ impl Membership {
                 return self.step_down(raft_id, has_led, &managers).await;
             }
             Step::Rejoin { leader } => {
+                self.withdraw_force_advice().await;
                 match store::confirm_repair(&tls, self.options.raft_timing, leader.clone()).await {
                     Ok(trusted) => return self.rejoin_with_new_store(leader, trusted).await,
                     Err(advice) => Some(advice),
@@ -170,6 +171,13 @@ impl Membership {
         };
         self.show_advice(advice).await;
         Ok(())
+    }
+
+    /// Call this as soon as a leader is known to exist.
+    pub(super) async fn withdraw_force_advice(&self) {
+        if let Some(member) = self.change().await.member.as_mut() {
+            member.set_advice(member.advice.clone().map(Advice::beside_leader));
+        }
     }
 
     async fn show_advice(&self, advice: Option<Advice>) {

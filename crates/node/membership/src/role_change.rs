@@ -32,6 +32,10 @@ pub(super) async fn run(node: Arc<Membership>, mut orders: watch::Receiver<NodeD
         let wanted = orders.borrow_and_update().clone();
         let Some(identity) = node.certificate().await else { return };
 
+        if wanted.connected {
+            node.withdraw_force_advice().await;
+        }
+
         // A promotion or demotion has to wait for the new certificate.
         let has_role = !needs_other_role(&wanted, identity.role);
         let is_excluded = has_role && node.is_excluded(&wanted).await;

@@ -45,12 +45,11 @@ fn the_password_comes_before_the_first_backup_and_is_enough_for_a_new_cluster() 
 
     run(new, &format!("volume backups --use-key {}", password.display()));
     run(new, &create);
-    // Backups of the new, empty volume must not hide the old one.
+    // The backup of the new, empty volume must not hide the old one.
     eventually("a backup of the new volume", LONG, || {
         Ok(new.run("volume backups -q data")?.lines().count() == 2)
     })
     .unwrap();
-    eventually("a manual backup", LONG, || new.run("volume backup data").map(|_| true)).unwrap();
     eventually("the restore", LONG, || new.run("volume restore data").map(|_| true)).unwrap();
     assert_eq!(fs::read_to_string(rows(new)).unwrap(), "committed");
 }

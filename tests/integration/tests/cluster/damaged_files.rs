@@ -43,8 +43,10 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     assert!(fs::read_dir(data.join("layers")).unwrap().count() > 1, "its layers are gone");
     load_image(&lab).unwrap();
 
+    let instance = fs::read(data.join("instance")).unwrap();
     fs::write(data.join("instance"), "").unwrap();
     restart_with_damaged(&["swarm/tasks.db"]);
+    assert_eq!(fs::read(data.join("instance")).unwrap(), instance);
     eventually("the task", LONG, || {
         Ok(host.running_tasks("web")?.len() == 1 && containers(host)? == before)
     })

@@ -104,6 +104,27 @@ fn a_volume_that_misses_its_data_is_named_and_gets_no_empty_backup() {
 }
 
 #[test]
+fn data_beside_its_mount_is_found_after_its_host_has_joined_again() {
+    let lab = joined(1, 1).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    import_database(&lab);
+    run(manager, "node update --availability pause h1");
+    create(manager, "db", "--mount source=data,target=/pg/data", IMAGE);
+    exec(manager, "db", "echo committed >/pg/rows");
+    eventually("the problem", LONG, || Ok(status(manager).contains("backups miss it"))).unwrap();
+
+    run(worker, "swarm leave");
+    run(manager, "node rm --force h2");
+    worker.join(manager, "worker").unwrap();
+    let advice = "`shoal service accept-data db --node NODE`";
+    eventually("the advice", LONG, || Ok(status(manager).contains(advice))).unwrap();
+    run(manager, "node update --availability active h1");
+    run(manager, "service accept-data db --node h2");
+    manager.wait_for_running("db", 1, LONG).unwrap();
+    assert_eq!(exec(manager, "db", "cat /pg/rows").trim(), "committed");
+}
+
+#[test]
 fn prune_spares_every_service_and_frees_what_a_removed_stack_has_left() {
     let lab = joined(1, 1).unwrap();
     let manager = lab.host(1);

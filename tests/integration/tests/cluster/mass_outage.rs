@@ -34,10 +34,14 @@ fn a_node_without_a_session_gets_no_tasks_before_it_is_marked_as_down() {
     let lab = joined(1, 1).unwrap();
     load_image(&lab).unwrap();
     let manager = lab.host(1);
+    manager.run("swarm update --dispatcher-heartbeat 2m").unwrap();
     lab.host(2).kill().unwrap();
-    std::thread::sleep(Duration::from_secs(5));
+    let is_noticed = || Ok(manager.attempt("status --format {{.Kind}}")?.out.contains("node-down"));
+    eventually("the end of the session", LONG, is_noticed).unwrap();
+    std::thread::sleep(Duration::from_secs(4));
 
     manager.run(&format!("service create --name web --replicas 2 {IMAGE}")).unwrap();
+    assert_eq!(manager.run("node inspect --format {{.Status.State}} h2").unwrap().trim(), "ready");
     let tasks = manager.tasks("web").unwrap();
     assert!(tasks.iter().all(|task| task.node == "h1"), "{tasks:#?}");
 }

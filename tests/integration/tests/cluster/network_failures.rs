@@ -193,8 +193,11 @@ fn a_key_rotation_waits_for_a_node_whose_containers_run_without_their_daemon() {
 
     manager.run("swarm rotate-network-key --detach").unwrap();
     std::thread::sleep(Duration::from_secs(15));
-    let wait = "h1 is waiting for handshakes with the new key (h2)";
-    assert_refused(manager, "swarm rotate-network-key --detach", wait);
+    eventually("the wait to be named", LONG, || {
+        let refusal = manager.attempt("swarm rotate-network-key --detach")?.failure()?;
+        Ok(refusal.contains("h1 is waiting for handshakes with the new key (h2)"))
+    })
+    .unwrap();
 
     lab.host(2).start().unwrap();
     wait_for_keys(manager, &["h1", "h2"], "2");

@@ -121,8 +121,8 @@ impl AcceptedData<'_> {
         }
     }
 
-    /// An anonymous volume can't be copied by hand, so accepting it means giving it up. That takes
-    /// its name, or a move.
+    /// Only its name gives an anonymous volume up. After a move, the new node must have it, as a
+    /// host does that has joined again.
     fn covers(self, data: &Data) -> bool {
         match self {
             Self::One(name) => data.name() == name || data.name() == path::clean(name),
@@ -142,6 +142,10 @@ impl AcceptedData<'_> {
                 Data::Directory { node, path, .. } => {
                     let node = if let Self::MovedTo(other, _) = self { other } else { *node };
                     let data = Data::Directory { node, path: path.clone(), identity: None };
+                    Some(Binding { target: binding.target.clone(), data })
+                }
+                Data::ImageVolume { name, .. } if let Self::MovedTo(node, _) = self => {
+                    let data = Data::ImageVolume { node, name: name.clone() };
                     Some(Binding { target: binding.target.clone(), data })
                 }
                 _ => None,

@@ -204,6 +204,11 @@ impl Host {
         });
     }
 
+    pub(super) fn withdraw_force_advice(&mut self) {
+        let shown = self.memory.advice.clone();
+        self.show_advice(shown.map(|shown| shown.advice.beside_leader()));
+    }
+
     /// Forgets what was known about the previous log.
     pub(super) fn begin_log(&mut self, raft_id: Option<u64>) {
         self.log = LogRecord { raft_id, ..LogRecord::default() };

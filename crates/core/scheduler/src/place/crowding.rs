@@ -27,6 +27,7 @@ pub fn crowded_task(
     service: &Service,
     revision: &Revision,
     movable: &[&Task],
+    disconnected: &BTreeSet<NodeId>,
 ) -> Option<TaskId> {
     let group = &TaskGroup { service, revision, tasks: &[] };
     // Volumes and failures matter more to a placement than an even spread.
@@ -37,7 +38,8 @@ pub fn crowded_task(
         return None;
     }
 
-    let nodes = NodeTable::new(view);
+    let mut nodes = NodeTable::new(view);
+    nodes.avoid(disconnected);
     let mut filters = FilterCache::default();
     let allowed = filters.allowed_nodes(view, &nodes, revision, &[]);
     let roomy = allowed.without(&nodes.last_resorts);

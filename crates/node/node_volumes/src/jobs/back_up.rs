@@ -81,7 +81,8 @@ impl RunningJob {
         let repository = open_for(&member.order, Access::Write, self.job.accepts_repository)?;
         // A service that is deployed again after its node was removed gets a new record, so only
         // the repository knows that there was data before. The user may be about to restore it.
-        let may_be_restored = local.mark.is_none_or(|mark| mark.job.is_none())
+        let may_be_restored = self.job.is_scheduled
+            && local.mark.is_none_or(|mark| mark.job.is_none())
             && interfaces::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
         let state = &member.order.volume.backups;
         let is_after_empty_start = state.empty_start.is_some()

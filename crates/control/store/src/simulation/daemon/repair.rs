@@ -7,7 +7,7 @@ use super::{Daemon, StartError};
 use crate::recover::{Recovered, recover_on};
 use crate::repair::{self, TrustedLog};
 use crate::simulation::chain::Chain;
-use crate::simulation::host::StopReason;
+use crate::simulation::host::{Host, StopReason};
 use crate::simulation::{agent, invariants};
 use crate::{Damage, DamageKind, OwnEntries, Trouble, tasks};
 
@@ -54,6 +54,7 @@ impl Daemon {
                 Some(Advice::AwaitRepair)
             }
             Step::Rejoin { leader } => {
+                self.with(Host::withdraw_force_advice);
                 let node = self.with(|host| host.node);
                 match repair::confirm(&self.net, node.0, &leader).await {
                     Ok(trusted) => self.rejoin(leader, &trusted).await,
