@@ -79,12 +79,13 @@ pub fn decide(store: &StoreState, survey: &Survey) -> Step {
 /// since, or lead members that have been replaced.
 fn decide_step_down(own: &LogSummary, survey: &Survey) -> Option<Step> {
     let node = own.node().unwrap_or(survey.node);
+    let is_joining = own.node().is_none() || own.applied.is_empty();
     let is_witness = |other: &LogSummary| match own.leads {
-        // A new member replays earlier changes of members before it gets to its own. Only the
-        // leader of a later epoch can tell that it never will.
-        _ if own.node().is_none() => {
+        // A new member replays earlier changes of members before it gets to its own, and has no
+        // epoch yet. Only a leader that is long past those changes can tell that it never will.
+        false if is_joining => {
             other.leads
-                && (1..other.epoch).contains(&own.epoch)
+                && own.members.entry.is_some_and(|entry| other.has_applied(entry).is_none())
                 && !other.members.by_raft_id.contains_key(&own.raft_id)
         }
         true => other.supersedes(own) || own.lacks_members_of(other),

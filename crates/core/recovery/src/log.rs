@@ -160,7 +160,7 @@ impl LogSummary {
     }
 
     /// Returns `None` for an entry that is older than the recent leaders.
-    fn has_applied(&self, entry: LogEnd) -> Option<bool> {
+    pub(crate) fn has_applied(&self, entry: LogEnd) -> Option<bool> {
         if self.applied.last()?.index < entry.index {
             return Some(false);
         }

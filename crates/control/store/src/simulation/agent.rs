@@ -81,6 +81,7 @@ fn accept(host: &mut Host, address: &str, welcome: &Directive) -> bool {
     orders.connected = true;
     orders.ignored = None;
     orders.leader = address.to_owned();
+    host.withdraw_force_advice();
     apply(host, welcome);
     true
 }

@@ -17,9 +17,6 @@ impl Daemon {
         let files = self.with(|host| host.files().clone());
         let managers = recovery::leader_first(&orders.leader, &files.managers);
 
-        if orders.connected {
-            self.with(|host| host.withdraw_force_advice());
-        }
         if let Some(role) = orders.role.filter(|role| *role != files.role) {
             // A certificate has the role that its signer knows, and that may be out of date.
             if self.net.call_leader(&managers, Service::renew_certificate).await != Ok(role) {
