@@ -6,6 +6,7 @@
 //! file was last synced.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -24,12 +25,10 @@ pub(crate) struct AppliedIndex(Arc<Inner>);
 
 struct Inner {
     file: RecordFile,
-    state: Mutex<State>,
-}
-
-struct State {
-    is_caught_up: bool,
-    index: u64,
+    /// Every request reads this, so it must not be behind the lock.
+    is_caught_up: AtomicBool,
+    /// The recorded index. The lock is held during a write, which may hang.
+    index: Mutex<u64>,
 }
 
 impl AppliedIndex {
@@ -41,30 +40,34 @@ impl AppliedIndex {
         let is_caught_up = found.is_some_and(|shown| shown.index < end);
         // Replaying the log must not move the record back.
         let index = found.filter(|_| is_caught_up).map_or(0, |shown| shown.index);
-        let state = Mutex::new(State { is_caught_up, index });
-        (Self(Arc::new(Inner { file: RecordFile::open(disk, KIND), state })), found)
+        let inner = Inner {
+            file: RecordFile::open(disk, KIND),
+            is_caught_up: AtomicBool::new(is_caught_up),
+            index: Mutex::new(index),
+        };
+        (Self(Arc::new(inner)), found)
     }
 
     /// `true` if this copy has everything that the manager ever served. It is `false` while a new
     /// manager receives its first entries, and after starting from files without this record.
     pub(crate) fn is_caught_up(&self) -> bool {
-        self.0.state.lock().is_caught_up
+        self.0.is_caught_up.load(Ordering::Acquire)
     }
 
     /// Marks the copy as caught up as of `applied`. Every entry is recorded from now on.
     pub(crate) fn set_caught_up(&self, applied: &LogId) {
-        let mut state = self.0.state.lock();
-        if !state.is_caught_up {
-            state.is_caught_up = true;
-            self.write(&mut state, applied);
+        let mut index = self.0.index.lock();
+        if !self.is_caught_up() {
+            self.write(&mut index, applied);
+            self.0.is_caught_up.store(true, Ordering::Release);
         }
     }
 
     /// Records an entry that is about to become visible.
     pub(crate) fn record(&self, id: &LogId) {
-        let mut state = self.0.state.lock();
-        if state.is_caught_up {
-            self.write(&mut state, id);
+        let mut index = self.0.index.lock();
+        if self.is_caught_up() {
+            self.write(&mut index, id);
         }
     }
 
@@ -73,10 +76,10 @@ impl AppliedIndex {
         &self.0.file
     }
 
-    fn write(&self, state: &mut State, id: &LogId) {
-        if id.index > state.index {
+    fn write(&self, index: &mut u64, id: &LogId) {
+        if id.index > *index {
             self.0.file.write(&codec::encode_log_id(id));
-            state.index = id.index;
+            *index = id.index;
         }
     }
 }
@@ -121,6 +124,15 @@ mod tests {
         progress.file().sync();
         disk.damage(FILE, 12);
         assert_eq!(AppliedIndex::open(&disk, 100).1, None);
+    }
+
+    #[test]
+    fn a_reader_does_not_wait_for_a_write() {
+        let (progress, _) = AppliedIndex::open(&FaultyDisk::new(), 100);
+        progress.set_caught_up(&id(5));
+
+        let _hanging_write = progress.0.index.lock();
+        assert!(progress.is_caught_up());
     }
 
     #[test]

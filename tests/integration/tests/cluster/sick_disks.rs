@@ -33,6 +33,8 @@ fn a_leader_whose_disk_hangs_makes_way_and_catches_up() {
     eventually("a write", LONG, || other.run("node update --label-add next=1 h3").map(|_| true))
         .unwrap();
     assert_ne!(other.leader().unwrap(), hung.name());
+    // The other managers send the administrator here.
+    assert_ne!(hung.attempt("status").unwrap().code, 0);
     drop(stalled);
 
     eventually("a sound cluster", LONG, || other.run("status").map(|_| true)).unwrap();
@@ -120,6 +122,7 @@ fn an_idle_primary_that_leads_fails_over_soon_after_its_disk_has_hung() {
     .unwrap();
     let standby = lab.hosts().iter().find(|host| host.name() == task.node).unwrap();
     assert!(directory(standby).join("before").exists());
+    wait_for_status(hung, "hangs");
 }
 
 #[test]

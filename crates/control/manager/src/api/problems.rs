@@ -49,6 +49,19 @@ impl ClusterApi {
         self.is_store_stalled.send_replace(is_stalled);
     }
 
+    /// A manager whose disk hangs can't follow a leader, however good its links are.
+    fn leaderless_advice(&self) -> Option<String> {
+        let conditions = self.conditions.borrow();
+        match conditions.iter().find(|it| it.code == types::ConditionCode::DiskFailing) {
+            Some(disk) => Some(format!(
+                "{}: use another manager, see this host's kernel log, and repair or replace the \
+                 disk",
+                disk.message
+            )),
+            None => self.recovery_advice.borrow().as_ref().map(|it| it.text.clone()),
+        }
+    }
+
     fn own_node(&self, view: &Snapshot) -> Option<NodeId> {
         let raft_id = self.store.raft_id();
         let mut managers = view.managers();
@@ -108,7 +121,7 @@ impl ClusterApi {
             // A manager that awaits an upgrade can't mark these nodes as down yet.
             disconnected_nodes: nodes_with(Release::GivenUp),
             awaited_upgrades: cluster::awaited_upgrades(view, &releases).map(|it| it.id).collect(),
-            recovery_advice: self.recovery_advice.borrow().as_ref().map(|it| it.text.clone()),
+            recovery_advice: self.leaderless_advice(),
             web_plan: self.dispatcher.checked_web_plan(view),
             unreachable_services: reasons.filter(|(_, reasons)| !reasons.is_empty()).collect(),
             broken_paths: broken_paths.unwrap_or_default(),
