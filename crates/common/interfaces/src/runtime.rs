@@ -46,6 +46,8 @@ pub struct ContainerConfig {
     pub log_driver: Option<LogDriver>,
     /// The task's restart policy never replaces it.
     pub runs_once: bool,
+    /// The targets at which the task's slot has data, in their shortest form.
+    pub data_targets: Vec<PathBuf>,
 }
 
 /// A secret or config as a file that only one container can see.

@@ -203,6 +203,7 @@ pub(crate) fn container_config(
         log_files,
         log_driver: spec.log_driver.clone(),
         runs_once: spec.restart.condition == types::RestartCondition::None,
+        data_targets: Vec::new(),
     }
 }
 

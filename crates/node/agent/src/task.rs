@@ -325,6 +325,8 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         let spec = &self.spec;
         let mut config = container_config(task, spec, hostname, &self.claims, attached.clone());
         config.spec.image = image;
+        config.data_targets =
+            self.bind_rules.borrow().bindings.iter().map(|it| it.target.clone().into()).collect();
         for mount in config.spec.mounts.iter_mut().filter(|it| it.kind == types::MountKind::Image) {
             mount.source = self.fetch_image(mount.source.clone()).await?;
         }

@@ -86,6 +86,21 @@ fn data_beside_its_mount_stays_with_the_slot_until_the_user_moves_it() {
 }
 
 #[test]
+fn a_mount_that_becomes_read_only_still_shows_its_data_at_the_images_volume() {
+    let lab = joined(1, 0).unwrap();
+    let manager = lab.host(1);
+    import_machine(&lab).unwrap();
+    let archive = lab.folder().join("machine.tar").display().to_string();
+    let import = ["image", "import", "-c", "VOLUME /pg/data", &archive, "database:17"];
+    manager.shoal(&import).unwrap().ok().unwrap();
+    create(manager, "db", "--mount source=data,target=/pg", "database:17");
+    exec(manager, "db", "echo committed >/pg/data/rows");
+
+    run(manager, "service update -q --mount-add source=data,target=/pg,readonly db");
+    assert_eq!(exec(manager, "db", "cat /pg/data/rows").trim(), "committed");
+}
+
+#[test]
 fn a_volume_that_misses_its_data_is_named_and_gets_no_empty_backup() {
     let lab = joined(1, 0).unwrap();
     let manager = lab.host(1);

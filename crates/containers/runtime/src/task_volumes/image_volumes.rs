@@ -53,7 +53,10 @@ pub(crate) fn add_image_volumes(
 
     let is_free = |path: &&PathBuf| layout.at(path).is_none() && !inherited.contains_key(*path);
     for path in declared.iter().filter(is_free) {
-        match layout.above(path).map(|(mount, below)| (&mount.content, below)) {
+        let above = layout.above(path);
+        let is_in_data =
+            above.is_some_and(|(mount, _)| config.data_targets.contains(&mount.target));
+        match above.map(|(mount, below)| (&mount.content, below)) {
             Some((Content::Data(outer) | Content::Scratch(outer), below)) => {
                 plan.inner_directories.push(InnerDirectory {
                     source: outer.root.clone(),
@@ -64,6 +67,8 @@ pub(crate) fn add_image_volumes(
             }
             // A directory can't be prepared in a tmpfs that doesn't exist yet.
             Some((Content::Memory(options), _)) => plan.add_tmpfs(path, options.clone()),
+            // The slot's mount has become read-only, and a volume would hide the data in it.
+            Some((Content::Fixed, _)) if is_in_data => {}
             Some((Content::Fixed, _)) | None => plan.add_anonymous(path, None, &dir, sources)?,
         }
     }

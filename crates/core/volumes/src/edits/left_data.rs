@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use state::{Anchor, Snapshot};
-use types::labels::LEAVE_DATA;
+use types::labels::{FOLLOW_MOUNT_PREFIX, IMPORT, LEAVE_DATA};
 use types::slot_data::{Binding, Data, SlotData};
 use types::{
     ErrorCode, Fault, Feature, LocalVolume, Mount, NodeId, Service, ServiceMode, Task, TaskState,
@@ -54,6 +54,7 @@ pub(super) fn check(
     if is_new_global {
         return Ok(());
     }
+    check_stable_sources(old, service)?;
     old.map_or(Ok(()), |old| check_hidden_data(after, edit.before, old, service))?;
     check_anchor(after.view, old, service)?;
     if old.is_none_or(|old| old.spec.task.container.mounts != service.spec.task.container.mounts) {
@@ -187,6 +188,37 @@ fn node_with_unused_volume(
         local.is_some_and(|it| is_own_data(it) && it.retained_reason.is_none())
     };
     view.nodes().map(|node| node.id).filter(has_data).find(|node| !is_used(*node))
+}
+
+/// A single replica can't find its data again under a name that depends on its node or its
+/// service's ID. For example, `data-{{.Node.Hostname}}` would start empty after a drain.
+fn check_stable_sources(old: Option<&Service>, new: &Service) -> Result<(), Fault> {
+    let spec = &new.spec;
+    // An import keeps a service as Swarm ran it.
+    if !matches!(spec.mode, ServiceMode::Replicated(0 | 1)) || spec.labels.contains_key(IMPORT) {
+        return Ok(());
+    }
+
+    let is_added = |mount: &Mount| {
+        let before = old.and_then(|old| old.spec.task.container.mount_at(&mount.target));
+        before.is_none_or(|before| before.source != mount.source)
+    };
+    let mounts = spec.task.container.mounts.iter();
+    let mut unstable = mounts.filter(|mount| {
+        mount.may_be_writable_data() && spec.follows(mount) && mount.has_unstable_source()
+    });
+    let Some(mount) = unstable.find(|mount| is_added(mount)) else { return Ok(()) };
+
+    let message = format!(
+        "service {} would start without its data whenever {} gives another name",
+        spec.name, mount.source
+    );
+    let way = format!(
+        "use only the placeholders .Service.Name and .Task.Slot; if it doesn't need the files, add \
+         the service label {FOLLOW_MOUNT_PREFIX}{}=off",
+        mount.target
+    );
+    Err(refusal(message, &way, None))
 }
 
 /// A new mount inside the slot's data hides what is at its target, which may be all that matters.
@@ -409,8 +441,7 @@ pub(super) fn directory_warnings(
         format!(
             "once service {} writes to a local directory such as {path}, it stays on that node and \
              can't fail over; if it doesn't need the files, add the label {}{target}=off",
-            new.spec.name,
-            types::labels::FOLLOW_MOUNT_PREFIX
+            new.spec.name, FOLLOW_MOUNT_PREFIX
         )
     });
     let warning = warning.filter(|_| has_choice && after.supports(Feature::SlotData));

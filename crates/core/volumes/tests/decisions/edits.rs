@@ -116,6 +116,26 @@ fn a_global_successor_must_run_on_the_node_with_the_data() {
 }
 
 #[test]
+fn a_single_replica_gets_no_source_that_changes_with_its_node() {
+    for (source, mode, follows, is_refused) in [
+        ("d-{{.Node.Hostname}}", ServiceMode::Replicated(1), "on", true),
+        ("d-{{ .Service.ID }}-{{.Task.Slot}}", ServiceMode::Replicated(1), "on", true),
+        ("d-{{.Node.Hostname}}", ServiceMode::Replicated(1), "off", false),
+        ("d-{{.Node.Hostname}}", ServiceMode::Global, "on", false),
+        ("d-{{.Node.ID}}-{{.Task.ID}}", ServiceMode::Replicated(1), "on", false),
+    ] {
+        let mut scene = Scene::database("");
+        let other = scene.renamed(|spec| {
+            mount(spec).source = source.into();
+            spec.mode = mode;
+            spec.labels.insert(types::labels::FOLLOW_VOLUME.into(), follows.into());
+        });
+        let result = scene.deploy(&[scene.edited(|_| {}), other], false);
+        assert_eq!(result.is_err(), is_refused, "{source}: {result:?}");
+    }
+}
+
+#[test]
 fn a_global_successor_has_no_slot_to_name_the_data() {
     let mut scene = Scene::database("");
     let per_slot = scene.edited(|spec| {
