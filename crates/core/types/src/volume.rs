@@ -260,6 +260,12 @@ pub enum ReplicaState {
 }
 
 impl Volume {
+    /// `true` if it has a repository that needs the cluster's backup password.
+    #[must_use]
+    pub fn has_used_backup_key(&self) -> bool {
+        self.backups.repository.is_some() || self.backup_done.is_some()
+    }
+
     /// No volume name contains this character.
     pub const KEY_SEPARATOR: char = '+';
 

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use types::volume_policy::EMPTY_START_PERIOD;
+
 use crate::{BackupList, BackupSnapshot, CLOCK_MARGIN_MS, invalid_data, summarize_names};
 
 #[derive(Debug)]
@@ -82,6 +84,10 @@ pub fn choose_snapshot(
     if !own.unreadable.is_empty() {
         notes.push(format!("skipped the unreadable {}", summarize_names(&own.unreadable)));
     }
+    if at_ms.is_none() {
+        notes.extend(describe_predecessor(own, snapshot));
+        notes.extend(describe_neighbors(own).filter(|_| snapshot.size_bytes == 0));
+    }
     let others = others.iter().map(|other| same_moment(snapshot, other).cloned()).collect();
     Ok(RestoreChoice { snapshot: (*snapshot).clone(), others, notes })
 }
@@ -100,6 +106,28 @@ fn check_other_copy(
         "{volume} has backup {chosen}, and the much newer backup {newer} from another copy of this \
          cluster: pass the time of one to --at"
     )))
+}
+
+/// After a cluster is lost, a user may back up the new, empty volume before restoring it.
+fn describe_predecessor(own: &BackupList, chosen: &BackupSnapshot) -> Option<String> {
+    let created = chosen.created_ms?;
+    let is_earlier = |it: &&BackupSnapshot| it.time_ms < created && !it.is_after_empty_start;
+    let earlier = own.all.iter().rfind(is_earlier)?;
+    (chosen.time_ms.saturating_sub(created) < EMPTY_START_PERIOD.0).then(|| {
+        format!(
+            "an earlier volume with this name has backup {earlier} (use --at TIME to restore it)"
+        )
+    })
+}
+
+/// A stack that was deployed under another name has volumes with other names.
+fn describe_neighbors(own: &BackupList) -> Option<String> {
+    (!own.neighbors.is_empty()).then(|| {
+        format!(
+            "the target has backups of {}: to restore one, give the stack and volume that name",
+            summarize_names(&own.neighbors)
+        )
+    })
 }
 
 fn same_moment<'a>(snapshot: &BackupSnapshot, other: &'a BackupList) -> Option<&'a BackupSnapshot> {
@@ -146,7 +174,10 @@ fn describe_skipped(skipped: &[(&BackupSnapshot, Option<Flaw>)]) -> Vec<String> 
 fn none_found(own: &BackupList) -> io::Error {
     invalid_data(match own.all.first() {
         Some(first) => format!("--at: the oldest backup is {first}"),
-        None if own.unreadable.is_empty() => format!("{} has no backup", own.volume),
+        None if own.unreadable.is_empty() => {
+            let neighbors = describe_neighbors(own).map(|text| format!("; {text}"));
+            format!("{} has no backup{}", own.volume, neighbors.unwrap_or_default())
+        }
         None => {
             format!(
                 "{} has no readable backup: cannot read {}",
@@ -168,7 +199,7 @@ mod tests {
         let all = all
             .iter()
             .map(|(hour, empty, group)| BackupSnapshot::example(hour * HOUR, *empty, group));
-        BackupList { volume: volume.into(), all: all.collect(), unreadable: Vec::new() }
+        BackupList { volume: volume.into(), all: all.collect(), ..BackupList::default() }
     }
 
     #[test]
@@ -188,6 +219,28 @@ mod tests {
                 .to_string()
                 .contains("the oldest")
         );
+    }
+
+    #[test]
+    fn the_backup_of_a_new_volume_points_to_that_of_its_predecessor() {
+        let mut own = backups("data", &[(1, false, &[]), (3, false, &[])]);
+        own.all[1].created_ms = Some(2 * HOUR);
+        let notes = |at| choose_snapshot(&own, &[], at, NOW).unwrap().notes.concat();
+        assert!(notes(None).contains(&format!("has backup {}", own.all[0])), "{}", notes(None));
+        assert_eq!(notes(Some(3 * HOUR)), "");
+    }
+
+    #[test]
+    fn a_missing_or_empty_backup_points_to_the_other_volumes_in_the_target() {
+        let mut own = BackupList { neighbors: vec!["shop_data".into()], ..backups("data", &[]) };
+        let error = choose_snapshot(&own, &[], None, NOW).unwrap_err().to_string();
+        assert!(error.contains("backups of shop_data"), "{error}");
+
+        for (size_bytes, is_named) in [(0, true), (1, false)] {
+            own.all = vec![BackupSnapshot { size_bytes, ..BackupSnapshot::example(1, false, &[]) }];
+            let notes = choose_snapshot(&own, &[], None, NOW).unwrap().notes.concat();
+            assert_eq!(notes.contains("backups of shop_data"), is_named, "{notes}");
+        }
     }
 
     #[test]

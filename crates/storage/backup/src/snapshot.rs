@@ -51,6 +51,8 @@ pub struct BackupList {
     pub all: Vec<BackupSnapshot>,
     /// Paths of the snapshot files that cannot be read. They may belong to any volume.
     pub unreadable: Vec<String>,
+    /// The names of the other volumes that have backups in the repository.
+    pub neighbors: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -92,11 +94,16 @@ impl Repository {
         let mut unreadable: Vec<String> =
             files.unreadable.iter().map(|item| path(item.0)).collect();
         let mut found = Vec::new();
+        let mut neighbors = std::collections::BTreeSet::new();
         for (id, _, file) in files.read {
             let tags = file.tags.unwrap_or_default();
             let relation = match file.paths.as_deref() {
                 Some([path]) if tags.iter().any(|tag| tag == TAG) => {
-                    self.owner.relation(volume, path, &tags)
+                    let relation = self.owner.relation(volume, path, &tags);
+                    if relation.is_none() {
+                        neighbors.insert(path.trim_start_matches('/').to_owned());
+                    }
+                    relation
                 }
                 _ => None,
             };
@@ -128,7 +135,8 @@ impl Repository {
         let mut all = owner::resolve(found, self.lineage.latest_ms);
         all.sort_by_key(|snapshot| snapshot.time_ms);
         self.lineage.mark_foreign(&mut all);
-        Ok(BackupList { volume: volume.to_owned(), all, unreadable })
+        let neighbors = neighbors.into_iter().collect();
+        Ok(BackupList { volume: volume.to_owned(), all, unreadable, neighbors })
     }
 
     /// The trees of all snapshots, including those that restic has made.

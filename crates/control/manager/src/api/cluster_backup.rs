@@ -57,15 +57,10 @@ impl ClusterRequest {
         }
 
         let is_other = cluster_record(&self.view)?.backup_key != key;
-        let has_backups = |it: &&std::sync::Arc<types::Volume>| {
-            it.backups.repository.is_some() || it.backup_done.is_some()
-        };
-        if let Some(volume) = self.view.volumes().find(has_backups).filter(|_| is_other) {
+        let backed_up = self.view.volumes().find(|volume| volume.has_used_backup_key());
+        if let Some(volume) = backed_up.filter(|_| is_other) {
             let message = format!("volume {} has backups with the present password", volume.name);
-            return Err(refusal(message).hint(
-                "add the password from `shoal volume backups --key` to the other repository, with \
-                 `restic key add`",
-            ));
+            return Err(refusal(message).hint(types::volume_policy::ADD_PASSWORD));
         }
         self.write(vec![Change::SaveBackupKey(Some(key))]).await.map(drop)
     }
