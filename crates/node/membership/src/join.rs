@@ -1,8 +1,10 @@
 //! `swarm join`: trades a join token for a certificate, and starts the agent and any manager.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use base::Millis;
 use futures::future::BoxFuture;
 use pki::files::StoredIdentity;
 use pki::{JoinToken, NodeKey, NodeTls};
@@ -73,7 +75,8 @@ impl Membership {
                 StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
             let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)
                 .map_err(|error| internal(&error.into()))?;
-            let start = self.start_joined(settings, &stored, Arc::clone(&tls));
+            let former_tasks = self.dir.lacks_settings().then(|| self.stop_graces());
+            let start = self.start_joined(settings, &stored, Arc::clone(&tls), former_tasks);
             if let Err(fault) = self.enter_cluster(&mut active, start).await {
                 // The cluster must not keep a manager that will never start.
                 leader_calls::leave(&tls, &[reached], DEMOTION_TIMEOUT).await;
@@ -118,11 +121,13 @@ impl Membership {
             .await
     }
 
+    /// `former_tasks` has the stop grace periods of an earlier membership whose settings are lost.
     async fn start_joined(
         self: &Arc<Self>,
         settings: MemberSettings,
         stored: &StoredIdentity,
         tls: Arc<NodeTls>,
+        former_tasks: Option<BTreeMap<String, Millis>>,
     ) -> Result<Member> {
         self.dir.identity().save(stored)?;
         let manager = match tls.identity().role {
@@ -136,6 +141,10 @@ impl Membership {
             return Err(error);
         }
 
+        // This host is a new node now, so no order would ever reach those tasks.
+        if let Some(graces) = former_tasks {
+            self.remove_tasks(&graces).await;
+        }
         self.start_data_path(&settings).await;
         self.start_agent(settings, tls, manager).await
     }

@@ -130,6 +130,9 @@ pub struct Membership {
     backing_up: Mutex<()>,
     /// Held while this manager's snapshots change.
     snapshots: Mutex<Option<snapshots::Progress>>,
+    /// The key from `swarm unlock`, until the snapshots are reviewed. If it was rotated while this
+    /// manager was down, they still have it.
+    entered_unlock_key: parking_lot::Mutex<Option<pki::UnlockKey>>,
     /// The key and certificates in use. It is held while their files are written.
     identity: parking_lot::Mutex<Option<StoredIdentity>>,
 }
@@ -207,6 +210,7 @@ impl Membership {
             handlers: Handlers::default(),
             backing_up: Mutex::default(),
             snapshots: Mutex::default(),
+            entered_unlock_key: parking_lot::Mutex::default(),
             identity: parking_lot::Mutex::default(),
         }
     }

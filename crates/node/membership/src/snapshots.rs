@@ -102,7 +102,10 @@ impl Membership {
         let progress = known.get_or_insert_with(|| Progress {
             view: view.clone(),
             before_rotation: None,
-            unlock_key: cluster.unlock_key.clone(),
+            unlock_key: match self.entered_unlock_key.lock().take() {
+                Some(key) => key.text().to_string(),
+                None => cluster.unlock_key.clone(),
+            },
             due: Instant::now(),
         });
 

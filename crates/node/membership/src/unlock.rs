@@ -76,9 +76,10 @@ impl Membership {
         let key: UnlockKey = key.parse().map_err(|error: pki::InvalidUnlockKey| {
             Fault::new(ErrorCode::Invalid, format!("{WRONG_KEY}: {error}"))
         })?;
-        if !self.dir.keys().unlock(key).map_err(|error| internal(&error.into()))? {
+        if !self.dir.keys().unlock(key.clone()).map_err(|error| internal(&error.into()))? {
             return Err(Fault::new(ErrorCode::Unauthenticated, WRONG_KEY));
         }
+        *self.entered_unlock_key.lock() = Some(key);
         drop(active);
         self.resume().await;
         Ok(())

@@ -124,6 +124,21 @@ fn the_log_and_its_key_are_enough_to_start_a_manager() {
 }
 
 #[test]
+fn a_worker_that_joins_again_without_its_settings_leaves_no_task_behind() {
+    let lab = running(1, 1, "web", 2).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    let former = containers(worker).unwrap();
+    assert_eq!(former.len(), 1);
+
+    worker.kill().unwrap();
+    fs::remove_file(worker.data_dir().join("swarm/node.json")).unwrap();
+    worker.start().unwrap();
+    assert!(worker.attempt("doctor").unwrap().out.contains("run `shoal swarm join` again"));
+    worker.join(manager, "worker").unwrap();
+    assert!(containers(worker).unwrap().iter().all(|it| !former.contains(it)));
+}
+
+#[test]
 fn the_first_manager_rejoins_without_its_log() {
     let lab = running(3, 0, "web", 3).unwrap();
     let host = lab.host(1);

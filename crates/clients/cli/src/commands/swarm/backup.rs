@@ -183,17 +183,31 @@ fn source(args: &Restore) -> Result<(Option<String>, Body), CliError> {
             "requires a target of the form s3://BUCKET/PREFIX",
         )),
         (None, false) if args.file.is_dir() => {
+            if let Some(snapshot) = newest_snapshot(&args.file) {
+                let message = format!("name one snapshot, such as {}", snapshot.display());
+                return Err(CliError::usage("FILE", &message));
+            }
             Ok((Some(resolved(&args.file).display().to_string()), Body::default()))
         }
         (None, false) => Ok((None, load(&args.file)?)),
     }
 }
 
+fn is_snapshot(file: &Path) -> bool {
+    let name = file.file_name().and_then(|name| name.to_str());
+    name.is_some_and(|name| name.starts_with(types::limits::SNAPSHOT_PREFIX))
+}
+
+/// A snapshot's name starts with its time.
+fn newest_snapshot(directory: &Path) -> Option<PathBuf> {
+    let files = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
+    files.filter(|file| is_snapshot(file)).max()
+}
+
 /// A manager's own snapshots have their key beside them, unless autolock is on.
 fn snapshot_key(file: &Path) -> Option<PathBuf> {
-    let is_snapshot = file.file_name()?.to_str()?.starts_with(types::limits::SNAPSHOT_PREFIX);
     Some(file.with_file_name(types::limits::SNAPSHOT_KEY_FILE))
-        .filter(|it| is_snapshot && it.exists())
+        .filter(|it| is_snapshot(file) && it.exists())
 }
 
 pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), CliError> {
