@@ -486,7 +486,8 @@ impl HostPlan {
 }
 
 /// Returns the bindings of a port that is published on `host`, which names one address, an
-/// interface or all addresses. A missing interface has none.
+/// interface or all addresses. A missing interface has none. An interface's link-local IPv6
+/// addresses are left out, because their traffic can't be forwarded to a container.
 pub(crate) fn bindings_of(
     protocol: PortProtocol,
     port: u16,
@@ -499,7 +500,12 @@ pub(crate) fn bindings_of(
     }
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(address) => vec![binding(Some(address))],
-        Err(_) => own.get(host).into_iter().flatten().map(|a| binding(Some(*a))).collect(),
+        Err(_) => {
+            let addresses = own.get(host).into_iter().flatten().copied();
+            let routed = addresses
+                .filter(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
+            routed.map(|address| binding(Some(address))).collect()
+        }
     }
 }
 
@@ -562,3 +568,18 @@ pub const RETURN_TABLE: u32 = 100;
 pub const FAR_RETURN_TABLE: u32 = 101;
 /// The routing table for outside addresses that lie in the ingress network's subnets.
 pub const HOST_TABLE: u32 = 102;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_on_an_interface_leaves_out_its_link_local_address() {
+        let addresses = ["192.0.2.1", "2001:db8::1", "fe80::1"].map(|it| it.parse().unwrap());
+        let own = BTreeMap::from([("eth0".to_owned(), addresses.to_vec())]);
+
+        let bindings = bindings_of(PortProtocol::Tcp, 8080, "eth0", &own);
+        let bound: Vec<IpAddr> = bindings.iter().filter_map(|it| it.address).collect();
+        assert_eq!(bound, addresses[..2]);
+    }
+}

@@ -3,11 +3,10 @@
 //! Both start from the host's file, and are changed by `--dns`, `--dns-search` and `--dns-option`.
 //! Unless the container is on the host's network, its only name server is netd.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use nix::net::if_::if_nametoindex;
 use types::DnsConfig;
-use types::daemon::NESTED_RESOLVER;
 
 use crate::{Forwarding, QueryOrigin, UpstreamServer};
 
@@ -89,6 +88,9 @@ fn search_list<'a>(host: &'a str, dns: &'a DnsConfig) -> Vec<&'a str> {
 impl Forwarding {
     /// Uses the servers of `--dns`, or else those of the host's `resolv.conf`. If that lists none,
     /// the server is on the host itself (resolv.conf(5)).
+    ///
+    /// An address is queried from the network whose configuration names it. For example, the host's
+    /// server 10.0.1.53 is queried from the host, because an overlay may have that subnet too.
     #[must_use]
     pub fn choose(host: &str, dns: &DnsConfig) -> Self {
         let requested = dns.nameservers.iter().filter_map(|text| parse_server(text));
@@ -98,8 +100,8 @@ impl Forwarding {
         if upstreams.is_empty() {
             let words = directives(host).filter(|(word, _)| *word == "nameserver");
             let servers = words.filter_map(|(_, rest)| parse_server(rest.first()?));
-            upstreams
-                .extend(servers.map(|address| UpstreamServer { address, from: origin(address) }));
+            let from = QueryOrigin::Host;
+            upstreams.extend(servers.map(|address| UpstreamServer { address, from }));
         }
         if upstreams.is_empty() {
             let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT);
@@ -108,15 +110,6 @@ impl Forwarding {
         upstreams.truncate(SERVERS_MAX);
         Self::Servers(upstreams)
     }
-}
-
-/// A server on the host's loopback interface cannot be reached from a container.
-fn origin(address: SocketAddr) -> QueryOrigin {
-    let is_near = match address.ip() {
-        IpAddr::V4(v4) => v4.is_loopback() || v4 == NESTED_RESOLVER,
-        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local(),
-    };
-    if is_near { QueryOrigin::Host } else { QueryOrigin::Container }
 }
 
 /// Splits each line into words, without comments.
@@ -176,13 +169,13 @@ mod tests {
     }
 
     #[test]
-    fn a_server_on_the_hosts_loopback_is_queried_from_the_host() {
+    fn only_the_hosts_own_servers_are_queried_from_the_host() {
         let upstream = |text: &str, from| UpstreamServer { address: text.parse().unwrap(), from };
         assert_eq!(
             Forwarding::choose(HOST, &dns(&[], &[], &[])),
             Forwarding::Servers(vec![
                 upstream("127.0.0.53:53", QueryOrigin::Host),
-                upstream("192.0.2.7:53", QueryOrigin::Container),
+                upstream("192.0.2.7:53", QueryOrigin::Host),
             ])
         );
         assert_eq!(

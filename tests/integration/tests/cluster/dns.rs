@@ -356,7 +356,7 @@ fn process_of(task: &Task) -> Option<PathBuf> {
 }
 
 #[test]
-fn a_resolver_on_the_hosts_loopback_is_queried_from_the_host() {
+fn the_hosts_resolvers_are_queried_from_the_host() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let server = UpstreamServer::start(host, "127.0.0.53".parse().unwrap());
@@ -368,7 +368,7 @@ fn a_resolver_on_the_hosts_loopback_is_queried_from_the_host() {
     host.start().unwrap();
     done(host, &["swarm", "init", "--advertise-addr", host.address()]);
     load_image(&lab).unwrap();
-    done(host, &["network", "create", "-d", "overlay", "back"]);
+    done(host, &["network", "create", "-d", "overlay", "--subnet", "10.0.9.0/24", "back"]);
     create(host, &["--name", "web", "--network", "back"]);
     let task = host.wait_for_running("web", 1, LONG).unwrap().remove(0);
     let process = eventually("its process", SHORT, || Ok(process_of(&task))).unwrap();
@@ -386,9 +386,10 @@ fn a_resolver_on_the_hosts_loopback_is_queried_from_the_host() {
     assert_eq!(code(&netns, "leak.example.org", RecordType::A), ResponseCode::NXDomain);
     assert_eq!(server.count(), 1);
 
-    // Running tasks follow the host to another server.
-    let successor = UpstreamServer::start(host, "127.0.0.54".parse().unwrap());
-    std::fs::write(&own, "nameserver 127.0.0.54\n").unwrap();
+    // Running tasks follow the host to another server, even to one in their network's subnet.
+    host.inside("ip", &["addr", "add", "10.0.9.53/32", "dev", "lo"]).unwrap().ok().unwrap();
+    let successor = UpstreamServer::start(host, "10.0.9.53".parse().unwrap());
+    std::fs::write(&own, "nameserver 10.0.9.53\n").unwrap();
     eventually("a query at the new server", SHORT, || {
         found(&process.join("ns/net"), &format!("n{}.example.org", server.count()), RecordType::A)?;
         Ok(successor.count() > 0)

@@ -439,7 +439,10 @@ pub fn validate_aliases(flag: &str, aliases: &[String]) -> Result<(), Fault> {
 fn validate_ports(spec: &ServiceSpec) -> Result<(), Fault> {
     let ports = spec.ports();
     if ports.len() > PORTS_PER_SERVICE_MAX {
-        let message = format!("at most {PORTS_PER_SERVICE_MAX} ports are allowed");
+        let message = format!(
+            "at most {PORTS_PER_SERVICE_MAX} ports are allowed: for a larger range, put the \
+             service on the network `host`"
+        );
         return Err(Fault::invalid("--publish", message));
     }
     if spec.endpoint_mode() == EndpointMode::Dnsrr && spec.needs_ingress() {
