@@ -23,6 +23,7 @@ mod token_access;
 mod token_auth;
 mod token_connection;
 mod token_rejections;
+mod viewer;
 mod websocket;
 
 pub use confined::confine_if_child;

@@ -3,24 +3,16 @@
 //! A route that isn't listed here needs the admin role. What a deploy token may store is checked
 //! again for every change, in `access::authorize_changes`.
 
-use std::sync::Arc;
-
 use access::{AccessTarget, is_shared};
 use docker_api::ApiRequest;
 use manager::ClusterRequest;
 use manager::api::containers::by_any_name;
 use manager::api::{Problem, ProblemKind, find};
-use types::{
-    Caller, ErrorCode, Fault, Labels, Permission, SecretOrConfigKind, ServiceSpec, Task, TaskSpec,
-    labels,
-};
+use types::{Caller, ErrorCode, Fault, Labels, Permission, SecretOrConfigKind, Task, labels};
 
 use crate::router::Route;
 use crate::routes::cluster::explain::{self, Subject};
 use crate::routes::cluster::secrets_and_configs;
-
-/// Replaces the values that the view role must not see.
-const HIDDEN: &str = "<hidden>";
 
 /// How a route is limited to the caller's stacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -246,40 +238,6 @@ pub(crate) fn sees_problem(cluster: &ClusterRequest, problem: &Problem) -> bool 
 /// Like [`is_visible`], for a network, secret or config.
 pub(crate) fn is_visible_or_shared(caller: &Caller, labels: &Labels) -> bool {
     is_visible(caller, labels) || is_shared(labels)
-}
-
-/// Returns `true` if the caller may see environment variables and the contents of configs.
-pub(crate) fn sees_values(caller: &Caller) -> bool {
-    caller.role.permission >= Permission::Deploy
-}
-
-pub(crate) fn hide_service_values(spec: &mut Arc<ServiceSpec>) {
-    let spec = Arc::make_mut(spec);
-    hide_task_values(&mut spec.task);
-    let is_secret = |key: &str| {
-        let key = key.to_ascii_lowercase();
-        key.contains("auth.users") || key.contains("customrequestheaders")
-    };
-    for (_, value) in spec.labels.iter_mut().filter(|(key, _)| is_secret(key)) {
-        HIDDEN.clone_into(value);
-    }
-}
-
-pub(crate) fn hide_task_values(spec: &mut TaskSpec) {
-    for variable in &mut spec.container.env {
-        if let Some((name, _)) = variable.split_once('=') {
-            *variable = format!("{name}={HIDDEN}");
-        }
-    }
-    for value in spec.log_driver.iter_mut().flat_map(|driver| driver.options.values_mut()) {
-        HIDDEN.clone_into(value);
-    }
-    // The options of a network share may contain its password.
-    let drivers =
-        spec.container.mounts.iter_mut().filter_map(|mount| mount.volume.as_mut()?.driver.as_mut());
-    for value in drivers.flat_map(|driver| driver.options.values_mut()) {
-        HIDDEN.clone_into(value);
-    }
 }
 
 #[cfg(test)]

@@ -238,8 +238,8 @@ mod tests {
     #[test]
     fn an_ignored_value_gets_the_valid_ones() {
         for (object, label, advice) in [
-            (Network, "shoal.shared=yes", "`yes` shares nothing: use true"),
-            (Secret, "shoal.shared=on", "`on` shares nothing: use true"),
+            (Network, "shoal.shared=yes", "`yes`: use true or false"),
+            (Secret, "shoal.shared=on", "`on`: use true or false"),
             (Service, "shoal.request-alerts=no", "use true or false"),
             (Service, "shoal.stack-rules=docker", "use swarm or compose"),
             (Node, "shoal.relay=on", "use true or false"),

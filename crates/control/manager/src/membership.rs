@@ -8,10 +8,11 @@ use cluster::{MembershipStep, decide_ca_rotation, decide_format_level, decide_me
 use futures::future::BoxFuture;
 use interfaces::store::{ProposeError, Store};
 use interfaces::{AnyClock, AnyStore, Clock};
-use state::{Proposal, StateEvent, StoredObject};
+use state::{Change, ChangeAuthor, ChangeSet, Proposal, StateEvent, StoredObject};
 use tokio::sync::watch;
-use types::NodeId;
+use types::{Fault, NodeId, NodeRole};
 
+use crate::api::{cluster_record, replace_join_tokens};
 use crate::dispatcher::DispatcherHandle;
 use crate::options::ManagerTiming;
 
@@ -86,9 +87,33 @@ async fn step(store: &AnyStore, clock: &AnyClock, dispatcher: &DispatcherHandle)
     });
     let Some(step) = step.flatten() else { return };
     tracing::info!(?step, "changing the cluster's members");
+    if retires_a_manager(&view, &step)
+        && let Err(fault) = rotate_manager_token(store, clock).await
+    {
+        return tracing::warn!(%fault, "cannot rotate the managers' join token; retrying");
+    }
     if let Err(error) = perform(store, clock, step).await {
         tracing::warn!(%error, "cannot change the cluster's members; retrying");
     }
+}
+
+/// A node whose join has failed never had a session, and must be able to try again with its token.
+fn retires_a_manager(view: &state::Snapshot, step: &MembershipStep) -> bool {
+    let MembershipStep::Write(set) = step else { return false };
+    set.changes.iter().any(|change| match change {
+        Change::SetNodeRole { id, role: NodeRole::Worker } => {
+            view.node(*id).is_some_and(|node| !node.status.address.is_empty())
+        }
+        _ => false,
+    })
+}
+
+/// A former manager knows the managers' join token. Call this once it has left Raft, so that it
+/// doesn't receive the new one.
+async fn rotate_manager_token(store: &AnyStore, clock: &AnyClock) -> Result<(), Fault> {
+    let changes = replace_join_tokens(cluster_record(&store.snapshot())?, &[NodeRole::Manager])?;
+    let rotation = MembershipStep::Write(ChangeSet { author: ChangeAuthor::Api, changes });
+    perform(store, clock, rotation).await.map_err(|error| crate::proposal_fault(&error))
 }
 
 /// A new leader first gives the nodes time to reconnect, because the whole cluster may have been

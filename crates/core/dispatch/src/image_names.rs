@@ -24,7 +24,8 @@ pub fn decide_name(
     if role == NodeRole::Worker {
         // Loading one archive on every node is common, and changes nothing.
         let known = view.image_named(&reported.name).filter(|known| known.id == reported.id);
-        if known.is_some_and(|known| !is_held_by_worker(view, known, node.id)) {
+        let is_frozen = view.why_worker_cannot_name(&reported.name).is_some();
+        if known.is_some_and(|known| is_frozen || !is_held_by_worker(view, known, node.id)) {
             return Ok(None);
         }
         check_worker_name(view, node.id, &reported)?;
@@ -103,7 +104,7 @@ pub fn decide_prune(
     let mut changed = Vec::new();
     for image in view.images().filter(|image| image.has_image(id)) {
         let mut image = (**image).clone();
-        if is_alone && !is_named_by_service(view, &image) {
+        if is_alone && !view.is_image_named_by_service(&image) {
             changed.push(SharedImage { is_current: false, ..image });
             continue;
         }
@@ -118,7 +119,7 @@ pub fn decide_prune(
             image.pruned_by.push(node.id);
             let others =
                 view.nodes().filter(|item| item.is_peer() && !image.pruned_by.contains(&item.id));
-            if others.count() < limits::IMAGE_REPLICAS && is_named_by_service(view, &image) {
+            if others.count() < limits::IMAGE_REPLICAS && view.is_image_named_by_service(&image) {
                 return Err(rejection(
                     "a service uses it, and no other node can store a second copy",
                 ));
@@ -129,19 +130,11 @@ pub fn decide_prune(
     Ok(changed)
 }
 
-pub(crate) fn is_named_by_service(view: &Snapshot, image: &SharedImage) -> bool {
-    kept_images(view).any(|name| image.matches_reference(&name))
-}
-
-fn kept_images(view: &Snapshot) -> impl Iterator<Item = ImageName> {
-    view.kept_specs().filter_map(|spec| ImageName::parse(&spec.task.container.image).ok())
-}
-
 /// `true` if a service runs the image with this ID and these fully qualified names, or could be
 /// rolled back to it.
 #[must_use]
 pub fn is_image_needed(view: &Snapshot, id: &str, names: &[String]) -> bool {
-    kept_images(view).any(|wanted| match &wanted.digest {
+    view.kept_images().any(|wanted| match &wanted.digest {
         Some(digest) => {
             digest == id
                 || wanted.pinned().is_some_and(|name| names.contains(&name))

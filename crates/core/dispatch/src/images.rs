@@ -11,8 +11,6 @@ use state::{Change, Snapshot, StoredObject};
 use types::limits::IMAGE_REPLICAS;
 use types::{ImageName, Node, NodeId, NodeRole, SharedImage};
 
-use crate::image_names::is_named_by_service;
-
 /// Concurrent transfers of one image from one node. Further receivers wait for a new source.
 const SENDS_MAX: usize = 2;
 /// A fetched image appears in the node's description well within this time.
@@ -85,7 +83,7 @@ fn wanted_replicas(
 fn is_set_aside(view: &Snapshot, image: &SharedImage) -> bool {
     let is_needed = || {
         let named = SharedImage { is_current: true, ..image.clone() };
-        view.node(image.node).is_none() || is_named_by_service(view, &named)
+        view.node(image.node).is_none() || view.is_image_named_by_service(&named)
     };
     image.is_from_worker()
         && view.why_worker_cannot_name(&image.name).is_some()
@@ -95,9 +93,7 @@ fn is_set_aside(view: &Snapshot, image: &SharedImage) -> bool {
 
 /// Digests that services run, or would after a rollback.
 fn pinned_digests(view: &Snapshot) -> BTreeSet<String> {
-    view.kept_specs()
-        .filter_map(|spec| ImageName::parse(&spec.task.container.image).ok()?.digest)
-        .collect()
+    view.kept_images().filter_map(|name| name.digest).collect()
 }
 
 fn replica_rank(

@@ -257,6 +257,7 @@ impl Snapshot {
         events: &mut Vec<StateEvent>,
     ) -> Result<(), ApplyError> {
         let had_slot_data = self.follows(Gate::SlotData);
+        let trusted_workers = !self.follows(Gate::WorkerImagesOff);
         self.with_cluster(stamp, events, |c| c.format_level = c.format_level.max(level))?;
         if !had_slot_data && self.follows(Gate::SlotData) {
             self.mark_upgraded_slots(stamp, events);
@@ -266,6 +267,9 @@ impl Snapshot {
             }
         }
         self.enforce_image_trust(events);
+        if trusted_workers && self.follows(Gate::WorkerImagesOff) {
+            self.end_unused_worker_names(events);
+        }
         Ok(())
     }
 

@@ -6,13 +6,18 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use types::replay::Gate;
-use types::{ErrorCode, Fault, ImageKey, ImageName, NodeId, NodeRole, SharedImage, limits};
+use types::{
+    ErrorCode, Fault, ImageKey, ImageName, MountKind, NodeId, NodeRole, SharedImage, limits,
+};
 
 use crate::apply::missing;
 use crate::{ApplyError, Snapshot, StateEvent};
 
 /// Longer than any name of an architecture.
 const ARCHITECTURE_BYTES_MAX: usize = 32;
+
+const NO_WORKER_IMAGES: &str =
+    "this cluster does not accept images from workers: build or load it on a manager";
 
 /// All records. A clone is cheap, and so is the comparison with one.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,11 +73,56 @@ impl Snapshot {
     /// Explains why a worker may not give this whole name to an image, whoever holds it.
     #[must_use]
     pub fn why_worker_cannot_name(&self, name: &str) -> Option<&'static str> {
-        if self.cluster().is_some_and(|cluster| !cluster.spec.allows_worker_images()) {
-            return Some("this cluster does not accept images from workers");
+        let is_off_by_default =
+            self.worker_images().is_none() && self.follows(Gate::WorkerImagesOff);
+        if is_off_by_default { Some(NO_WORKER_IMAGES) } else { self.why_worker_cannot_keep(name) }
+    }
+
+    /// The default only refuses new names, so that those which the upgrade has approved stay.
+    fn why_worker_cannot_keep(&self, name: &str) -> Option<&'static str> {
+        if self.worker_images() == Some(false) {
+            return Some(NO_WORKER_IMAGES);
         }
         let has_host = !ImageName::parse(name).is_ok_and(|name| name.has_default_registry());
         has_host.then_some("a worker cannot share a name that includes a registry host")
+    }
+
+    fn worker_images(&self) -> Option<bool> {
+        self.cluster()?.spec.worker_images()
+    }
+
+    /// `true` if a service runs this image, or could be rolled back to it.
+    #[must_use]
+    pub fn is_image_named_by_service(&self, image: &SharedImage) -> bool {
+        self.kept_images().any(|name| image.matches_reference(&name))
+    }
+
+    /// The images that services run or mount, or would after a rollback.
+    pub fn kept_images(&self) -> impl Iterator<Item = ImageName> {
+        let names = self.kept_specs().flat_map(|spec| {
+            let container = &spec.task.container;
+            let mounted = container.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
+            mounted.map(|mount| &mount.source).chain([&container.image])
+        });
+        names.filter_map(|name| ImageName::parse(name).ok())
+    }
+
+    /// When the default changes to off, a worker's name stays only if a service uses its image. For
+    /// example, `my/app` keeps resolving for the service `web`, but its worker can't redefine it.
+    pub(crate) fn end_unused_worker_names(&mut self, events: &mut Vec<StateEvent>) {
+        if self.worker_images().is_some() {
+            return;
+        }
+        let used: Vec<ImageName> = self.kept_images().collect();
+        let table = self.images.clone();
+        for image in table.0.values().filter(|image| image.is_current && image.is_from_worker()) {
+            if !used.iter().any(|name| image.matches_reference(name)) {
+                self.images.insert(SharedImage { is_current: false, ..(**image).clone() });
+            }
+        }
+        if self.images != table {
+            events.push(StateEvent::Images);
+        }
     }
 
     /// Records who named each image, and ends the names that workers may not hold. Services that
@@ -85,7 +135,7 @@ impl Snapshot {
         for image in table.0.values() {
             let namer = self.image_named_by(image);
             let is_banned =
-                namer == NodeRole::Worker && self.why_worker_cannot_name(&image.name).is_some();
+                namer == NodeRole::Worker && self.why_worker_cannot_keep(&image.name).is_some();
             let is_current = image.is_current && !is_banned;
             if (Some(namer), is_current) != (image.named_by, image.is_current) {
                 let named_by = Some(namer);
@@ -113,7 +163,11 @@ impl Snapshot {
         }
         // The setting may have changed since the leader checked the name.
         let is_worker_name = image.is_current && image.is_from_worker();
-        if let Some(ban) = self.why_worker_cannot_name(name).filter(|_| is_worker_name) {
+        let ban = match self.image_named(name).is_some_and(|known| known.id == *id) {
+            true => self.why_worker_cannot_keep(name),
+            false => self.why_worker_cannot_name(name),
+        };
+        if let Some(ban) = ban.filter(|_| is_worker_name) {
             return Err(ApplyError::Invalid(Fault::new(ErrorCode::Invalid, ban)));
         }
         if let Some(old) = self.image_named(name).filter(|_| image.is_current).cloned() {

@@ -54,10 +54,10 @@ impl Default for ClusterSpec {
 }
 
 impl ClusterSpec {
-    /// `true` if workers may name images for other nodes.
+    /// Whether workers may name images for other nodes, if an administrator has chosen.
     #[must_use]
-    pub fn allows_worker_images(&self) -> bool {
-        self.labels.get(crate::labels::WORKER_IMAGES).is_none_or(|value| value != "off")
+    pub fn worker_images(&self) -> Option<bool> {
+        self.labels.get(crate::labels::WORKER_IMAGES).map(|value| value != crate::OFF)
     }
 
     /// The heartbeat period, clamped to the supported range.

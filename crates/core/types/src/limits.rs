@@ -33,6 +33,8 @@ pub const LAYER_BYTES_MIN: u64 = 1024 * 1024;
 pub const MEMORY_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Largest duration of a spec: a year. Longer ones are mistakes, and sums stay far from overflow.
 pub const DURATION_MAX: Millis = Millis::from_secs(365 * 86_400);
+/// The lifetime of a token that never expires. Its end still fits into 64 bits of nanoseconds.
+pub const TOKEN_LIFETIME_UNLIMITED: Millis = Millis::from_secs(200 * 365 * 86_400);
 /// Certificates live at least an hour (as Swarm's) and at most ten years.
 pub const CERTIFICATE_EXPIRY_MIN: Millis = Millis::from_secs(3_600);
 pub const CERTIFICATE_EXPIRY_MAX: Millis = Millis::from_secs(10 * 365 * 86_400);

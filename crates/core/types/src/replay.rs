@@ -107,6 +107,8 @@ gates! {
         RemovedVersions,
         /// A job's run records when the one before it completed.
         PreviousRun,
+        /// Workers can't name images, unless the cluster's setting is `on`.
+        WorkerImagesOff,
     }
 }
 

@@ -173,7 +173,9 @@ impl Membership {
         node.spec.availability = availability;
 
         // The file's tokens may have been rotated since, because they had leaked.
-        let mut changes = manager::api::replace_join_tokens(manager::api::cluster_record(&view)?)?;
+        let roles = [types::NodeRole::Worker, types::NodeRole::Manager];
+        let cluster = manager::api::cluster_record(&view)?;
+        let mut changes = manager::api::replace_join_tokens(cluster, &roles)?;
         changes.push(Change::CreateNode(Box::new(node)));
         apply(&mut view, ChangeAuthor::Api, changes)?;
 

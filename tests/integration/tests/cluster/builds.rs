@@ -45,8 +45,6 @@ fn a_labelled_node_builds_for_every_manager() {
     let wrong = lab.host(1).shoal(&["node", "update", "--label-add", "shoal.builder=yes", "h3"]);
     assert!(wrong.unwrap().failure().unwrap().contains("use true or false"));
     run(lab.host(1), "node update --label-add shoal.builder=true h3");
-    // The builder needs no CA of its own for this.
-    run(lab.host(1), "swarm update --worker-images off");
     for manager in [lab.host(1), lab.host(2)] {
         let id = build(manager, &format!("echo {} >out", manager.name())).unwrap();
         assert_eq!(run(manager, &format!("run --rm {id} sh -c cat<out")), manager.name());

@@ -75,6 +75,7 @@ fn drained_nodes_hand_over_their_images_and_the_last_copy_is_a_warning() {
     fs::write(context.join("Dockerfile"), "FROM scratch\nCOPY Dockerfile /\n").unwrap();
     manager.run("node drain h1").unwrap();
     [first, second].iter().for_each(|host| host.join(manager, "worker").unwrap());
+    manager.run("swarm update --worker-images on").unwrap();
     let id = first.run(&format!("build -q -t own/app {}", context.display())).unwrap();
 
     manager.run("node drain h2").unwrap();

@@ -41,12 +41,12 @@ fn labels_share_one_vocabulary_and_ignored_ones_get_a_warning() {
     assert_eq!(labels_of("service", "shop_b")["shoal.keep-finished-for"], "168h");
     assert_eq!(host.run(&format!("stack diff {options}")).unwrap().trim(), "No changes.");
 
+    warnings(&format!("secret create --label shoal.shared=on key {}", file.display()));
+    assert_eq!(labels_of("secret", "key")["shoal.shared"], "true");
     for line in [
-        format!("secret create --label shoal.shared=on key {}", file.display()),
-        "network create -d overlay --label shoal.shared=yes back".to_owned(),
-        "volume create --label shoal.shared=1 data".to_owned(),
+        "network create -d overlay --label shoal.shared=yes back",
+        "volume create --label shoal.shared=1 data",
     ] {
-        assert!(warnings(&line).contains("shares nothing: use true"), "{line}");
+        assert!(warnings(line).contains("use true or false"), "{line}");
     }
-    assert_eq!(labels_of("secret", "key")["shoal.shared"], "on");
 }

@@ -46,7 +46,11 @@ fn create_service(manager: &Host, number: usize) {
 fn managers_are_demoted_and_removed_and_the_last_one_stays() {
     let lab = joined(3, 0).unwrap();
     let first = lab.host(1);
+    let tokens = || ["manager", "worker"].map(|it| first.run(&format!("swarm join-token -q {it}")));
+    let [for_managers, for_workers] = tokens().map(Result::unwrap);
     first.run("node demote h3").unwrap();
+    let now = tokens().map(Result::unwrap);
+    assert!(now[0] != for_managers && now[1] == for_workers, "only the managers' token changes");
     first.run("node promote h3").unwrap();
     eventually("h3 to vote again", LONG, || {
         Ok(first.run("node ls -f name=h3 --format {{.ManagerStatus}}")? == "Reachable\n")

@@ -33,6 +33,7 @@ fn back_up_orders(host: &Host, manager: &Host, text: &str) {
 
 /// Runs `db` on host 2, from an image of several parts that was built there. Returns its ID.
 fn deploy(lab: &Lab) -> String {
+    run(lab.host(1), "swarm update --worker-images on");
     let image = create_image(lab.host(2), IMAGE, "my/db", 9 << 20);
     let label = format!("volume-label=shoal.backup={}/volumes", lab.folder().display());
     run(lab.host(1), &format!("{CREATE} --name db --mount source=data,target=/data,{label} my/db"));
@@ -160,6 +161,7 @@ fn a_backup_fetches_images_from_workers_and_names_those_that_it_cannot_get() {
     let lab = cluster(4);
     let [manager, first, second, new] = [1, 2, 3, 4].map(|number| lab.host(number));
     second.join(manager, "worker").unwrap();
+    run(manager, "swarm update --worker-images on");
     let image = create_image(first, IMAGE, "my/app", 10);
     wait_for_copies(&lab, &image, 2);
     assert!(!has(manager, &image));

@@ -24,6 +24,7 @@ fn an_image_outlives_the_node_that_made_it() {
     let manager = lab.host(1);
     let builder = lab.host(3);
     let late = lab.host(4);
+    run(manager, "swarm update --worker-images on");
     load(builder);
     let id = create_image(builder, IMAGE, APP, 1_000);
     builder.join(manager, "worker").unwrap();
@@ -84,6 +85,7 @@ fn a_loaded_image_passes_firewalls_and_goes_with_its_copies() {
     let lab = cluster(3, 3);
     let manager = lab.host(1);
     let loader = lab.host(2);
+    run(manager, "swarm update --worker-images on");
     // This makes the other worker keep the image replica.
     run(manager, "node update --availability drain h1");
     let wall = "add table inet wall; add chain inet wall in { type filter hook input \

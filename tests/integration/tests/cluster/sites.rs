@@ -127,6 +127,7 @@ fn nodes_behind_nat_take_full_part_and_send_nothing_in_the_clear() {
     let refused = manager.attempt("node promote h2").unwrap().failure().unwrap();
     assert!(refused.contains("cannot reach it at 192.168.1.2:2377"), "{refused}");
 
+    manager.run("swarm update --worker-images on").unwrap();
     let image = create_image(lab.host(2), IMAGE, "home/app", 2_000_000);
     manager.run("service create --name app --constraint node.hostname==h3 home/app").unwrap();
     assert!(has(lab.host(3), &image));

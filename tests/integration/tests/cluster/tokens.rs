@@ -157,6 +157,63 @@ fn a_preview_is_edited_within_its_quota_and_expires_with_its_volume() {
 }
 
 #[test]
+fn a_viewer_finds_no_password_wherever_a_stack_has_put_it() {
+    const PASSWORD: &str = "hunter2";
+    let lab = lab_with_client(2, 0);
+    let admin = lab.host(1);
+    let viewer = Remote::new(&lab, serve_api(&lab), "viewer --role view --expires off");
+    assert_eq!(admin.run("token ls --format {{.Expires}}").unwrap().trim(), "never");
+    let text = format!(
+        "services:
+          web:
+            image: '{IMAGE}'
+            environment: {{PW: {PASSWORD}}}
+            labels: {{dsn: {PASSWORD}}}
+            volumes: ['data:/data']
+            deploy:
+              placement: {{constraints: [node.hostname==h2]}}
+              labels: {{dsn: {PASSWORD}, shoal.update-deadline: 1h}}
+          idle:
+            image: '{IMAGE}'
+            entrypoint: [/whoami, {PASSWORD}]
+            command: [{PASSWORD}]
+            healthcheck: {{test: [CMD, /whoami, {PASSWORD}]}}
+            deploy:
+              replicas: 0
+              labels: {{shoal.pre-deploy: /whoami {PASSWORD}}}
+networks: {{default: {{labels: {{note: {PASSWORD}}}}}}}
+volumes: {{data: {{labels: {{note: {PASSWORD}}}}}}}"
+    );
+    let file = lab.folder().join("shop.yml");
+    std::fs::write(&file, text).unwrap();
+    admin.run(&format!("stack deploy -d -c {} shop", file.display())).unwrap();
+    admin.run(&format!("secret create --label note={PASSWORD} key {}", file.display())).unwrap();
+    admin.wait_for_running("shop_web", 1, LONG).unwrap();
+    admin.run("service update -d --label-add next=1 shop_web").unwrap();
+    admin.attempt(&format!("exec shop_web /whoami --help {PASSWORD}")).unwrap();
+
+    let events = "/events?since=1&until=0s";
+    let routes = "/services /tasks /secrets /networks /shoal/overview \
+        /shoal/overview/tasks?service=shop_idle \
+        /shoal/problems /shoal/progress /shoal/stacks /shoal/stacks/shop/history \
+        /shoal/stacks/shop/status /shoal/explain/stack/shop /shoal/explain/service/shop_idle \
+        /shoal/explain/service/shop_web /shoal/explain/volume/shop_data /shoal/volumes";
+    let has_password =
+        |route: &&str| viewer.curl(route, &["--fail"]).ok().unwrap().contains(PASSWORD);
+    let leaks = Vec::from_iter(routes.split_whitespace().chain([events]).filter(has_password));
+    assert_eq!(leaks, [""; 0]);
+
+    let guess = viewer.shoal(&format!("service ls -q --filter label=dsn={PASSWORD}"));
+    assert_eq!(guess.ok().unwrap(), "");
+    let shown = viewer.curl(events, &[]).ok().unwrap();
+    assert!(shown.contains("exec_start: <hidden>"), "{shown}");
+    let shown = viewer.curl("/services/shop_web", &[]).ok().unwrap();
+    for text in [r#""dsn":"<hidden>""#, r#""shoal.update-deadline":"1h""#, "node.hostname==h2"] {
+        assert!(shown.contains(text), "{text}: {shown}");
+    }
+}
+
+#[test]
 fn a_tokens_stored_values_never_get_an_administrators_permissions() {
     let lab = lab_with_client(2, 0);
     let address = serve_api(&lab);

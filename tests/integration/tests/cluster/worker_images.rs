@@ -34,6 +34,11 @@ fn a_worker_adds_names_of_its_own_and_redefines_none() {
     load(manager);
     let trusted = create_image(manager, IMAGE, "team/app", 10);
 
+    let (is_built, printed) = build_on(worker, IMAGE, "worker/early");
+    assert!(is_built && printed.contains("build or load it on a manager"), "{printed}");
+    failure(manager, "create --pull never worker/early");
+    run(manager, "swarm update --worker-images on");
+
     for (name, reason) in [("team/app", "belongs to node h1"), (HOSTED, "registry host")] {
         let (is_built, printed) = build_on(worker, IMAGE, name);
         assert!(is_built && printed.contains(reason), "{printed}");
@@ -78,6 +83,7 @@ fn a_registry_outranks_a_worker_and_only_its_manifest_proves_a_digest() {
     let [manager, worker, other] = [1, 2, 3].map(|number| lab.host(number));
     run(manager, &format!("swarm init --advertise-addr {}", manager.address()));
     [worker, other].iter().for_each(|host| host.join(manager, "worker").unwrap());
+    run(manager, "swarm update --worker-images on");
     load(worker);
     let own = create_image(worker, IMAGE, "app", 10);
     assert_eq!(resolved_image_id(manager, "app"), own, "no registry has the name yet");

@@ -7,6 +7,8 @@ use types::stack::StackQuota;
 
 use super::batch::{self, IfMissing};
 use super::{now, print_line};
+use types::limits::TOKEN_LIFETIME_UNLIMITED;
+
 use crate::args::ListFormat;
 use crate::client::Daemon;
 use crate::error::CliError;
@@ -44,7 +46,7 @@ pub(crate) struct Create {
     /// repeated
     #[arg(long, value_name = "NAME")]
     http: Vec<String>,
-    /// How long the token is valid, such as 12h or 365d; `off` gives the maximum of ten years
+    /// How long the token is valid, such as 12h or 365d, or `off` for no limit
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_lifetime)]
     expires: Millis,
     /// Maximum number of tasks in all of a deploy token's stacks together
@@ -119,7 +121,11 @@ fn quota(args: &Create) -> Result<StackQuota, CliError> {
 }
 
 fn row(token: &TokenSummary) -> Row {
-    let state = if token.expires_at <= now() { " (expired)" } else { "" };
+    let expires = match token.expires_at {
+        at if at.since(token.created_at) == TOKEN_LIFETIME_UNLIMITED => "never".to_owned(),
+        at if at <= now() => format!("{at} (expired)"),
+        at => at.to_string(),
+    };
     row_of(json!({
         "Name": token.name,
         "Role": token.role,
@@ -130,7 +136,7 @@ fn row(token: &TokenSummary) -> Row {
         "MaxCPU": (token.quota.cpu_nanos as f64 / 1e9).to_string(),
         "RequiresUserns": token.quota.requires_userns.to_string(),
         "CreatedBy": token.created_by,
-        "Expires": format!("{}{state}", token.expires_at),
+        "Expires": expires,
         "CreatedAtMs": token.created_at.0,
         "ExpiresAtMs": token.expires_at.0,
         "Quota": token.quota,

@@ -32,9 +32,12 @@ pub(crate) fn with_switch_words(command: clap::Command) -> clap::Command {
     })
 }
 
-/// The lifetime of a token. Every token expires, so `off` gives it ten years, which is the maximum.
+/// The lifetime of a token.
 pub(crate) fn parse_lifetime(text: &str) -> Result<Millis, String> {
-    parse_duration(if matches!(text, "never" | types::OFF) { "3653d" } else { text })
+    match text {
+        "never" | types::OFF => Ok(types::limits::TOKEN_LIFETIME_UNLIMITED),
+        _ => parse_duration(text),
+    }
 }
 
 /// `512m`, `1.5GiB`, `4096`: binary units, as Docker reads memory.
@@ -174,7 +177,7 @@ mod tests {
             ("swarm update --cert-expiry 2160h", "swarm update --cert-expiry 90d"),
             ("stack deploy --expires never a", "stack deploy --expires off a"),
             (
-                "token create --role view --expires 3653d a",
+                "token create --role view --expires never a",
                 "token create --role view --expires off a",
             ),
         ] {

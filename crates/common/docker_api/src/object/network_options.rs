@@ -2,7 +2,8 @@
 //!
 //! Only settings that have no effect in Docker either are dropped, and each of them gets a warning.
 
-use types::{NetworkSpec, local_option as option};
+use types::labels::{LabelObject, respell};
+use types::{NetworkSpec, local_option as option, parse_switch};
 
 use super::NetworkRequest;
 
@@ -55,14 +56,18 @@ impl NetworkRequest {
             option::ENABLE_IPV6,
             option::INHIBIT_IPV4,
             option::DEFAULT_BRIDGE,
+            NetworkSpec::ENCRYPTED,
+            NetworkSpec::OVERLAP,
+            NetworkSpec::DSR,
         ];
         for (_, value) in self.options.iter_mut().filter(|(key, _)| switches.contains(&&***key)) {
             match value.as_str() {
                 "1" | "t" | "T" | "TRUE" | "True" => *value = "true".to_owned(),
                 "0" | "f" | "F" | "FALSE" | "False" => *value = "false".to_owned(),
-                _ => {}
+                text => *value = parse_switch(text).map_or(text.to_owned(), |it| it.to_string()),
             }
         }
+        respell(LabelObject::Network, &mut self.labels, None);
         // Version 3 of the Compose format had no other way to turn on IPv6.
         if self.options.get(option::ENABLE_IPV6).is_some_and(|value| value == "true") {
             self.enable_ipv6 = Some(true);
@@ -120,6 +125,20 @@ mod tests {
         for key in ["encrypt", "Encrypted", "encyrpted", "secure", "com.example.encryption"] {
             let request = json!({ "Name": "n", "Driver": "overlay", "Options": { key: "true" } });
             assert!(types::validate_network_spec(&normalized(request).0).is_err(), "{key}");
+        }
+    }
+
+    #[test]
+    fn on_and_off_have_their_effect() {
+        for (word, is_on) in [("on", true), ("off", false)] {
+            let (spec, _) = normalized(json!({
+                "Name": "n",
+                "Driver": "overlay",
+                "Options": { "encrypted": word },
+                "Labels": { "shoal.shared": word },
+            }));
+            assert_eq!(types::validate_network_spec(&spec), Ok(()));
+            assert_eq!([spec.is_encrypted(), types::labels::is_shared(&spec.labels)], [is_on; 2]);
         }
     }
 

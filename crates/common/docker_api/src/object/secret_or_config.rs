@@ -4,6 +4,7 @@ use base::Timestamp;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
+use types::labels::{LabelObject, respell};
 use types::{Fault, Labels, SecretDriver, SecretOrConfig, SecretOrConfigKind, SensitiveBytes};
 
 use super::{ObjectVersion, is_default, time};
@@ -86,6 +87,10 @@ impl SecretOrConfigRequest {
         self,
         known: Option<&types::SecretOrConfigSpec>,
     ) -> Result<types::SecretOrConfigSpec, Fault> {
+        let mut labels = self.labels;
+        // Configs take the same labels.
+        respell(LabelObject::Secret, &mut labels, known.map(|known| &known.labels));
+
         let driver = self.driver.filter(|driver| !driver.name.is_empty());
         let driver = driver.map(|Driver { name, options }| SecretDriver { name, options });
         let known = known.filter(|_| self.data.is_none() && driver.is_none());
@@ -100,13 +105,7 @@ impl SecretOrConfigRequest {
             (None, None) => SensitiveBytes::default(),
         };
         let template = self.templating.map(|driver| driver.name).unwrap_or_default();
-        Ok(types::SecretOrConfigSpec {
-            name: self.name,
-            labels: self.labels,
-            content,
-            template,
-            driver,
-        })
+        Ok(types::SecretOrConfigSpec { name: self.name, labels, content, template, driver })
     }
 }
 

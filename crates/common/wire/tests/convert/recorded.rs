@@ -96,6 +96,11 @@ fn state() -> Snapshot {
         ChangeAuthor::Allocator,
         Change::SetExternalEndpoint(Box::new(external_endpoint())),
     );
+    let cluster = view.cluster().cloned().unwrap();
+    let mut spec = Box::new(cluster.spec.clone());
+    spec.labels.insert(types::labels::WORKER_IMAGES.into(), "on".into());
+    let setting = Change::UpdateCluster { expect: cluster.meta.spec_version, spec };
+    apply(&mut view, ChangeAuthor::Api, setting);
     apply(&mut view, ChangeAuthor::Api, Change::SetImage(Box::new(log::image())));
     apply(&mut view, ChangeAuthor::Dispatch, Change::SetVolume(Box::new(log::volume())));
     apply(

@@ -95,14 +95,8 @@ impl ClusterRequest {
     /// Replaces the token with which nodes join in this role.
     pub async fn rotate_join_token(&self, role: NodeRole) -> Result<(), Fault> {
         let view = self.api.snapshot();
-        let known = cluster_record(&view)?;
-        let mut worker = known.worker_token.clone();
-        let mut manager = known.manager_token.clone();
-        match role {
-            NodeRole::Worker => worker = new_token(&worker)?,
-            NodeRole::Manager => manager = new_token(&manager)?,
-        }
-        self.write(vec![Change::SetJoinTokens { worker, manager }]).await.map(drop)
+        // The tokens that a CA rotation would switch to haven't been shown to anyone yet.
+        self.write(vec![replace_current_tokens(cluster_record(&view)?, &[role])?]).await.map(drop)
     }
 
     /// Replaces the unlock key. Does nothing if autolock is off.
@@ -153,21 +147,30 @@ fn new_token(token: &str) -> Result<String, Fault> {
     Ok(JoinToken::generate(token.digest).map_err(internal)?.text().to_string())
 }
 
-/// The changes that replace every join token of `cluster`, including those that a CA rotation in
+/// The changes that replace the join tokens for these roles, including those that a CA rotation in
 /// progress would switch to.
 ///
 /// # Errors
 /// When the system has no entropy to give.
-pub fn replace_join_tokens(cluster: &Cluster) -> Result<Vec<Change>, Fault> {
-    let worker = new_token(&cluster.worker_token)?;
-    let manager = new_token(&cluster.manager_token)?;
-    let mut changes = vec![Change::SetJoinTokens { worker, manager }];
+pub fn replace_join_tokens(cluster: &Cluster, roles: &[NodeRole]) -> Result<Vec<Change>, Fault> {
+    let mut changes = vec![replace_current_tokens(cluster, roles)?];
     if let Some(mut next) = cluster.ca_rotation.clone() {
-        next.worker_token = new_token(&next.worker_token)?;
-        next.manager_token = new_token(&next.manager_token)?;
+        next.worker_token = next_token(roles, NodeRole::Worker, &next.worker_token)?;
+        next.manager_token = next_token(roles, NodeRole::Manager, &next.manager_token)?;
         changes.push(Change::BeginCaRotation(next));
     }
     Ok(changes)
+}
+
+fn replace_current_tokens(cluster: &Cluster, roles: &[NodeRole]) -> Result<Change, Fault> {
+    Ok(Change::SetJoinTokens {
+        worker: next_token(roles, NodeRole::Worker, &cluster.worker_token)?,
+        manager: next_token(roles, NodeRole::Manager, &cluster.manager_token)?,
+    })
+}
+
+fn next_token(replaced: &[NodeRole], role: NodeRole, token: &str) -> Result<String, Fault> {
+    if replaced.contains(&role) { new_token(token) } else { Ok(token.to_owned()) }
 }
 
 /// The cluster's own record.

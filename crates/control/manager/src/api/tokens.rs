@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base::{Millis, Timestamp};
 use sha2::{Digest as _, Sha256};
 use state::{Change, Snapshot};
+use types::limits::TOKEN_LIFETIME_UNLIMITED;
 use types::stack::StackQuota;
 use types::{AccessRole, ApiToken, Caller, ErrorCode, Fault, Permission, Record, RecordKind};
 
@@ -44,8 +45,10 @@ impl TokenSpec {
             }
             _ if self.stacks.len() > LIST_LENGTH_MAX => ("--stack", "use at most 50 stacks"),
             _ if self.hosts.len() > LIST_LENGTH_MAX => ("--http", "use at most 50 names"),
-            _ if self.lifetime == Millis::ZERO || self.lifetime > LIFETIME_MAX => {
-                ("--expires", "use a duration of at most ten years, such as 90d")
+            _ if self.lifetime == Millis::ZERO
+                || self.lifetime > LIFETIME_MAX && self.lifetime != TOKEN_LIFETIME_UNLIMITED =>
+            {
+                ("--expires", "use a duration of at most ten years, such as 90d, or off")
             }
             Permission::Deploy if self.stacks.is_empty() => {
                 ("--stack", "a deploy token needs at least one stack")

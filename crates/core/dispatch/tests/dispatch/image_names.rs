@@ -29,8 +29,23 @@ fn report(name: &str, digit: char) -> SharedImage {
     }
 }
 
-/// The manager m, the workers v and w, and these lines.
+fn set_worker_images(view: &mut Snapshot, value: &str) {
+    let cluster = (**view.cluster().unwrap()).clone();
+    let mut spec = Box::new(cluster.spec);
+    spec.labels.insert(labels::WORKER_IMAGES.into(), value.into());
+    let expect = cluster.meta.spec_version;
+    apply(view, ChangeAuthor::Api, Change::UpdateCluster { expect, spec });
+}
+
+/// Like [`default_cluster`], but it accepts images from workers.
 fn cluster(lines: &str) -> Snapshot {
+    let mut view = default_cluster(lines);
+    set_worker_images(&mut view, "on");
+    view
+}
+
+/// The manager m, the workers v and w, and these lines.
+fn default_cluster(lines: &str) -> Snapshot {
     let mut view = fixture(&format!("node m ready\nnode v ready\nnode w ready\n{lines}")).view;
     let promotion = Change::SetNodeRole { id: node_id("m"), role: NodeRole::Manager };
     apply(&mut view, ChangeAuthor::Cluster, promotion);
@@ -60,9 +75,9 @@ fn meaning(view: &Snapshot, name: &str) -> Option<(String, bool)> {
     view.image_named(name).map(|image| (image.id.clone(), image.is_from_worker()))
 }
 
-fn at_level_3(view: &Snapshot) -> Snapshot {
+fn at_level(format_level: u32, view: &Snapshot) -> Snapshot {
     let mut restore = SnapshotBuilder::new(1, base::Timestamp(1));
-    restore.cluster(types::Cluster { format_level: 3, ..(**view.cluster().unwrap()).clone() });
+    restore.cluster(types::Cluster { format_level, ..(**view.cluster().unwrap()).clone() });
     view.nodes().for_each(|node| restore.node((**node).clone()));
     restore.finish().unwrap()
 }
@@ -137,21 +152,64 @@ fn turning_worker_images_off_ends_their_names_and_takes_no_new_ones() {
     let mut view = cluster("");
     name(&mut view, "w", report(APP, 'a')).unwrap();
     name(&mut view, "m", report(HOSTED, 'b')).unwrap();
-    let cluster = (**view.cluster().unwrap()).clone();
-    let mut spec = Box::new(cluster.spec);
-    spec.labels.insert(labels::WORKER_IMAGES.into(), "off".into());
-    apply(
-        &mut view,
-        ChangeAuthor::Api,
-        Change::UpdateCluster { expect: cluster.meta.spec_version, spec },
-    );
+    set_worker_images(&mut view, "off");
     assert_eq!((meaning(&view, APP), meaning(&view, HOSTED)), (None, Some((id('b'), false))));
     assert!(name(&mut view, "w", report(APP, 'c')).is_err());
 }
 
 #[test]
+fn by_default_a_worker_names_nothing_but_may_load_what_a_manager_has_named() {
+    let mut view = default_cluster("");
+    let fault = name(&mut view, "w", report(APP, 'a')).unwrap_err();
+    assert!(fault.message.contains("build or load it on a manager"), "{fault}");
+
+    name(&mut view, "m", report(APP, 'a')).unwrap();
+    name(&mut view, "w", report(APP, 'a')).unwrap();
+    assert_eq!(meaning(&view, APP), Some((id('a'), false)));
+}
+
+#[test]
+fn the_upgrade_keeps_only_the_worker_names_that_services_use() {
+    const UNUSED: &str = "docker.io/my/unused:1";
+    const MOUNTED: &str = "docker.io/my/assets:1";
+    let with_service = default_cluster("service web replicas=1 image=my/app:1");
+    let mut view = at_level(7, &with_service);
+    let web = with_service.service_by_name("web").unwrap();
+    let mut spec = types::ServiceSpec::clone(&web.spec);
+    spec.task.container.mounts.push(types::Mount {
+        kind: types::MountKind::Image,
+        source: MOUNTED.into(),
+        target: "/assets".into(),
+        ..Default::default()
+    });
+    let creation = Change::CreateService { id: web.id, spec: spec.into() };
+    apply(&mut view, ChangeAuthor::Api, creation);
+    name(&mut view, "w", report(APP, 'a')).unwrap();
+    name(&mut view, "w", report(UNUSED, 'b')).unwrap();
+    name(&mut view, "w", report(MOUNTED, 'd')).unwrap();
+
+    apply(&mut view, ChangeAuthor::Cluster, Change::RaiseFormatLevel(8));
+    assert_eq!((meaning(&view, APP), meaning(&view, UNUSED)), (Some((id('a'), true)), None));
+    assert_eq!(meaning(&view, MOUNTED), Some((id('d'), true)));
+    assert!(name(&mut view, "w", report(APP, 'c')).is_err());
+    name(&mut view, "w", report(APP, 'a')).unwrap();
+
+    // Neither another setting nor a prune, which rewrites the record, ends the approval.
+    let cluster = (**view.cluster().unwrap()).clone();
+    let expect = cluster.meta.spec_version;
+    let spec = Box::new(cluster.spec);
+    apply(&mut view, ChangeAuthor::Api, Change::UpdateCluster { expect, spec });
+    let record = (**view.image_named(APP).unwrap()).clone();
+    store(&mut view, [SharedImage { pruned_by: vec![node_id("v")], ..record }]);
+    assert_eq!(meaning(&view, APP), Some((id('a'), true)));
+
+    set_worker_images(&mut view, "off");
+    assert_eq!(meaning(&view, APP), None);
+}
+
+#[test]
 fn records_of_format_3_get_their_rank_when_the_level_rises() {
-    let mut view = at_level_3(&cluster("node b ready label.shoal.builder=true"));
+    let mut view = at_level(3, &cluster("node b ready label.shoal.builder=true"));
     let hijacked = "registry.example/my/app:2";
     let accepted_by_format_3 =
         [("b", HOSTED, 'a'), ("w", APP, 'b'), ("w", hijacked, 'c')].map(|(node, name, id)| {
@@ -231,6 +289,8 @@ fn an_image_that_loses_its_name_in_the_upgrade_stays_while_it_may_be_needed() {
 fn a_lone_node_prunes_only_images_that_no_service_names() {
     for (image, is_pruned) in [("my/app:1", false), ("other", true)] {
         let mut view = fixture(&format!("node m ready\nservice web replicas=0 image={image}")).view;
+        let promotion = Change::SetNodeRole { id: node_id("m"), role: NodeRole::Manager };
+        apply(&mut view, ChangeAuthor::Cluster, promotion);
         name(&mut view, "m", report(APP, 'a')).unwrap();
         let records = decide_prune(&view, &node(&view, "m"), &id('a'), |_| true);
         store(&mut view, records.unwrap_or_default());

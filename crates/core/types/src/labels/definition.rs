@@ -104,6 +104,12 @@ impl Label {
         matches!(self.value, LabelValue::Reserved)
     }
 
+    /// `false` for a switch, a duration, and a label that only Shoal sets.
+    #[must_use]
+    pub fn takes_text(&self) -> bool {
+        matches!(self.value, LabelValue::Text | LabelValue::Parsed(_) | LabelValue::SwitchOr(_))
+    }
+
     #[must_use]
     pub fn is_prefix(&self) -> bool {
         self.name.ends_with('.')

@@ -4,7 +4,7 @@
 use base::Millis;
 
 use super::{STACK_RULES_COMPOSE, STACK_RULES_SWARM};
-use crate::{OFF, limits, parse_go_duration};
+use crate::{limits, parse_go_duration};
 
 pub(super) fn follow_tag(text: &str) -> Result<Millis, String> {
     let period = parse_go_duration(text).ok().filter(|it| *it >= limits::FOLLOW_TAG_PERIOD_MIN);
@@ -32,15 +32,6 @@ pub(super) fn stack_rules(text: &str) -> Result<(), String> {
     match text {
         STACK_RULES_SWARM | STACK_RULES_COMPOSE => Ok(()),
         _ => Err(format!("`{text}`: use {STACK_RULES_SWARM} or {STACK_RULES_COMPOSE}")),
-    }
-}
-
-/// Unlike other switches, this doesn't accept `on`. Released versions ignore that word, so a stack
-/// file may contain it, and deploying the file again must not grant access to other stacks.
-pub(super) fn shared(text: &str) -> Result<(), String> {
-    match text {
-        "true" | "false" | OFF => Ok(()),
-        _ => Err(format!("`{text}` shares nothing: use true to share the object, or false")),
     }
 }
 

@@ -91,7 +91,7 @@ labels! {
     /// `true` to keep the object when its stack expires and, except on a volume, to let every
     /// deploy token use it
     SHARED = "shoal.shared",
-        Label::on(&[Network, Secret, Config, Volume, CsiVolume, Service], Parsed(parsers::shared))
+        Label::on(&[Network, Secret, Config, Volume, CsiVolume, Service], TRUE_FALSE)
             .only_warns().see("../how-to/deploy-from-ci.md");
     /// `true` to let other services and containers write to its volumes and host directories at
     /// the same time
@@ -256,7 +256,7 @@ labels! {
     FLOATING_IPS = "shoal.floating-ips",
         cluster(floating_ip::FLAG, Parsed(|it| floating_ip::parse_list(it).map(drop)))
             .off_removes().see("../how-to/floating-ip.md");
-    /// `off` to keep images that are built or loaded on a worker from other nodes; default `on`
+    /// `on` to let other nodes use images that are built or loaded on a worker; default `off`
     WORKER_IMAGES = "shoal.worker-images",
         cluster("--worker-images", ON_OFF).see("images.md#images-from-workers");
     /// How long a worker may be down before it's removed; at least `10s`, and `off` by default

@@ -173,7 +173,6 @@ fn names_counts_and_released_spellings_stay_as_they_are() {
         (PRE_DEPLOY, "sleep 1d"),
         (PRE_DEPLOY, "false"),
         (SLEEP_AFTER, "90m"),
-        (SHARED, "on"),
     ];
     for (key, value) in names.map(|key| (key, "off")).into_iter().chain(others) {
         assert_eq!(respelled(key, value), Some(value.to_owned()), "{key}");

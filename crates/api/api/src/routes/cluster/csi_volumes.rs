@@ -6,7 +6,7 @@ use manager::ClusterRequest;
 use state::Snapshot;
 use types::Fault;
 use types::csi::{CsiPhase, CsiVolume, CsiVolumeRequest};
-use types::labels::LabelObject;
+use types::labels::{LabelObject, respell};
 
 fn to_api(view: &Snapshot, volume: &CsiVolume) -> CsiVolumeObject {
     CsiVolumeObject::new(volume, view.csi_status(volume))
@@ -24,8 +24,9 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
 /// Creates the volume, and returns it with the warnings.
 pub(crate) async fn store(
     cluster: &ClusterRequest,
-    wanted: CsiVolumeRequest,
+    mut wanted: CsiVolumeRequest,
 ) -> Result<(CsiVolume, Vec<String>), Fault> {
+    respell(LabelObject::CsiVolume, &mut wanted.labels, None);
     let mut warnings = docker_api::label_warnings(LabelObject::CsiVolume, &wanted.labels);
     let volume = cluster.create_csi_volume(wanted).await?;
     if volume.phase == CsiPhase::Creating {

@@ -17,6 +17,7 @@ use types::{Attachment, ErrorCode, Fault, Network, PortSpec, PruneFilter};
 
 use super::objects;
 use crate::server::set_object_name;
+use crate::viewer;
 
 const FILTERS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
 const PRUNE_FILTERS: &[&str] = &["label", "label!", "until"];
@@ -26,10 +27,11 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let dangling = filters.flag("dangling")?;
     let listed = |network: &&Arc<Network>| {
         is_listed(&filters, network)
+            && filters.labels("label", &viewer::labels_for(&cluster.caller, &network.spec.labels))
             && crate::token_access::is_visible_or_shared(&cluster.caller, &network.spec.labels)
             && dangling.is_none_or(|wanted| wanted != cluster.view.is_network_used(network.id))
     };
-    let shown = |network: &Arc<Network>| objects::network(network);
+    let shown = |network: &Arc<Network>| for_caller(&cluster, network);
     let networks: Vec<_> = cluster.view.networks().filter(listed).map(shown).collect();
     Ok(docker_api::list(networks.into_iter()))
 }
@@ -41,12 +43,16 @@ fn is_listed(filters: &Filters, network: &Network) -> bool {
         && filters.exact("scope", "swarm")
         // Docker counts the ingress network as a custom network.
         && filters.exact("type", "custom")
-        && filters.labels("label", &network.spec.labels)
+}
+
+fn for_caller(cluster: &ClusterRequest, network: &Network) -> object::Network {
+    let labels = viewer::labels_for(&cluster.caller, &network.spec.labels).into_owned();
+    object::Network { labels, ..objects::network(network) }
 }
 
 pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let network = find::network(&cluster.view, &request.parameter)?;
-    let mut shown = objects::network(network);
+    let mut shown = for_caller(&cluster, network);
     shown.peers = cluster.api.peers(&cluster.view, network).into_iter().map(peer).collect();
     let held: Vec<_> = cluster.view.addresses_on_network(network.id).collect();
     shown.status = Some(object::Network::status_of(&network.subnets, &held));
@@ -116,8 +122,8 @@ pub(crate) async fn store(
     cluster: &ClusterRequest,
     mut wanted: NetworkRequest,
 ) -> Result<(types::NetworkId, Vec<String>), Fault> {
-    let ignored = docker_api::label_warnings(LabelObject::Network, &wanted.labels);
-    let warnings = [wanted.normalize(), ignored].concat();
+    let mut warnings = wanted.normalize();
+    warnings.extend(docker_api::label_warnings(LabelObject::Network, &wanted.labels));
     Ok((cluster.create_network(wanted.spec()?).await?, warnings))
 }
 

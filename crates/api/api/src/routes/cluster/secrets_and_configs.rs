@@ -12,6 +12,7 @@ use types::{Fault, SecretOrConfig, SecretOrConfigKind};
 
 use crate::server::set_object_name;
 use crate::token_access;
+use crate::viewer;
 
 const FILTERS: &[&str] = &["id", "label", "name", "names"];
 
@@ -61,7 +62,7 @@ fn list(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind
             && filters.prefix("id", &object.id.to_string())
             && filters.any("name", |part| object.spec.name.contains(part))
             && filters.exact("names", &object.spec.name)
-            && filters.labels("label", &object.spec.labels)
+            && filters.labels("label", &viewer::labels_for(&cluster.caller, &object.spec.labels))
     };
     let objects: Vec<SecretOrConfigObject> = cluster
         .view
@@ -78,7 +79,9 @@ fn get(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind)
 
 fn for_caller(cluster: &ClusterRequest, object: &SecretOrConfig) -> SecretOrConfigObject {
     let mut shown = SecretOrConfigObject::from_record(object);
-    shown.spec.data.take_if(|_| !token_access::sees_values(&cluster.caller));
+    if !viewer::sees_values(&cluster.caller) {
+        shown.spec = viewer::secret_or_config(shown.spec);
+    }
     shown
 }
 

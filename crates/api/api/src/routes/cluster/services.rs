@@ -19,6 +19,7 @@ use super::update_settings::{hide_auto_order, means_auto, monitor_warning};
 use super::{delivery, imports, objects};
 use crate::server::set_object_name;
 use crate::token_access;
+use crate::viewer;
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name", "runtime"];
 /// What clients without a login send: an empty object, or nothing.
@@ -34,7 +35,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
             && filters.prefix("name", &service.spec.name)
             && filters.exact("mode", service.spec.mode.name())
             && filters.exact("runtime", "container")
-            && filters.labels("label", &service.spec.labels)
+            && filters.labels("label", &viewer::labels_for(&cluster.caller, &service.spec.labels))
     };
     let shown = |service: &Arc<Service>| {
         let mut shown = for_caller(&cluster, service, problems.reasons(service));
@@ -59,9 +60,10 @@ fn for_caller(
     reasons: Vec<types::ServiceReason>,
 ) -> docker_api::object::Service {
     let mut shown = objects::service(&cluster.view, service, reasons);
-    if !token_access::sees_values(&cluster.caller) {
-        token_access::hide_service_values(&mut shown.spec);
-        shown.previous_spec.iter_mut().for_each(token_access::hide_service_values);
+    if !viewer::sees_values(&cluster.caller) {
+        for spec in [&mut shown.spec].into_iter().chain(&mut shown.previous_spec) {
+            *spec = Arc::new(viewer::service_spec(spec));
+        }
     }
     shown
 }

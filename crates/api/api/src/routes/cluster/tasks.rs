@@ -13,6 +13,7 @@ use types::{ErrorCode, Fault, NodeId, ServiceId, Task, TaskState};
 
 use super::objects;
 use crate::token_access;
+use crate::viewer;
 
 const FILTERS: &[&str] =
     &["_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service"];
@@ -24,8 +25,11 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
 
 fn for_caller(view: &Snapshot, caller: &types::Caller, task: &Task) -> docker_api::object::Task {
     let mut shown = objects::task(view, task);
-    if !token_access::sees_values(caller) {
-        token_access::hide_task_values(Arc::make_mut(&mut shown.spec));
+    if !viewer::sees_values(caller) {
+        shown.spec = Arc::new(viewer::task_spec(&shown.spec));
+        for network in shown.networks_attachments.iter_mut().map(|it| &mut it.network.spec) {
+            network.labels = viewer::labels_for(caller, &network.labels).into_owned();
+        }
     }
     shown
 }
@@ -39,7 +43,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
             |service: &Arc<types::Service>| token_access::is_visible(&caller, &service.spec.labels);
         caller.role.stacks.is_none() || view.service(task.service).is_some_and(is_own)
     };
-    let listed = |task: &&Arc<Task>| is_visible(task) && wanted.matches(&view, task);
+    let listed = |task: &&Arc<Task>| is_visible(task) && wanted.matches(&view, &caller, task);
     let tasks: Vec<Arc<Task>> = match (wanted.services.is_empty(), wanted.nodes.is_empty()) {
         (false, _) => {
             let of_services = wanted.services.iter().flat_map(|id| view.tasks_of_service(*id));
@@ -92,7 +96,7 @@ impl TaskFilters {
         })
     }
 
-    fn matches(&self, view: &Snapshot, task: &Task) -> bool {
+    fn matches(&self, view: &Snapshot, caller: &types::Caller, task: &Task) -> bool {
         let is_of_job =
             view.service(task.service).is_some_and(|service| service.spec.mode.is_job());
         // Docker lists tasks that are to be removed as shut down.
@@ -102,7 +106,8 @@ impl TaskFilters {
         };
         let labels = || {
             let service = view.service(task.service);
-            service.is_some_and(|service| self.filters.labels("label", &service.spec.labels))
+            let labels = service.map(|service| viewer::labels_for(caller, &service.spec.labels));
+            labels.is_some_and(|labels| self.filters.labels("label", &labels))
         };
         (self.nodes.is_empty() || task.node.is_some_and(|node| self.nodes.contains(&node)))
             && (self.services.is_empty() || self.services.contains(&task.service))

@@ -241,8 +241,9 @@ pub(crate) async fn create(server: ApiServer, mut request: ApiRequest) -> ApiRes
     }
 
     wanted.apply_default_families(node.network.defaults());
-    let ignored = docker_api::label_warnings(LabelObject::Network, &wanted.labels);
-    let warning = [wanted.normalize(), ignored].concat().join("; ");
+    let mut warnings = wanted.normalize();
+    warnings.extend(docker_api::label_warnings(LabelObject::Network, &wanted.labels));
+    let warning = warnings.join("; ");
     let spec = wanted.spec()?;
     let name = spec.name.clone();
     let driver = spec.driver_name().to_owned();

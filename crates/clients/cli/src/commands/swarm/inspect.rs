@@ -15,7 +15,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     (web::DASHBOARD, "off"),
     (web::ACME_URL, "Let's Encrypt"),
     (web::TRAEFIK_LABELS, "off"),
-    (labels::WORKER_IMAGES, "on"),
+    (labels::WORKER_IMAGES, "off"),
     (labels::REMOVE_DOWN_NODES, "never"),
 ];
 

@@ -39,8 +39,8 @@ pub(crate) struct Settings {
     /// Option of that log driver, such as max-size=10m
     #[arg(long, value_name = "KEY=VALUE", value_parser = crate::flags::values::parse_label)]
     pub(crate) log_opt: Vec<(String, String)>,
-    /// Whether images built or loaded on a worker can run on other nodes. Turn this off in
-    /// production [default: on]
+    /// Whether images built or loaded on a worker can run on other nodes. Turn this on only if
+    /// you trust every worker [default: off]
     #[arg(long, value_name = "MODE", value_parser = on_or_off())]
     pub(crate) worker_images: Option<String>,
     /// Remove workers that have been down for this long, unless they have a volume's only copy;

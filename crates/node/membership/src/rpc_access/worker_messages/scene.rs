@@ -190,7 +190,11 @@ impl Scene {
         service.task.placement.constraints = vec![format!("node.id=={VICTIM}")];
         let node = id_bytes(self.manager.plan.node.0);
         let image = v1::SharedImage { node, ..image(MANAGERS_IMAGE, 'b', ImageOrigin::Loaded) };
+        let cluster = self.view().cluster().cloned().unwrap();
+        let mut spec = Box::new(cluster.spec.clone());
+        spec.labels.insert(types::labels::WORKER_IMAGES.into(), "on".into());
         let changes = vec![
+            Change::UpdateCluster { expect: cluster.meta.spec_version, spec },
             Change::CreateNetwork { id: NETWORK, spec: Arc::new(network) },
             Change::CreateService { id: SERVICE, spec: Arc::new(service) },
             Change::SetImage(Box::new(image.try_into().unwrap())),
