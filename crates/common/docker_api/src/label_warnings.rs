@@ -206,7 +206,7 @@ mod tests {
             (Service, "shoal.follow-volume=on"),
             (Volume, "shoal.timezone=UTC"),
             (Volume, "shoal.shared=true"),
-            (Secret, "shoal.shared=off"),
+            (Secret, "shoal.shared=false"),
             (TaskContainer, "shoal.one-off"),
             (TaskContainer, "shoal.secret-env.PW"),
         ] {
