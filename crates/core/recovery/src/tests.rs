@@ -117,6 +117,25 @@ fn former_managers_do_not_stop_the_only_manager() {
     let former = [log(2, &[1, 2, 3], 20, 30), log(3, &[1, 2, 3], 20, 30)];
     assert_eq!(decide_running(leading(log(1, &[1], 40, 50)), &former), Step::Run);
 
+    let forced = LogSummary { epoch: 2, ..leading(log(11, &[11], 5, 6)) };
+    assert_eq!(decide_running(forced, &former), Step::Run);
+}
+
+#[test]
+fn a_manager_steps_down_if_its_raft_id_was_replaced_but_not_if_it_lags() {
+    let own = log(3, &[1, 2, 3], 20, 30);
+    let replaced = decide_running(own.clone(), &[leading(log(1, &[1, 2, 13], 40, 50))]);
+    assert!(matches!(replaced, Step::StepDown { has_led: false, .. }), "{replaced:?}");
+
+    let lagging = decide_running(own, &[leading(log(1, &[1, 2, 3, 4], 40, 50))]);
+    assert_eq!(lagging, Step::Wait(Advice::ReachLeader { leader: "h1".into() }));
+
+    let joining = decide_running(log(13, &[1], 0, 5), &[leading(log(1, &[1, 2, 3], 20, 50))]);
+    assert!(matches!(joining, Step::Wait(_)), "{joining:?}");
+}
+
+#[test]
+fn an_image_from_the_moment_of_a_promotion_steps_down_after_a_forced_cluster() {
     let applied = vec![entry(1, 1_000), entry(1, 1_050)];
     let forced = LogSummary { epoch: 2, applied, ..leading(log(1, &[1, 2, 23], 1_020, 1_050)) };
     let without_state = LogSummary { epoch: 0, applied: Vec::new(), ..log(13, &[1, 13], 4, 5) };
