@@ -119,10 +119,18 @@ fn a_compose_project_keeps_its_data_from_a_stack_and_from_its_own_renamed_servic
     let site = site(&lab);
     let worker = Project { host: lab.host(2), dir: site.dir.clone() };
     let services = json!({ "db": writer("data"), "files": writer("./files") });
+    // Until a node's report has reached the managers, only the node itself refuses a second writer.
+    let await_report = |source: &str, is_held: bool| {
+        write_file(&site, &json!({ "db": writer(source) }));
+        let preview =
+            || site.run(Tool::Shoal, "stack diff --resolve-image never -c compose.yml prod");
+        eventually("the node's report", LONG, || Ok((preview().code != 0) == is_held)).unwrap();
+    };
     for (tool, project) in [(Tool::Shoal, &worker), (Tool::Plugin, &site)] {
         write_file(&site, &services);
         project.compose(tool, "-p dev up -d");
         for source in ["data", "./files"] {
+            await_report(source, true);
             let refusal = deploy(&site, "prod", &json!({ "db": writer(source) }));
             assert_names(refusal, &["of the Compose project dev", "nothing was changed"]);
         }
@@ -131,6 +139,7 @@ fn a_compose_project_keeps_its_data_from_a_stack_and_from_its_own_renamed_servic
         let renamed = project.run(Tool::Shoal, "compose -p dev up -d").failure().ok();
         assert_names(renamed, &["volume pgdata is held by container dev-db-1"]);
         project.compose(Tool::Shoal, "-p dev down -t 0 --remove-orphans");
+        await_report("./files", false);
     }
 
     site.shoal("node update --availability pause h2");
