@@ -168,6 +168,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A host directory keeps {{ $labels.object }} from failing over"
+      - alert: ShoalFirewallBypassed
+        expr: max by (job, object) (shoal_problem{kind="firewall-bypassed"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "A published port bypasses the firewall of {{ $labels.object }}"
       - alert: ShoalRehearsal
         expr: max by (job, object) (shoal_problem{kind="rehearsal"}) > 0
         for: 30s

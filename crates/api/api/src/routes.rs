@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod host_directories;
 pub(crate) mod node;
 pub(crate) mod node_queries;
+pub(crate) mod port_access;
 #[cfg(test)]
 mod samples;
 
@@ -248,6 +249,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/nodes/{}/prune", Leader, Admin, node_disks::prune)
         .on(GET, "/shoal/node/has-image", Node, View, images::is_present)
         .on(GET, "/shoal/node/directories", Node, Admin, host_directories::with_files)
+        .on(GET, "/shoal/node/firewall", Node, Admin, port_access::closed_ports)
         .on(GET, "/shoal/node/df", Node, View, node_disks::local_usage)
         .on(POST, "/shoal/node/prune", Node, Admin, node_disks::prune_locally)
         .on(POST, "/shoal/nodes/{}/import", Leader, Admin, cluster::imports::forward)

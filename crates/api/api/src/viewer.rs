@@ -197,6 +197,7 @@ pub(crate) fn event(mut event: Event) -> Event {
 
 fn is_shown(key: &str) -> bool {
     SHOWN_LABELS.contains(&key)
+        || types::port_access::is_list_label(key)
         || SHOWN_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
         || labels::find(key).is_some_and(|label| !label.takes_text())
 }

@@ -74,7 +74,7 @@ const COMMANDS: &[(&str, &[Group])] = &[
 /// The most common options are in no group, and so come first.
 const SERVICE_OPTIONS: &[Group] = &[
     ("Environment and storage", "env env-file secret config mount"),
-    ("Ports and networks", "publish http network endpoint-mode hostname host dns dns-*"),
+    ("Ports and networks", "publish port-allow http network endpoint-mode hostname host dns dns-*"),
     (
         "Placement and scaling",
         "constraint placement-pref replicas-max-per-node scale sleep-after rebalance \

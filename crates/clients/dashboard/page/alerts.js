@@ -12,7 +12,7 @@ const WARNINGS = new Set([
   'manager-behind',
   'update-rolled-back', 'disk-nearly-full', 'node-unhealthy', 'standby-stale', 'backup-overdue', 'backup-at-risk', 'tied-to-node', 'certificate-expiring', 'alert-undelivered',
   'tag-check-failed', 'token-expiring', 'expiry-overdue', 'sync-failed', 'deploy-failed',
-  'unknown-tasks', 'import-unfinished', 'maintenance-unfinished', 'secret-unavailable',
+  'unknown-tasks', 'import-unfinished', 'maintenance-unfinished', 'secret-unavailable', 'firewall-bypassed',
 ]);
 
 /** @param {Cluster} cluster @param {Problem} problem */

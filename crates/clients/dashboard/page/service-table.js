@@ -26,7 +26,10 @@ export const usageColumns = (usage, servicesOf) =>
   }));
 
 /** @param {Service} service */
-const ports = ({ Ports }) => Ports.slice(0, 2).join(', ') + (Ports.length > 2 ? ', …' : '');
+function ports({ Ports, PortLists = {} }) {
+  const shown = Ports.slice(0, 2).map((port) => (PortLists[port] ? `${port} from ${PortLists[port]}` : port));
+  return shown.join(', ') + (Ports.length > 2 ? ', …' : '');
+}
 
 /** @type {(services: Service[], usage: Usage | undefined, empty: string) => Child} */
 export function serviceTable(services, usage, empty) {

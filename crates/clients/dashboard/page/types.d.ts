@@ -13,7 +13,7 @@ interface Service extends Named {
   Stopped: boolean; HasPrevious: boolean; HasProblem?: boolean;
   Progress?: string; Phase?: string; AwaitsPromotion?: boolean; Asleep?: boolean; HasDelivery?: boolean;
   LastRun: number | null; NextRun: number | null;
-  Reasons: Reason[]; Ports: number[]; Volumes: string[];
+  Reasons: Reason[]; Ports: number[]; PortLists?: Record<number, string>; Volumes: string[];
 }
 
 interface ClusterNode extends Named {

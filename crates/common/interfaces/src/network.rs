@@ -13,6 +13,7 @@ use tokio::sync::watch;
 pub use types::HostPort;
 use types::delivery::{LoadReport, ServiceUse};
 use types::floating_ip::{FloatingOrder, FloatingReport};
+use types::port_access::PortAccess;
 use types::{Attachment, BadPath, DnsConfig, NetworkCheck, NetworkId, NetworkMapUpdate};
 
 use crate::runtime::RuntimeError;
@@ -40,6 +41,8 @@ pub struct ContainerNetwork {
     pub mesh: Option<Attachment>,
     /// Ports of this node that lead to this container.
     pub host_ports: Vec<HostPort>,
+    /// Who may connect to those ports.
+    pub access: PortAccess,
     /// Lines for `/etc/hosts`, as Docker's users write them: `name:address`; the address may be
     /// `host-gateway`.
     pub hosts: Vec<String>,
@@ -132,6 +135,13 @@ pub trait NodeNetworking: Send + Sync + 'static {
         &self,
         wanted: &ContainerNetwork,
     ) -> impl Future<Output = Result<NetworkSandbox, RuntimeError>> + Send;
+
+    /// Changes who may connect to the host ports of a container, if it is attached.
+    fn set_port_access(
+        &self,
+        id: &str,
+        access: PortAccess,
+    ) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
     /// Waits until the container has no open connections, or the limit is reached.
     fn drain(&self, id: &str, limit: DrainLimits) -> impl Future<Output = ()> + Send;

@@ -46,6 +46,8 @@ pub struct BackupKeys {
     pub target_secret: Option<RedactedString>,
     /// Sent during a verification, if this node may run `shoal.backup-verify-command`.
     pub verify: Option<types::VerifyContainer>,
+    /// The cluster's ID. Empty if the leader runs 0.5.
+    pub cluster: String,
     /// Tells this cluster's backups from those of its copies: see [`types::RestoreInfo::lineage`].
     pub lineage: Vec<u64>,
 }

@@ -32,8 +32,8 @@ mod log;
 pub use convert::{
     ERROR_KEY, USED_SERVICES_BYTES_MAX, bad_paths, failed_requests, fault_to_status,
     floating_orders, floating_reports, id, ids, names_from_wire, names_to_wire, optional_id,
-    status_to_fault, used_services, used_services_to_wire, web_changes_from_wire,
-    web_changes_to_wire,
+    port_access, port_access_to_wire, status_to_fault, used_services, used_services_to_wire,
+    web_changes_from_wire, web_changes_to_wire,
 };
 pub use generated::agent::v1 as agent_v1;
 pub use generated::raft::v1 as raft_v1;

@@ -113,7 +113,7 @@ impl Supervisor {
         let mut settings = container.draft();
         settings.record = settings.record.started();
         self.store(container, settings).await.inspect_err(|_| guard.stop = None)?;
-        container.publish(|now| now.halted = false);
+        container.publish(|now| (now.halted, now.started_by_user) = (false, self.now()));
         let (starter, result) = oneshot::channel();
         guard.starters.push(starter);
         drop(guard);

@@ -32,6 +32,8 @@ pub struct ContainerSnapshot {
     pub(crate) attached: bool,
     /// The container was stopped for a host shutdown.
     pub(crate) halted: bool,
+    /// When a user last started it, which claims its ports. A restart policy claims none.
+    pub(crate) started_by_user: base::Timestamp,
     /// Result of the last removal attempt.
     pub(crate) removal: Option<Result<(), Fault>>,
 }

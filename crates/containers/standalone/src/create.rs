@@ -20,7 +20,7 @@ use types::{
 use crate::errors::{self, conflict, invalid};
 use crate::request::{self, endpoints, mounts};
 use crate::settings::container_in;
-use crate::{ContainerLink, ContainerSettings, MountPoint, Supervisor, find, spec};
+use crate::{ContainerLink, ContainerSettings, MountPoint, Supervisor, find, port_access, spec};
 
 impl Supervisor {
     /// Creates a container, with a random name if `name` is empty. Returns its long ID and any
@@ -48,14 +48,15 @@ impl Supervisor {
         self.check_log_plugin(&request.host).await?;
         let id = self.0.ids.generate().to_string();
         let mut settings = self.resolve(&id, request, variant).await?;
+        port_access::check_labels(&settings)?;
+        settings.exempt_ports = Some(self.exempt_ports(name));
         let network = self.network_config(&id, &settings)?;
         for endpoint in &network.endpoints {
             let step = format!("invalid config for network {}", endpoint.network);
             self.networks().check_endpoint(endpoint).await.map_err(errors::with_step(&step))?;
         }
         if !network.ports.is_empty() {
-            warnings.extend(self.networks().closed_network_warning(&network.endpoints));
-            warnings.extend(self.networks().firewall_warnings(&network.ports).await);
+            warnings.extend(self.networks().check_ports(&network).await?);
         }
         settings.name = match name {
             "" => self.reserve_random_name(&id)?,

@@ -10,6 +10,7 @@ mod create;
 mod dependencies;
 mod errors;
 mod networks;
+mod port_access;
 mod reconcile;
 pub mod request;
 mod run;
@@ -47,6 +48,7 @@ struct Shared {
     containers: Mutex<BTreeMap<String, Arc<StandaloneContainer>>>,
     /// Container IDs by name, including containers that are still being created.
     names: Mutex<BTreeMap<String, String>>,
+    exemptions: Mutex<port_access::Exemptions>,
     loops: Mutex<JoinSet<()>>,
 }
 
@@ -70,6 +72,7 @@ impl Supervisor {
             ids,
             containers: Mutex::default(),
             names: Mutex::default(),
+            exemptions: Mutex::default(),
             loops: Mutex::default(),
         }));
 
@@ -77,6 +80,7 @@ impl Supervisor {
         for (id, bytes) in stored {
             supervisor.adopt(&id, &bytes, attached.contains(&id)).await;
         }
+        supervisor.load_exemptions();
         for id in attached.iter().filter(|id| supervisor.runtime().inspect(id).is_none()) {
             if let Err(fault) = supervisor.networks().detach_standalone(id, release).await {
                 tracing::warn!(

@@ -139,7 +139,9 @@ impl Supervisor {
         settings: &mut ContainerSettings,
         reset: NamespaceReset,
     ) -> Result<NetworkSandbox, Fault> {
-        let wanted = StandaloneNetwork { reset, ..self.network_config(&container.id, settings)? };
+        let mut wanted =
+            StandaloneNetwork { reset, ..self.network_config(&container.id, settings)? };
+        wanted.access.claim.at = container.snapshot().started_by_user;
         let setup = self.networks().attach_standalone(&wanted).await?;
         container.publish(|now| now.attached = true);
         let all = self.endpoint_facts(container);
@@ -214,6 +216,7 @@ impl Supervisor {
             hostname: settings.config.hostname.clone(),
             domainname: settings.config.domainname.clone(),
             endpoints,
+            access: crate::port_access::access(settings, &ports),
             ports,
             hosts: settings.host.extra_hosts.to_vec(),
             dns: spec::dns(&settings.host),

@@ -2,10 +2,13 @@
 //!
 //! This is a stored format: fields may only be added, and each needs a default.
 
+use std::collections::BTreeSet;
+
 use base::Millis;
 use docker_api::object::create::{ContainerCreateConfig, EndpointSettings, HostConfig};
 use lifecycle::standalone::{ContainerGoal, ExitPolicy, RunRecord};
 use serde::{Deserialize, Serialize};
+use types::port_access::PortKey;
 use types::{Mount, MountKind, limits};
 
 /// The user's request with all defaults filled in, and the container's progress.
@@ -26,6 +29,9 @@ pub struct ContainerSettings {
     /// A connect, disconnect or rename is in progress, so the namespace may not match the settings.
     pub network_in_flux: bool,
     pub record: RunRecord,
+    /// The ports that ignore the host's firewall. A container from before 0.6 has `None`, for all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exempt_ports: Option<BTreeSet<PortKey>>,
 }
 
 /// A resolved mount. Anonymous volumes have been given a name.

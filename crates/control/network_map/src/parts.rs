@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use slices::{Item, TaskName};
 use state::Snapshot;
+use types::port_access::PortAccess;
 use types::web::LabelDialect;
 use types::{
     EndpointMode, EndpointPart, IpFamily, LocalEncryption, LocalNodePart, Network, NetworkId,
@@ -102,6 +103,7 @@ pub(super) fn services(
             v4: vip.and_then(|vip| vip.v4),
             v6: vip.and_then(|vip| vip.v6),
             ports,
+            access: PortAccess::default(),
         }
     };
     let mut all = Vec::new();
@@ -121,6 +123,7 @@ pub(super) fn services(
 
     let in_mesh = |port: &&PortPart| port.mode == PublishMode::Ingress && port.published != 0;
     let mut mesh: Vec<PortPart> = ports.iter().filter(in_mesh).cloned().collect();
+    let published = mesh.len();
     if spec.uses_proxy(dialect) || service.spec.uses_proxy(dialect) {
         let mut targets = spec.web(dialect).unwrap_or_default().target_ports();
         if service.hold().is_some() {
@@ -137,7 +140,8 @@ pub(super) fn services(
         }));
     }
     if let (Some(ingress), false) = (ingress, mesh.is_empty()) {
-        all.push(part(ingress, Vec::new(), mesh));
+        let access = view.port_access(service, &mesh[..published]);
+        all.push(ServicePart { access, ..part(ingress, Vec::new(), mesh) });
     }
     all
 }

@@ -72,6 +72,26 @@ fn denied(caller: &Caller, reason: &str) -> Fault {
     Fault::new(ErrorCode::PermissionDenied, format!("Permission denied: {} {reason}", caller.name))
 }
 
+/// A list overrides the hosts' firewalls, and so does an import. So a deploy token may only keep or
+/// narrow the list that an administrator has given a port.
+fn check_port_access(old: Option<&ServiceSpec>, spec: &ServiceSpec) -> Checked {
+    let has = |spec: &ServiceSpec, label: &str| spec.labels.contains_key(label);
+    let had = |label: &str| old.is_some_and(|old| has(old, label));
+    if has(spec, labels::IMPORT_PORTS) != had(labels::IMPORT_PORTS) {
+        return Err(format!("cannot add or remove the label {}", labels::IMPORT_PORTS));
+    }
+    if has(spec, labels::IMPORT) && !had(labels::IMPORT) {
+        return Err(format!("cannot add the label {}", labels::IMPORT));
+    }
+    spec.port_with_wider_list(old).map_or(Ok(()), |port| {
+        Err(format!(
+            "cannot add, widen or remove the list of {} in {}: ask an administrator",
+            port.key(),
+            labels::PORT_ALLOW
+        ))
+    })
+}
+
 /// The reason for a denial, as the rest of a sentence about the caller.
 type Checked<T = ()> = Result<T, String>;
 
@@ -278,6 +298,7 @@ impl<'a> Deployer<'a> {
         web::check_delegated_change(self.view, self.stacks, id, Some(spec))?;
 
         let old = id.and_then(|id| self.view.service(id)).map(|service| &*service.spec);
+        check_port_access(old, spec)?;
         // An administrator may have given the service the routes that it has. One in Traefik's
         // labels doesn't count as served while those are off.
         let added = |dialect| {

@@ -130,6 +130,13 @@ fn add_labels(
     ] {
         labels[key] = json!(value);
     }
+
+    // A file that is written for a stack must not lose the lists of its ports here.
+    for (key, list) in service["deploy"]["labels"].entries() {
+        if types::port_access::is_list_label(key) && labels[key].is_null() {
+            labels[key] = json!(list.text());
+        }
+    }
     if (service["volumes"].is_set() || service["volumes_from"].is_set())
         && let Some(sharing) = project.data_sharing_of(replica.service)
     {

@@ -302,9 +302,7 @@ fn ports(service: &YamlNode) -> Result<Json, ComposeError> {
     let mut all = Vec::new();
     for port in service["ports"].items() {
         let mut spec = copied_of(port, &SERVICE, &["ports"], DeployTarget::Stack);
-        if port["host_ip"].text() != "0.0.0.0" {
-            spec["HostAddress"] = port["host_ip"].to_json();
-        }
+        spec["HostAddress"] = port["host_ip"].to_json();
         if matches!(port["published"].text(), "" | "0") {
             all.push(spec);
             continue;

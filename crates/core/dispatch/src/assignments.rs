@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
+use types::port_access::PortAccess;
 use types::slot_data::Binding;
 use types::{NetworkConnection, NodeId, ServiceId, Task, TaskId, TaskState};
 
@@ -23,6 +24,8 @@ pub struct SentAssignments {
     /// Tasks that were told to wait for other nodes' reports on their bind sources.
     awaiting_binds: BTreeSet<TaskId>,
     data_versions: BTreeMap<TaskId, DataVersion>,
+    /// The access to host-mode ports, which changes without the task.
+    port_access: BTreeMap<TaskId, PortAccess>,
 }
 
 /// What the parts of an assignment that concern writable data were made from. They change without
@@ -110,12 +113,15 @@ impl SentAssignments {
             let Some(task) = view.task(id).map(|task| &**task).filter(is_assigned) else {
                 self.connected.remove(&id);
                 self.data_versions.remove(&id);
+                self.port_access.remove(&id);
                 difference.removed.extend(self.tasks.remove(&id).map(|_| id));
                 continue;
             };
             let reported = self.tasks.get(&id).copied();
             let data_version = data_version(view, task);
+            let access = host_port_access(view, task).filter(|_| task.is_active());
             let is_current = reported == Some(task.desired)
+                && access.as_ref().is_none_or(|it| self.port_access.get(&id) == Some(it))
                 && !outdated.contains(&id)
                 && data_version.as_ref().is_none_or(|it| self.data_versions.get(&id) == Some(it));
             if is_current && !self.update_connections(task) {
@@ -135,6 +141,7 @@ impl SentAssignments {
             self.update_connections(task);
             self.tasks.insert(id, task.desired);
             self.data_versions.extend(data_version.map(|version| (id, version)));
+            self.port_access.extend(access.map(|access| (id, access)));
             self.awaiting_binds.extend(view.awaits_bind_reports(task).then_some(id));
             let key = (task.service, task.revision);
             if view.revision(key.0, key.1).is_some() && self.revisions.insert(key) {
@@ -158,6 +165,14 @@ impl SentAssignments {
         };
         true
     }
+}
+
+/// Returns who may connect to the task's host-mode ports, if it has any.
+#[must_use]
+pub fn host_port_access(view: &Snapshot, task: &Task) -> Option<PortAccess> {
+    let ports = &view.revision(task.service, task.revision)?.host_ports;
+    let service = view.service(task.service).filter(|_| !ports.is_empty())?;
+    Some(view.port_access(service, ports))
 }
 
 fn data_version(view: &Snapshot, task: &Task) -> Option<DataVersion> {

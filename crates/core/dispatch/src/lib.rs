@@ -30,7 +30,7 @@ mod secrets;
 mod unknown_tasks;
 
 pub use adopted_data::take_over_sharing;
-pub use assignments::{AssignmentChanges, SentAssignments};
+pub use assignments::{AssignmentChanges, SentAssignments, host_port_access};
 pub use brake::{ARRIVAL_GAP_MAX, ReplacementBrake};
 pub use clock_skew::{ClockReading, ClockReadings, ClockVerdict};
 pub use csi::csi_orders;

@@ -80,7 +80,12 @@ impl KeyBuilder {
 
     /// Appends a slot number in native byte order, as the kernel's `numgen` produces it.
     pub(crate) fn slot(self, slot: usize) -> Self {
-        self.push(&(slot as u32).to_ne_bytes())
+        self.number(slot as u32)
+    }
+
+    /// Appends a number in native byte order, as the kernel has a link's index.
+    pub(crate) fn number(self, number: u32) -> Self {
+        self.push(&number.to_ne_bytes())
     }
 
     pub(crate) fn vni(self, vni: u32) -> Self {

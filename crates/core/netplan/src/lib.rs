@@ -8,6 +8,7 @@
 //! The desired state depends only on the network map and the containers, not on the order in which
 //! they were learned. The one exception is which load balancer slot a backend has.
 
+mod access;
 mod balance;
 mod element_keys;
 mod ipv4_only;
@@ -22,18 +23,21 @@ mod overlay;
 mod planner;
 mod ports;
 pub mod probes;
+mod publications;
 mod sites;
+mod sources;
 mod state;
 mod suspicion;
 mod tunnel;
 mod update;
 
+pub use access::{Entrance, HostFirewall};
 pub use balance::{CLASSES, SlotChange, class_of, rearrange};
 pub use element_keys::ElementBytes;
 pub use ipv4_only::ipv4_route;
 pub use local_networks::{BridgePolicy, UsedSubnets, choose_subnets};
 pub use lost_endpoints::{LostAddresses, LostEndpoint};
-pub use mesh::{FAR_RETURN_TABLE, HOST_TABLE, MeshSubnets, RETURN_TABLE};
+pub use mesh::{FAR_RETURN_TABLE, HOST_TABLE, MeshSubnets, RETURN_TABLE, is_routable};
 pub use mtu::{device_mtu, route_mtu};
 pub use node_addresses::{
     FAR_MARK, GATEWAY_MAC, HOST_MAC, HOST_MARK, MARK, MARK_MASK, MESH_MAC, RETURN_HOP, RETURN_MAC,
@@ -44,6 +48,8 @@ pub use planner::{
     AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink, NamespaceId, NetworkPlanner,
     PluginLink,
 };
+pub use publications::{PortOwner, Publication, YieldedPorts, serves_family};
+pub use sources::{AddressSet, PREFIX_STEP, address_range};
 pub use state::{
     DesiredState, ElementEdit, ElementValue, Elements, LinkName, MacAddress, RouteKey, RouteTarget,
     StateChanges, SurplusPolicy,
@@ -122,6 +128,29 @@ pub mod set {
     pub const GUARDED: &str = "guarded";
     pub const MANAGERS4: &str = "managers4";
     pub const MANAGERS6: &str = "managers6";
+
+    /// The prefix of the sets that restrict published ports. Sets are filled in the order of their
+    /// names, so these come before any that opens a port, and the lists before their users.
+    pub(crate) const ACL: &str = "acl_";
+    /// Map a list's number with a single source, or with a subnet's middle address, to a verdict.
+    pub const ACL_HOSTS4: &str = "acl_hosts4";
+    pub const ACL_HOSTS6: &str = "acl_hosts6";
+    pub const ACL_NETS4: &str = "acl_nets4";
+    pub const ACL_NETS6: &str = "acl_nets6";
+    /// Map a called address and port, with a link, to the list that the host's firewall admits.
+    pub const ACL_OPENINGS4: &str = "acl_openings4";
+    pub const ACL_OPENINGS6: &str = "acl_openings6";
+    /// Map the address that a port is forwarded to, with the published port, to the port's list.
+    pub const ACL_PORTS4: &str = "acl_ports4";
+    pub const ACL_PORTS6: &str = "acl_ports6";
+    /// The ports on all addresses that aren't published in this family.
+    pub const ACL_SKIPPED4: &str = "acl_skipped4";
+    pub const ACL_SKIPPED6: &str = "acl_skipped6";
+    /// The ports on which other hosts must not reach netd's IPv6 relay.
+    pub const ACL_UNRELAYED: &str = "acl_unrelayed";
+    /// The ports that the host's firewall restricts, with keys like those of [`ACL_PORTS4`].
+    pub const ACL_WALLED4: &str = "acl_walled4";
+    pub const ACL_WALLED6: &str = "acl_walled6";
 
     /// The ports that are published on all addresses of the host.
     pub const PORTS: &str = "ports";

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use types::port_access::address_of_host;
 use types::{
     EndpointPart, PeerPart, PortBinding, PortPart, PortProtocol, PublishMode, ServiceId, TaskId,
 };
@@ -77,6 +78,11 @@ impl MeshPlan {
             wanted.set_address(link::LOOPBACK, host_net(gateway), true, none);
         }
         mesh
+    }
+
+    /// Returns the addresses that the host forwards published ports to.
+    pub(crate) fn addresses(&self) -> [IpAddr; 2] {
+        [self.links.mesh_v4().into(), self.links.mesh_v6().into()]
     }
 
     /// Sets the routes for replies to traffic from near and from far nodes.
@@ -498,9 +504,9 @@ pub(crate) fn bindings_of(
     if is_all_addresses(host) {
         return vec![binding(None)];
     }
-    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) => vec![binding(Some(address))],
-        Err(_) => {
+    match address_of_host(host) {
+        Some(address) => vec![binding(Some(address))],
+        None => {
             let addresses = own.get(host).into_iter().flatten().copied();
             let routed = addresses
                 .filter(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
@@ -509,10 +515,15 @@ pub(crate) fn bindings_of(
     }
 }
 
+/// Returns `true` if packets for this address can be forwarded.
+#[must_use]
+pub fn is_routable(address: IpAddr) -> bool {
+    !address.is_loopback() && !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
+}
+
 /// Returns `true` if `host` names neither an address nor an interface.
 pub(crate) fn is_all_addresses(host: &str) -> bool {
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host.is_empty() || address.is_ok_and(|address| address.is_unspecified())
+    host.is_empty() || address_of_host(host).is_some_and(|address| address.is_unspecified())
 }
 
 /// Returns all mesh ports that the services of a network publish.
@@ -529,7 +540,7 @@ fn number_of_port(port: &PortPart) -> Port {
     (port.protocol, port.published)
 }
 
-fn is_mesh(port: &PortPart) -> bool {
+pub(crate) fn is_mesh(port: &PortPart) -> bool {
     port.mode == PublishMode::Ingress && port.published != 0
 }
 

@@ -592,7 +592,7 @@ pub(crate) mod tests {
         };
         match kernel.get(set)?.get(&key)? {
             ElementValue::Bytes(all) => Some(all[place * bytes..][..bytes].to_vec()),
-            ElementValue::Member | ElementValue::Class(_) => None,
+            _ => None,
         }
     }
 

@@ -6,16 +6,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 
+use types::port_access::PortAccess;
 use types::{
     LocalNodePart, NetworkId, NetworkMapUpdate, NetworkPart, PortBinding, PortProtocol, ServiceId,
 };
 
+use crate::access::HostFirewall;
 use crate::local_networks::BridgePolicy;
 use crate::mesh::{HostPlan, MeshPlan, MeshSubnets, is_all_addresses, mesh_endpoint};
 use crate::network_map::NetworkTable;
 use crate::overlay::{LocalEndpoint, NetworkPlan, addresses, drop_stale_deletions};
 use crate::probes::PeerTransport;
+use crate::publications::YieldedPorts;
+use crate::sources::SourceLists;
 use crate::state::{DesiredState, MacAddress, StateChanges};
 use crate::tunnel::TunnelPlan;
 
@@ -38,6 +43,8 @@ pub struct LocalContainer {
     /// It may open outbound connections.
     pub outward: bool,
     pub host_ports: Vec<HostPortPlan>,
+    /// Who may connect to those ports.
+    pub access: PortAccess,
     /// Its DNS names on local networks. The first is the container's name.
     pub names: Vec<String>,
     /// The DNS servers that it uses instead of the host's.
@@ -144,7 +151,8 @@ pub struct HostPortPlan {
 }
 
 impl HostPortPlan {
-    pub(crate) fn is_on_all_addresses(&self) -> bool {
+    #[must_use]
+    pub fn is_on_all_addresses(&self) -> bool {
         is_all_addresses(&self.host)
     }
 }
@@ -185,8 +193,14 @@ pub struct NetworkPlanner {
     pub(crate) containers: BTreeMap<String, LocalContainer>,
     /// The addresses of the host's interfaces.
     pub(crate) node_addresses: BTreeMap<String, Vec<IpAddr>>,
+    pub(crate) floating_addresses: Vec<IpAddr>,
     pub(crate) underlay_mtu: u32,
+    /// The bindings that services and containers ask for.
+    pub(crate) requested: BTreeSet<PortBinding>,
+    pub(crate) yielded: YieldedPorts,
     pub(crate) unavailable: BTreeSet<PortBinding>,
+    pub(crate) firewall: Option<Arc<dyn HostFirewall>>,
+    pub(crate) source_lists: SourceLists,
     /// Local networks, by bridge name.
     pub(crate) bridges: BTreeMap<String, BridgePolicy>,
     /// Peers that don't respond to probes.
@@ -215,8 +229,13 @@ impl NetworkPlanner {
             managers: BTreeSet::new(),
             containers: BTreeMap::new(),
             node_addresses: BTreeMap::new(),
+            floating_addresses: Vec::new(),
             underlay_mtu: 0,
+            requested: BTreeSet::new(),
+            yielded: YieldedPorts::new(),
             unavailable: BTreeSet::new(),
+            firewall: None,
+            source_lists: SourceLists::default(),
             bridges: BTreeMap::new(),
             suspected: BTreeSet::new(),
             departed: Vec::new(),
@@ -415,6 +434,15 @@ impl NetworkPlanner {
             self.update_ports(&mut all);
         }
         self.finalize(all)
+    }
+
+    /// Sets the floating IPs that the host has at the moment.
+    pub fn set_floating_addresses(&mut self, addresses: Vec<IpAddr>) -> NamespaceChanges {
+        if self.floating_addresses == addresses {
+            return NamespaceChanges::new();
+        }
+        self.floating_addresses = addresses;
+        self.replan_ports()
     }
 
     /// Sets where the managers listen. Containers cannot reach these ports, on these or any other

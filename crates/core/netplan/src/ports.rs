@@ -10,11 +10,12 @@ use std::net::IpAddr;
 use types::{PortBinding, PortProtocol};
 
 use crate::element_keys::KeyBuilder;
-use crate::mesh::{bindings_of, is_all_addresses, mesh_endpoint, mesh_ports};
+use crate::mesh::{bindings_of, is_all_addresses, is_routable, mesh_endpoint, mesh_ports};
 use crate::overlay::Frontend;
 use crate::planner::{
     HostPortPlan, LocalContainer, LocalLink, NamespaceChanges, NamespaceId, NetworkPlanner,
 };
+use crate::publications::{PortOwner, Publication};
 use crate::set;
 use crate::state::{DesiredState, ElementValue, Elements, StateChanges};
 
@@ -26,7 +27,7 @@ impl NetworkPlanner {
         let own = &self.node_addresses;
         let of = |port: &HostPortPlan| bindings_of(port.protocol, port.published, &port.host, own);
         let besides: Vec<PortBinding> = besides.iter().flat_map(of).collect();
-        let all = || self.host.bindings.iter().chain(&besides);
+        let all = || self.requested.iter().chain(&besides);
         of(port).iter().any(|wanted| all().any(|other| wanted.conflicts_with(other)))
     }
 
@@ -34,17 +35,11 @@ impl NetworkPlanner {
     /// host mode.
     #[must_use]
     pub fn service_on(&self, binding: &PortBinding) -> Option<&str> {
-        let mut services = self.ingress.iter().flat_map(|table| table.services.values());
-        let by_mesh = services.find(|service| {
-            service
-                .ports
-                .iter()
-                .any(|p| self.conflicts_with(binding, p.protocol, p.published, &p.host))
-        });
-        by_mesh.map(|service| service.name.as_str()).or_else(|| {
-            let task = self.container_on(binding).filter(|container| !container.standalone)?;
-            // The name of a task's container is SERVICE.SLOT.ID.
-            task.names.first()?.rsplitn(3, '.').last()
+        let conflicts =
+            |it: &Publication<'_>| self.conflicts_with(binding, it.protocol, it.published, it.host);
+        self.publications().filter(conflicts).find_map(|port| match port.owner {
+            PortOwner::Service(name) => Some(name),
+            PortOwner::Container(_) => None,
         })
     }
 
@@ -146,10 +141,7 @@ impl NetworkPlanner {
             .flat_map(|port| bindings_of(port.protocol, port.published, &port.host, own))
             .collect();
 
-        let is_routed = |address: &&IpAddr| match address {
-            IpAddr::V4(v4) => !v4.is_loopback(),
-            IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
-        };
+        let is_routed = |address: &&IpAddr| is_routable(**address);
         for port in self.containers.values().flat_map(LocalContainer::wildcard_mesh_ports) {
             bindings.extend(own.values().flatten().filter(is_routed).map(|address| PortBinding {
                 protocol: port.protocol,
@@ -162,33 +154,32 @@ impl NetworkPlanner {
 
     /// Updates the state that depends on the ports and addresses of all containers and services.
     pub(crate) fn update_ports(&mut self, all: &mut NamespaceChanges) {
-        let mut bindings = BTreeSet::new();
-        let own = &self.node_addresses;
-        for port in self.ingress.iter().flat_map(mesh_ports) {
-            bindings.extend(bindings_of(port.protocol, port.published, &port.host, own));
-        }
         let narrow = self.ports_on_own_addresses();
+        let mut requested = BTreeSet::new();
+        let mut bindings = BTreeSet::new();
         let mut held = BTreeMap::new();
         let mut bridged = BTreeMap::new();
-        for container in self.containers.values() {
-            for port in &container.host_ports {
-                let bound = bindings_of(port.protocol, port.published, &port.host, own);
-                if let Some(end) = container.port_link() {
-                    bridged.extend(bound.iter().map(|binding| (*binding, (end, port.target))));
-                } else if let Some(end) =
-                    mesh_endpoint(container).filter(|_| !port.is_on_all_addresses())
-                {
-                    held.extend(bound.iter().filter_map(|binding| {
-                        let to = end.address_like(binding.address?)?;
-                        Some((*binding, (to, port.target)))
-                    }));
-                }
-                bindings.extend(bound);
+        for port in self.publications() {
+            requested.extend(self.requested_bindings(port.protocol, port.published, port.host));
+            let bound = self.remaining_bindings(&port);
+            if let Some(end) = port.bridge() {
+                let to = (end.addresses().collect(), port.target);
+                bridged.extend(bound.iter().map(|binding| (*binding, to.clone())));
+            } else if let Some(end) =
+                port.container.and_then(mesh_endpoint).filter(|_| !is_all_addresses(port.host))
+            {
+                held.extend(bound.iter().filter_map(|binding| {
+                    let to = end.address_like(binding.address?)?;
+                    Some((*binding, (to, port.target)))
+                }));
             }
+            bindings.extend(bound);
         }
+        self.requested = requested;
         let changes = all.entry(NamespaceId::Host).or_default();
         let addresses = held.keys().filter_map(|binding| binding.address).collect();
         self.host.assign_aliases(&addresses, changes);
+        self.restrict_ports(changes);
         let mut not_for_mesh = self.unavailable.clone();
         not_for_mesh.extend(bridged.keys());
         self.host.publish(bindings, &held.keys().copied().collect(), &not_for_mesh, changes);
@@ -214,7 +205,7 @@ impl NetworkPlanner {
 /// Fills the host's maps from published ports to containers on bridges. If a container has no IPv6
 /// address, IPv6 clients reach netd, which forwards them over IPv4.
 fn forward_to_bridges(
-    ports: &BTreeMap<PortBinding, (&LocalLink, u16)>,
+    ports: &BTreeMap<PortBinding, (Vec<IpAddr>, u16)>,
     wanted: &mut DesiredState,
     changes: &mut StateChanges,
 ) {
@@ -227,8 +218,8 @@ fn forward_to_bridges(
         set::DIRECT6,
     ];
     let mut maps = BTreeMap::from(sets.map(|set| (set, Elements::new())));
-    for (binding, (end, target)) in ports {
-        for to in end.addresses() {
+    for (binding, (addresses, target)) in ports {
+        for &to in addresses {
             if binding.address.is_none() {
                 let direct = if to.is_ipv4() { set::DIRECT4 } else { set::DIRECT6 };
                 let key = KeyBuilder::new().address(to).protocol(binding.protocol).port(*target);

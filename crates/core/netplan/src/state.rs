@@ -91,6 +91,9 @@ pub enum ElementValue {
     /// The chain that picks one of this many slots, or a slot's own chain. The map holds its number
     /// or a jump to it.
     Class(u32),
+    /// The verdicts on a source.
+    Admit,
+    Refuse,
 }
 
 /// The elements of one set, by key.
@@ -273,19 +276,27 @@ impl DesiredState {
 
     /// Makes a set hold exactly these elements.
     pub(crate) fn sync(&mut self, set: &'static str, wanted: Elements, out: &mut Vec<ElementEdit>) {
-        let gone: Vec<ElementBytes> = self
-            .elements
-            .get(set)
-            .into_iter()
-            .flat_map(BTreeMap::keys)
-            .filter(|key| !wanted.contains_key(*key))
-            .cloned()
-            .collect();
-        for key in gone {
-            self.delete(set, key, out);
-        }
+        self.delete_others(set, &wanted, out);
         for (key, value) in wanted {
             self.put(set, key, value, out);
+        }
+    }
+
+    /// Like [`Self::sync`], but the old elements stay until all other edits have been applied.
+    pub(crate) fn sync_deleting_later(
+        &mut self,
+        set: &'static str,
+        wanted: Elements,
+        changes: &mut StateChanges,
+    ) {
+        self.delete_others(set, &wanted, &mut changes.later);
+        self.sync(set, wanted, &mut changes.edits);
+    }
+
+    fn delete_others(&mut self, set: &'static str, kept: &Elements, out: &mut Vec<ElementEdit>) {
+        let all = self.elements.get(set).into_iter().flat_map(BTreeMap::keys);
+        for key in Vec::from_iter(all.filter(|key| !kept.contains_key(*key)).copied()) {
+            self.delete(set, key, out);
         }
     }
 
@@ -368,6 +379,7 @@ impl DesiredState {
     }
 
     fn add_removals(&self, observed: &Self, changes: &mut StateChanges) {
+        let mut restrictions = Vec::new();
         for (set, there) in &observed.elements {
             let wanted = self.elements.get(set);
             for (key, value) in there {
@@ -377,11 +389,13 @@ impl DesiredState {
                 let edit = ElementEdit::Delete { set, key: *key };
                 // Remove references to slots before the slots themselves.
                 match value {
+                    _ if set.starts_with(crate::set::ACL) => restrictions.push(edit),
                     ElementValue::Bytes(_) => changes.later.push(edit),
-                    ElementValue::Class(_) | ElementValue::Member => changes.edits.push(edit),
+                    _ => changes.edits.push(edit),
                 }
             }
         }
+        changes.later.extend(restrictions.into_iter().rev());
     }
 }
 

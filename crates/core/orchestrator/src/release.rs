@@ -238,13 +238,13 @@ impl Restorer<'_> {
             spec.mode = ServiceMode::Replicated(mark.replicas);
         }
 
-        // A renamed service gets the restrictions of the one whose host name it takes back.
-        let hosts = route_hosts(self.view, &spec);
-        let replaced =
-            self.removed.iter().filter(|it| !route_hosts(self.view, &it.spec).is_disjoint(&hosts));
+        // A renamed service gets the restrictions of the one whose name or port it takes back.
+        let is_replaced = |it: &ServiceSpec| rollout::has_same_entrance(self.view, it, &spec);
+        let replaced = Vec::from_iter(self.removed.iter().filter(|it| is_replaced(&it.spec)));
         let mut kept_restrictions = Vec::new();
         let last = service.is_none().then(|| self.last_spec(&spec.name)).flatten();
-        for current in last.into_iter().chain(replaced.copied().chain(service).map(|it| &*it.spec))
+        for current in
+            last.into_iter().chain(replaced.into_iter().copied().chain(service).map(|it| &*it.spec))
         {
             let labels = rollout::keep_restrictions(&mut spec, current);
             kept_restrictions.extend(labels.iter().map(|label| format!("the current {label}")));

@@ -82,6 +82,7 @@ pub enum ProblemKind {
     BackupOverdue,
     BackupAtRisk,
     TiedToNode,
+    FirewallBypassed,
     CertificateExpiring,
     CertificateFailed,
     TagCheckFailed,
@@ -96,7 +97,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::ReplacementDelayed,
@@ -127,6 +128,7 @@ impl ProblemKind {
         Self::BackupOverdue,
         Self::BackupAtRisk,
         Self::TiedToNode,
+        Self::FirewallBypassed,
         Self::CertificateExpiring,
         Self::CertificateFailed,
         Self::TagCheckFailed,
@@ -174,6 +176,7 @@ impl ProblemKind {
             Self::BackupOverdue => "backup-overdue",
             Self::BackupAtRisk => "backup-at-risk",
             Self::TiedToNode => "tied-to-node",
+            Self::FirewallBypassed => "firewall-bypassed",
             Self::CertificateExpiring => "certificate-expiring",
             Self::CertificateFailed => "certificate-failed",
             Self::TagCheckFailed => "tag-check-failed",
@@ -267,12 +270,13 @@ impl Problem {
         self.kind == ProblemKind::NodeDown && self.own_cause.ends_with(nodes::SESSION_TOPIC)
     }
 
-    /// `true` for a weakness in how a volume is set up. It may only come to light with an upgrade,
-    /// and is no reason to hold up the rest of that.
+    /// `true` for a weakness in how a volume or a port is set up. It may only come to light with an
+    /// upgrade, and is no reason to hold up the rest of that.
     #[must_use]
-    pub fn is_volume_setup(&self) -> bool {
+    pub fn is_setup(&self) -> bool {
         let topics = [volumes::LATE_PROTECTION_TOPIC, volumes::SETUP_TOPIC];
-        matches!(self.kind, ProblemKind::BackupAtRisk | ProblemKind::TiedToNode)
+        use ProblemKind::{BackupAtRisk, FirewallBypassed, TiedToNode};
+        matches!(self.kind, BackupAtRisk | TiedToNode | FirewallBypassed)
             || self.subject.kind == "volume" && self.kind == ProblemKind::DrainBlocked
             || topics.iter().any(|topic| self.own_cause.ends_with(topic))
     }

@@ -75,6 +75,7 @@ impl ProblemKind {
             | Self::MaintenanceUnfinished => Remedy::Command,
             Self::NoLeader
             | Self::JobOverdue
+            | Self::FirewallBypassed
             | Self::BackupOverdue
             | Self::CertificateExpiring
             | Self::UnknownTasks

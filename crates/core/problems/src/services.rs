@@ -69,6 +69,11 @@ pub(crate) fn find(
     found.into_iter().flatten().collect()
 }
 
+/// Shoal doesn't take a port from a host program unasked, even when that has stopped.
+pub(crate) fn take_port_advice(service: &str) -> String {
+    format!("free the port, and run `shoal service update --force {service}` to take it")
+}
+
 fn slots_of<'a>(view: &'a Snapshot, service: &Service) -> Slots<'a> {
     rollout::slots_of(view, service, |task| {
         task.desired < TaskState::Remove && view.is_replica(service, task)
@@ -249,7 +254,11 @@ impl ServiceCheck<'_> {
         let reason =
             facts.unreachable_services.get(&self.service.id)?.iter().find(is_unreachable)?;
         let message = format!("service {}: {}", self.name, reason.message);
-        Some(self.problem(ProblemKind::ServiceUnreachable, message, self.explain()))
+        let hint = match reason.code {
+            ReasonCode::PortTaken => take_port_advice(self.name),
+            _ => self.explain(),
+        };
+        Some(self.problem(ProblemKind::ServiceUnreachable, message, hint))
     }
 
     /// A job has failed until the same slot succeeds, so its retries and later runs raise no

@@ -1,4 +1,4 @@
-//! Tells users after an upgrade which services have lost their failover to a host directory.
+//! Tells users after an upgrade which services have lost their failover to data that can't move.
 
 use base::Timestamp;
 use state::Snapshot;
@@ -16,7 +16,8 @@ pub(crate) fn find(view: &Snapshot, now: Timestamp) -> impl Iterator<Item = Prob
 
 fn tied_service(view: &Snapshot, record: &SlotData) -> Option<Problem> {
     let service = view.service_by_name(&record.service)?;
-    let anchor = view.anchors_of(service).find(|it| matches!(it.data, Data::Directory { .. }))?;
+    let is_new = |data: &Data| matches!(data, Data::Directory { .. } | Data::Template { .. });
+    let anchor = view.anchors_of(service).find(|anchor| is_new(&anchor.data))?;
     let revision = view.revision(service.id, service.revision)?;
     view.nodes().find(|node| node.id != anchor.node && revision.allows(node))?;
 

@@ -26,7 +26,8 @@ pub use progress::{
     Progress, ProgressCause, Wait, hold_failure, progress, progress_by_census, superseding_warning,
 };
 pub use restrictions::{
-    check_restrictions_stay, keep_restrictions, rollback_warning, route_hosts, with_edits_since,
+    check_restrictions_stay, has_same_entrance, keep_restrictions, rollback_warning, route_hosts,
+    with_edits_since,
 };
 pub use slots::{SlotView, slots_of};
 pub use tasks::{

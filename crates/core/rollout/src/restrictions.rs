@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use state::{ApplyError, Revert, RollbackTarget, Snapshot};
+use types::port_access::{is_list_label, is_within, list_for};
 use types::web::{
     HTTP_ALLOW, HTTP_AUTH, HTTP_CLIENTS, HTTP_FORWARD_AUTH, HTTP_FORWARD_AUTH_HEADERS,
-    HTTP_MAINTENANCE, HTTP_RATE_LIMIT, items, parse_subnet,
+    HTTP_MAINTENANCE, HTTP_RATE_LIMIT, items,
 };
 use types::{
-    ErrorCode, Fault, FileRevisions, OFF, PortSpec, Service, ServiceHistory, ServiceSpec,
+    ErrorCode, Fault, FileRevisions, Labels, OFF, PortSpec, Service, ServiceHistory, ServiceSpec,
     ServiceVersion, UpdateState, VersionCause,
 };
 
@@ -91,7 +92,7 @@ pub fn keep_restrictions(restored: &mut ServiceSpec, current: &ServiceSpec) -> V
         let value = &current.labels[&key];
         let own = spec.labels.get(&key);
         let is_covered = match key.as_str() {
-            HTTP_ALLOW => own.is_some_and(|own| is_within(own, value)),
+            key if is_allow_list(key) => own.is_some_and(|own| is_within(own, value)),
             HTTP_MAINTENANCE => types::parse_switch(value) == Some(false),
             // The router's list already has the middlewares that restrict.
             key => key.to_ascii_lowercase().ends_with(".middlewares"),
@@ -106,7 +107,18 @@ pub fn keep_restrictions(restored: &mut ServiceSpec, current: &ServiceSpec) -> V
     kept
 }
 
-/// The host names of the service's HTTP routes. Restrictions pass to whichever service takes one.
+/// `true` if the services have a host name or a published port in common. Restrictions pass to
+/// whichever service takes one.
+#[must_use]
+pub fn has_same_entrance(view: &Snapshot, first: &ServiceSpec, second: &ServiceSpec) -> bool {
+    let ports = |spec: &ServiceSpec| {
+        BTreeSet::from_iter(spec.ports().iter().filter(|it| it.published != 0).map(PortSpec::key))
+    };
+    !ports(first).is_disjoint(&ports(second))
+        || !route_hosts(view, first).is_disjoint(&route_hosts(view, second))
+}
+
+/// The host names of the service's HTTP routes.
 #[must_use]
 pub fn route_hosts(view: &Snapshot, spec: &ServiceSpec) -> BTreeSet<String> {
     let routes = spec.web(view.label_dialect()).unwrap_or_default().routes;
@@ -134,7 +146,7 @@ pub fn check_restrictions_stay(
         let off = match key.as_str() {
             HTTP_FORWARD_AUTH_HEADERS => return None,
             HTTP_MAINTENANCE if types::parse_switch(value) == Some(false) => return None,
-            key if RESTRICTIONS.contains(&key) => OFF,
+            key if RESTRICTIONS.contains(&key) || is_list_label(key) => OFF,
             key if key.ends_with(".middlewares") && !value.is_empty() => "\"\"",
             _ => return None,
         };
@@ -174,8 +186,12 @@ fn changed_restrictions(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     changed.map(|(key, _)| key).filter(|key| restricts(key, old)).cloned().collect()
 }
 
-/// `true` if the label can keep clients from one of the routes of `spec`.
+/// `true` if the label can keep clients from one of the routes or ports of `spec`.
 fn restricts(key: &str, spec: &ServiceSpec) -> bool {
+    if is_list_label(key) {
+        let alone = Labels::from([(key.to_owned(), String::new())]);
+        return spec.ports().iter().any(|port| list_for(&alone, port.published).is_some());
+    }
     if RESTRICTIONS.contains(&key) {
         return spec.labels.contains_key(types::web::HTTP);
     }
@@ -224,7 +240,7 @@ fn with_restrictions(restored: &ServiceSpec, current: &ServiceSpec) -> ServiceSp
         } else if key.to_ascii_lowercase().ends_with(".middlewares") {
             with_added_middlewares(old.map_or("", String::as_str), new, current)
         } else {
-            let is_stricter = old.is_none_or(|old| key == HTTP_ALLOW && is_within(new, old));
+            let is_stricter = old.is_none_or(|old| is_allow_list(&key) && is_within(new, old));
             is_stricter.then(|| new.clone())
         };
         spec.labels.extend(kept.map(|value| (key, value)));
@@ -242,11 +258,8 @@ fn with_added_middlewares(old: &str, new: &str, current: &ServiceSpec) -> Option
     (!added.is_empty()).then(|| Vec::from_iter(added.into_iter().chain(items(old))).join(","))
 }
 
-/// `true` if the allow list `outer` admits every client that `inner` does.
-fn is_within(inner: &str, outer: &str) -> bool {
-    let outer = Vec::from_iter(items(outer).flat_map(parse_subnet));
-    let mut inner = items(inner).map(parse_subnet);
-    inner.all(|subnet| subnet.is_ok_and(|subnet| outer.iter().any(|it| it.contains(&subnet))))
+fn is_allow_list(key: &str) -> bool {
+    key == HTTP_ALLOW || is_list_label(key)
 }
 
 /// Repeats the edits that replaced no tasks, from all versions since the last one that worked.

@@ -258,7 +258,11 @@ impl Snapshot {
     ) -> Result<(), ApplyError> {
         let had_slot_data = self.follows(Gate::SlotData);
         let trusted_workers = !self.follows(Gate::WorkerImagesOff);
+        let had_exemptions = self.follows(Gate::Exemptions);
         self.with_cluster(stamp, events, |c| c.format_level = c.format_level.max(level))?;
+        if !had_exemptions && self.follows(Gate::Exemptions) {
+            self.exempt_all_services(events);
+        }
         if !had_slot_data && self.follows(Gate::SlotData) {
             self.mark_upgraded_slots(stamp, events);
             if self.has_volume_backups() {

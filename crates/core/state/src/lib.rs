@@ -34,6 +34,7 @@ mod network_index;
 mod networks;
 mod nodes;
 mod one_off;
+mod port_access;
 mod quota;
 mod readiness;
 mod records;

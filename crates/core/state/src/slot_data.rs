@@ -37,6 +37,9 @@ impl Anchor {
                 "restore the directory on another node or give it up, and run `{}`",
                 self.move_command(spec)
             ),
+            Data::Template { .. } => {
+                format!("give that data up with `{}`", self.move_command(spec))
+            }
             Data::Volume { .. } => self.way_to_move(spec),
         }
     }
@@ -49,6 +52,10 @@ impl Anchor {
             Data::Volume { .. } => {
                 format!("scale it to one replica, or leave the data with the label {label}")
             }
+            Data::Template { .. } => format!(
+                "scale it to zero and mount that data under a name without placeholders, or leave \
+                 it with the label {label}"
+            ),
             Data::Directory { .. } => format!(
                 "copy the directory while no task runs and run `{}`, or leave the data with the \
                  label {label}",
@@ -143,6 +150,26 @@ impl Snapshot {
         [1].into_iter().chain(others).filter_map(|slot| {
             self.anchor_for(service, &service.spec.task.container, Slot::Replica(slot))
         })
+    }
+
+    /// Returns a service that finds the volume through a source such as `data-{{.Node.Hostname}}`.
+    /// It wouldn't follow the volume to another node.
+    #[must_use]
+    pub fn service_tied_to(&self, volume: &Volume) -> Option<&str> {
+        if self.placing_services(volume).next().is_some() {
+            return None;
+        }
+        let may_be_it = |binding: &Binding| {
+            let Data::Template { node, source } = &binding.data else { return false };
+            let start = source.split("{{").next().unwrap_or_default();
+            let end = source.rsplit("}}").next().unwrap_or_default();
+            volume.primary == Some(*node)
+                && volume.name.starts_with(start)
+                && volume.name.ends_with(end)
+        };
+        let mut records = self.slot_records().filter(|it| it.bindings.iter().any(may_be_it));
+        let is_in_use = |record: &&SlotData| self.service_by_name(&record.service).is_some();
+        records.find(is_in_use).map(|record| record.service.as_str())
     }
 
     /// `true` if the task runs next to data that can't follow it to another node.

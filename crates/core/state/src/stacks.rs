@@ -74,6 +74,9 @@ impl Snapshot {
         let record = Record::DeployRun(Box::new(new));
         self.records.insert(record.key(), Arc::new(record));
         events.push(StateEvent::Records);
+        if run.version == 0 {
+            self.announce_claims(&run.stack, events);
+        }
         Ok(())
     }
 

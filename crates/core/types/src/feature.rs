@@ -29,6 +29,8 @@ pub enum Feature {
     DiskChecks,
     /// The managers record which backups and backup passwords are outside the cluster.
     BackupRecords,
+    /// A published port has a list of sources, or else respects the host's firewall.
+    PortAccess,
 }
 
 impl Feature {
@@ -44,7 +46,16 @@ impl Feature {
             | Self::RunOutcomes
             | Self::Releases
             | Self::DiskChecks
-            | Self::BackupRecords => level >= 8,
+            | Self::BackupRecords
+            | Self::PortAccess => level >= 8,
         }
+    }
+}
+
+impl crate::Node {
+    /// `true` if the node's own release has the feature.
+    #[must_use]
+    pub const fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.description.format_level)
     }
 }

@@ -52,6 +52,7 @@ mod normal_form;
 mod omitted;
 pub mod one_off;
 mod plugin;
+pub mod port_access;
 mod port_mapping;
 mod random_name;
 mod reason_code;

@@ -196,6 +196,8 @@ pub const SUBNETS_PER_NETWORK_MAX: usize = 256;
 pub const FIXED_ADDRESSES_MAX: usize = 4_096;
 /// Ports that a node lists as in use by other processes. The condition's message names fewer.
 pub const CONDITION_PORTS_MAX: usize = 256;
+/// The addresses and subnets in one list of a published port.
+pub const PORT_SOURCES_MAX: usize = 4_096;
 /// Host routes that a node reports; further ones are left out, the widest stay.
 pub const REPORTED_ROUTES_MAX: usize = 512;
 /// The smallest packet that IPv4 and IPv6 must carry (RFC 791, RFC 8200), and the largest there is.

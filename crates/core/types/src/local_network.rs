@@ -123,7 +123,9 @@ impl LocalNetwork {
     /// The host address for published ports that don't name one.
     #[must_use]
     pub fn host_binding(&self) -> Option<IpAddr> {
-        self.option(local_option::HOST_BINDING)?.parse().ok()
+        // As in Docker, this option's default `0.0.0.0` doesn't limit the ports to IPv4.
+        let address: IpAddr = self.option(local_option::HOST_BINDING)?.parse().ok()?;
+        Some(address).filter(|address| !address.is_unspecified())
     }
 
     #[must_use]

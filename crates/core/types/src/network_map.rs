@@ -79,6 +79,8 @@ pub struct ServicePart {
     pub v6: Option<Ipv6Addr>,
     /// On the ingress network those published by the mesh; elsewhere all, for SRV records.
     pub ports: Vec<PortPart>,
+    /// Only the part for the ingress network has rules.
+    pub access: crate::port_access::PortAccess,
 }
 
 /// One port of a service. On the ingress network it never has mode host, and one that isn't

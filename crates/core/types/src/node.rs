@@ -287,10 +287,14 @@ pub enum ConditionCode {
     OtherMachine = 23,
     /// A manager that can't write its snapshot of the cluster.
     SnapshotFailed = 24,
+    /// Its firewall admits nobody to a published port.
+    PortClosed = 25,
+    /// A port that is exempt from its firewall admits clients whom that would drop.
+    FirewallBypassed = 26,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -315,6 +319,8 @@ impl ConditionCode {
         Self::DiskFailing,
         Self::OtherMachine,
         Self::SnapshotFailed,
+        Self::PortClosed,
+        Self::FirewallBypassed,
     ];
 
     #[must_use]

@@ -7,6 +7,7 @@ use base::Timestamp;
 
 use crate::csi::CsiVolume;
 use crate::git_follow::GitFollow;
+use crate::port_access::Exemption;
 use crate::slot_data::SlotData;
 use crate::stack::{DeployRun, RemovedStack, StackQuota, StackRecord};
 use crate::{AccessRole, RedactedString, ServiceId};
@@ -24,6 +25,7 @@ pub enum Record {
     RemovedStack(RemovedStack),
     SlotData(SlotData),
     DeployRun(Box<DeployRun>),
+    Exemption(Exemption),
 }
 
 /// The numbers are stored.
@@ -40,10 +42,11 @@ pub enum RecordKind {
     RemovedStack = 9,
     SlotData = 10,
     DeployRun = 11,
+    Exemption = 12,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -55,6 +58,7 @@ impl RecordKind {
         Self::RemovedStack,
         Self::SlotData,
         Self::DeployRun,
+        Self::Exemption,
     ];
 }
 
@@ -74,6 +78,7 @@ impl Record {
             Self::CsiVolume(volume) => (RecordKind::CsiVolume, volume.id.to_string()),
             Self::RemovedStack(stack) => (RecordKind::RemovedStack, stack.name.clone()),
             Self::DeployRun(run) => (RecordKind::DeployRun, run.stack.clone()),
+            Self::Exemption(exemption) => (RecordKind::Exemption, exemption.key()),
             Self::SlotData(it) => (RecordKind::SlotData, SlotData::key_of(&it.service, it.slot)),
         }
     }

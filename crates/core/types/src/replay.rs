@@ -109,6 +109,8 @@ gates! {
         PreviousRun,
         /// Workers can't name images, unless the cluster's setting is `on`.
         WorkerImagesOff,
+        /// The store records the ports and sites that an upgrade or an import leaves open.
+        Exemptions,
     }
 }
 

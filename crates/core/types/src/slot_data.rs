@@ -65,6 +65,8 @@ pub enum Data {
     Directory { node: NodeId, path: String, identity: Option<DirectoryId> },
     /// The anonymous volume of an image's `VOLUME`, next to a mount that misses the data.
     ImageVolume { node: NodeId, name: String },
+    /// Whatever a source such as `data-{{.Node.Hostname}}` means on the node where a task has run.
+    Template { node: NodeId, source: String },
 }
 
 /// Tells a directory from another one at its path. A value is zero if the file system doesn't keep
@@ -132,6 +134,7 @@ impl Data {
         match self {
             Self::Volume { name, .. } | Self::ImageVolume { name, .. } => name,
             Self::Directory { path, .. } => path,
+            Self::Template { source, .. } => source,
         }
     }
 
@@ -140,7 +143,9 @@ impl Data {
     pub fn fixed_node(&self) -> Option<NodeId> {
         match self {
             Self::Volume { .. } => None,
-            Self::Directory { node, .. } | Self::ImageVolume { node, .. } => Some(*node),
+            Self::Directory { node, .. }
+            | Self::ImageVolume { node, .. }
+            | Self::Template { node, .. } => Some(*node),
         }
     }
 
@@ -156,6 +161,7 @@ impl Data {
             Self::Directory { path, .. } => {
                 mount.host_directory(service, slot).as_ref() == Some(path)
             }
+            Self::Template { source, .. } => mount.source == *source,
             Self::ImageVolume { .. } => false,
         }
     }
@@ -182,6 +188,7 @@ impl fmt::Display for Data {
             Self::Volume { name, .. } => write!(f, "volume {name}"),
             Self::Directory { path, .. } => write!(f, "directory {path}"),
             Self::ImageVolume { name, .. } => write!(f, "anonymous volume {name}"),
+            Self::Template { source, .. } => f.write_str(source),
         }
     }
 }
@@ -207,7 +214,7 @@ impl Binding {
             Data::Volume { subpath, .. } => mount.is_some_and(|mount| {
                 self.data.is_source_of(mount, service, slot) && clean_subpath(mount) == *subpath
             }),
-            Data::Directory { .. } => {
+            Data::Directory { .. } | Data::Template { .. } => {
                 mount.is_some_and(|mount| self.data.is_source_of(mount, service, slot))
             }
         }
@@ -311,6 +318,20 @@ impl ServiceSpec {
     ) -> impl Iterator<Item = (String, &'a Mount)> {
         self.followed_directories(container, slot).filter(move |(path, mount)| {
             replicas <= 1 || mount.host_directory(&self.name, slot + 1).as_ref() != Some(path)
+        })
+    }
+
+    /// The container's mounts whose data a single replica only finds again on the same node, and
+    /// in the same service.
+    pub fn unstable_mounts<'a>(
+        &'a self,
+        container: &'a ContainerSpec,
+    ) -> impl Iterator<Item = &'a Mount> {
+        container.mounts.iter().filter(|mount| {
+            mount.may_be_writable_data()
+                && !mount.is_external()
+                && self.follows(mount)
+                && mount.has_unstable_source()
         })
     }
 

@@ -119,6 +119,8 @@ pub struct JobFindings {
     /// The moment of the backup that was made or fetched.
     pub backup_time: Option<Timestamp>,
     pub is_read_back: bool,
+    /// The target has another cluster's backups of the volume, which hasn't been restored here.
+    pub is_unrestored: bool,
     pub prune: Option<PruneResult>,
     pub warning: Option<String>,
 }

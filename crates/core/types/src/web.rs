@@ -20,13 +20,15 @@ use serde::{Deserialize, Serialize};
 pub use self::labels::items;
 pub use self::matcher::{Matcher, compile_pattern};
 pub use self::middleware::{
-    BasicAuth, Compression, CookieAttributes, Cors, ForwardAuth, IpStrategy, Middleware,
-    RegexRedirect, RequestSource,
+    ATTACHED_NETWORKS, BasicAuth, Compression, CookieAttributes, Cors, ForwardAuth, IpStrategy,
+    Middleware, RegexRedirect, RequestSource,
 };
 pub use self::migration::{
     CertificateOutlook, ImportOutcome, ImportedName, RouterOutlook, WebPreview,
 };
-pub use self::names::{host_matches, hosts_overlap, is_private_name, parse_host, parse_subnet};
+pub use self::names::{
+    host_matches, hosts_overlap, is_private_name, is_private_site, parse_host, parse_subnet,
+};
 pub use self::parts::{
     ANY_HOST, EntryPoints, Passthrough, ProxyRoute, RouteTarget, WebChanges, WebPart, key_id,
 };

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use state::Snapshot;
 use types::web::{
-    ANY_HOST, CertificateSource, EntryPoints, LabelDialect, ProxyRoute, RouteAction, RouteTarget,
-    WebRoute, WebSpec, is_private_name,
+    ANY_HOST, CertificateSource, EntryPoints, LabelDialect, Middleware, ProxyRoute, RouteAction,
+    RouteTarget, WebRoute, WebSpec, is_private_name,
 };
 use types::{ClusterSpec, Fault, ServiceId, ServiceSpec};
 
@@ -193,7 +193,11 @@ impl WebPlan {
                 key.1.push_str(&candidate.route.sort_key);
             }
 
-            let Candidate { owner, route, is_copy, .. } = candidate;
+            let Candidate { owner, mut route, is_copy, .. } = candidate;
+            let is_list = |it: &Middleware| matches!(it, Middleware::AllowList { .. });
+            if view.is_site_private(&route.host) && !route.middlewares.iter().any(is_list) {
+                route.middlewares.insert(0, Middleware::private_clients());
+            }
             self.add_route(key, PlannedRoute { service: owner.map(|it| it.id), route, is_copy });
         }
     }

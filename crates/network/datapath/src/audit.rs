@@ -20,6 +20,8 @@ pub(crate) const HOST: AuditTarget = AuditTarget::Namespace(NamespaceId::Host);
 /// it most often.
 #[derive(Debug, Default)]
 pub(crate) struct AuditSchedule {
+    /// The host's conditions have changed, and a command may be waiting to report them.
+    pub(crate) is_host_due: bool,
     turn: u64,
     last: Option<AuditTarget>,
     /// The turn at which the next round may begin.

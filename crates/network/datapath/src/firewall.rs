@@ -2,8 +2,9 @@
 //!
 //! Rules that belong to anyone else are never changed or removed.
 
+pub(crate) mod admission;
 pub(crate) mod blocked_ports;
-mod bypass;
+pub(crate) mod closed_ports;
 pub(crate) mod egress;
 pub(crate) mod firewalld;
 mod firewalld_bus;

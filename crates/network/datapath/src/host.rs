@@ -10,6 +10,7 @@ use linux_net::nft::foreign::ChainName;
 use linux_net::nft::table::NftSocket;
 use linux_net::route::{RouteSocket, V4};
 use linux_net::sysctl;
+use types::PortProtocol;
 
 use crate::firewall::host_firewall::FIREWALLD;
 use crate::firewall::iptables_legacy::{Chain, LegacyTable};
@@ -42,14 +43,15 @@ impl FirewallKind {
         }
     }
 
-    /// Returns the shell command that opens TCP ports.
+    /// Returns the shell command that opens these ports.
     #[must_use]
-    pub fn allow_tcp_command(self, ports: &[u16]) -> String {
+    pub fn allow_command(self, protocol: PortProtocol, ports: &[u16]) -> String {
+        let protocol = protocol.name();
         let part = |port: &u16| match self {
-            Self::Firewalld => format!("--add-port={port}/tcp"),
-            Self::Ufw => format!("ufw allow {port}/tcp"),
+            Self::Firewalld => format!("--add-port={port}/{protocol}"),
+            Self::Ufw => format!("ufw allow {port}/{protocol}"),
             Self::IptablesLegacy => {
-                format!("iptables-legacy -I INPUT -p tcp --dport {port} -j ACCEPT")
+                format!("iptables-legacy -I INPUT -p {protocol} --dport {port} -j ACCEPT")
             }
         };
         let parts: Vec<String> = ports.iter().map(part).collect();
@@ -91,10 +93,11 @@ pub fn firewalls() -> io::Result<Vec<FirewallKind>> {
     Ok(found)
 }
 
+/// `ufw disable` leaves this chain behind, but empties it.
+pub(crate) const UFW_CHAIN: &str = "ufw-before-input";
+
 pub(crate) fn has_ufw(socket: &mut NftSocket) -> bool {
-    // `ufw disable` leaves this chain behind, but empties it.
-    let chain =
-        ChainName { family: V4_ONLY, table: "filter".into(), name: "ufw-before-input".into() };
+    let chain = ChainName { family: V4_ONLY, table: "filter".into(), name: UFW_CHAIN.into() };
     socket.foreign_rules(&chain).is_ok_and(|rules| !rules.is_empty())
 }
 

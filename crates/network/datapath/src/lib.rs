@@ -19,6 +19,7 @@ mod drain;
 mod error;
 mod firewall;
 pub mod host;
+mod host_programs;
 mod instance_names;
 mod ipv6_checks;
 mod local_api;
@@ -45,19 +46,22 @@ use std::time::Duration;
 
 use interfaces::network::{ContainerNetwork, DrainLimits, NetworkSandbox, NodeNetworking};
 use interfaces::runtime::RuntimeError;
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use linux_net::netns::NamespaceDir;
 use parking_lot::{Mutex, MutexGuard};
 use supervision::FailingRepairs;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
+use types::port_access::PortAccess;
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate, NodeCondition, PortBinding};
 
 use crate::drain::{DrainingContainer, ScanQueue, TrackedAddresses};
 pub use crate::error::DataPathError;
 pub use crate::firewall::blocked_ports::{chain_blocking_tcp, chain_blocking_udp};
+pub use crate::firewall::closed_ports::FirewallQuery;
 pub use crate::firewall::forwarding::UnrelatedTraffic;
 pub use crate::firewall::proxy_ports::{BlockedProxy, blocked_proxy};
+pub use crate::host_programs::Reservations;
 use crate::instance_names::check_id;
 pub use crate::instance_names::{CANDIDATES, is_own_link};
 pub use crate::local_api::ConnectOptions;
@@ -87,6 +91,8 @@ pub use netplan::{AttachedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLi
 pub struct DataPathOptions {
     /// The daemon's run directory, in which the data path has a few subdirectories.
     pub run_dir: PathBuf,
+    /// The directory for what has to outlast a reboot.
+    pub data_dir: PathBuf,
     /// Names this daemon among those of one machine: letters, digits and `-`, at most 32.
     pub instance_id: String,
     /// The subnet for node-local addresses. `None` picks the first free one of [`CANDIDATES`].
@@ -121,6 +127,8 @@ struct Inner {
     scans: ScanQueue,
     resets: Mutex<ResetQueues>,
     reservations: watch::Sender<BTreeSet<PortBinding>>,
+    yielded_by_proxy: watch::Sender<BTreeSet<u16>>,
+    attached_networks: watch::Sender<Vec<IpNet>>,
     conditions: watch::Sender<Vec<NodeCondition>>,
     repairs: FailingRepairs,
     paths: PathState,
@@ -152,6 +160,8 @@ impl DataPath {
             resolvers: node.resolvers.clone(),
             repairs: node.repairs.all.clone(),
             attached: Mutex::new(node.planner.containers().clone()),
+            yielded_by_proxy: watch::Sender::new(node.host_programs.yielded_by_proxy()),
+            attached_networks: watch::Sender::new(node.host_info.attached_networks.clone()),
             namespace,
             resolver_port,
             node: Mutex::new(node),
@@ -187,6 +197,18 @@ impl DataPath {
         self.inner.reservations.subscribe()
     }
 
+    /// Watches the HTTP proxy's ports that a host program has had.
+    #[must_use]
+    pub fn yielded_by_proxy(&self) -> watch::Receiver<BTreeSet<u16>> {
+        self.inner.yielded_by_proxy.subscribe()
+    }
+
+    /// Watches the subnets that the host has an address in.
+    #[must_use]
+    pub fn attached_networks(&self) -> watch::Receiver<Vec<IpNet>> {
+        self.inner.attached_networks.subscribe()
+    }
+
     /// Watches whether the node has containers, or may forward traffic to other nodes' tasks.
     #[must_use]
     pub fn in_use(&self) -> watch::Receiver<bool> {
@@ -204,12 +226,6 @@ impl DataPath {
     #[must_use]
     pub fn repairs(&self) -> &FailingRepairs {
         &self.inner.repairs
-    }
-
-    /// Sets the ports that another process holds, which are therefore not published.
-    pub async fn set_unavailable(&self, ports: BTreeSet<PortBinding>) -> Result<(), DataPathError> {
-        self.with_node("cannot set the published ports", move |node| node.set_unavailable(ports))
-            .await
     }
 
     /// Sets where the managers listen. Containers cannot reach these ports, or the VXLAN port, on
@@ -323,6 +339,12 @@ impl NodeNetworking for DataPath {
         Ok(self.attach_with_progress(wanted, oneshot::channel().0).await?)
     }
 
+    async fn set_port_access(&self, id: &str, access: PortAccess) -> Result<(), RuntimeError> {
+        let id = id.to_owned();
+        let set = move |node: &mut DataPathState| node.set_port_access(&id, access);
+        Ok(self.with_node("cannot change who may connect to a port", set).await?)
+    }
+
     async fn drain(&self, id: &str, limit: DrainLimits) {
         let started = tokio::time::Instant::now();
         let is_short = limit.holds_volume
@@ -393,6 +415,8 @@ impl Inner {
         let mut node = self.node();
         let result = work(&mut node);
         if result.is_ok() {
+            let followed = node.follow_claims();
+            node.repairs.claims.record(followed);
             let flushed = node.flush_flows_of_changed_ports();
             node.repairs.udp_flows.record(flushed);
         }
@@ -410,6 +434,8 @@ impl Inner {
         send_if_changed(&self.tunnels, node.tunnels());
         send_if_changed(&self.rotation, node.rotation());
         send_if_changed(&self.in_use, node.is_in_use());
+        send_if_changed(&self.yielded_by_proxy, node.host_programs.yielded_by_proxy());
+        send_if_changed(&self.attached_networks, node.host_info.attached_networks.clone());
         let bindings = node.planner.bindings();
         self.reservations.send_if_modified(|known| {
             let other = known != bindings;

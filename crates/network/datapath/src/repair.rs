@@ -121,7 +121,8 @@ impl DataPath {
         let step = "cannot repair the network";
         let round_min = round_period(&self.inner.paths.peers.borrow());
         let pass = self.with_node(step, move |node| {
-            let targets = node.audit_targets(audit, round_min);
+            let mut targets = node.audit_targets(audit, round_min);
+            targets.extend(std::mem::take(&mut node.audits.is_host_due).then_some(HOST));
             let has_audited_host = targets.contains(&HOST);
             let differences = node.repair(targets).map_err(DataPathError::io(step));
             if differences.as_ref().is_ok_and(|count| *count > 0) {
@@ -173,7 +174,7 @@ impl DataPathState {
     pub(crate) fn is_in_use(&self) -> bool {
         let planner = &self.planner;
         !planner.containers().is_empty()
-            || !planner.bindings().is_empty()
+            || planner.publications().next().is_some()
             || planner.networks().next().is_some()
             || planner.has_encrypted_network()
     }

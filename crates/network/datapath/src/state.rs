@@ -14,15 +14,21 @@ use linux_net::netns::{NamespaceDir, enter};
 use linux_net::route::{V4, V6};
 use linux_net::sysctl;
 use netplan::probes::{AllPeers, PeerTransport};
-use netplan::{MeshSubnets, NamespaceId, NetworkPlanner, StateChanges, SurplusPolicy, link};
+use netplan::{
+    LocalContainer, MeshSubnets, NamespaceId, NetworkPlanner, StateChanges, SurplusPolicy, link,
+    set,
+};
+use types::port_access::PortAccess;
 use types::{NetworkId, NetworkMapUpdate, PortBinding};
 
 use crate::DataPathOptions;
 use crate::audit::AuditSchedule;
 use crate::drain::TrackedAddresses;
+use crate::firewall::admission::FirewallCopy;
 use crate::firewall::egress;
 use crate::firewall::firewalld::Firewalld;
 use crate::firewall::forwarding::Forwarding;
+use crate::host_programs::HostPrograms;
 use crate::instance_names::{InstanceNames, LinkNames, choose_mesh_subnets};
 use crate::local_networks::LocalNetworks;
 use crate::namespace::dns_redirect::ResolverPorts;
@@ -58,6 +64,8 @@ pub(crate) struct DataPathState {
     /// `true` once a full network map has been applied: from then on, anything that it does not
     /// name may be removed.
     has_full_map: bool,
+    /// An earlier daemon has left elements in the host's table that came from a network map.
+    has_inherited_map: bool,
     pub(crate) resolvers: ResolverPorts,
     /// What was last configured inside each standalone container.
     pub(crate) applied: BTreeMap<String, InsidePlan>,
@@ -69,6 +77,8 @@ pub(crate) struct DataPathState {
     pub(crate) local: LocalNetworks,
     pub(crate) forwarding: Forwarding,
     pub(crate) firewalld: Firewalld,
+    pub(crate) firewall: FirewallCopy,
+    pub(crate) host_programs: HostPrograms,
     pub(crate) proxy_ports: Vec<u16>,
     peers: Peers,
     pub(crate) encryption: EncryptionState,
@@ -141,6 +151,7 @@ impl DataPathState {
             host_info: HostInfo { address, ..HostInfo::default() },
             kernel: KernelFeatures { timeouts: true, egress_hook: egress::has_hook() },
             has_full_map: false,
+            has_inherited_map: false,
             resolvers: ResolverPorts::default(),
             applied: BTreeMap::new(),
             audits: AuditSchedule::default(),
@@ -150,6 +161,8 @@ impl DataPathState {
             local: LocalNetworks::default(),
             forwarding,
             firewalld: Firewalld::open(run_dir),
+            firewall: FirewallCopy::default(),
+            host_programs: HostPrograms::open(options.data_dir.join("yielded-ports.json")),
             proxy_ports: Vec::new(),
             peers: Peers { all: AllPeers::new(), changed: false, token: first_token() },
             encryption: EncryptionState::default(),
@@ -158,16 +171,26 @@ impl DataPathState {
             udp_ports: BTreeMap::new(),
         };
 
-        node.load_containers()?;
-        node.local_devices().protect_existing_links()?;
-        node.remove_unwanted_forwarding_filter()?;
-        node.repair_scope(NamespaceId::Mesh)?;
-        node.load_routed_sources()?;
-        node.probe_host()?;
-        node.refresh_host_info()?;
-        node.open_firewalls()?;
-        node.refill_pool(Vec::new());
+        node.adopt()?;
         Ok(node)
+    }
+
+    /// Takes over what an earlier daemon has left, and creates what is missing.
+    fn adopt(&mut self) -> io::Result<()> {
+        self.planner.set_yielded(self.host_programs.yielded());
+        self.load_containers()?;
+        self.local_devices().protect_existing_links()?;
+        self.remove_unwanted_forwarding_filter()?;
+        self.repair_scope(NamespaceId::Mesh)?;
+        self.load_routed_sources()?;
+        self.probe_host()?;
+        for set in [set::VNIS, set::SEALED, set::GUARDED] {
+            self.has_inherited_map |= !self.host.elements_of(set)?.is_empty();
+        }
+        self.refresh_host_info()?;
+        self.open_firewalls()?;
+        self.refill_pool(Vec::new());
+        Ok(())
     }
 
     /// Loads the containers that an earlier daemon connected.
@@ -199,6 +222,9 @@ impl DataPathState {
     /// Applies an update from the managers, and returns once the kernel has it. The result lists
     /// the backends, on any node, that left the load balancers.
     pub(crate) fn update(&mut self, update: &NetworkMapUpdate) -> io::Result<TrackedAddresses> {
+        if update.services.iter().any(|service| !service.access.rules.is_empty()) {
+            self.follow_firewall()?;
+        }
         let open_ports = self.open_ports();
         let kinds = self.tunnel_kinds();
         let started = self.planner.begin_update(update);
@@ -352,7 +378,17 @@ impl DataPathState {
     /// Compares one namespace with the plan, repairs it, and returns the number of differences.
     pub(crate) fn repair_scope(&mut self, scope: NamespaceId) -> io::Result<usize> {
         self.ensure(scope)?;
-        let known = self.has_full_map && (scope != NamespaceId::Tunnel || self.has_keys());
+        // A firewall's reload may have removed the table, which must come back with the new rules.
+        if scope == NamespaceId::Host && !self.read_firewall().is_empty() {
+            self.host.invalidate();
+        }
+
+        let known = match scope {
+            NamespaceId::Tunnel => self.has_full_map && self.has_keys(),
+            // A node outside a cluster never gets a map.
+            NamespaceId::Host if !self.has_inherited_map && self.local.is_loaded() => true,
+            _ => self.has_full_map,
+        };
         let surplus = if known { SurplusPolicy::Remove } else { SurplusPolicy::Keep };
         let Some(wanted) = self.planner.desired(scope) else { return Ok(0) };
         let handle = match scope {
@@ -440,9 +476,14 @@ impl DataPathState {
         self.apply_changes(changes, &BTreeSet::new())
     }
 
-    pub(crate) fn set_unavailable(&mut self, ports: BTreeSet<PortBinding>) -> io::Result<()> {
-        let changes = self.planner.set_unavailable(ports);
-        self.apply_changes(changes, &BTreeSet::new())
+    pub(crate) fn set_port_access(&mut self, id: &str, access: PortAccess) -> io::Result<()> {
+        let Some(known) = self.planner.containers().get(id).filter(|it| it.access != access) else {
+            return Ok(());
+        };
+        let container = LocalContainer { access: access.clone(), ..known.clone() };
+        let changes = self.planner.set_port_access(id, access);
+        self.apply_changes(changes, &BTreeSet::new())?;
+        self.records.write(id, &container)
     }
 
     /// Lists the containers of tasks, and forgets those whose namespace is gone.

@@ -1,6 +1,7 @@
 //! Tests the data path against the real kernel, on hosts that are simulated with network
 //! namespaces.
 
+mod access;
 mod balancing;
 mod connections;
 mod costs;

@@ -22,6 +22,8 @@ pub(crate) struct HostInfo {
     /// The link of the default route, if there is one.
     pub(crate) uplink: Option<Uplink>,
     pub(crate) routed_sources: Vec<RoutedSource>,
+    /// The subnets that the host has an address in.
+    pub(crate) attached_networks: Vec<IpNet>,
     /// The node has outbound IPv6.
     pub(crate) has_v6_route: bool,
     /// Other firewalls' tables that rejected Shoal's rules at the last attempt.
@@ -57,6 +59,12 @@ impl DataPathState {
         routes.extend(self.host.route.routes(V6)?);
         self.host_info.uplink = find_uplink(&links, &routes, &self.names.gateway);
         self.host_info.routed_sources = self.find_routed_sources(&all, &routes)?;
+
+        let subnets = BTreeSet::from_iter(all.iter().map(|(_, net)| net.trunc()));
+        self.host_info.attached_networks = subnets.into_iter().collect();
+        let floating = self.host.route.floating_addresses()?.into_iter().map(|(_, it)| it);
+        let changes = self.planner.set_floating_addresses(floating.collect());
+        self.apply_changes(changes, &BTreeSet::new())?;
 
         let names: BTreeMap<u32, String> =
             links.into_iter().map(|link| (link.index, link.name)).collect();

@@ -5,6 +5,7 @@
 pub mod evaluate;
 pub mod expression;
 pub mod foreign;
+pub mod ruleset;
 pub mod table;
 pub mod trace;
 
@@ -44,6 +45,9 @@ pub mod kind {
     pub const PORT: u32 = 13;
     /// Four bytes in native byte order.
     pub const NUMBER: u32 = 19;
+    pub const LINK_INDEX: u32 = 20;
+    /// The type of `meta priority`.
+    pub const PRIORITY: u32 = 23;
     pub const LINK: u32 = 41;
 
     /// Returns the type of a concatenated key.

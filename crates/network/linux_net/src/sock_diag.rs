@@ -77,6 +77,27 @@ pub fn listeners() -> io::Result<Vec<SocketAddr>> {
     list(1 << LISTEN, |response| parse(response).map(|it| SocketAddr::new(it.local, it.port)))
 }
 
+/// Lists the addresses of the UDP sockets that take datagrams from anybody.
+pub fn datagram_listeners() -> io::Result<Vec<SocketAddr>> {
+    // Few kernels have sock_diag for UDP loaded. The file has an address as native 32-bit words.
+    let parse = |line: &str| {
+        let [_, local, _, "07"] = *line.split_whitespace().take(4).collect::<Vec<_>>() else {
+            return None;
+        };
+        let (address, port) = local.split_once(':')?;
+        let words = (0..address.len()).step_by(8).map(|at| address.get(at..at + 8));
+        let words = words.map(|word| Some(u32::from_str_radix(word?, 16).ok()?.to_ne_bytes()));
+        let address = parse_ip(&words.collect::<Option<Vec<_>>>()?.concat())?;
+        Some(SocketAddr::new(address.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+    };
+
+    let mut text = std::fs::read_to_string("/proc/thread-self/net/udp")?;
+    if crate::sysctl::kernel_has_ipv6() {
+        text += &std::fs::read_to_string("/proc/thread-self/net/udp6")?;
+    }
+    Ok(text.lines().filter_map(parse).collect())
+}
+
 /// Lists the connections that still expect something from one of these peers.
 pub fn waiting_for(peers: &BTreeSet<IpAddr>) -> io::Result<Vec<(Tuple, HalfOpen)>> {
     list(WAITING_STATES, |response| {

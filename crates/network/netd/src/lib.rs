@@ -52,6 +52,7 @@ use types::NetworkId;
 
 pub use client::{NetdClient, NetdError, NetdOptions, NetdStatus, ResolverPorts};
 pub use counters::Counters;
+pub use reserve::try_reserve;
 pub use resolv_conf::{
     RESOLVER, RESOLVER_PORT, direct_resolv_conf, resolv_conf, resolv_conf_with, search_domains,
 };

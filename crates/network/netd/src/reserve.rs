@@ -131,6 +131,14 @@ impl Reservations {
     }
 }
 
+/// Tries to reserve a port for a moment, to find out why that has failed.
+///
+/// # Errors
+/// The kernel's reason.
+pub fn try_reserve(binding: &PortBinding) -> io::Result<()> {
+    HeldSockets::bind(binding).map(drop)
+}
+
 fn binding_of((protocol, port): Port) -> PortBinding {
     PortBinding { protocol, port, address: None }
 }

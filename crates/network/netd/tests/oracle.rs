@@ -82,7 +82,8 @@ prop_compose! {
                     mode: PublishMode::Ingress,
                     host: String::new(),
                 }).collect(),
-            }
+            access: Default::default(),
+}
         };
         list.into_iter().enumerate().map(make).collect()
     }

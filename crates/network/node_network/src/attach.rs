@@ -4,6 +4,7 @@
 //! has to come from the leader first, and [`NetworkAttacher`] puts those two steps in order.
 
 mod external_endpoints;
+mod ports;
 mod standalone;
 mod tasks;
 

@@ -6,6 +6,8 @@ use types::{ConditionCode, NodeCondition};
 pub(crate) const DATA_PATH_CONDITIONS: &[ConditionCode] = &[
     ConditionCode::PortTaken,
     ConditionCode::FirewallDrops,
+    ConditionCode::PortClosed,
+    ConditionCode::FirewallBypassed,
     ConditionCode::ConntrackFull,
     ConditionCode::ClearText,
     ConditionCode::NetworkFailed,

@@ -47,12 +47,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 use types::daemon::NetworkDefaults;
 use types::delivery::LoadReport;
+use types::port_access::PortAccess;
 use types::{Fault, NetworkCheck, NetworkId, NetworkMapUpdate, NetworkPart, NodeCondition};
 
 pub use attach::{NetworkAttacher, NetworkManagers};
 pub use conditions::set_conditions;
 pub use connect::ConnectSettings;
-pub use datapath::{NamespaceReset, PortRequest, TunnelCheckResult, host};
+pub use datapath::{FirewallQuery, NamespaceReset, PortRequest, TunnelCheckResult, host};
 pub use endpoint::{EndpointConfig, TargetNetwork};
 pub use inspect::{ContainerNetworkInfo, EndpointInfo};
 pub use inventory::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};
@@ -159,6 +160,7 @@ impl NodeNetwork {
         let lacking = tokio::task::spawn_blocking(datapath::missing_features);
         let path = DataPath::open(datapath::DataPathOptions {
             run_dir: options.run_dir.clone(),
+            data_dir: options.data_dir.clone(),
             instance_id: options.instance,
             subnet: options.defaults.mesh_subnet,
             address: None,
@@ -177,7 +179,11 @@ impl NodeNetwork {
             build.clone(),
             path.mesh_namespace(),
             options.web,
-            path.reservations(),
+            webd::HostState {
+                published: path.reservations(),
+                yielded: path.yielded_by_proxy(),
+                attached_networks: path.attached_networks(),
+            },
             path.repairs(),
         );
         let far_peers_dir = options.run_dir.join("far-peers");
@@ -307,7 +313,10 @@ impl NodeNetwork {
                 Ok(()) = wanted.changed() => Wakeup::Reservations,
                 Ok(()) = proxy_ports.changed() => Wakeup::ProxyPorts,
                 Ok(()) = problem.changed() => Wakeup::Conditions,
-                Ok(()) = web_ports.changed() => Wakeup::Conditions,
+                Ok(()) = web_ports.changed() => {
+                    problem.mark_changed();
+                    Wakeup::Reservations
+                }
                 () = tokio::time::sleep(RESERVE_PERIOD), if missing => Wakeup::Reservations,
                 _ = resolv_conf.tick() => Wakeup::ResolvConf,
             };
@@ -487,6 +496,10 @@ impl NodeNetworking for NodeNetwork {
         self.release_plugin_endpoints(&wanted.id, PluginRelease::Wait).await;
         self.attach_results.record(&wanted.id, attached.as_ref().err());
         attached
+    }
+
+    async fn set_port_access(&self, id: &str, access: PortAccess) -> Result<(), RuntimeError> {
+        self.path.set_port_access(id, access).await
     }
 
     async fn drain(&self, id: &str, limit: DrainLimits) {

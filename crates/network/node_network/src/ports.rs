@@ -1,14 +1,24 @@
 //! Has netd reserve the published ports, so that no process of the host can take them, and opens
 //! the host's firewall for the proxy's ports.
 
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use base::chain;
-use types::{ConditionCode, NetworkMapUpdate, NodeCondition, PortBinding, PortProtocol};
+use datapath::{FirewallQuery, Reservations};
+use types::{ConditionCode, Fault, NetworkMapUpdate, NodeCondition, PortBinding, PortProtocol};
 
 use crate::{NodeNetwork, RETRY_PERIOD};
 
 impl NodeNetwork {
+    /// Says how to open each port that this host's firewall would close.
+    pub async fn closed_ports(
+        &self,
+        ports: Vec<FirewallQuery>,
+    ) -> Result<Vec<Option<String>>, Fault> {
+        Ok(self.path.closed_ports(ports).await?)
+    }
+
     /// Reserves the published ports. Returns those that other processes hold, or `None` on failure.
     pub(crate) async fn reserve(&self) -> Option<Vec<PortBinding>> {
         let missing = self.repairs.reservations.record(self.try_reserve().await);
@@ -43,7 +53,19 @@ impl NodeNetwork {
         if let Err(error) = self.netd.forward_loopback6(&loopback).await {
             tracing::warn!(error = %chain(&error), "published ports are not reachable on ::1");
         }
-        self.path.set_unavailable(missing.iter().copied().collect()).await?;
+
+        let missing_for_proxy = self.web.taken_ports().borrow().clone();
+        let mut now = Reservations { held: all, missing_for_proxy, ..Reservations::default() };
+        for binding in &missing {
+            now.held.remove(binding);
+            match netd::try_reserve(binding) {
+                Err(error) if error.kind() != ErrorKind::AddrInUse => {
+                    now.failed.insert(*binding, error.to_string());
+                }
+                _ => _ = now.in_use.insert(*binding),
+            }
+        }
+        self.path.set_reservations(now).await?;
         Ok(missing)
     }
 

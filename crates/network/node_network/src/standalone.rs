@@ -4,7 +4,7 @@
 //! When a call returns, either names resolve and ports respond, or everything is as it was before.
 //! Addresses on cluster networks come with the request.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use datapath::{
     AttachedBy, HostPortPlan, LocalContainer, LocalLink, NamespaceReset, PortRequest,
@@ -14,6 +14,7 @@ use interfaces::network::NetworkSandbox;
 use interfaces::runtime_faults::internal;
 use types::daemon::NESTED_RESOLVER;
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
+use types::port_access::PortAccess;
 use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_valid_endpoint_name};
 
 use crate::inspect::format_mac;
@@ -30,6 +31,7 @@ pub struct StandaloneNetwork {
     /// The first is the primary one. Without any, the container has only loopback.
     pub endpoints: Vec<EndpointConfig>,
     pub ports: Vec<PortRequest>,
+    pub access: PortAccess,
     /// Lines for `/etc/hosts`, as `name:address`.
     pub hosts: Vec<String>,
     pub dns: DnsConfig,
@@ -66,8 +68,15 @@ impl NodeNetwork {
         let mut names = vec![wanted.name.clone(), short, wanted.hostname.clone()];
         names.retain(|name| is_valid_endpoint_name(name));
         names.dedup();
-        let mut plan =
-            LocalContainer { names, nameservers, search, dns_options, ..LocalContainer::default() };
+        let access = wanted.access.clone();
+        let mut plan = LocalContainer {
+            names,
+            access,
+            nameservers,
+            search,
+            dns_options,
+            ..LocalContainer::default()
+        };
         for (endpoint, target) in wanted.endpoints.iter().zip(targets) {
             self.check_endpoint(endpoint, Some(target))?;
             if let Some(mac) = endpoint.mac.filter(|mac| mac[0] & 1 == 1).map(format_mac) {
@@ -153,7 +162,7 @@ impl NodeNetwork {
 
     /// Gives the ports that name no host address the default of the container's networks, if any.
     /// A port in `published` keeps its address, so that a change of networks never exposes it.
-    fn ports_to_publish(
+    pub(crate) fn ports_to_publish(
         &self,
         wanted: &StandaloneNetwork,
         container: &LocalContainer,
@@ -178,8 +187,8 @@ impl NodeNetwork {
                     && (port.first == 0
                         || (port.first..=port.last.max(port.first)).contains(&kept.published))
             });
-            let kept = kept.min_by_key(|kept| (!kept.host.is_empty(), is_requested(kept)));
-            port.host = kept.map_or(default, |kept| kept.host.parse().ok()).or(port.host);
+            let kept = kept.min_by_key(|kept| (!kept.is_on_all_addresses(), is_requested(kept)));
+            port.host = kept.map_or(default, own_address).or(port.host);
         }
         ports
     }
@@ -207,7 +216,7 @@ impl NodeNetwork {
         let held = self.reserve().await.ok_or_else(failed)?.into_iter().find(|held| {
             let mut own = container.host_ports.iter();
             own.any(|own| {
-                (own.protocol, own.published, own.host.parse().ok())
+                (own.protocol, own.published, own_address(own))
                     == (held.protocol, held.port, held.address)
             })
         });
@@ -271,6 +280,11 @@ impl NodeNetwork {
         self.release_node_scoped().await;
         self.update_resolver(id).await.map_err(internal)
     }
+}
+
+/// Returns the one address that a port is published on.
+fn own_address(port: &HostPortPlan) -> Option<IpAddr> {
+    port.host.parse().ok().filter(|_| !port.is_on_all_addresses())
 }
 
 /// Returns the servers for a container's `resolv.conf`. A container engine inside it skips loopback

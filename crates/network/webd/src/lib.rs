@@ -50,5 +50,5 @@ pub use process::run_if_webd;
 pub use protocol::ProxyUpdate;
 pub use proxy::Proxy;
 pub use stats::{LATENCY_BOUNDS_MS, NameStats};
-pub use supervisor::{WebOptions, WebSupervisor, api_socket};
+pub use supervisor::{HostState, WebOptions, WebSupervisor, api_socket};
 pub use uses::AwakeGuard;

@@ -51,6 +51,9 @@ pub struct ProxyUpdate {
     pub changes: WebChanges,
     /// This node's address in the routing mesh, to which other nodes can reply.
     pub source: Option<Ipv4Addr>,
+    /// The subnets that the host has an address in.
+    #[serde(default)]
+    pub attached_networks: Vec<IpNet>,
     /// Clients whose `X-Forwarded-*` headers are believed.
     pub trusted_proxies: Vec<IpNet>,
     /// Peers whose connections start with the PROXY protocol's header.

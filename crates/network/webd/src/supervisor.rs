@@ -49,6 +49,15 @@ pub struct WebOptions {
     pub proxy_protocol_from: Vec<IpNet>,
 }
 
+/// What the data path knows about the host.
+pub struct HostState {
+    /// The ports that services and containers publish, which take precedence.
+    pub published: watch::Receiver<BTreeSet<PortBinding>>,
+    /// The proxy's ports that a host program has had.
+    pub yielded: watch::Receiver<BTreeSet<u16>>,
+    pub attached_networks: watch::Receiver<Vec<IpNet>>,
+}
+
 /// Returns the path of the socket to which webd forwards requests for the API.
 ///
 /// # Errors
@@ -78,8 +87,7 @@ struct State {
     /// The routing mesh's network namespace.
     namespace: PathBuf,
     options: WebOptions,
-    /// The ports that services and containers publish, which take precedence.
-    published: watch::Receiver<BTreeSet<PortBinding>>,
+    host: HostState,
     desired: DesiredState,
     listeners: Listeners,
     running: Option<Running>,
@@ -111,7 +119,7 @@ impl WebSupervisor {
         build: String,
         namespace: PathBuf,
         options: WebOptions,
-        published: watch::Receiver<BTreeSet<PortBinding>>,
+        host: HostState,
         repairs: &FailingRepairs,
     ) -> Self {
         let wake = Arc::new(Notify::new());
@@ -122,7 +130,7 @@ impl WebSupervisor {
             build,
             namespace,
             options,
-            published,
+            host,
             desired: DesiredState::default(),
             listeners: Listeners::new(),
             running: None,
@@ -395,7 +403,13 @@ impl State {
         let mut taken = BTreeSet::new();
         for port in [HTTP_PORT, HTTPS_PORT] {
             let is_this = |it: &PortBinding| it.protocol == PortProtocol::Tcp && it.port == port;
-            if self.listeners.contains_key(&port) || self.published.borrow().iter().any(is_this) {
+            if self.listeners.contains_key(&port)
+                || self.host.published.borrow().iter().any(is_this)
+            {
+                continue;
+            }
+            if self.host.yielded.borrow().contains(&port) {
+                taken.insert(port);
                 continue;
             }
             match launch::listen(port) {
@@ -410,13 +424,15 @@ impl State {
 
     async fn send_changes(&mut self, running: &mut Running) -> io::Result<()> {
         let is_full = !std::mem::replace(&mut running.is_synced, true);
-        if !is_full && !self.desired.has_changes() {
+        let has_moved = self.host.attached_networks.has_changed().unwrap_or_default();
+        if !is_full && !has_moved && !self.desired.has_changes() {
             return Ok(());
         }
         let update = ProxyUpdate {
             is_full,
             changes: self.desired.take_changes(is_full),
             source: self.desired.source,
+            attached_networks: self.host.attached_networks.borrow_and_update().clone(),
             trusted_proxies: self.options.trusted_proxies.clone(),
             proxy_protocol_from: self.options.proxy_protocol_from.clone(),
         };

@@ -41,6 +41,7 @@ pub(crate) struct Table {
     /// The services whose load the managers need, by ID.
     pub measured: BTreeMap<String, Arc<Service>>,
     pub source: Option<Ipv4Addr>,
+    pub attached_networks: Vec<IpNet>,
     pub trusted_proxies: Vec<IpNet>,
     pub proxy_protocol_from: Vec<IpNet>,
 }
@@ -100,7 +101,9 @@ impl TableBuilder {
         old: &Table,
         problems: &mut Vec<String>,
     ) -> Option<Table> {
-        let mut is_changed = update.is_full || update.source != old.source;
+        let mut is_changed = update.is_full
+            || update.source != old.source
+            || update.attached_networks != old.attached_networks;
         if update.is_full {
             self.routes.retain(|key, _| update.changes.contains_key(key));
             self.keys.retain(|key, _| update.changes.contains_key(key));
@@ -119,6 +122,7 @@ impl TableBuilder {
 
         let table = Table {
             source: update.source,
+            attached_networks: update.attached_networks,
             trusted_proxies: update.trusted_proxies,
             proxy_protocol_from: update.proxy_protocol_from,
             ..Table::default()

@@ -103,6 +103,7 @@ impl TaskNetworking {
         container.hostname = hostname(task, spec, &container.attachments);
         let ports = assigned.host_ports.iter().cloned().map(TryInto::try_into);
         container.host_ports = ports.collect::<Result<_, Fault>>()?;
+        container.access = wire::port_access(assigned.access.clone())?;
         let min = Millis(assigned.drain_min_ms);
         let max = Millis(assigned.drain_max_ms);
         let mut mounts = spec.container.mounts.iter();

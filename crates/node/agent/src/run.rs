@@ -71,6 +71,7 @@ struct LocalTask {
     status: TaskStatus,
     wanted: watch::Sender<DesiredTask>,
     connected: watch::Sender<ConnectionUpdate>,
+    port_access: watch::Sender<types::port_access::PortAccess>,
     /// The TCP ports that the task should listen on.
     ports: watch::Sender<Vec<u16>>,
     bind_rules: watch::Sender<crate::task::BindRules>,

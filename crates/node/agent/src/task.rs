@@ -104,6 +104,7 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub connected: watch::Receiver<ConnectionUpdate>,
     /// Consecutive failures to apply `connected`. `None` once it is applied.
     pub unconnected: Option<u32>,
+    pub port_access: watch::Receiver<types::port_access::PortAccess>,
     /// Values for the placeholders in the task's templates. `refused` holds any template error.
     pub scope: TemplateContext,
     pub refused: Option<Fault>,
@@ -343,27 +344,6 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         Ok(attached)
     }
 
-    /// Joins the task's networks, once this node knows them.
-    async fn attach(&self) -> Result<NetworkSandbox, RuntimeError> {
-        if self.network.needs_network_map() {
-            let number = self.network_map.0;
-            let mut carried = self.network_map.1.clone();
-            let clock = &self.node.clock;
-            let until = Millis(clock.monotonic().0 + MAP_WAIT_MAX.0);
-            tokio::select! {
-                biased;
-                known = carried.wait_for(|carried| *carried >= number) => drop(known),
-                () = clock.sleep_until(until) => {
-                    return Err(RuntimeError::Failed {
-                        step: "cannot join the task's networks",
-                        problem: "timed out waiting for the managers".to_owned(),
-                    });
-                }
-            }
-        }
-        self.node.network.attach(&self.network.container).await
-    }
-
     async fn image(&self) -> Result<String, RuntimeError> {
         self.fetch_image(self.spec.container.image.clone()).await
     }
@@ -527,6 +507,10 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             () = self.listening.wait(&*self.node, &id), if running => true,
             changed = self.connected.changed(), if running => {
                 self.unconnected = Some(0);
+                changed.is_ok()
+            }
+            changed = self.port_access.changed() => {
+                self.follow_port_access().await;
                 changed.is_ok()
             }
             changed = self.bind_rules.changed(), if running => {

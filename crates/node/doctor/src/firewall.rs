@@ -33,7 +33,10 @@ fn blocked_traffic(options: &DoctorOptions) -> io::Result<Vec<Finding>> {
     if let Some(chain) = chain_blocking_tcp(MANAGER_PORT)? {
         let fix = match kinds.first() {
             Some(kind) => {
-                format!("on a manager, run `{}`", kind.allow_tcp_command(&[MANAGER_PORT]))
+                format!(
+                    "on a manager, run `{}`",
+                    kind.allow_command(types::PortProtocol::Tcp, &[MANAGER_PORT])
+                )
             }
             None => "on a manager, allow it in that chain for the other nodes".to_owned(),
         };

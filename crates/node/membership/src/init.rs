@@ -20,7 +20,7 @@ use types::{ManagerStatus, NetworkSpec, NodeRole, NodeSpec, NodeState, NodeStatu
 use wiring::RunningManager;
 
 use crate::checks::check_not_member;
-use crate::enter::add_how_to_cancel;
+use crate::enter::{FormerTasks, add_how_to_cancel};
 use crate::swarm_dir::MemberSettings;
 use crate::{
     FirstManager, InitOptions, JOIN_TIMEOUT, Member, Membership, address, internal, udp_ports,
@@ -154,7 +154,8 @@ impl Membership {
             let settings = MemberSettings::new(addresses, vec![advertise.to_string()]);
             plan.check_ports().await?;
 
-            self.enter_cluster(&mut active, self.create_cluster(&plan, settings)).await?;
+            let start = |former| self.create_cluster(&plan, settings, former);
+            self.enter_cluster(&mut active, start).await?;
             active.wait_until_ready().await.map_err(add_how_to_cancel)?;
             Ok(FirstManager {
                 node: plan.node,
@@ -169,6 +170,7 @@ impl Membership {
         self: &Arc<Self>,
         plan: &InitPlan,
         settings: MemberSettings,
+        former: FormerTasks,
     ) -> Result<Member> {
         let stored = plan.certificate(self.clock.now())?;
         self.dir.identity().save(&stored)?;
@@ -190,6 +192,9 @@ impl Membership {
         if let Err(error) = started.await {
             manager.stop().await;
             return Err(error);
+        }
+        if self.remove_former_tasks(former).await {
+            self.start_data_path(&settings).await;
         }
         self.start_agent(settings, tls, Some(manager)).await
     }

@@ -1,17 +1,15 @@
 //! `swarm join`: trades a join token for a certificate, and starts the agent and any manager.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use base::Millis;
 use futures::future::BoxFuture;
 use pki::files::StoredIdentity;
 use pki::{JoinToken, NodeKey, NodeTls};
 use types::{Fault, NodeRole};
 
 use crate::checks::{add_default_ports, check_joined_ports, check_not_member};
-use crate::enter::add_how_to_cancel;
+use crate::enter::{FormerTasks, add_how_to_cancel};
 use crate::leader_calls::JoinTrial;
 use crate::leave::DEMOTION_TIMEOUT;
 use crate::readdress::forwarding_warning;
@@ -75,8 +73,7 @@ impl Membership {
                 StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
             let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)
                 .map_err(|error| internal(&error.into()))?;
-            let former_tasks = self.dir.lacks_settings().then(|| self.stop_graces());
-            let start = self.start_joined(settings, &stored, Arc::clone(&tls), former_tasks);
+            let start = |former| self.start_joined(settings, &stored, Arc::clone(&tls), former);
             if let Err(fault) = self.enter_cluster(&mut active, start).await {
                 // The cluster must not keep a manager that will never start.
                 leader_calls::leave(&tls, &[reached], DEMOTION_TIMEOUT).await;
@@ -121,13 +118,12 @@ impl Membership {
             .await
     }
 
-    /// `former_tasks` has the stop grace periods of an earlier membership whose settings are lost.
     async fn start_joined(
         self: &Arc<Self>,
         settings: MemberSettings,
         stored: &StoredIdentity,
         tls: Arc<NodeTls>,
-        former_tasks: Option<BTreeMap<String, Millis>>,
+        former: FormerTasks,
     ) -> Result<Member> {
         self.dir.identity().save(stored)?;
         let manager = match tls.identity().role {
@@ -141,10 +137,7 @@ impl Membership {
             return Err(error);
         }
 
-        // This host is a new node now, so no order would ever reach those tasks.
-        if let Some(graces) = former_tasks {
-            self.remove_tasks(&graces).await;
-        }
+        self.remove_former_tasks(former).await;
         self.start_data_path(&settings).await;
         self.start_agent(settings, tls, manager).await
     }

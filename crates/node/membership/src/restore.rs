@@ -120,8 +120,8 @@ impl Membership {
         let mut active = self.change().await;
         check_not_member(&active)?;
         let settings = MemberSettings::new(addresses, vec![own.clone()]);
-        self.enter_cluster(&mut active, self.begin_restored(settings, view, &identity, &tls))
-            .await?;
+        let start = |former| self.begin_restored(settings, view, &identity, &tls, former);
+        self.enter_cluster(&mut active, start).await?;
         active.wait_until_ready().await?;
         tracing::info!("restored the swarm with this node as its only manager");
         let is_address_known = managers.contains(&own);
@@ -189,6 +189,7 @@ impl Membership {
         view: Snapshot,
         identity: &StoredIdentity,
         tls: &Arc<NodeTls>,
+        former: crate::enter::FormerTasks,
     ) -> Result<Member> {
         self.dir.identity().save(identity)?;
         let unlock_key = manager::api::cluster_record(&view)?.unlock_key.clone();
@@ -196,6 +197,7 @@ impl Membership {
         wiring::seed(self.manager_parts(&settings, tls, raft_id), view).await?;
         self.dir.keys().lock_with(&unlock_key)?;
         self.dir.save(&settings)?;
+        self.remove_former_tasks(former).await;
         self.start_member(settings).await
     }
 

@@ -2,8 +2,6 @@
 
 use std::io;
 
-use types::volume_policy::EMPTY_START_PERIOD;
-
 use crate::{BackupList, BackupSnapshot, CLOCK_MARGIN_MS, invalid_data, summarize_names};
 
 #[derive(Debug)]
@@ -85,7 +83,7 @@ pub fn choose_snapshot(
         notes.push(format!("skipped the unreadable {}", summarize_names(&own.unreadable)));
     }
     if at_ms.is_none() {
-        notes.extend(describe_predecessor(own, snapshot));
+        check_one_history(own)?;
         notes.extend(describe_neighbors(own).filter(|_| snapshot.size_bytes == 0));
     }
     let others = others.iter().map(|other| same_moment(snapshot, other).cloned()).collect();
@@ -108,16 +106,19 @@ fn check_other_copy(
     )))
 }
 
-/// After a cluster is lost, a user may back up the new, empty volume before restoring it.
-fn describe_predecessor(own: &BackupList, chosen: &BackupSnapshot) -> Option<String> {
-    let created = chosen.created_ms?;
-    let is_earlier = |it: &&BackupSnapshot| it.time_ms < created && !it.is_after_empty_start;
-    let earlier = own.all.iter().rfind(is_earlier)?;
-    (chosen.time_ms.saturating_sub(created) < EMPTY_START_PERIOD.0).then(|| {
-        format!(
-            "an earlier volume with this name has backup {earlier} (use --at TIME to restore it)"
-        )
-    })
+/// Leaves the choice to the user if other clusters have taken turns, so that the newest backup may
+/// be either one's.
+fn check_one_history(list: &BackupList) -> io::Result<()> {
+    let usable = list.all.iter().filter(|it| !it.is_foreign && !it.is_after_empty_start);
+    let mut clusters = Vec::from_iter(usable.filter_map(|it| it.cluster.as_ref()));
+    clusters.dedup();
+    if clusters.iter().enumerate().all(|(at, cluster)| !clusters[..at].contains(cluster)) {
+        return Ok(());
+    }
+    Err(invalid_data(format!(
+        "several clusters have backed up {} to this target: pass the time of a backup to --at",
+        list.volume
+    )))
 }
 
 /// A stack that was deployed under another name has volumes with other names.
@@ -219,15 +220,6 @@ mod tests {
                 .to_string()
                 .contains("the oldest")
         );
-    }
-
-    #[test]
-    fn the_backup_of_a_new_volume_points_to_that_of_its_predecessor() {
-        let mut own = backups("data", &[(1, false, &[]), (3, false, &[])]);
-        own.all[1].created_ms = Some(2 * HOUR);
-        let notes = |at| choose_snapshot(&own, &[], at, NOW).unwrap().notes.concat();
-        assert!(notes(None).contains(&format!("has backup {}", own.all[0])), "{}", notes(None));
-        assert_eq!(notes(Some(3 * HOUR)), "");
     }
 
     #[test]

@@ -38,8 +38,9 @@ pub(crate) fn select_expired(
     keep: BackupRetention,
     newest: &BackupSnapshot,
 ) -> Vec<BackupSnapshot> {
-    // The backups of another incarnation may be all that a running cluster has.
+    // The backups of another incarnation or cluster may be all that a running cluster has.
     all.retain(|item| item.is_own && item.incarnation == newest.incarnation);
+    all.retain(|item| item.cluster.is_none() || item.cluster == newest.cluster);
     // Later times come from a clock that was wrong. Those backups stay, and push out no others.
     all.retain(|item| item.time_ms <= newest.time_ms);
     let kept_of = |positions: Vec<usize>| {

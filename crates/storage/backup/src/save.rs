@@ -192,6 +192,7 @@ impl<'a> Saver<'a> {
             is_foreign: false,
             is_unrelated: false,
             is_own: true,
+            cluster: self.source.repository.lineage.cluster.clone(),
             incarnation: self.source.repository.lineage.own(),
             tree: root,
         }))

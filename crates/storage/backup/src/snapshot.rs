@@ -26,6 +26,8 @@ pub struct BackupSnapshot {
     pub is_unrelated: bool,
     /// `false` if another volume may need it, so that this one must not remove it.
     pub(crate) is_own: bool,
+    /// The ID of the cluster that made it. Releases up to 0.5 don't note that.
+    pub(crate) cluster: Option<String>,
     /// `None` if the cluster that made it had never been restored.
     pub(crate) incarnation: Option<u64>,
     /// The other volumes that were captured in the same freeze.
@@ -66,12 +68,11 @@ struct SnapshotFile {
 }
 
 impl BackupList {
-    /// `true` if the backups so far are of an earlier volume of this name, and none of the present
-    /// one counts as a regular backup yet.
+    /// The last regular backup, if it is of an earlier volume with this name.
     #[must_use]
-    pub fn are_of_earlier_volume(&self, created_ms: u64) -> bool {
+    pub fn of_earlier_volume(&self, created_ms: u64) -> Option<&BackupSnapshot> {
         let last = self.all.iter().rfind(|item| !item.is_after_empty_start && !item.is_foreign);
-        last.and_then(|last| last.created_ms).is_some_and(|other| other != created_ms)
+        last.filter(|last| last.created_ms.is_some_and(|other| other != created_ms))
     }
 
     /// The first few unreadable files, for a message; `None` if there are none.
@@ -88,6 +89,12 @@ impl fmt::Display for BackupSnapshot {
 }
 
 impl Repository {
+    /// `true` unless the backup is known to come from this cluster, or from a copy of it.
+    #[must_use]
+    pub fn is_from_other_cluster(&self, snapshot: &BackupSnapshot) -> bool {
+        self.lineage.cluster.is_some() && snapshot.cluster != self.lineage.cluster
+    }
+
     /// The backups that Shoal has made of a volume.
     pub fn snapshots(&self, volume: &str) -> io::Result<BackupList> {
         let files = self.documents::<SnapshotFile>(SNAPSHOTS)?;
@@ -124,6 +131,7 @@ impl Repository {
                 is_foreign: false,
                 is_unrelated: false,
                 is_own: true,
+                cluster: tags.iter().find_map(|tag| Some(tag.strip_prefix(CLUSTER_TAG)?.into())),
                 incarnation: tags
                     .iter()
                     .find_map(|tag| tag.strip_prefix(INCARNATION_TAG)?.parse().ok()),
@@ -163,6 +171,7 @@ impl Repository {
         tags.extend(snapshot.is_after_empty_start.then(|| EMPTY_START_TAG.to_owned()));
         tags.extend(snapshot.group.iter().map(|name| format!("{GROUP_TAG}{name}")));
         tags.extend(snapshot.created_ms.map(|created| format!("{CREATED_TAG}{created}")));
+        tags.extend(snapshot.cluster.as_ref().map(|id| format!("{CLUSTER_TAG}{id}")));
         tags.extend(snapshot.incarnation.map(|own| format!("{INCARNATION_TAG}{own}")));
         tags.extend(self.owner.tags());
         let path = format!("/{}", self.owner.directory(volume));
@@ -193,6 +202,7 @@ impl BackupSnapshot {
             is_foreign: false,
             is_unrelated: false,
             is_own: true,
+            cluster: None,
             incarnation: None,
             tree: id,
         }
@@ -207,5 +217,6 @@ const SNAPSHOTS: &str = "snapshots";
 const TAG: &str = "shoal";
 const EMPTY_START_TAG: &str = "shoal-after-empty-start";
 const GROUP_TAG: &str = "shoal-with=";
+const CLUSTER_TAG: &str = "shoal-cluster=";
 const INCARNATION_TAG: &str = "shoal-incarnation=";
 const CREATED_TAG: &str = "shoal-created=";

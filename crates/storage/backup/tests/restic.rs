@@ -363,7 +363,7 @@ fn a_group_shares_one_moment_and_a_broken_target_fails_alone() {
 #[test]
 fn a_volume_is_told_from_an_earlier_one_of_its_name() {
     let place = Fixture::new();
-    let is_new = |created| place.1.snapshots("data").unwrap().are_of_earlier_volume(created);
+    let is_new = |created| place.1.snapshots("data").unwrap().of_earlier_volume(created).is_some();
     assert!(!is_new(2));
     place.save(&mut NoWriters);
     assert_eq!([is_new(1), is_new(2)], [false, true]);

@@ -121,6 +121,7 @@ fn service(number: u32) -> ServicePart {
         v4: Some(Ipv4Addr::from_bits(VIRTUAL + number)),
         v6: None,
         ports: Vec::new(),
+        access: Default::default(),
     }
 }
 

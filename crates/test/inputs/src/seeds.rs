@@ -345,6 +345,7 @@ pub(crate) fn network_map() -> NetworkMapUpdate {
         v4: (v4 != 0).then(|| [10, 0, 1, v4].into()),
         v6: None,
         ports: vec![port.clone()],
+        access: Default::default(),
     };
     let endpoint = |number: u8| EndpointPart {
         network,

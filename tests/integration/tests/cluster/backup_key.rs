@@ -45,11 +45,11 @@ fn the_password_comes_before_the_first_backup_and_is_enough_for_a_new_cluster() 
 
     run(new, &format!("volume backups --use-key {}", password.display()));
     run(new, &create);
-    // The backup of the new, empty volume must not hide the old one.
-    eventually("a backup of the new volume", LONG, || {
-        Ok(new.run("volume backups -q data")?.lines().count() == 2)
-    })
-    .unwrap();
+    // No backup of the new, empty volume may hide the old one.
+    let is_reported = || Ok(new.attempt("status")?.out.contains("`shoal volume restore data`"));
+    eventually("the advice to restore", LONG, is_reported).unwrap();
+    assert_eq!(run(new, "volume backups -q data").lines().count(), 1);
+    run(new, "volume backup data");
     eventually("the restore", LONG, || new.run("volume restore data").map(|_| true)).unwrap();
     assert_eq!(fs::read_to_string(rows(new)).unwrap(), "committed");
 }

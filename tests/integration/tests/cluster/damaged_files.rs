@@ -77,6 +77,7 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     let mut entries = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
     let old = entries.find(|path| path.to_string_lossy().contains("swarm.orphaned-")).unwrap();
     assert!(fs::read_dir(old.join("raft")).unwrap().count() > 0);
+    assert!(containers(host).unwrap().is_empty(), "the former cluster's task is still there");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod flows;
+mod intruder;
 mod model;
 mod probe;
 mod scenario;
@@ -16,7 +17,8 @@ use anyhow::{Context, Result};
 use self::cluster::Cluster;
 use self::flows::LongFlows;
 use self::scenario::{
-    Damage, Event, Families, NetworkChange, Overlay, Ports, Scenario, Service, Underlay,
+    Damage, Event, Families, Firewall, List, NetworkChange, Overlay, Ports, Scenario, Service,
+    Underlay,
 };
 
 #[test]
@@ -54,9 +56,24 @@ fn a_vpn_with_two_uplinks_and_overlapping_clients_matches_the_model() {
         },
         overlays: [Overlay::Plain, Overlay::Encrypted],
         services: vec![
-            Service { overlay: 0, ports: Ports::Mesh, is_dnsrr: false, published: 80, target: 80 },
-            Service { overlay: 1, ports: Ports::Host, is_dnsrr: true, published: 9100, target: 80 },
+            Service {
+                overlay: 0,
+                ports: Ports::Mesh,
+                is_dnsrr: false,
+                published: 80,
+                target: 80,
+                list: List::None,
+            },
+            Service {
+                overlay: 1,
+                ports: Ports::Host,
+                is_dnsrr: true,
+                published: 9100,
+                target: 80,
+                list: List::None,
+            },
         ],
+        firewalls: [Firewall::None; 2],
         events: vec![
             Event::Update { service: 0, is_start_first: false },
             Event::FailedChangeOfTarget { service: 0 },

@@ -79,6 +79,7 @@ mod own_ca;
 mod page;
 mod placement_check;
 mod plugins;
+mod port_access;
 mod power_loss;
 mod push;
 mod recorded_clusters;

@@ -149,7 +149,8 @@ fn loopback_ports_of_a_cluster_are_closed_to_neighbors() {
 #[test]
 fn loopback_ports_outside_a_cluster_are_closed_to_neighbors() {
     check_private_ports(&[8080], 1, |host| {
-        host.run("network create --internal back").unwrap();
+        // Without a bridge, the port goes through the mesh.
+        host.run("network create -d macvlan -o parent=eth0 --subnet 10.77.0.0/24 back").unwrap();
         host.run(&format!("run -d --network back -p 127.0.0.1:8080:80 {IMAGE}")).unwrap();
     });
 }
@@ -173,14 +174,21 @@ fn a_port_that_docker_would_keep_closed_gets_a_warning() {
     host.run("network create --internal back").unwrap();
     host.run("network create --internal -d overlay --attachable wide").unwrap();
     host.run("network create -d macvlan -o parent=eth0 --subnet 10.254.0.0/24 lan").unwrap();
-    for (options, warns) in [
-        ("back -p 8080:80", true),
-        ("wide -p 8080:80", true),
-        ("lan --network back -p 80", true),
-        ("back", false),
-        ("back --network bridge -p 8080:80", false),
+    for (options, warning) in [
+        ("back -p 8080:80", "won't be published"),
+        ("wide -p 8080:80", "won't be published"),
+        ("lan --network back -p 80", "Docker ignores"),
+        ("back", ""),
+        ("back --network bridge -p 8080:80", ""),
     ] {
         let created = host.attempt(&format!("create --network {options} {IMAGE}")).unwrap();
-        assert_eq!((created.code, created.err.contains("Docker ignores")), (0, warns), "{options}");
+        assert_eq!((created.code, created.err.is_empty()), (0, warning.is_empty()), "{options}");
+        assert!(created.err.contains(warning), "{options}: {}", created.err);
     }
+
+    host.run(&format!("run -d --name inner --network back -p 8080:80 {IMAGE}")).unwrap();
+    assert!(host.whoami(host.port_v4(8080)).is_err());
+    host.run("network connect bridge inner").unwrap();
+    eventually("the port", integration::SHORT, || host.whoami(host.port_v4(8080)).map(|_| true))
+        .unwrap();
 }

@@ -214,9 +214,21 @@ fn a_port_in_use_on_a_host_is_shown_on_the_node_and_the_service() {
         lab.client().whoami(manager.port_v4(8080)).map(|_| true)
     })
     .unwrap();
-    // Once the process releases the port, it is published within seconds and the warning
-    // disappears.
+
+    // The process gets its port back after a restart, also if the daemon has started before it.
     drop(held);
+    taken.kill().unwrap();
+    taken.start().unwrap();
+    lab.settle().unwrap();
+    assert!(lab.client().whoami(taken.port_v4(8080)).is_err());
+    let held = in_namespace(&taken.netns(), || Ok(TcpListener::bind("0.0.0.0:8080")?)).unwrap();
+
+    drop(held);
+    eventually("the command that takes the port", LONG, || {
+        Ok(manager.attempt("status")?.out.contains("shoal service update --force web"))
+    })
+    .unwrap();
+    manager.run("service update -d --force web").unwrap();
     eventually("the node answers", LONG, || {
         Ok(lab.client().whoami(taken.port_v4(8080)).is_ok()
             && !reason(manager, "web").contains("8080"))

@@ -99,6 +99,30 @@ fn a_written_host_directory_keeps_its_service_until_another_one_is_accepted() {
 }
 
 #[test]
+fn a_volume_that_is_named_after_its_node_keeps_its_last_replica_there() {
+    let lab = lab();
+    let manager = lab.host(1);
+    let mount = "--mount source=data-{{.Node.Hostname}},target=/data";
+    let refused = create(manager, &format!("--name db {mount}"));
+    assert_fails(&refused, &["shoal.follow-volume./data=off"]);
+    create_on_worker(manager, &format!("--name web -l shoal.follow-volume./data=off {mount}"));
+    create_on_worker(manager, &format!("--name db --replicas 2 {mount}"));
+    run(manager, "service scale db=1");
+
+    assert_fails(&manager.attempt("node drain h2").unwrap(), &["service db stays"]);
+    await_text(manager, "service ps -f desired-state=running web", "h1");
+    assert_eq!(running(manager, "db", "Node"), "h2");
+    let refused = manager.attempt("service update -d --mount-rm /data db").unwrap();
+    assert_fails(&refused, &["would start without its data", "h2"]);
+    assert_fails(&manager.attempt("volume move data-h2 h1").unwrap(), &["service db"]);
+
+    run(manager, "service update -d --mount-add source=data-h2,target=/data db");
+    let starts = lab.host(1).data_dir().join("volumes/data-h2/_data/starts");
+    let has_moved = || Ok(fs::read_to_string(&starts).unwrap_or_default().lines().count() > 3);
+    eventually("the service on its data", LONG, has_moved).unwrap();
+}
+
+#[test]
 fn volumes_stay_with_their_slots_through_drains_losses_and_removals() {
     let lab = lab();
     let manager = lab.host(1);

@@ -93,16 +93,15 @@ pub(super) async fn run(
     Ok(warnings)
 }
 
-/// The service that the spec updates, and those that leave the files and give it a host name.
+/// The service that the spec updates, and those that leave the files and give it a host name or a
+/// port.
 fn predecessors<'a>(
     view: &'a Snapshot,
     steps: &'a DeploySteps,
-    spec: &ServiceSpec,
+    spec: &'a ServiceSpec,
 ) -> impl Iterator<Item = &'a Arc<Service>> {
-    let hosts = rollout::route_hosts(view, spec);
     let orphans = steps.orphans.iter().filter_map(|name| view.service_by_name(name));
-    let renamed =
-        orphans.filter(move |it| !rollout::route_hosts(view, &it.spec).is_disjoint(&hosts));
+    let renamed = orphans.filter(|it| rollout::has_same_entrance(view, &it.spec, spec));
     view.service_by_name(&spec.name).into_iter().chain(renamed)
 }
 

@@ -310,6 +310,10 @@ pub(crate) struct Change {
     /// Serve the service over HTTPS under comma-separated host names: HOST[/PATH][:CONTAINER_PORT]
     #[arg(long, value_name = "NAMES")]
     pub(crate) http: Option<String>,
+    /// Comma-separated addresses and subnets that may connect to the published ports, or anyone;
+    /// off lets the hosts' firewalls decide
+    #[arg(long, value_name = "SOURCES")]
+    pub(crate) port_allow: Option<String>,
     /// Check the image's tag at this interval, and update the service when the tag has moved
     #[arg(long, value_name = "INTERVAL")]
     pub(crate) follow_tag: Option<String>,

@@ -1,15 +1,17 @@
 //! Formats published ports for lists, as Docker does.
 
+use types::port_access::summarize;
 use types::{HostPort, PortSpec, Service, Task};
 
 /// Ports of the mesh as a list shows them, by protocol and number, neighbours as a range:
-/// `*:8080-8081->80-81/tcp, *:53->53/udp`.
+/// `*:8080-8081->80-81/tcp, *:53->53/udp from 10.0.0.0/8`.
 pub(crate) fn published_ports(service: &Service) -> String {
     let given = service.endpoint.iter().flat_map(|endpoint| endpoint.mesh_ports());
     let mut ports: Vec<&PortSpec> = given.collect();
     ports.sort_by_key(|port| (port.protocol.name(), &port.host, port.published, port.target));
     let continues = |a: &&PortSpec, b: &&PortSpec| {
         (a.protocol, &a.host) == (b.protocol, &b.host)
+            && service.spec.list_of(a) == service.spec.list_of(b)
             && a.published.checked_add(1) == Some(b.published)
             && a.target.checked_add(1) == Some(b.target)
     };
@@ -23,7 +25,9 @@ pub(crate) fn published_ports(service: &Service) -> String {
         };
         let published = range(first.published, last.published);
         let target = range(first.target, last.target);
-        format!("{host}:{published}->{target}/{}", first.protocol.name())
+        let from = service.spec.list_of(first).map(|list| format!(" from {}", summarize(list)));
+        let from = from.unwrap_or_default();
+        format!("{host}:{published}->{target}/{}{from}", first.protocol.name())
     };
     ports.chunk_by(continues).map(text).collect::<Vec<_>>().join(", ")
 }

@@ -156,6 +156,7 @@ fn ports(page: &mut Page, service: &Service) {
         page.line(format!("  TargetPort = {}", port.target));
         page.line(format!("  PublishMode = {}", port.mode.name()));
         page.filled("  HostAddress = ", &port.host);
+        page.filled("  AllowedSources = ", service.spec.list_of(port).unwrap_or_default());
         page.filled("  Name = ", &port.name);
     }
 }

@@ -70,6 +70,9 @@ pub struct OverviewService {
     pub has_failed_run: bool,
     pub reasons: Vec<OverviewReason>,
     pub ports: Vec<u32>,
+    /// Who may connect to the ports that have a list, in a few words.
+    #[serde(default)]
+    pub port_lists: std::collections::BTreeMap<u16, String>,
     pub volumes: Vec<String>,
     /// The IDs of its secrets and configs, for the previous release's dashboard.
     pub files: Vec<String>,

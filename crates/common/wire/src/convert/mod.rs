@@ -35,6 +35,7 @@ mod network_check;
 mod network_map;
 mod node;
 mod plugin;
+mod port_access;
 mod secret_or_config;
 mod service;
 mod site;
@@ -55,6 +56,7 @@ pub use failed_requests::failed_requests;
 pub use fault::{ERROR_KEY, fault_to_status, status_to_fault};
 pub use floating_ip::{floating_orders, floating_reports};
 pub use network_check::bad_paths;
+pub use port_access::{port_access, port_access_to_wire};
 pub use used_services::{USED_SERVICES_BYTES_MAX, used_services, used_services_to_wire};
 pub use web::{web_changes_from_wire, web_changes_to_wire};
 

@@ -122,6 +122,16 @@ impl TryFrom<v1::PeerPart> for PeerPart {
 
 impl From<&ServicePart> for v1::ServicePart {
     fn from(service: &ServicePart) -> Self {
+        // A node of 0.5 can't enforce a list. It takes such a port for a target of the proxy, and
+        // so serves it only to other nodes.
+        let withheld = |port: &PortPart| {
+            let form = v1::PortPart::from(port);
+            let audience = service.access.audience(port.protocol, port.published, port.target);
+            match audience.restriction() {
+                Some(_) => v1::PortPart { published: 0, listed: form.published, ..form },
+                None => form,
+            }
+        };
         Self {
             network: id_bytes(service.network.0),
             service: id_bytes(service.service.0),
@@ -131,7 +141,8 @@ impl From<&ServicePart> for v1::ServicePart {
             mode: service.mode as u32,
             v4: v4_bytes(service.v4),
             v6: v6_bytes(service.v6),
-            ports: service.ports.iter().map(Into::into).collect(),
+            ports: service.ports.iter().map(withheld).collect(),
+            access: super::port_access_to_wire(&service.access),
         }
     }
 }
@@ -155,6 +166,7 @@ impl TryFrom<v1::ServicePart> for ServicePart {
             v4: v4(&service.v4, "service.v4")?,
             v6: v6(&service.v6, "service.v6")?,
             ports: all(service.ports)?,
+            access: super::port_access(service.access)?,
         })
     }
 }
@@ -168,6 +180,7 @@ impl From<&PortPart> for v1::PortPart {
             published: part.published.into(),
             mode: part.mode as u32,
             host: part.host.clone(),
+            listed: 0,
         }
     }
 }
@@ -187,7 +200,7 @@ impl TryFrom<v1::PortPart> for PortPart {
             protocol: PortProtocol::from_number(protocol)
                 .ok_or_else(|| unknown("port.protocol", protocol))?,
             target: port(part.target, "port.target")?,
-            published: port(part.published, "port.published")?,
+            published: port(part.published.max(part.listed), "port.published")?,
             mode,
             host: part.host,
         })

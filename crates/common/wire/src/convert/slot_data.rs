@@ -24,6 +24,9 @@ impl From<&Binding> for v1::Binding {
             Data::ImageVolume { node, name } => {
                 Form::ImageVolume(v1::BoundImageVolume { node: id_bytes(node.0), name })
             }
+            Data::Template { node, source } => {
+                Form::Template(v1::BoundTemplate { node: id_bytes(node.0), source })
+            }
         };
         Self { target: binding.target.clone(), data: Some(data) }
     }
@@ -45,6 +48,9 @@ impl TryFrom<v1::Binding> for Binding {
             },
             Form::ImageVolume(it) => {
                 Data::ImageVolume { node: id(&it.node, "binding.node")?, name: it.name }
+            }
+            Form::Template(it) => {
+                Data::Template { node: id(&it.node, "binding.node")?, source: it.source }
             }
         };
         Ok(Self { target: form.target, data })

@@ -155,6 +155,7 @@ fn findings_to_wire(findings: JobFindings) -> v1::JobFindings {
         data_created: millis(findings.data_created),
         backup_time: millis(findings.backup_time),
         read_back: findings.is_read_back,
+        unrestored: findings.is_unrestored,
         prune,
         prune_error,
         warning: findings.warning,
@@ -167,6 +168,7 @@ fn findings(form: v1::JobFindings) -> JobFindings {
         data_created: form.data_created.map(Timestamp),
         backup_time: form.backup_time.map(Timestamp),
         is_read_back: form.read_back,
+        is_unrestored: form.unrestored,
         prune: match form.prune {
             0 => None,
             1 => Some(PruneResult::Done),

@@ -871,7 +871,10 @@ pub struct AlertRecord {
 /// Tokens, certificates and other small records, from format level 4 on. Keys are in PEM format.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedRecord {
-    #[prost(oneof = "named_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 40")]
+    #[prost(
+        oneof = "named_record::Record",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 40"
+    )]
     pub record: ::core::option::Option<named_record::Record>,
 }
 /// Nested message and enum types in `NamedRecord`.
@@ -901,6 +904,9 @@ pub mod named_record {
         /// needs format level 8
         #[prost(message, tag = "10")]
         DeployRun(super::DeployRunRecord),
+        /// needs format level 8
+        #[prost(message, tag = "11")]
+        Exemption(super::super::super::v1::Exemption),
         #[prost(message, tag = "40")]
         CsiVolume(super::super::super::v1::CsiVolume),
     }

@@ -460,6 +460,8 @@ pub struct JobFindings {
     pub prune_error: ::prost::alloc::string::String,
     #[prost(string, optional, tag = "7")]
     pub warning: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8")]
+    pub unrestored: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VerifyContainer {
@@ -1085,6 +1087,50 @@ pub struct PortSpec {
     #[prost(string, tag = "6")]
     pub host_address: ::prost::alloc::string::String,
 }
+/// Who may connect to some published ports: a `types::port_access::PortAccess`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PortAccess {
+    #[prost(message, repeated, tag = "1")]
+    pub rules: ::prost::alloc::vec::Vec<PortRule>,
+    #[prost(uint64, tag = "2")]
+    pub claimed: u64,
+    #[prost(bool, tag = "3")]
+    pub claim_waits: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PortRule {
+    #[prost(message, repeated, tag = "1")]
+    pub ports: ::prost::alloc::vec::Vec<PortKey>,
+    /// 0 the sources, 1 as the host's firewall says, 2 exempt from that
+    #[prost(uint32, tag = "2")]
+    pub audience: u32,
+    /// CIDR
+    #[prost(string, repeated, tag = "3")]
+    pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PortKey {
+    /// IP protocol number
+    #[prost(uint32, tag = "1")]
+    pub protocol: u32,
+    /// 0: chosen by Shoal
+    #[prost(uint32, tag = "2")]
+    pub published: u32,
+    /// only if `published` is 0
+    #[prost(uint32, tag = "3")]
+    pub target: u32,
+}
+/// A service's ports, or a site, that is open as it was before 0.6. Needs format level 8.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Exemption {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub ports: ::prost::alloc::vec::Vec<PortKey>,
+    /// instead of the other fields
+    #[prost(string, tag = "3")]
+    pub site: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkSpec {
     #[prost(string, tag = "1")]
@@ -1428,7 +1474,7 @@ pub struct RemovedOwner {
 pub struct Binding {
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
-    #[prost(oneof = "binding::Data", tags = "2, 3, 4")]
+    #[prost(oneof = "binding::Data", tags = "2, 3, 4, 5")]
     pub data: ::core::option::Option<binding::Data>,
 }
 /// Nested message and enum types in `Binding`.
@@ -1441,6 +1487,8 @@ pub mod binding {
         Directory(super::BoundDirectory),
         #[prost(message, tag = "4")]
         ImageVolume(super::BoundImageVolume),
+        #[prost(message, tag = "5")]
+        Template(super::BoundTemplate),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1467,6 +1515,13 @@ pub struct BoundImageVolume {
     pub node: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BoundTemplate {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DirectoryId {
@@ -2448,6 +2503,10 @@ pub enum ConditionCode {
     OtherMachine = 23,
     /// needs format level 8
     SnapshotFailed = 24,
+    /// needs format level 8
+    PortClosed = 25,
+    /// needs format level 8
+    FirewallBypassed = 26,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2481,6 +2540,8 @@ impl ConditionCode {
             Self::DiskFailing => "CONDITION_CODE_DISK_FAILING",
             Self::OtherMachine => "CONDITION_CODE_OTHER_MACHINE",
             Self::SnapshotFailed => "CONDITION_CODE_SNAPSHOT_FAILED",
+            Self::PortClosed => "CONDITION_CODE_PORT_CLOSED",
+            Self::FirewallBypassed => "CONDITION_CODE_FIREWALL_BYPASSED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2511,6 +2572,8 @@ impl ConditionCode {
             "CONDITION_CODE_DISK_FAILING" => Some(Self::DiskFailing),
             "CONDITION_CODE_OTHER_MACHINE" => Some(Self::OtherMachine),
             "CONDITION_CODE_SNAPSHOT_FAILED" => Some(Self::SnapshotFailed),
+            "CONDITION_CODE_PORT_CLOSED" => Some(Self::PortClosed),
+            "CONDITION_CODE_FIREWALL_BYPASSED" => Some(Self::FirewallBypassed),
             _ => None,
         }
     }
@@ -2730,6 +2793,9 @@ pub struct VolumeOrder {
     /// the restores that the cluster descends from
     #[prost(uint64, repeated, tag = "10")]
     pub incarnations: ::prost::alloc::vec::Vec<u64>,
+    /// its ID, by which the cluster knows its own backups
+    #[prost(string, tag = "21")]
+    pub cluster: ::prost::alloc::string::String,
     /// for a holder: those of the tasks that may come to it
     #[prost(string, repeated, tag = "5")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -2999,6 +3065,9 @@ pub struct ServicePart {
     pub ports: ::prost::alloc::vec::Vec<PortPart>,
     #[prost(string, tag = "9")]
     pub stack: ::prost::alloc::string::String,
+    /// of the ports on the ingress network
+    #[prost(message, optional, tag = "10")]
+    pub access: ::core::option::Option<PortAccess>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortPart {
@@ -3017,6 +3086,9 @@ pub struct PortPart {
     pub mode: u32,
     #[prost(string, tag = "6")]
     pub host: ::prost::alloc::string::String,
+    /// in place of `published` if only some sources may connect, which 0.5 ignores
+    #[prost(uint32, tag = "7")]
+    pub listed: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndpointPart {
@@ -3982,6 +4054,9 @@ pub struct AssignedNetwork {
     /// Published and proxied TCP ports of the container. It gets traffic once it listens on them.
     #[prost(uint32, repeated, tag = "5")]
     pub listens: ::prost::alloc::vec::Vec<u32>,
+    /// of `host_ports`
+    #[prost(message, optional, tag = "6")]
+    pub access: ::core::option::Option<PortAccess>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogSubscription {

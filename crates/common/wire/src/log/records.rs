@@ -19,6 +19,7 @@ impl From<&Record> for form::NamedRecord {
             Record::GitFollow(it) => Form::GitFollow(Box::new(git_follows::to_wire(*it))),
             Record::CsiVolume(volume) => Form::CsiVolume((*volume).into()),
             Record::SlotData(record) => Form::SlotData((&record).into()),
+            Record::Exemption(exemption) => Form::Exemption(exemption.into()),
             Record::DeployRun(run) => Form::DeployRun(stacks::run_to_wire(*run)),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
             Record::RemovedStack(RemovedStack { name, at }) => {
@@ -49,6 +50,7 @@ impl TryFrom<form::NamedRecord> for Record {
             Form::GitFollow(it) => Self::GitFollow(Box::new(git_follows::from_wire(*it))),
             Form::CsiVolume(volume) => Self::CsiVolume(Box::new(volume.try_into()?)),
             Form::SlotData(record) => Self::SlotData(record.try_into()?),
+            Form::Exemption(exemption) => Self::Exemption(exemption.try_into()?),
             Form::DeployRun(run) => Self::DeployRun(Box::new(stacks::run_from_wire(run)?)),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
             Form::RemovedStack(it) => {

@@ -610,6 +610,7 @@ pub(super) fn volume() -> types::Volume {
                 data_created: Some(base::Timestamp(1)),
                 backup_time: Some(base::Timestamp(2)),
                 is_read_back: true,
+                is_unrestored: true,
                 prune: Some(types::PruneResult::Failed("locked".into())),
                 warning: Some("damaged".into()),
             },

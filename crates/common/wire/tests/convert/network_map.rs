@@ -92,6 +92,7 @@ fn update() -> NetworkMapUpdate {
                 mode: PublishMode::Host,
                 host: "eth0".into(),
             }],
+            access: Default::default(),
         }],
         removed_services: vec![(network, some(12))],
         endpoints: vec![EndpointPart {

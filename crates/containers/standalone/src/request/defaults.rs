@@ -12,6 +12,7 @@ use types::daemon::ContainerDefaults;
 use types::sandbox::{RUNTIME, USERNS};
 
 use crate::errors::check_rules;
+use crate::port_access::PORT_LABELS;
 
 /// Applies the daemon's configuration to the fields that a request leaves out.
 pub fn apply_daemon_defaults(host: &mut HostConfig, defaults: &ContainerDefaults) {
@@ -85,8 +86,10 @@ pub fn merge_config(
     if config.volumes.is_empty() {
         config.volumes = Nullable::default();
     }
-    // A client that recreates the container would send these back as its own choice of sandbox.
-    let labels = image.labels.into_iter().filter(|(key, _)| ![USERNS, RUNTIME].contains(&&**key));
+    // An image must not choose its sandbox, or open its ports. A client that recreates the
+    // container would send these labels back as its own choice.
+    let is_users = |key: &str| [USERNS, RUNTIME].contains(&key) || key.starts_with(PORT_LABELS);
+    let labels = image.labels.into_iter().filter(|(key, _)| !is_users(key));
     config.labels = labels.chain(std::mem::take(&mut config.labels)).collect();
     let name = |entry: &String| entry.split('=').next().unwrap_or_default().to_owned();
     let own: BTreeSet<String> = config.env.iter().map(name).collect();

@@ -195,6 +195,7 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
             volume.labels.remove("shoal.copies");
             volume.backups.warning = Some("/b is on the volume's own file system".into());
         }),
+        ProblemKind::FirewallBypassed => healthy().with_condition(ConditionCode::FirewallBypassed),
         ProblemKind::TiedToNode => tied_to_node(now),
         ProblemKind::BackupFailed => {
             nodes_and("").with_volume(|volume| volume.backups.backup.error = Some("denied".into()))

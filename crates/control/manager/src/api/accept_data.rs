@@ -148,6 +148,10 @@ impl AcceptedData<'_> {
                     let data = Data::ImageVolume { node, name: name.clone() };
                     Some(Binding { target: binding.target.clone(), data })
                 }
+                Data::Template { source, .. } if let Self::MovedTo(node, _) = self => {
+                    let data = Data::Template { node, source: source.clone() };
+                    Some(Binding { target: binding.target.clone(), data })
+                }
                 _ => None,
             }
         };

@@ -23,7 +23,7 @@ impl ClusterApi {
         let problems = found
             .into_iter()
             .filter(|it| it.kind != ProblemKind::MaintenanceUnfinished && !it.is_disconnection())
-            .filter(|it| !it.is_volume_setup())
+            .filter(|it| !it.is_setup())
             .map(|it| (problem_key(&it), it.message))
             .collect();
         let copy_ages = self.with_volumes(|input| {

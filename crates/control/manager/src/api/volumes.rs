@@ -225,6 +225,11 @@ impl ClusterRequest {
         let host = node.hostname();
         self.edit(key, |input, volume| {
             if volume.primary != Some(node.id) {
+                if let Some(service) = input.view.service_tied_to(volume) {
+                    let reason = format!("service {service} only finds it on its present node");
+                    let hint = "first mount it under a name without placeholders";
+                    return Err(cannot_move(volume, node, &reason).hint(hint));
+                }
                 let busy = volume
                     .target
                     .filter(|target| *target != node.id)

@@ -126,12 +126,13 @@ impl Dispatcher {
         }
     }
 
-    /// A new spec, such as one with the label that shares data, may change its tasks' claims.
+    /// A new spec may change its tasks' claims on data, and who may connect to their ports.
     fn resend_changed_claims(&mut self, id: types::ServiceId) {
         let Some(service) = self.view.service(id) else { return };
         let specs = [&service.spec].into_iter().chain(&service.previous);
+        let has_host_ports = specs.clone().any(|spec| spec.host_ports().next().is_some());
         let mut mounts = specs.flat_map(|spec| &spec.task.container.mounts);
-        if !mounts.any(types::Mount::may_be_writable_data) {
+        if !has_host_ports && !mounts.any(types::Mount::may_be_writable_data) {
             return;
         }
 

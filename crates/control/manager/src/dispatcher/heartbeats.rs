@@ -100,6 +100,9 @@ impl Dispatcher {
                 self.view.supports(Feature::DiskChecks)
             }
             ConditionCode::SnapshotFailed => self.view.supports(Feature::BackupRecords),
+            ConditionCode::PortClosed | ConditionCode::FirewallBypassed => {
+                self.view.supports(Feature::PortAccess)
+            }
             _ => true,
         });
         let behind =

@@ -199,9 +199,16 @@ fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
     let mut attachments = given.iter().flat_map(|given| &given.attachments);
     let is_on_host = attachments.any(|item| item.network == types::NetworkId::HOST);
     let forwarded = if is_on_host { &[][..] } else { &revision.host_ports };
+    let access = dispatch::host_port_access(view, task).unwrap_or_default();
+    let enforces = view.node_of(task).is_some_and(|it| it.supports(types::Feature::PortAccess));
+    let may_publish = |port: &&PortSpec| {
+        enforces
+            || access.audience(port.protocol, port.published, port.target).restriction().is_none()
+    };
     Some(AssignedNetwork {
         network: given.map(Into::into),
-        host_ports: forwarded.iter().map(host_port).collect(),
+        host_ports: forwarded.iter().filter(may_publish).map(host_port).collect(),
+        access: wire::port_access_to_wire(&access),
         drain_min_ms: if named { limits::TASK_DNS_TTL.0 } else { 0 },
         drain_max_ms: limits::DRAIN_LIMIT_DEFAULT.0,
         listens: service

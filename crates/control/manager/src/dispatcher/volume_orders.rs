@@ -90,6 +90,7 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
             .and_then(|standby| Some(view.node(standby)?.manager.clone()?.address)),
         password,
         incarnations: view.lineage().to_vec(),
+        cluster: cluster_id(view),
         target_secret: target_secret.flatten().map(|secret| secret.0),
         images: containers().map(|container| container.image.clone()).collect(),
         image_logins: containers().map(|it| it.registry_auth.0.clone().into()).collect(),
@@ -97,6 +98,10 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
         verify: verify.and_then(|_| verify_container(view, volume, node)).map(Into::into),
         source: job.and_then(|job| source_order(view, job.source.as_ref()?, node)).map(Box::new),
     }
+}
+
+fn cluster_id(view: &Snapshot) -> String {
+    view.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default()
 }
 
 /// What a node needs to read the backups of the volume with this key.
@@ -109,6 +114,7 @@ fn source_order(view: &Snapshot, key: &str, node: NodeId) -> Option<v1::VolumeOr
         password,
         target_secret: target_secret.flatten().map(|secret| secret.0),
         incarnations: view.lineage().to_vec(),
+        cluster: cluster_id(view),
         ..v1::VolumeOrder::default()
     })
 }
@@ -150,6 +156,7 @@ pub(crate) fn backup_keys(
     });
     let text = secret.map(|secret| base::decode_text(&secret.spec.content.0).unwrap_or_default());
     Some(BackupKeys {
+        cluster: cluster_id(view),
         password,
         target_secret: text.map(RedactedString),
         verify: None,

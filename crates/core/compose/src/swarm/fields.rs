@@ -115,13 +115,10 @@ pub(crate) fn remove_ignored(root: &mut YamlNode, warnings: &mut Vec<ComposeErro
             ignore(service, &path, "entrypoint", reason, warnings);
         }
 
-        for (list, key) in
-            [("ports", "host_ip"), ("networks", "ipv4_address"), ("networks", "ipv6_address")]
-        {
-            let Some(items) = child(service, list) else { continue };
-            for item in items.children_mut().filter(|it| !matches!(it[key].text(), "" | "0.0.0.0"))
-            {
-                ignore(item, &format!("{path}.{list}"), key, reason, warnings);
+        let Some(networks) = child(service, "networks") else { continue };
+        for key in ["ipv4_address", "ipv6_address"] {
+            for network in networks.children_mut().filter(|it| !it[key].text().is_empty()) {
+                ignore(network, &format!("{path}.networks"), key, reason, warnings);
             }
         }
     }

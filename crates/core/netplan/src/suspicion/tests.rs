@@ -67,6 +67,7 @@ fn service(network: u8, number: u8) -> ServicePart {
         v4: Some([10, 0, network, 200 + number].into()),
         v6: None,
         ports: vec![port],
+        access: Default::default(),
     }
 }
 
@@ -124,7 +125,7 @@ fn slots(wanted: &crate::DesiredState, set: &str) -> usize {
     }
     let different = |value: &crate::ElementValue| match value {
         crate::ElementValue::Bytes(block) => block.chunks(4).collect::<BTreeSet<_>>().len(),
-        crate::ElementValue::Member | crate::ElementValue::Class(_) => 0,
+        _ => 0,
     };
     set::BLOCKS4.iter().flat_map(|set| elements(set)).map(|(_, value)| different(value)).sum()
 }

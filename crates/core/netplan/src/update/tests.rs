@@ -59,6 +59,7 @@ fn service(network: u32, number: u32) -> ServicePart {
         v4: Some(Ipv4Addr::from_bits(0x0a01_0000 + number)),
         v6: None,
         ports: Vec::new(),
+        access: Default::default(),
     }
 }
 

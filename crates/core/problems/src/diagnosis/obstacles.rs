@@ -134,9 +134,10 @@ impl<'a> Examiner<'a> {
 
     pub(super) fn taken_port(&self) -> Option<Symptom> {
         let reason = self.live.iter().find(|reason| reason.code == ReasonCode::PortTaken)?;
+        let advice = crate::services::take_port_advice(&self.service.spec.name);
         let remedy = match self.service.spec.ports() {
-            [] => Remedy::advice("stop the process or service that is using the port"),
-            _ => Remedy::edit("free that port, or publish another", vec![Setting::PORTS]),
+            [] => Remedy::advice(&advice),
+            _ => Remedy::edit(&format!("{advice}, or publish another"), vec![Setting::PORTS]),
         };
         Some(Symptom::new(format!("{}: {}", self.subject(), reason.message), remedy))
     }

@@ -229,6 +229,7 @@ impl Snapshot {
         })?;
         self.reindex_service(old);
         self.rebind_slots(id, events);
+        self.exempt_imported(id, &old.spec, events);
         self.finish_change(stamp, old, &history, new, events)
     }
 

@@ -44,17 +44,19 @@ impl Snapshot {
         };
     }
 
-    /// Marks the services whose host directories are about to be bound without a deploy.
+    /// Marks the services that are about to be tied to a node without a deploy.
     pub(super) fn mark_upgraded_slots(&mut self, stamp: EntryStamp, events: &mut Vec<StateEvent>) {
         let may_be_bound = |service: &&Arc<Service>| {
             let spec = &service.spec;
             replica_count(service).is_some_and(|replicas| {
                 spec.own_directories(&spec.task.container, 1, replicas).next().is_some()
+                    || replicas == 1 && spec.unstable_mounts(&spec.task.container).next().is_some()
             })
         };
         for service in Vec::from_iter(self.services().filter(may_be_bound).cloned()) {
             let record = SlotData { upgraded: Some(stamp.time), ..self.record_of(&service, 1) };
             self.store_slot_data(record, events);
+            self.bind_running_tasks(&service, events);
         }
     }
 
@@ -107,7 +109,10 @@ impl Snapshot {
 
     fn bind_running_tasks(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
         let tasks = self.tasks_of_service(service.id);
-        let writers = tasks.filter(|task| task.is_active() && task.status.written.is_some());
+        let has_data = |task: &Task| {
+            task.status.written.is_some() || !self.templates_of(service, task).is_empty()
+        };
+        let writers = tasks.filter(|task| task.is_active() && has_data(task));
         for task in Vec::from_iter(writers.cloned()) {
             self.bind_task(service, &task, task.status.written(), events);
         }
@@ -120,7 +125,8 @@ impl Snapshot {
         known: &[Binding],
         events: &mut Vec<StateEvent>,
     ) {
-        let written = task.status.written().iter();
+        let templates = self.templates_of(service, task);
+        let written = task.status.written().iter().chain(&templates);
         let slots = written.filter_map(|found| self.slot_for(service, task, found));
         for slot in BTreeSet::from_iter(slots.chain(self.slot_to_bind(service, task))) {
             self.bind_slot(service, slot, task, known, events);
@@ -153,7 +159,8 @@ impl Snapshot {
         }
 
         // A node speaks only for its own disks.
-        for found in written.iter().filter(|it| it.data.fixed_node() == task.node) {
+        let reported = written.iter().filter(|it| it.data.fixed_node() == task.node);
+        for found in reported.chain(&self.templates_of(service, task)) {
             let is_followed = match found.data {
                 Data::ImageVolume { .. } => !spec.may_leave(found.data.name()),
                 _ => container.mount_at(&found.target).is_some_and(|mount| spec.follows(mount)),
@@ -177,12 +184,32 @@ impl Snapshot {
         self.store_slot_data(record, events);
     }
 
+    /// A single replica that has run with an unstable source has data that only its node finds.
+    /// Such a mount is refused, so it comes from an import, an earlier release or a scale-down. The
+    /// same holds for each of several replicas, if the source also names the slot.
+    fn templates_of(&self, service: &Service, task: &Task) -> Vec<Binding> {
+        let has_run = matches!(task.status.state, TaskState::Running | TaskState::Complete);
+        let node = task.node.filter(|_| has_run);
+        let Some((node, revision)) = node.zip(self.revision(task.service, task.revision)) else {
+            return Vec::new();
+        };
+        let binding = |mount: &Mount| Binding {
+            target: path::clean(&mount.target),
+            data: Data::Template { node, source: mount.source.clone() },
+        };
+        let is_own =
+            |mount: &&Mount| replica_count(service) <= Some(1) || names_slot(&mount.source);
+        service.spec.unstable_mounts(&revision.spec.container).filter(is_own).map(binding).collect()
+    }
+
     /// A directory that is named after the task's slot is that slot's, at any replica count.
     fn slot_for(&self, service: &Service, task: &Task, found: &Binding) -> Option<u32> {
         let spec = &service.spec;
         let number = task.slot.number();
         let is_in = |slot| found.is_kept_by(&spec.task.container, &spec.name, slot);
-        match is_directory(found) && is_in(number) && !is_in(number + 1) {
+        let is_slots_template =
+            matches!(&found.data, Data::Template { source, .. } if names_slot(source));
+        match is_slots_template || is_directory(found) && is_in(number) && !is_in(number + 1) {
             true => replica_count(service).map(|_| number),
             false => self.slot_to_bind(service, task),
         }
@@ -381,6 +408,10 @@ impl Snapshot {
 /// may have stopped hiding anything, and an accepted directory may turn out to be a share.
 fn needs_confirmation(binding: &Binding) -> bool {
     matches!(binding.data, Data::ImageVolume { .. } | Data::Directory { identity: None, .. })
+}
+
+fn names_slot(source: &str) -> bool {
+    source.contains(".Task.Slot")
 }
 
 fn is_directory(binding: &Binding) -> bool {

@@ -8,6 +8,7 @@ mod declare_sharing;
 mod force_new_cluster;
 mod history;
 mod low_disk;
+mod port_access;
 mod slot_data;
 mod subnets;
 mod task_counts;

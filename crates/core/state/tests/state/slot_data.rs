@@ -21,9 +21,13 @@ fn edit(view: &mut Snapshot, change: impl FnOnce(&mut ServiceSpec)) {
 
 /// The service `db` mounts `/srv/db`, and has one task on each of these nodes.
 fn cluster(nodes: &[&str]) -> Snapshot {
+    cluster_with("/srv/db/", nodes)
+}
+
+fn cluster_with(source: &str, nodes: &[&str]) -> Snapshot {
     let mut view = fixture("node a ready\nnode b ready\nservice db").view;
     edit(&mut view, |spec| {
-        let [source, target] = ["/srv/db/", "/data"].map(String::from);
+        let [source, target] = [source, "/data"].map(String::from);
         let mount = Mount { kind: MountKind::Bind, source, target, ..Mount::default() };
         spec.task.container.mounts.push(mount);
         spec.mode = ServiceMode::Replicated(nodes.len() as u64);
@@ -68,6 +72,29 @@ fn the_last_report_of_a_task_binds_its_slot_but_only_to_its_own_node() {
         let mut view = cluster(&["a"]);
         report(&mut view, 1, TaskState::Failed, directory(node));
         assert_eq!(anchor(&view, "db"), expected);
+    }
+}
+
+#[test]
+fn a_source_that_is_named_after_its_node_keeps_a_single_replica_there() {
+    for (source, nodes, is_bound) in [
+        ("/srv/{{.Node.Hostname}}", &["a"][..], true),
+        ("/srv/{{.Node.Hostname}}", &["a", "b"], false),
+        ("/srv/{{.Node.Hostname}}-{{.Task.Slot}}", &["a", "b"], true),
+    ] {
+        let mut view = cluster_with(source, nodes);
+        let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
+        let reports = view.tasks().map(|task| (task.id, status.clone())).collect();
+        apply(&mut view, ChangeAuthor::Dispatch, Change::ReportTasks(reports));
+        let data = Data::Template { node: node_id("a"), source: source.into() };
+        assert_eq!(anchor(&view, "db"), is_bound.then_some(data));
+        let anchored = view.tasks().filter(|task| view.is_anchored(task)).count();
+        assert_eq!(anchored, if is_bound { nodes.len() } else { 0 });
+
+        edit(&mut view, |spec| {
+            spec.labels.insert("shoal.follow-volume./data".into(), "off".into());
+        });
+        assert_eq!(anchor(&view, "db"), None);
     }
 }
 

@@ -98,6 +98,12 @@ labels! {
     SHARED_DATA = "shoal.shared-data",
         Label::on(&[Service, StandaloneContainer], TRUE_FALSE)
             .see("volumes.md#share-data-between-services");
+    /// The addresses and subnets that may connect to the published ports, separated by commas, or
+    /// `anyone`; by default the host's firewall decides
+    PORT_ALLOW = "shoal.port-allow",
+        PORT_LIST.flag("--port-allow").see("../how-to/publish-a-port.md#limit-who-can-connect");
+    /// The same for the published port or range `NAME`, as in `shoal.port-allow.5432`
+    PORT_ALLOW_PREFIX = "shoal.port-allow.", PORT_LIST;
 
     /// How long a task may run after its node has lost the managers, from `15s` to `12h`
     ISOLATION_STOP = "shoal.isolation-stop",
@@ -323,3 +329,9 @@ const fn node(value: LabelValue) -> Label {
 const fn cluster(flag: &'static str, value: LabelValue) -> Label {
     Label::on(&[Cluster], value).flag(flag)
 }
+
+const PORT_LIST: Label = Label::on(
+    &[Service, StandaloneContainer],
+    Parsed(|it| crate::port_access::parse_sources(it).map(drop)),
+)
+.off_removes();

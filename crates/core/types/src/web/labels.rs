@@ -124,6 +124,27 @@ pub(super) fn check_mix(labels: &Labels, own: &WebSpec, traefik: &WebSpec) -> Re
     Ok(())
 }
 
+impl WebSpec {
+    /// `true` if a route to this port of the container asks for a login or has an allow list.
+    #[must_use]
+    pub fn guards_port(&self, port: u16) -> bool {
+        let guards = |step: &RouteStep| {
+            use Middleware::{AllowList, BasicAuth, ForwardAuth};
+            matches!(
+                step,
+                RouteStep::Users(_)
+                    | RouteStep::Ready(AllowList { .. } | BasicAuth(_) | ForwardAuth(_))
+            )
+        };
+        let routes = self.routes.iter().chain(&self.hostless);
+        routes.filter(|route| route.action == RouteAction::Forward(port)).any(|route| {
+            let names = reachable_names(route.steps.iter(), &[&self.middlewares]);
+            let named = names.into_iter().filter_map(|name| self.middlewares.get(name));
+            route.steps.iter().chain(named.flat_map(|it| it.steps.iter().flatten())).any(guards)
+        })
+    }
+}
+
 /// Anything that these labels don't define themselves counts as a restriction.
 fn may_restrict(traefik: &WebSpec) -> bool {
     let is_tls = |route: &WebRoute| route.options.entry_points == EntryPoints::Tls;

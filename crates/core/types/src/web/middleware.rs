@@ -177,7 +177,32 @@ pub struct CookieAttributes {
     pub domain: Option<String>,
 }
 
+/// In an allow list, this stands for the networks that the node is directly attached to. No client
+/// has this address (RFC 1122, section 3.2.1.3), so a proxy of 0.5 admits nobody for it.
+pub const ATTACHED_NETWORKS: IpNet =
+    IpNet::V4(ipnet::Ipv4Net::new_assert(std::net::Ipv4Addr::UNSPECIFIED, 32));
+
+const PRIVATE_NETWORKS: [&str; 9] = [
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "169.254.0.0/16",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "::1/128",
+    "fc00::/7",
+    "fe80::/10",
+];
+
 impl Middleware {
+    /// Admits the clients on private and directly attached networks.
+    #[must_use]
+    pub fn private_clients() -> Self {
+        let private = PRIVATE_NETWORKS.into_iter().flat_map(str::parse);
+        let ranges = private.chain([ATTACHED_NETWORKS]).collect();
+        Self::AllowList { ranges, strategy: IpStrategy::Client, status: 403 }
+    }
+
     /// Returns `true` if it may keep a client from the tasks.
     #[must_use]
     pub fn restricts(&self) -> bool {

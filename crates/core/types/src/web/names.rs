@@ -59,6 +59,12 @@ pub fn is_private_name(host: &str) -> bool {
     !host.contains('.') || host.parse::<Ipv4Addr>().is_ok() || PRIVATE_DOMAINS.iter().any(is_below)
 }
 
+/// `true` for a name such as `wiki.internal`, whose site isn't meant for the internet.
+#[must_use]
+pub fn is_private_site(host: &str) -> bool {
+    is_private_name(host) && host != super::ANY_HOST && host.parse::<Ipv4Addr>().is_err()
+}
+
 /// Accepts only paths that requests can match without being decoded.
 pub(super) fn check_path(path: &str) -> Result<(), String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~@+=".contains(&byte);

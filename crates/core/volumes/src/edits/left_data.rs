@@ -203,10 +203,7 @@ fn check_stable_sources(old: Option<&Service>, new: &Service) -> Result<(), Faul
         let before = old.and_then(|old| old.spec.task.container.mount_at(&mount.target));
         before.is_none_or(|before| before.source != mount.source)
     };
-    let mounts = spec.task.container.mounts.iter();
-    let mut unstable = mounts.filter(|mount| {
-        mount.may_be_writable_data() && spec.follows(mount) && mount.has_unstable_source()
-    });
+    let mut unstable = spec.unstable_mounts(&spec.task.container);
     let Some(mount) = unstable.find(|mount| is_added(mount)) else { return Ok(()) };
 
     let message = format!(
@@ -271,7 +268,8 @@ fn check_anchor(after: &Snapshot, old: Option<&Service>, new: &Service) -> Resul
         Some(_) => format!("allow that node, or {}", anchor.way_to_move(&new.spec)),
         None => "allow that node".to_owned(),
     };
-    let can_be_left = old.is_none() || matches!(anchor.data, Data::Directory { .. });
+    let can_be_left =
+        old.is_none() || matches!(anchor.data, Data::Directory { .. } | Data::Template { .. });
     Err(refusal(message, &way, can_be_left.then(|| anchor.data.name())))
 }
 

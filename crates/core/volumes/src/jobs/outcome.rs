@@ -92,7 +92,8 @@ fn record_backup(
     error: Option<&String>,
     findings: &JobFindings,
 ) {
-    if findings.data_created.is_some_and(|created| state.is_other_data(created)) {
+    let is_recreated = findings.data_created.is_some_and(|created| state.is_other_data(created));
+    if is_recreated || findings.is_unrestored {
         let paused = state.empty_start.filter(|start| start.resumed.is_none());
         state.empty_start = paused.or(Some(EmptyStart { at: input.now, resumed: None }));
         state.data_created = findings.data_created;

@@ -19,8 +19,9 @@ pub(crate) fn status(input: VolumeInput<'_>, volume: &Volume) -> Vec<String> {
     let state = &volume.backups;
     lines.extend(schedule::paused_since(volume).map(|at| {
         format!(
-            "backups are paused because it lost its data at {at}: run `shoal volume restore \
-             {name}`, or `shoal volume backup {name}` to continue with the new data"
+            "backups are paused because it has been without its earlier data since {at}: run \
+             `shoal volume restore {name}`, or `shoal volume backup {name}` to continue with the \
+             new data"
         )
     }));
     // The last outcome has a line of its own.

@@ -2,11 +2,16 @@
 //!
 //! The table is never changed, and reading it does not create it if it is missing.
 
+mod translate;
+
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use linux_net::nft::expression::Family;
+
+/// The name that a translated table goes by.
+pub(crate) const LEGACY_TABLE: &str = "iptables-legacy";
 
 /// One built-in chain of the filter table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +40,9 @@ struct Layout {
     in_link: usize,
     out_link: usize,
     protocol: usize,
+    /// A byte of flags, followed by one that says which fields are inverted.
+    flags: usize,
+    goto_flag: u8,
     /// The size of the fields that are matched without a match extension.
     selector: usize,
     target: usize,
@@ -106,12 +114,18 @@ impl LegacyTable {
     }
 
     fn rules(&self, chain: Chain) -> impl Iterator<Item = Entry<'_>> {
-        let mut at = self.hooks[chain.hook()];
         let end = self.underflows[chain.hook()];
+        let all = self.entries_from(self.hooks[chain.hook()]);
+        all.take_while(move |(at, _)| *at < end).map(|(_, entry)| entry)
+    }
+
+    /// Lists the entries up to the end of the table, each with its offset.
+    fn entries_from(&self, mut next: usize) -> impl Iterator<Item = (usize, Entry<'_>)> {
         std::iter::from_fn(move || {
-            let entry = self.entry(at).filter(|_| at < end)?;
-            at += entry.length()?;
-            Some(entry)
+            let at = next;
+            let entry = self.entry(at)?;
+            next += entry.length()?;
+            Some((at, entry))
         })
     }
 
@@ -243,10 +257,26 @@ fn get_option(
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-const V4: Layout =
-    Layout { in_link: 16, out_link: 32, protocol: 80, selector: 84, target: 88, matches: 112 };
-const V6: Layout =
-    Layout { in_link: 64, out_link: 80, protocol: 128, selector: 133, target: 140, matches: 168 };
+const V4: Layout = Layout {
+    in_link: 16,
+    out_link: 32,
+    protocol: 80,
+    flags: 82,
+    goto_flag: 2,
+    selector: 84,
+    target: 88,
+    matches: 112,
+};
+const V6: Layout = Layout {
+    in_link: 64,
+    out_link: 80,
+    protocol: 128,
+    flags: 131,
+    goto_flag: 4,
+    selector: 133,
+    target: 140,
+    matches: 168,
+};
 
 const HOOKS: usize = 5;
 const NAME: usize = 16;

@@ -32,7 +32,7 @@ impl BlockedProxy {
     fn new(place: &str, ports: &[u16], kind: Option<FirewallKind>) -> Self {
         let names: Vec<String> = ports.iter().map(|port| format!("{port}/tcp")).collect();
         let fix = match kind {
-            Some(kind) => format!("run `{}`", kind.allow_tcp_command(ports)),
+            Some(kind) => format!("run `{}`", kind.allow_command(types::PortProtocol::Tcp, ports)),
             None => "allow it in that chain".to_owned(),
         };
         Self { problem: format!("{place} blocks the HTTP proxy on {}", names.join(" and ")), fix }

@@ -3,6 +3,7 @@
 //! Everything that changes with the cluster is an element of a set or map, so the rules themselves
 //! stay the same.
 
+mod access;
 mod bridge;
 pub(crate) mod flows;
 pub(crate) mod forwarding;

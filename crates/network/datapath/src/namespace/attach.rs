@@ -40,6 +40,10 @@ impl DataPathState {
         let attachments = wanted.attachments.iter().chain(&wanted.connected).chain(&wanted.mesh);
         self.check_networks(&wanted.id, attachments.map(|item| item.network))?;
 
+        if !wanted.host_ports.is_empty() {
+            self.follow_firewall()?;
+        }
+
         let created = self.new_namespace(wanted)?;
         let container = self.plan_container(wanted, created.as_ref())?;
         let known = self.planner.containers().get(&wanted.id).cloned();
@@ -97,6 +101,7 @@ impl DataPathState {
         let known = self.planner.containers().get(&wanted.id).cloned().unwrap_or_default();
         let mut plan = LocalContainer {
             host_ports: self.choose_ports(wanted, &known)?,
+            access: wanted.access.clone(),
             names: wanted.names.clone(),
             nameservers: wanted.dns.nameservers.clone(),
             search: wanted.dns.search.clone(),
@@ -307,7 +312,8 @@ impl DataPathState {
                     }
                 })
             })?;
-            if !self.planner.is_taken(&plan, besides) {
+            let is_yielded = self.host_programs.addresses_of((protocol, plan.published)).is_some();
+            if !is_yielded && !self.planner.is_taken(&plan, besides) {
                 return Ok(plan.published);
             }
         }

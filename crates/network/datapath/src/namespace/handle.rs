@@ -566,7 +566,7 @@ fn all_elements(desired: &DesiredState) -> Vec<ElementEdit> {
             let edit = ElementEdit::Put { set, key: *key, value: *value };
             match value {
                 ElementValue::Class(_) => verdicts.push(edit),
-                ElementValue::Member | ElementValue::Bytes(_) => slots.push(edit),
+                _ => slots.push(edit),
             }
         }
     }

@@ -102,6 +102,9 @@ fn encode(container: &LocalContainer) -> String {
     for option in &container.dns_options {
         text += &format!("option {option}\n");
     }
+    if !container.host_ports.is_empty() {
+        text += &format!("access {}\n", serde_json::json!(container.access));
+    }
     if container.standalone {
         text += "standalone\n";
     }
@@ -206,6 +209,7 @@ fn parse(text: &str) -> Option<LocalContainer> {
             ["end"] => is_whole = true,
             ["search", domain] if is_whole => container.search.push((*domain).to_owned()),
             ["option", option] if is_whole => container.dns_options.push((*option).to_owned()),
+            ["access", json] => container.access = serde_json::from_str(json).ok()?,
             ["standalone"] => container.standalone = true,
             ["linkless", network] => container.linkless = optional(network)?,
             ["on", number, words @ ..] => {

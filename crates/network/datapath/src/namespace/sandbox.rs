@@ -73,6 +73,7 @@ impl DataPathState {
         let table = HostTable {
             name: &self.names.table,
             gateway: &self.names.gateway,
+            link_prefix: &self.names.link_prefix,
             links: self.links,
             vxlan_port: self.vxlan_port(),
             has_timeouts: self.kernel.timeouts,

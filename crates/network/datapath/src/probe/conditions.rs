@@ -17,12 +17,17 @@ use crate::state::DataPathState;
 impl DataPathState {
     /// Returns all current problems, except for the repairs that keep failing.
     pub(crate) fn conditions(&mut self) -> io::Result<Vec<NodeCondition>> {
-        let unavailable = self.planner.unavailable().intersection(self.planner.bindings());
-        let mut ports: Vec<PortBinding> = unavailable.copied().collect();
+        let reservations = &self.host_programs.reservations;
+        let in_use = reservations.in_use.intersection(self.planner.bindings());
+        let mut ports = Vec::from_iter(in_use.chain(self.planner.yielded_bindings()).copied());
         let held = |binding: &PortBinding| {
             format!("port {} is in use by a host process: not published", describe(binding))
         };
         let mut taken: Vec<String> = ports.iter().map(held).collect();
+        let failed = reservations.failed.iter().filter(|it| self.planner.bindings().contains(it.0));
+        let failed =
+            failed.map(|(it, cause)| format!("cannot publish port {}: {cause}", describe(it)));
+        let unreserved = Vec::from_iter(failed);
         let contested = self.planner.contested();
         taken.extend(contested.iter().map(|binding| {
             let holder = self.planner.container_on(binding).and_then(|item| item.names.first());
@@ -39,10 +44,12 @@ impl DataPathState {
         let clear = self.clear_text()?;
         self.client_sets.retain(|id, _| self.planner.containers().contains_key(id));
         let full = [self.full_conntrack_tables(), self.full_client_sets()].concat();
-        let failures = [self.network_failures(), self.closed_uplinks()?];
+        let failures = [self.network_failures(), self.closed_uplinks()?, unreserved];
         let found = [
             (ConditionCode::PortTaken, taken),
             (ConditionCode::FirewallDrops, drops),
+            (ConditionCode::PortClosed, Vec::from_iter(self.closed_ports())),
+            (ConditionCode::FirewallBypassed, Vec::from_iter(self.bypassing_ports())),
             (ConditionCode::ConntrackFull, full),
             (ConditionCode::ClearText, clear),
             (ConditionCode::NetworkFailed, failures.concat()),

@@ -21,6 +21,8 @@ pub(crate) struct Repairs {
     pub(crate) tunnels: Repair,
     pub(crate) firewalld: Repair,
     pub(crate) udp_flows: Repair,
+    pub(crate) claims: Repair,
+    pub(crate) firewall: Repair,
 }
 
 impl Default for Repairs {
@@ -32,6 +34,8 @@ impl Default for Repairs {
             tunnels: all.add("run the tunnels of encrypted networks"),
             firewalld: all.add("configure firewalld"),
             udp_flows: all.add("flush stale UDP flows"),
+            firewall: all.add("read the host's firewall"),
+            claims: all.add("take the ports that host programs have left"),
             all,
         }
     }

@@ -37,8 +37,9 @@ impl DataPathState {
             self.assign_link(&wanted.id, &name, end, known.link(end.network))?;
         }
         if let Some(network) = plan.links.first().and_then(|end| end.network) {
+            let ports = if self.way_out(&plan, &known).is_some() { &wanted.ports[..] } else { &[] };
             plan.host_ports =
-                self.plan_ports(&wanted.ports, &known.host_ports).map_err(|reason| {
+                self.plan_ports(ports, &known.host_ports, plan.access.claim).map_err(|reason| {
                     let id = types::endpoint_id(&wanted.id, network);
                     let head = "driver failed programming external connectivity on endpoint";
                     Fault::new(ErrorCode::Internal, format!("{head} {name} ({id}): {reason}"))
@@ -55,18 +56,9 @@ impl DataPathState {
         plan: &mut LocalContainer,
         known: &LocalContainer,
     ) -> io::Result<()> {
-        let ways = plan.links.iter().filter_map(|end| {
-            let own = self.local.get(&end.network?);
-            let is_internal = match own {
-                Some(own) => own.spec.internal,
-                None => {
-                    self.planner.network(end.network?).map_or(!known.outward, |part| part.internal)
-                }
-            };
-            (!is_internal).then_some((end.options.gateway_priority, own.is_some()))
-        });
-        plan.outward = ways.max().is_some_and(|(_, is_own)| !is_own);
-        if plan.links.is_empty() {
+        let way_out = self.way_out(plan, known);
+        plan.outward = way_out.is_some_and(|(_, is_own)| !is_own);
+        if way_out.is_none() {
             plan.host_ports.clear();
         }
         let port_network = self.choose_port_network(plan, known);
@@ -78,6 +70,22 @@ impl DataPathState {
             plan.links.push(LocalLink { interface: MESH_INTERFACE.to_owned(), ..mesh });
         }
         Ok(())
+    }
+
+    /// Returns the priority of the network with the default route, and whether it is a local one.
+    /// A container that is only on internal networks has none, and publishes no ports.
+    fn way_out(&self, plan: &LocalContainer, known: &LocalContainer) -> Option<(i64, bool)> {
+        let ways = plan.links.iter().filter_map(|end| {
+            let own = self.local.get(&end.network?);
+            let is_internal = match own {
+                Some(own) => own.spec.internal,
+                None => {
+                    self.planner.network(end.network?).map_or(!known.outward, |part| part.internal)
+                }
+            };
+            (!is_internal).then_some((end.options.gateway_priority, own.is_some()))
+        });
+        ways.max()
     }
 
     /// Returns the bridge network that gets the published ports. A running container's ports stay
@@ -93,11 +101,11 @@ impl DataPathState {
         if plan.host_ports.is_empty() || is_on_mesh {
             return None;
         }
-        // netd forwards IPv6 only for ports on all addresses or on ::1.
-        let needs_v6 = plan
-            .host_ports
-            .iter()
-            .any(|port| port.host.parse::<Ipv6Addr>().is_ok_and(|address| !address.is_loopback()));
+        // netd forwards IPv6 only for ports on all addresses or on ::1, and applies no list.
+        let is_single = |address: Ipv6Addr| !address.is_loopback() && !address.is_unspecified();
+        let lists = plan.access.rules.iter().filter_map(|rule| rule.audience.restriction());
+        let needs_v6 = plan.host_ports.iter().any(|port| port.host.parse().is_ok_and(is_single))
+            || lists.flat_map(|list| list.iter()).any(|subnet| subnet.addr().is_ipv6());
         let suitable = plan.links.iter().filter(|end| {
             let is_open_bridge = self.local.of_link(end).is_some_and(|network| {
                 network.spec.driver == NetworkDriver::Bridge && !network.spec.internal

@@ -17,11 +17,11 @@ use crate::host::{FirewallKind, firewalls};
 use crate::state::DataPathState;
 
 /// firewalld 1.3.3, of Debian 12, with its default zone.
-const FIREWALLD: &str = include_str!("firewalls/firewalld-1.3");
+pub(super) const FIREWALLD: &str = include_str!("firewalls/firewalld-1.3");
 /// firewalld 2.3.1 from Debian 13, which marks its table as owned.
 const FIREWALLD_OWNED: &str = include_str!("firewalls/firewalld-2.3");
 /// ufw 0.36.2 with `allow 22/tcp`, by iptables-nft 1.8.9.
-const UFW: &str = include_str!("firewalls/ufw-0.36");
+pub(super) const UFW: &str = include_str!("firewalls/ufw-0.36");
 /// Rules of RHEL before it had firewalld, by iptables-nft 1.8.9: the last one rejects.
 pub(super) const IPTABLES: &str = include_str!("firewalls/iptables-1.8");
 

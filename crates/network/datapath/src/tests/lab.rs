@@ -78,6 +78,7 @@ pub(super) fn host_options(dir: &Path, instance: &str, address: Option<IpAddr>) 
     DataPathOptions {
         resolver_port: 61_053,
         run_dir: dir.to_owned(),
+        data_dir: dir.to_owned(),
         instance_id: instance.into(),
         subnet: None,
         address,
@@ -193,6 +194,7 @@ impl Lab {
             v4: ipv4(v4(network, 200 + number)),
             v6: ipv6(v6(network, 200 + u16::from(number))),
             ports: ports.iter().flat_map(port).collect(),
+            access: Default::default(),
         });
         service
     }

@@ -33,6 +33,7 @@ fn add_crowd(update: &mut NetworkMapUpdate, lab: &Lab, network: u8) {
             v4: Some(address(100_000 + number)),
             v6: None,
             ports: Vec::new(),
+            access: Default::default(),
         });
     }
     for number in 0..CROWD {

@@ -15,7 +15,7 @@ use super::lab::*;
 use crate::state::DataPathState;
 
 /// A service on port 8080 whose one task is on the second host.
-async fn published(lab: &mut Lab) -> (Server, std::path::PathBuf) {
+pub(super) async fn published(lab: &mut Lab) -> (Server, std::path::PathBuf) {
     lab.add_network(INGRESS);
     let service = lab.add_service(INGRESS, 1, &[(8080, 80)]);
     lab.add_task(INGRESS, 1, 20, Some(service));
@@ -346,12 +346,18 @@ fn a_port_that_somebody_else_holds_is_not_published() {
         let both: BTreeSet<PortBinding> =
             [PortProtocol::Tcp, PortProtocol::Udp].map(binding).into_iter().collect();
         assert_eq!(*path.reservations().borrow(), both);
-        let _own = Server::start_in(&lab.hosts[0].namespace, "own", 8080);
-        path.set_unavailable([binding(PortProtocol::Tcp)].into()).await.unwrap();
+        let own = Server::start_in(&lab.hosts[0].namespace, "own", 8080);
+        let in_use = [binding(PortProtocol::Tcp)].into();
+        path.set_reservations(crate::Reservations { in_use, ..Default::default() }).await.unwrap();
         assert_eq!(request(&lab.client, (host_v4(11), 8080)).unwrap(), "own 192.0.2.100");
         assert_eq!(request_udp(&lab.client, (host_v4(11), 8080)).unwrap(), "web 192.0.2.100");
         assert_eq!(request(&lab.client, (host_v4(12), 8080)).unwrap(), "web 192.0.2.100");
-        path.set_unavailable(BTreeSet::new()).await.unwrap();
+
+        drop(own);
+        path.set_reservations(Default::default()).await.unwrap();
+        assert!(request(&lab.client, (host_v4(11), 8080)).is_err(), "it takes a new claim");
+        lab.network_map.services[0].access.claim.at = interfaces::Clock::now(&clock::SystemClock);
+        lab.update_all().await;
         assert_eq!(request(&lab.client, (host_v4(11), 8080)).unwrap(), "web 192.0.2.100");
     });
 }
@@ -392,12 +398,12 @@ fn plain(id: &str) -> ContainerNetwork {
     ContainerNetwork { id: id.to_owned(), hostname: id.to_owned(), ..ContainerNetwork::default() }
 }
 
-fn host_v4(number: u16) -> IpAddr {
+pub(super) fn host_v4(number: u16) -> IpAddr {
     [192, 0, 2, number as u8].into()
 }
 
 /// The decimal digits are used as hex digits, as elsewhere in the lab.
-fn host_v6(number: u16) -> IpAddr {
+pub(super) fn host_v6(number: u16) -> IpAddr {
     format!("fd12::{number}").parse().unwrap()
 }
 

@@ -483,6 +483,7 @@ fn update_time_grows_linearly_with_services() {
                     v4: address(0x10_0000 + number),
                     v6: None,
                     ports: Vec::new(),
+                    access: Default::default(),
                 });
                 for backend in 0..4 {
                     update.endpoints.push(types::EndpointPart {

@@ -7,7 +7,6 @@ use interfaces::network::NodeNetworking;
 use linux_net::netns::enter;
 use types::{NetworkDriver, NetworkId, PortProtocol};
 
-use super::firewalls::{IPTABLES, load};
 use super::lab::*;
 use super::local::{bridge, create, network};
 use crate::{AttachedBy, DataPath, LocalContainer, LocalLink, PortRequest, StandaloneNetworking};
@@ -122,19 +121,5 @@ fn an_address_waits_for_its_name_and_links_go_though_the_namespace_stays() {
             given.push(address);
         }
         assert_eq!(given, [2, 3, 2, 4, 5, 6, 2].map(|host| IpAddr::from([10, 77, 0, host])));
-    });
-}
-
-#[test]
-fn a_port_that_the_firewall_closes_is_warned_of() {
-    in_lab(1, async |lab| {
-        let Host { path, namespace, .. } = &lab.hosts[0];
-        let local = PortRequest { host: Some([127, 0, 0, 1].into()), ..port(8081, 8081) };
-        let open = port(22, 22);
-        let ports = [port(8080, 8080), local, open];
-        assert!(path.firewall_warnings(&ports).await.unwrap().is_empty());
-        load(namespace, IPTABLES);
-        let warnings = path.firewall_warnings(&ports).await.unwrap();
-        assert!(matches!(&warnings[..], [item] if item.contains("8080:80/tcp")), "{warnings:?}");
     });
 }

@@ -1,13 +1,46 @@
 //! Evaluates any nftables or iptables-nft rule against a packet that is only partly known.
 //!
 //! Nothing unknown is ever assumed to match. A rule that depends on an unknown property may or may
-//! not apply.
+//! not apply. For a [`Request`], the source address is a variable, and the result says for which
+//! sources the rule matches.
 
+mod modules;
+mod values;
+
+use std::sync::Arc;
+
+use netplan::AddressSet;
+
+use self::values::{Byte, Condition};
 use super::expression::{
-    ACCEPT, ConntrackKey, DROP, Family, GOTO, JUMP, Meta, NEW, PayloadBase, RETURN, VALUE,
+    ACCEPT, CONNTRACK_CALLED_PORT, ConntrackKey, DROP, FIB_ADDRESS_TYPE, FIB_DESTINATION, Family,
+    GOTO, JUMP, Meta, OBJECT_COUNTER, PayloadBase, RETURN, STATUS_DESTINATION_TRANSLATED,
+    TCP_FLAGS_OFFSET, TCP_SYN, VALUE, VERDICT, VERDICT_REGISTER, padded,
 };
-use super::expression::{VERDICT, VERDICT_REGISTER};
 use crate::netlink::{attribute, attributes};
+use crate::route::octets;
+
+/// The first packet of a connection, from any source.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub packet: Packet,
+    /// The host's own address that it is for. It is `None` if the packet is forwarded.
+    pub destination: Option<std::net::IpAddr>,
+    /// Its destination port before any translation.
+    pub called_port: u16,
+}
+
+/// What a rule does with a [`Request`].
+#[derive(Debug, Default)]
+pub struct RequestMatch {
+    /// The verdicts, each with the sources that it is certain for.
+    pub verdicts: Vec<(AddressSet, Verdict)>,
+    /// The rule only applies up to some rate.
+    pub is_limited: bool,
+}
+
+/// Reads a set by its name, and returns `None` for an unreadable one.
+pub type SetReader<'a> = &'a mut dyn FnMut(&str) -> Option<Arc<SetContents>>;
 
 /// The known properties of a packet. `None` means unknown.
 #[derive(Clone, Debug)]
@@ -46,7 +79,7 @@ pub enum PacketDetail {
     More,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     None,
     Accept,
@@ -59,38 +92,26 @@ pub enum Verdict {
 }
 
 /// The contents of a set or map.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SetContents {
-    /// Its keys are the bounds of ranges.
-    pub ranges: bool,
+    /// Each part of a key has its own range.
+    pub is_concatenated: bool,
     pub elements: Vec<Member>,
 }
 
-#[derive(Clone, Debug)]
+/// The keys from `first` to `last`.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    pub key: Vec<u8>,
-    /// This key is the first one after a range.
-    pub ends: bool,
+    pub first: Vec<u8>,
+    pub last: Vec<u8>,
     pub verdict: Verdict,
 }
 
-/// Evaluates a rule, and returns whether it matches and its verdict. `sets` reads the sets that it
-/// refers to, and returns `None` for an unreadable one.
-pub fn evaluate(
-    list: &[u8],
-    packet: &Packet,
-    sets: &mut dyn FnMut(&str) -> Option<SetContents>,
-) -> (RuleMatch, Verdict) {
-    let mut machine = Evaluator {
-        packet,
-        registers: [None; REGISTERS_BYTES],
-        matched: RuleMatch::Yes(PacketDetail::Nothing),
-        verdict: Verdict::None,
-    };
-    for (_, expression) in attributes(list) {
-        let name = attribute(expression, 1).unwrap_or_default();
-        let name = name.strip_suffix(b"\0").unwrap_or(name);
-        machine.step(name, attribute(expression, 2).unwrap_or_default(), sets);
+/// Evaluates a rule, and returns whether it matches and its verdict.
+pub fn evaluate(list: &[u8], packet: &Packet, sets: SetReader<'_>) -> (RuleMatch, Verdict) {
+    let mut machine = Evaluator::new(packet, None);
+    for (name, data) in expressions(list) {
+        machine.step(name, data, sets);
         if machine.verdict != Verdict::None {
             break;
         }
@@ -98,13 +119,51 @@ pub fn evaluate(
     (machine.matched, machine.verdict)
 }
 
+/// Evaluates a rule for all sources at once. A set that can't be read counts as empty, so it
+/// neither admits nor bans anybody.
+pub fn evaluate_request<'a>(
+    expressions: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    request: &Request,
+    sets: SetReader<'_>,
+) -> RequestMatch {
+    let mut machine = Evaluator::new(&request.packet, Some(request));
+    for (name, data) in expressions {
+        machine.step(name, data, sets);
+        if !matches!(machine.matched, RuleMatch::Yes(_)) {
+            return RequestMatch::default();
+        }
+        if machine.verdict != Verdict::None {
+            break;
+        }
+    }
+
+    let Evaluator { sources, verdict, mut branches, is_limited, .. } = machine;
+    let all = sources.unwrap_or_else(values::all_sources);
+    if branches.is_empty() {
+        branches.push((all.clone(), verdict));
+    }
+    let verdicts = branches.into_iter().map(|(sources, verdict)| (&sources & &all, verdict));
+    RequestMatch { verdicts: verdicts.collect(), is_limited }
+}
+
+/// Splits a rule into the names and attributes of its expressions.
+pub fn expressions(list: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let all = attributes(list).into_iter();
+    all.map(|(_, expression)| {
+        (name_in(expression, 1), attribute(expression, 2).unwrap_or_default())
+    })
+}
+
+/// Returns a text attribute without its terminator.
+pub(super) fn name_in(data: &[u8], kind: u16) -> &[u8] {
+    let name = attribute(data, kind).unwrap_or_default();
+    name.strip_suffix(b"\0").unwrap_or(name)
+}
+
 /// Decodes a verdict from its netlink attributes.
 pub fn read_verdict(data: &[u8]) -> Verdict {
     let Some(verdict) = attribute(data, VERDICT) else { return Verdict::None };
-    let chain = || {
-        let name = attribute(verdict, 2).unwrap_or_default();
-        String::from_utf8_lossy(name.strip_suffix(b"\0").unwrap_or(name)).into_owned()
-    };
+    let chain = || String::from_utf8_lossy(name_in(verdict, 2)).into_owned();
     match number(verdict, 1).map(|code| code as i32) {
         Some(DROP) => Verdict::Drop,
         Some(ACCEPT) => Verdict::Accept,
@@ -117,23 +176,38 @@ pub fn read_verdict(data: &[u8]) -> Verdict {
 
 struct Evaluator<'a> {
     packet: &'a Packet,
-    registers: [Option<u8>; REGISTERS_BYTES],
+    request: Option<&'a Request>,
+    registers: [Byte; REGISTERS_BYTES],
     matched: RuleMatch,
+    /// The sources that still match, once the rule has looked at the source.
+    sources: Option<AddressSet>,
+    is_limited: bool,
     verdict: Verdict,
+    /// The verdicts of a map whose key has the source.
+    branches: Vec<(AddressSet, Verdict)>,
 }
 
-impl Evaluator<'_> {
-    fn step(
-        &mut self,
-        name: &[u8],
-        data: &[u8],
-        sets: &mut dyn FnMut(&str) -> Option<SetContents>,
-    ) {
+impl<'a> Evaluator<'a> {
+    fn new(packet: &'a Packet, request: Option<&'a Request>) -> Self {
+        Self {
+            packet,
+            request,
+            registers: [Byte::Unknown; REGISTERS_BYTES],
+            matched: RuleMatch::Yes(PacketDetail::Nothing),
+            sources: None,
+            is_limited: false,
+            verdict: Verdict::None,
+            branches: Vec::new(),
+        }
+    }
+
+    fn step(&mut self, name: &[u8], data: &[u8], sets: SetReader<'_>) {
         match name {
             b"counter" | b"log" | b"notrack" | b"last" => {}
             b"meta" => self.load_meta(data),
             b"payload" => self.load_payload(data),
             b"ct" => self.load_conntrack(data),
+            b"fib" => self.load_route(data),
             b"bitwise" => self.mask(data),
             b"cmp" => self.compare(data),
             b"range" => self.compare_range(data),
@@ -142,25 +216,26 @@ impl Evaluator<'_> {
                 Some(VERDICT_REGISTER) => {
                     self.verdict = read_verdict(attribute(data, 2).unwrap_or_default());
                 }
-                Some(to) => {
-                    let value = attribute(data, 2).and_then(|data| attribute(data, VALUE));
-                    let value: Vec<_> =
-                        value.unwrap_or_default().iter().copied().map(Some).collect();
-                    self.store(Some(to), &value);
-                }
-                None => {}
+                to => self.store(to, &Byte::known(value_in(data, 2).unwrap_or_default())),
             },
+            b"limit" => self.limit(number(data, 5)),
+            b"connlimit" => self.limit(number(data, 2)),
+            b"objref" if number(data, 1) == Some(OBJECT_COUNTER) => {}
+            b"objref" => self.limit(None),
+            // It adds to a set, and may have a limit for each element.
+            b"dynset" if self.request.is_some() => {
+                let inner = attribute(data, 7).unwrap_or_default();
+                if !inner.is_empty() {
+                    self.step(name_in(inner, 1), attribute(inner, 2).unwrap_or_default(), sets);
+                }
+            }
             b"reject" => self.verdict = Verdict::Drop,
             b"masq" | b"nat" | b"redir" | b"tproxy" => self.verdict = Verdict::Accept,
             b"queue" => self.verdict = Verdict::Elsewhere,
             b"match" => self.legacy_match(data),
-            b"target" => self.legacy_target(data),
-            _ => self.mark_uncertain(),
+            b"target" => self.verdict = modules::verdict_of_target(name_in(data, 1)),
+            _ => self.decide(Condition::Unknown),
         }
-    }
-
-    fn mark_uncertain(&mut self) {
-        self.matched = self.matched.min(RuleMatch::Maybe);
     }
 
     fn note(&mut self, requested: PacketDetail) {
@@ -169,264 +244,214 @@ impl Evaluator<'_> {
         }
     }
 
-    /// `None` means that the result is unknown.
-    fn decide(&mut self, is_so: Option<bool>) {
-        match is_so {
-            Some(true) => {}
-            Some(false) => self.matched = RuleMatch::No,
-            None => self.mark_uncertain(),
+    fn decide(&mut self, condition: Condition) {
+        match condition {
+            Condition::Known(true) => {}
+            Condition::Known(false) => self.matched = RuleMatch::No,
+            Condition::Unknown => self.matched = self.matched.min(RuleMatch::Maybe),
+            Condition::Sources(sources) => {
+                let known = self.sources.as_ref().map(|known| known & &sources);
+                self.sources = Some(known.unwrap_or(sources));
+            }
         }
+    }
+
+    /// A request is within any limit. The lowest flag makes the rule match those that aren't.
+    fn limit(&mut self, flags: Option<u32>) {
+        self.is_limited = true;
+        let is_over = flags.unwrap_or_default() & 1 != 0;
+        self.decide(self.request.map_or(Condition::Unknown, |_| Condition::Known(!is_over)));
     }
 
     fn load_meta(&mut self, data: &[u8]) {
         // Without a destination register, the expression modifies the packet.
         let (Some(to), Some(key)) = (number(data, 1), number(data, 2)) else { return };
         let packet = self.packet;
-        let link = |link: &Option<Link>, by_name: bool| match link {
-            Some(link) if by_name => {
-                let mut name = [Some(0); 16];
-                for (to, from) in name.iter_mut().zip(link.name.bytes()) {
-                    *to = Some(from);
-                }
-                name.to_vec()
-            }
-            Some(link) => link.index.to_ne_bytes().map(Some).to_vec(),
-            None => vec![None; 16],
-        };
+        let name = |link: &Option<Link>| link.as_ref().map(|it| padded(&it.name).to_vec());
+        let index = |link: &Option<Link>| link.as_ref().map(|it| it.index.to_ne_bytes().to_vec());
         let (requested, value) = match key {
-            IN_NUMBER => (PacketDetail::Links, link(&packet.input, false)),
-            OUT_NUMBER => (PacketDetail::Links, link(&packet.output, false)),
-            key if key == Meta::InLink as u32 => (PacketDetail::Links, link(&packet.input, true)),
-            key if key == Meta::OutLink as u32 => (PacketDetail::Links, link(&packet.output, true)),
+            IN_NUMBER => (PacketDetail::Links, index(&packet.input)),
+            OUT_NUMBER => (PacketDetail::Links, index(&packet.output)),
+            key if key == Meta::InLink as u32 => (PacketDetail::Links, name(&packet.input)),
+            key if key == Meta::OutLink as u32 => (PacketDetail::Links, name(&packet.output)),
             key if key == Meta::Family as u32 => {
-                (PacketDetail::Links, vec![Some(packet.family.number())])
+                (PacketDetail::Links, Some(vec![packet.family.number()]))
             }
-            ETHER_TYPE => (PacketDetail::Links, packet.family.ether_type().map(Some).to_vec()),
+            ETHER_TYPE => (PacketDetail::Links, Some(packet.family.ether_type().to_vec())),
             key if key == Meta::Protocol as u32 => {
-                (PacketDetail::More, vec![packet.service.map(|(protocol, _)| protocol)])
+                (PacketDetail::More, packet.service.map(|(protocol, _)| vec![protocol]))
             }
-            _ => (PacketDetail::More, vec![None; 16]),
+            // A rule that admits only marked packets must close the port.
+            key if key == Meta::Mark as u32 => {
+                (PacketDetail::More, self.request.map(|_| vec![0; 4]))
+            }
+            PACKET_TYPE => (PacketDetail::More, self.request.map(|_| vec![libc::PACKET_HOST])),
+            _ => (PacketDetail::More, None),
         };
         self.note(requested);
-        self.store(Some(to), &value);
+        self.store_known(to, value);
     }
 
     fn load_payload(&mut self, data: &[u8]) {
         let Some(to) = number(data, 1) else { return };
-        let base = number(data, 2);
-        let offset = number(data, 3).unwrap_or_default();
-        let length = number(data, 4).unwrap_or_default().min(REGISTERS_BYTES as u32);
-        let [high, low] =
-            self.packet.service.map_or([None; 2], |(_, port)| port.to_be_bytes().map(Some));
-        let protocol_at = if self.packet.family == Family::V4 { 9 } else { 6 };
-        let byte = |at: u32| match (base, at) {
-            (Some(base), 2) if base == PayloadBase::Transport as u32 => high,
-            (Some(base), 3) if base == PayloadBase::Transport as u32 => low,
-            (Some(base), at) if base == PayloadBase::Network as u32 && at == protocol_at => {
-                self.packet.service.map(|(protocol, _)| protocol)
-            }
-            _ => None,
+        let offset = number(data, 3).unwrap_or_default() as usize;
+        let length = (number(data, 4).unwrap_or_default() as usize).min(REGISTERS_BYTES);
+        let header = match number(data, 2) {
+            Some(base) if base == PayloadBase::Network as u32 => self.network_header(),
+            Some(base) if base == PayloadBase::Transport as u32 => self.transport_header(),
+            _ => [Byte::Unknown; HEADER_BYTES],
         };
-        let value: Vec<_> = (offset..offset.saturating_add(length)).map(byte).collect();
+        let byte = |at: usize| header.get(at).copied().unwrap_or(Byte::Unknown);
         self.note(PacketDetail::More);
-        self.store(Some(to), &value);
+        self.store(Some(to), &Vec::from_iter((offset..offset + length).map(byte)));
+    }
+
+    fn network_header(&self) -> [Byte; HEADER_BYTES] {
+        let mut header = [Byte::Unknown; HEADER_BYTES];
+        let family = self.packet.family;
+        let (protocol_at, source_at) = if family == Family::V4 { (9, 12) } else { (6, 8) };
+        if let Some((protocol, _)) = self.packet.service {
+            header[protocol_at] = Byte::Known(protocol);
+        }
+        if let Some(request) = self.request {
+            let destination = request.destination.map(|it| Byte::known(&octets(it)));
+            let addresses = [Byte::source(family), destination.unwrap_or_default()].concat();
+            header[source_at..][..addresses.len()].copy_from_slice(&addresses);
+        }
+        header
+    }
+
+    fn transport_header(&self) -> [Byte; HEADER_BYTES] {
+        let mut header = [Byte::Unknown; HEADER_BYTES];
+        let Some((protocol, port)) = self.packet.service else { return header };
+        header[2..4].copy_from_slice(&Byte::known(&port.to_be_bytes()));
+        if self.request.is_some() && protocol == libc::IPPROTO_TCP as u8 {
+            header[TCP_FLAGS_OFFSET as usize] = Byte::Known(TCP_SYN);
+        }
+        header
     }
 
     fn load_conntrack(&mut self, data: &[u8]) {
         let Some(to) = number(data, 1) else { return };
+        let is_original = attribute(data, 3) == Some(&[0]);
         let value = match number(data, 2) {
             Some(key) if key == ConntrackKey::State as u32 => {
-                self.packet.state.to_ne_bytes().map(Some).to_vec()
+                Some(self.packet.state.to_ne_bytes().to_vec())
             }
             Some(key) if key == ConntrackKey::Status as u32 => {
                 let status = if self.packet.translated { STATUS_DESTINATION_TRANSLATED } else { 0 };
-                status.to_ne_bytes().map(Some).to_vec()
+                Some(status.to_ne_bytes().to_vec())
             }
-            _ => vec![None; 16],
+            Some(key) if key == ConntrackKey::Mark as u32 => self.request.map(|_| vec![0; 4]),
+            Some(CONNTRACK_CALLED_PORT) if is_original => {
+                self.request.map(|it| it.called_port.to_be_bytes().to_vec())
+            }
+            _ => None,
         };
         self.note(PacketDetail::More);
-        self.store(Some(to), &value);
+        self.store_known(to, value);
+    }
+
+    fn load_route(&mut self, data: &[u8]) {
+        let asks_for_type =
+            (number(data, 2), number(data, 3)) == (Some(FIB_ADDRESS_TYPE), Some(FIB_DESTINATION));
+        match self.request.and_then(|it| it.destination).filter(|_| asks_for_type) {
+            Some(_) => {
+                let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
+                self.store(number(data, 1), &Byte::known(&local));
+            }
+            None => self.decide(Condition::Unknown),
+        }
     }
 
     fn mask(&mut self, data: &[u8]) {
-        let length = number(data, 3).unwrap_or_default() as usize;
-        let part = |kind| attribute(data, kind).and_then(|data| attribute(data, VALUE));
-        let (Some(mask), Some(flip)) = (part(4), part(5)) else {
-            return self.store(number(data, 2), &vec![None; length.min(16)]);
-        };
-        let from = self.loaded(number(data, 1), length);
-        let value: Vec<_> = from
-            .iter()
-            .zip(mask.iter().zip(flip))
-            .map(|(byte, (mask, flip))| match (byte, mask) {
-                (_, 0) => Some(*flip),
-                (byte, mask) => byte.map(|byte| byte & mask ^ flip),
-            })
-            .collect();
+        let length = (number(data, 3).unwrap_or_default() as usize).min(REGISTERS_BYTES);
+        let mut value = vec![Byte::Unknown; length];
+        if let (Some(mask), Some(flip)) = (value_in(data, 4), value_in(data, 5)) {
+            let bytes = self.loaded(number(data, 1), length).into_iter().zip(mask).zip(flip);
+            value = bytes.map(|((byte, mask), flip)| byte.masked(*mask, *flip)).collect();
+        }
         self.store(number(data, 2), &value);
     }
 
     fn compare(&mut self, data: &[u8]) {
-        let value = attribute(data, 3).and_then(|data| attribute(data, VALUE)).unwrap_or_default();
-        let from = self.loaded(number(data, 1), value.len());
-        let whole: Option<Vec<u8>> = from.iter().copied().collect();
-        let order = whole.map(|bytes| bytes.as_slice().cmp(value));
-        let differs = from.iter().zip(value).any(|(byte, own)| byte.is_some_and(|b| b != *own));
-        let equal = if differs { Some(false) } else { order.map(std::cmp::Ordering::is_eq) };
+        let value = value_in(data, 3).unwrap_or_default();
+        let lowest = vec![0; value.len()];
+        let highest = vec![u8::MAX; value.len()];
+        let within = |first: &[u8], last: &[u8]| self.within(number(data, 1), first, last);
         self.decide(match number(data, 2).unwrap_or_default() {
-            0 => equal,
-            1 => equal.map(|equal| !equal),
-            2 => order.map(std::cmp::Ordering::is_lt),
-            3 => order.map(std::cmp::Ordering::is_le),
-            4 => order.map(std::cmp::Ordering::is_gt),
-            5 => order.map(std::cmp::Ordering::is_ge),
-            _ => None,
+            0 => within(value, value),
+            1 => !within(value, value),
+            2 => !within(value, &highest),
+            3 => within(&lowest, value),
+            4 => !within(&lowest, value),
+            5 => within(value, &highest),
+            _ => Condition::Unknown,
         });
     }
 
     fn compare_range(&mut self, data: &[u8]) {
-        let end = |kind| attribute(data, kind).and_then(|data| attribute(data, VALUE));
-        let (Some(low), Some(high)) = (end(3), end(4)) else { return self.mark_uncertain() };
-        let value: Option<Vec<u8>> =
-            self.loaded(number(data, 1), low.len()).iter().copied().collect();
-        let within = value.map(|value| low <= value.as_slice() && value.as_slice() <= high);
-        let wanted = number(data, 2).unwrap_or_default() == 0;
-        self.decide(within.map(|within| within == wanted));
+        let ends = value_in(data, 3).zip(value_in(data, 4));
+        let within = ends.map(|(first, last)| self.within(number(data, 1), first, last));
+        let within = within.unwrap_or(Condition::Unknown);
+        self.decide(if number(data, 2).unwrap_or_default() == 0 { within } else { !within });
     }
 
-    fn look_up(&mut self, data: &[u8], sets: &mut dyn FnMut(&str) -> Option<SetContents>) {
-        let name = attribute(data, 1).unwrap_or_default();
-        let name = String::from_utf8_lossy(name.strip_suffix(b"\0").unwrap_or(name)).into_owned();
-        let members = if self.matched == RuleMatch::No { None } else { sets(&name) };
-        let Some(members) = members else {
-            self.unknown_map(number(data, 3));
-            return self.mark_uncertain();
-        };
-        let length = members.elements.first().map_or(0, |member| member.key.len());
-        let key: Option<Vec<u8>> = self.loaded(number(data, 2), length).iter().copied().collect();
-        let Some(key) = key else {
-            self.unknown_map(number(data, 3));
-            return self.mark_uncertain();
-        };
-        let found = members.find(&key);
-        let is_wanted = number(data, 5).unwrap_or_default() & 1 == 0;
-        self.decide(Some(found.is_some() == is_wanted));
-        match (number(data, 3), found) {
-            (Some(VERDICT_REGISTER), Some(member)) => self.verdict = member.verdict.clone(),
-            (Some(to), _) => self.store(Some(to), &[None; 16]),
-            (None, _) => {}
-        }
+    fn within(&self, from: Option<u32>, first: &[u8], last: &[u8]) -> Condition {
+        let key = self.loaded(from, first.len());
+        values::within(&key, first, last, key.len(), self.packet.family)
     }
 
-    /// Handles a map that is not read, whose result is therefore unknown.
-    fn unknown_map(&mut self, to: Option<u32>) {
-        match to {
-            Some(VERDICT_REGISTER) => self.verdict = Verdict::Elsewhere,
-            Some(to) => self.store(Some(to), &[None; 16]),
-            None => {}
-        }
-    }
-
-    /// Evaluates a match that iptables implements in a module.
-    fn legacy_match(&mut self, data: &[u8]) {
-        let name = attribute(data, 1).unwrap_or_default();
-        let info = attribute(data, 3).unwrap_or_default();
-        let protocol = match name.strip_suffix(b"\0").unwrap_or(name) {
-            b"comment" => return,
-            b"udp" => libc::IPPROTO_UDP as u8,
-            b"tcp" => libc::IPPROTO_TCP as u8,
-            other => {
-                self.note(PacketDetail::More);
-                return self.decide(match (other, number(data, 2), self.packet.service) {
-                    (b"conntrack", Some(2 | 3), _) if self.packet.state == NEW => {
-                        matches_new(info).then_some(true)
-                    }
-                    (b"multiport", Some(1), Some((_, port))) => lists_port(info, port),
-                    _ => None,
-                });
+    fn look_up(&mut self, data: &[u8], sets: SetReader<'_>) {
+        let name = String::from_utf8_lossy(name_in(data, 1));
+        let set = if self.matched == RuleMatch::No { None } else { sets(&name) };
+        let (found, branches) = match set.or_else(|| self.request.map(|_| Arc::default())) {
+            Some(set) => {
+                let length = set.elements.first().map_or(0, |member| member.first.len());
+                set.find(&self.loaded(number(data, 2), length), self.packet.family)
             }
+            None => (Condition::Unknown, Vec::new()),
         };
-        self.note(PacketDetail::More);
-        let short = |at: usize| read_u16(info, at);
-        // The source range comes first. We don't know the source port, so it must allow any.
-        let ends = (short(0), short(2), short(4), short(6));
-        let (Some(from), Some(to), Some(low), Some(high)) = ends else {
-            return self.mark_uncertain();
-        };
-        // The remaining conditions of these modules, and their inversion flags.
-        let rest = info.get(8..).unwrap_or_default();
-        let is_plain = (from, to) == (0, u16::MAX) && rest.iter().all(|byte| *byte == 0);
-        match self.packet.service {
-            Some((own, _)) if own != protocol => self.matched = RuleMatch::No,
-            Some((_, port)) if is_plain => self.decide(Some((low..=high).contains(&port))),
-            _ => self.mark_uncertain(),
-        }
-    }
 
-    /// Sets the verdict of a target that iptables implements in a module.
-    fn legacy_target(&mut self, data: &[u8]) {
-        let name = attribute(data, 1).unwrap_or_default();
-        self.verdict = match name.strip_suffix(b"\0").unwrap_or(name) {
-            b"REJECT" | b"DROP" => Verdict::Drop,
-            b"LOG" | b"NFLOG" | b"ULOG" | b"AUDIT" | b"MARK" | b"CONNMARK" | b"TCPMSS" | b"CT"
-            | b"NOTRACK" | b"CLASSIFY" | b"DSCP" | b"TOS" | b"SET" | b"TRACE" | b"TTL" | b"HL" => {
-                Verdict::None
+        match number(data, 3) {
+            Some(VERDICT_REGISTER) => {
+                self.verdict = match (&found, branches.first()) {
+                    (Condition::Unknown, _) => Verdict::Elsewhere,
+                    (_, first) => first.map_or(Verdict::None, |(_, verdict)| verdict.clone()),
+                };
+                self.branches = branches;
             }
-            _ => Verdict::Elsewhere,
-        };
+            to => self.store(to, &[Byte::Unknown; 16]),
+        }
+        self.decide(if number(data, 5).unwrap_or_default() & 1 == 0 { found } else { !found });
     }
 
-    fn store(&mut self, to: Option<u32>, value: &[Option<u8>]) {
+    fn store_known(&mut self, to: u32, value: Option<Vec<u8>>) {
+        self.store(Some(to), &value.map_or(vec![Byte::Unknown; 16], |it| Byte::known(&it)));
+    }
+
+    /// Like the kernel, this fills the rest of the last register with zeros.
+    fn store(&mut self, to: Option<u32>, value: &[Byte]) {
         let place = to.and_then(register_offset).and_then(|at| self.registers.get_mut(at..));
-        for (to, from) in place.into_iter().flatten().zip(value) {
-            *to = *from;
+        let padded = value.iter().copied().chain(std::iter::repeat(Byte::Known(0)));
+        let padded = padded.take(value.len().next_multiple_of(4));
+        for (to, from) in place.into_iter().flatten().zip(padded) {
+            *to = from;
         }
     }
 
-    fn loaded(&self, from: Option<u32>, length: usize) -> Vec<Option<u8>> {
+    fn loaded(&self, from: Option<u32>, length: usize) -> Vec<Byte> {
         let place = from.and_then(register_offset).and_then(|at| self.registers.get(at..));
         let known = place.into_iter().flatten().copied();
-        known.chain(std::iter::repeat(None)).take(length).collect()
+        known.chain(std::iter::repeat(Byte::Unknown)).take(length).collect()
     }
 }
 
-impl SetContents {
-    fn find(&self, key: &[u8]) -> Option<&Member> {
-        if !self.ranges {
-            return self.elements.iter().find(|member| member.key == key);
-        }
-        // The nearest boundary at or below the key. Where two ranges meet there is one of each
-        // kind.
-        let below = self.elements.iter().filter(|member| member.key.as_slice() <= key);
-        below.max_by_key(|member| (&member.key, !member.ends)).filter(|member| !member.ends)
-    }
+fn value_in(data: &[u8], kind: u16) -> Option<&[u8]> {
+    attribute(attribute(data, kind)?, VALUE)
 }
 
-/// Returns `true` if an `xt_conntrack_mtinfo2` matches only on states, and NEW is one of them.
-fn matches_new(info: &[u8]) -> bool {
-    const STATE: u16 = 1;
-    const STATE_ALIAS: u16 = 1 << 13;
-    let [flags, inverted, states] =
-        [146, 148, 150].map(|at| read_u16(info, at).unwrap_or_default());
-    flags & !STATE_ALIAS == STATE && inverted == 0 && u32::from(states) & NEW != 0
-}
-
-/// Looks for a destination port in an `xt_multiport_v1`; `None` if it is about other ports.
-fn lists_port(info: &[u8], port: u16) -> Option<bool> {
-    const DESTINATION: u8 = 1;
-    let [DESTINATION, count, .., inverted] = *info.first_chunk::<48>()? else { return None };
-    let is_listed = (0..usize::from(count.min(15))).any(|at| {
-        let last = at + usize::from(info[32 + at] != 0);
-        (read_u16(info, 2 + 2 * at)..=read_u16(info, 2 + 2 * last)).contains(&Some(port))
-    });
-    Some(is_listed == (inverted == 0))
-}
-
-fn read_u16(info: &[u8], at: usize) -> Option<u16> {
-    info.get(at..)?.first_chunk().copied().map(u16::from_ne_bytes)
-}
-
-fn number(data: &[u8], kind: u16) -> Option<u32> {
+pub(super) fn number(data: &[u8], kind: u16) -> Option<u32> {
     attribute(data, kind)?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
@@ -443,20 +468,6 @@ const REGISTERS_BYTES: usize = 64;
 const ETHER_TYPE: u32 = 1;
 const IN_NUMBER: u32 = 4;
 const OUT_NUMBER: u32 = 5;
-const STATUS_DESTINATION_TRANSLATED: u32 = 1 << 5;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_of_ports_has_single_ones_and_ranges() {
-        let mut info = [0; 48];
-        info[..2].copy_from_slice(&[1, 3]);
-        info[2..8].copy_from_slice(&[80, 8000, 8010].map(u16::to_ne_bytes).concat());
-        info[33] = 1;
-        let listed = [80, 81, 8005, 8011].map(|port| lists_port(&info, port));
-        assert_eq!(listed, [true, false, true, false].map(Some));
-        assert_eq!(lists_port(&info[..47], 80), None);
-    }
-}
+const PACKET_TYPE: u32 = 19;
+/// Enough for both addresses of IPv6.
+const HEADER_BYTES: usize = 40;

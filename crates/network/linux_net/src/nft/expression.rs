@@ -2,6 +2,7 @@
 //!
 //! Register `n` is the n-th of the sixteen 32-bit registers. Longer values occupy several.
 
+mod connection;
 mod reply_source;
 
 use std::net::IpAddr;
@@ -32,6 +33,7 @@ pub enum PayloadBase {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Meta {
+    Priority = 2,
     Mark = 3,
     InIndex = 4,
     InLink = 6,
@@ -126,9 +128,11 @@ impl Rule {
     }
 
     pub fn set_mark(self, from: u32) -> Self {
-        self.expression("meta", |data| {
-            data.number_be(2, Meta::Mark as u32).number_be(3, register(from))
-        })
+        self.set_meta(Meta::Mark, from)
+    }
+
+    pub fn set_meta(self, key: Meta, from: u32) -> Self {
+        self.expression("meta", |data| data.number_be(2, key as u32).number_be(3, register(from)))
     }
 
     pub fn load(self, base: PayloadBase, offset: u32, length: u32, to: u32) -> Self {
@@ -195,12 +199,17 @@ impl Rule {
 
     /// Stores the bits of `from` that are in the mask in `to`.
     pub fn mask(self, from: u32, to: u32, mask: &[u8]) -> Self {
+        self.mask_and_flip(from, to, mask, &vec![0; mask.len()])
+    }
+
+    /// Like [`Self::mask`], and then inverts the bits in `flip`.
+    pub fn mask_and_flip(self, from: u32, to: u32, mask: &[u8], flip: &[u8]) -> Self {
         self.expression("bitwise", |data| {
             data.number_be(1, register(from))
                 .number_be(2, register(to))
                 .number_be(3, mask.len() as u32)
                 .nested(4, |data| data.bytes(VALUE, mask))
-                .nested(5, |data| data.bytes(VALUE, &vec![0; mask.len()]))
+                .nested(5, |data| data.bytes(VALUE, flip))
         })
     }
 
@@ -261,8 +270,12 @@ impl Rule {
         for (at, end) in [0, u16::MAX, port, port].into_iter().enumerate() {
             info[at * 2..at * 2 + 2].copy_from_slice(&end.to_ne_bytes());
         }
-        self.protocol(protocol)
-            .expression("match", |data| data.text(1, module).number_be(2, 0).bytes(3, &info))
+        self.protocol(protocol).legacy_match(module, 0, &info)
+    }
+
+    /// Matches with a module of iptables.
+    pub fn legacy_match(self, module: &str, revision: u32, info: &[u8]) -> Self {
+        self.expression("match", |data| data.text(1, module).number_be(2, revision).bytes(3, info))
     }
 
     /// Matches a TCP connection request (RFC 9293, section 3.5).
@@ -336,47 +349,6 @@ impl Rule {
     pub fn value(self, to: u32, value: &[u8]) -> Self {
         self.expression("immediate", |data| {
             data.number_be(1, register(to)).nested(2, |data| data.bytes(VALUE, value))
-        })
-    }
-
-    pub fn load_conntrack(self, key: ConntrackKey, to: u32) -> Self {
-        self.expression("ct", |data| data.number_be(1, register(to)).number_be(2, key as u32))
-    }
-
-    /// Matches connections in one of these states.
-    pub fn state(self, states: u32) -> Self {
-        self.conntrack_bits(ConntrackKey::State, states)
-    }
-
-    /// Matches connections whose destination was translated in this namespace.
-    pub fn match_dnat(self) -> Self {
-        self.conntrack_bits(ConntrackKey::Status, STATUS_DESTINATION_TRANSLATED)
-    }
-
-    /// Matches packets to the side that opened the connection.
-    pub fn match_reply(self) -> Self {
-        self.load_conntrack(ConntrackKey::Direction, 0).equals(0, &[1])
-    }
-
-    /// Matches packets from the side that opened the connection.
-    pub fn match_request(self) -> Self {
-        self.load_conntrack(ConntrackKey::Direction, 0).equals(0, &[0])
-    }
-
-    fn conntrack_bits(self, key: ConntrackKey, bits: u32) -> Self {
-        self.load_conntrack(key, 0).mask(0, 0, &bits.to_ne_bytes()).differs(0, &[0; 4])
-    }
-
-    pub fn set_conntrack_mark(self, from: u32) -> Self {
-        self.expression("ct", |data| {
-            data.number_be(2, ConntrackKey::Mark as u32).number_be(4, register(from))
-        })
-    }
-
-    /// Sets the conntrack zone for the connection's original direction.
-    pub fn set_original_zone(self, from: u32) -> Self {
-        self.expression("ct", |data| {
-            data.number_be(2, ConntrackKey::Zone as u32).bytes(3, &[0]).number_be(4, register(from))
         })
     }
 
@@ -496,6 +468,10 @@ impl Rule {
         self.verdict(JUMP, Some(chain))
     }
 
+    pub fn goto(self, chain: &str) -> Self {
+        self.verdict(GOTO, Some(chain))
+    }
+
     pub fn return_from_chain(self) -> Self {
         self.verdict(RETURN, None)
     }
@@ -530,7 +506,7 @@ fn register(number: u32) -> u32 {
 }
 
 /// Pads an interface name to the size that it has in a register.
-fn padded(name: &str) -> [u8; 16] {
+pub(super) fn padded(name: &str) -> [u8; 16] {
     let mut bytes = [0; 16];
     let length = name.len().min(15);
     bytes[..length].copy_from_slice(&name.as_bytes()[..length]);
@@ -551,18 +527,19 @@ pub const RETURN: i32 = -5;
 
 /// `struct xt_udp` or `xt_tcp`, aligned: source ports, destination ports and inversion flags.
 const LEGACY_PORTS_BYTES: usize = 16;
-const TCP_FLAGS_OFFSET: u32 = 13;
+pub(super) const TCP_FLAGS_OFFSET: u32 = 13;
 const TCP_FIN: u8 = 1 << 0;
-const TCP_SYN: u8 = 1 << 1;
+pub(super) const TCP_SYN: u8 = 1 << 1;
 const TCP_RST: u8 = 1 << 2;
 const TCP_ACK: u8 = 1 << 4;
 
-const STATUS_DESTINATION_TRANSLATED: u32 = 1 << 5;
+pub(super) const STATUS_DESTINATION_TRANSLATED: u32 = 1 << 5;
+pub(super) const CONNTRACK_CALLED_PORT: u32 = 12;
 const FIB_LINK: u32 = 1;
-const FIB_ADDRESS_TYPE: u32 = 3;
+pub(super) const FIB_ADDRESS_TYPE: u32 = 3;
 const FIB_OUT_LINK: u32 = 1;
 const FIB_SOURCE: u32 = 1 << 0;
-const FIB_DESTINATION: u32 = 1 << 1;
+pub(super) const FIB_DESTINATION: u32 = 1 << 1;
 const FIB_IN_LINK: u32 = 1 << 3;
 const FIB_PRESENT: u32 = 1 << 5;
 const CHECKSUM_INTERNET: u32 = 1;

@@ -4,7 +4,7 @@
 
 use std::io::{self, ErrorKind};
 
-use super::evaluate::{Member, SetContents, read_verdict};
+use super::evaluate::{Member, SetContents, number, read_verdict};
 use super::expression::{COMMENT, Rule, VALUE, comment};
 use super::table::NftSocket;
 use super::{INET, hook};
@@ -56,8 +56,8 @@ impl NftSocket {
         Ok(answers.iter().filter_map(found).collect())
     }
 
-    /// Reads a set or map of the chain's table. Returns `None` if it is too large, or of an
-    /// unsupported kind.
+    /// Reads a set or map of the chain's table. Returns `None` if it is too large, or if its
+    /// elements come and go without a transaction.
     pub fn foreign_members(
         &mut self,
         chain: &ChainName,
@@ -71,7 +71,7 @@ impl NftSocket {
         let flags = response.get(4..).and_then(|rest| attribute(rest, SET_FLAGS));
         let flags =
             flags.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u32::from_be_bytes);
-        if flags & SET_IS_CONCAT != 0 {
+        if flags & SET_IS_VOLATILE != 0 {
             return Ok(None);
         }
         let mut elements = Vec::new();
@@ -83,7 +83,14 @@ impl NftSocket {
                 return Ok(None);
             }
         }
-        Ok(Some(SetContents { ranges: flags & SET_HAS_RANGES != 0, elements }))
+
+        elements.sort_by(|a, b| (&a.0.first, !a.1).cmp(&(&b.0.first, !b.1)));
+        let is_concatenated = flags & SET_IS_CONCAT != 0;
+        let elements = match flags & SET_HAS_RANGES != 0 && !is_concatenated {
+            true => join_boundaries(&elements),
+            false => elements.into_iter().map(|(member, _)| member).collect(),
+        };
+        Ok(Some(SetContents { is_concatenated, elements }))
     }
 
     pub fn add_foreign(&mut self, place: &RulePlacement<'_>, rule: &Rule) -> io::Result<()> {
@@ -174,13 +181,31 @@ fn parse_comment(mut data: &[u8]) -> Option<String> {
     None
 }
 
-fn parse_member(element: &[u8]) -> Option<Member> {
-    let flags = attribute(element, 3).and_then(|bytes| bytes.first_chunk().copied());
-    Some(Member {
-        key: attribute(attribute(element, 1)?, VALUE)?.to_vec(),
-        ends: flags.map_or(0, u32::from_be_bytes) & ELEMENT_ENDS_RANGE != 0,
+/// Also returns whether the key is the first one after a range.
+fn parse_member(element: &[u8]) -> Option<(Member, bool)> {
+    let key = |kind: u16| Some(attribute(attribute(element, kind)?, VALUE)?.to_vec());
+    let member = Member {
+        first: key(1)?,
+        last: key(ELEMENT_LAST_KEY).or_else(|| key(1))?,
         verdict: read_verdict(attribute(element, 2).unwrap_or_default()),
-    })
+    };
+    Some((member, number(element, 3).unwrap_or_default() & ELEMENT_ENDS_RANGE != 0))
+}
+
+/// Turns the sorted boundaries of ranges into the ranges. One without an end reaches the last key.
+fn join_boundaries(all: &[(Member, bool)]) -> Vec<Member> {
+    let starts = all.iter().enumerate().filter(|(_, (_, ends))| !ends);
+    let range = |(at, (start, _)): (usize, &(Member, bool))| {
+        let mut last = all.get(at + 1).map_or(vec![0; start.first.len()], |it| it.0.first.clone());
+        for byte in last.iter_mut().rev() {
+            *byte = byte.wrapping_sub(1);
+            if *byte != u8::MAX {
+                break;
+            }
+        }
+        Member { last, ..start.clone() }
+    };
+    starts.map(range).collect()
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -204,13 +229,16 @@ const GET_SET: u16 = 10;
 const GET_ELEMENT: u16 = 13;
 const SET_FLAGS: u16 = 3;
 const SET_HAS_RANGES: u32 = 0x4;
+/// It has timeouts, or rules add to it.
+const SET_IS_VOLATILE: u32 = 0x10 | 0x20;
 const SET_IS_CONCAT: u32 = 0x80;
+const ELEMENT_LAST_KEY: u16 = 10;
 const ELEMENT_ENDS_RANGE: u32 = 1;
 /// Makes a deletion fail instead of deleting the object's contents.
 const NON_RECURSIVE: u16 = 0x100;
 
-/// Sets of ports or interfaces are small. A larger one holds addresses, which are unknown anyway.
-const MEMBERS_MAX: usize = 1_000;
+/// A range takes two elements, so this allows 10,000.
+const MEMBERS_MAX: usize = 20_001;
 
 /// Runs before the chains of an administrator's other tools.
 const USER_PRIORITY: i32 = -10;

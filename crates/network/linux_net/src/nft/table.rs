@@ -58,6 +58,8 @@ pub enum SetKind {
     /// Jumps to the chains of classes or slots.
     Classes,
     Slots,
+    /// Jumps to the chain [`ADMIT_CHAIN`] or [`REFUSE_CHAIN`].
+    Verdicts,
 }
 
 #[derive(Clone, Debug)]
@@ -425,6 +427,11 @@ fn parse_element(element: &[u8], holds: Option<SetKind>) -> Option<(ElementBytes
         (None, _) => {}
     }
     let chain = text(attribute(data, VERDICT)?, 2)?;
+    match chain.as_str() {
+        ADMIT_CHAIN => return Some((key, ElementValue::Admit)),
+        REFUSE_CHAIN => return Some((key, ElementValue::Refuse)),
+        _ => {}
+    }
     let kind = if matches!(holds, Some(SetKind::Slots)) { SLOT_CHAIN } else { CLASS_CHAIN };
     // A jump to any other chain is not ours, and never compares equal.
     let class = chain.strip_prefix(kind).and_then(|class| class.parse().ok()).unwrap_or(u32::MAX);
@@ -483,6 +490,8 @@ const EDITS_PER_SMALL_TRANSACTION: usize = 1_000;
 /// The size of a typical element.
 const ELEMENT_BYTES: usize = 40;
 
+pub const ADMIT_CHAIN: &str = "admit";
+pub const REFUSE_CHAIN: &str = "refuse";
 const CLASS_CHAIN: char = 'n';
 const SLOT_CHAIN: char = 's';
 

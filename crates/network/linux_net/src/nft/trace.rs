@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::evaluate::{Packet, PacketDetail, RuleMatch, SetContents, Verdict, evaluate};
 use super::foreign::{ChainName, ForeignRule};
@@ -39,7 +40,7 @@ pub struct Tracer<'a> {
     /// Rules with this comment are skipped.
     ignored_comment: &'a str,
     chains: BTreeMap<ChainName, Rc<[ForeignRule]>>,
-    sets: BTreeMap<(ChainName, String), Option<SetContents>>,
+    sets: BTreeMap<(ChainName, String), Option<Arc<SetContents>>>,
     rules_left: usize,
     /// The most that a drop rule may match on and still count as the chain's default drop.
     default_drop_detail: PacketDetail,
@@ -193,7 +194,8 @@ impl<'a> Tracer<'a> {
         let Self { socket, sets, .. } = self;
         evaluate(&rule.expressions, packet, &mut |set| {
             let known = sets.entry((chain.clone(), set.to_owned()));
-            known.or_insert_with(|| socket.foreign_members(chain, set).unwrap_or_default()).clone()
+            let read = || socket.foreign_members(chain, set).unwrap_or_default().map(Arc::new);
+            known.or_insert_with(read).clone()
         })
     }
 

@@ -280,6 +280,7 @@ fn parts() -> NetworkMapUpdate {
         v4: Some([10, 0, 1, 2].into()),
         v6: None,
         ports: vec![http_port()],
+        access: Default::default(),
     };
     let turns = ServicePart {
         service: ServiceId(id(3)),

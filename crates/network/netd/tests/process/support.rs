@@ -225,6 +225,7 @@ pub(crate) fn service(network: u128, number: u128, name: &str, vip: &str) -> Ser
             mode: PublishMode::Ingress,
             host: String::new(),
         }],
+        access: Default::default(),
     }
 }
 

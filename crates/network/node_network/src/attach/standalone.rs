@@ -7,14 +7,14 @@ use datapath::{AttachedBy, LocalContainer};
 use interfaces::network::NetworkSandbox;
 
 use tokio::time::timeout;
-use types::{ErrorCode, Fault, NetworkDriver, NetworkId};
+use types::{ErrorCode, Fault, NetworkId};
 
 use super::NetworkAttacher;
 use super::external_endpoints::{connections, deadline_exceeded};
 use super::tasks::{CONNECT_TIMEOUT, attach_failed, is_final, task_of};
 use crate::{
-    ContainerNetworkInfo, EndpointConfig, NamespaceReset, PluginRelease, PortRequest,
-    StandaloneNetwork, TargetNetwork,
+    ContainerNetworkInfo, EndpointConfig, NamespaceReset, PluginRelease, StandaloneNetwork,
+    TargetNetwork,
 };
 
 impl NetworkAttacher {
@@ -85,45 +85,6 @@ impl NetworkAttacher {
     pub async fn check_endpoint(&self, endpoint: &EndpointConfig) -> Result<(), Fault> {
         let target = self.network.find_target(&endpoint.network).ok();
         self.network.check_endpoint(endpoint, target.as_ref())
-    }
-
-    /// Warns about ports that other hosts will reach although this host's firewall blocks them.
-    pub async fn firewall_warnings(&self, ports: &[PortRequest]) -> Vec<String> {
-        self.network.path().firewall_warnings(ports).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot check published ports against the host firewall");
-            Vec::new()
-        })
-    }
-
-    /// Returns a warning if Docker would publish no ports for a container on these networks.
-    pub fn closed_network_warning(&self, endpoints: &[EndpointConfig]) -> Option<String> {
-        let names: Vec<&str> = endpoints.iter().map(|it| it.network.as_str()).collect();
-        let is_closed = |name: &&str| {
-            self.driver_and_internal(name).is_some_and(|(driver, is_internal)| {
-                is_internal || matches!(driver, NetworkDriver::Macvlan | NetworkDriver::Ipvlan)
-            })
-        };
-        (!names.is_empty() && names.iter().all(is_closed)).then(|| {
-            format!(
-                "This container's ports will be published although it is only on internal, macvlan \
-                 or ipvlan networks ({}), where Docker ignores published ports. To keep them \
-                 closed, don't publish them.",
-                names.join(", ")
-            )
-        })
-    }
-
-    /// A worker knows only the cluster networks that it is already on.
-    fn driver_and_internal(&self, name: &str) -> Option<(NetworkDriver, bool)> {
-        let Ok(TargetNetwork { id, .. }) = self.network.find_target(name) else {
-            let cluster = self.managers.cluster_state()?;
-            let spec = &cluster.networks().find(|network| network.spec.name == name)?.spec;
-            return Some((spec.driver, spec.internal));
-        };
-        match self.network.local_networks.get(id) {
-            Some(local) => Some((local.spec.driver, local.spec.internal)),
-            None => self.network.parts().as_ref()?.get(&id).map(|it| (it.driver, it.internal)),
-        }
     }
 
     async fn find_target(&self, text: &str) -> Result<TargetNetwork, Fault> {

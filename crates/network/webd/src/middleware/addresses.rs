@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use http::StatusCode;
 use ipnet::IpNet;
-use types::web::IpStrategy;
+use types::web::{ATTACHED_NETWORKS, IpStrategy};
 
 use super::{Passage, Verdict};
 use crate::client_address::parse_hop;
@@ -29,7 +29,8 @@ impl Passage<'_> {
         status: StatusCode,
     ) -> Verdict {
         let address = self.address(strategy);
-        if is_within(ranges, address) {
+        let is_attached = || is_within(&self.request.table.attached_networks, address);
+        if is_within(ranges, address) || ranges.contains(&ATTACHED_NETWORKS) && is_attached() {
             return Ok(None);
         }
 

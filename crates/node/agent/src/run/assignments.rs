@@ -148,6 +148,9 @@ where
                     let network = stored.assignment.as_ref().and_then(|a| a.network.as_ref());
                     let ports = assigned_ports(network);
                     task.ports.send_if_modified(|known| std::mem::replace(known, ports) != *known);
+                    if let Ok(now) = wire::port_access(network.and_then(|it| it.access.clone())) {
+                        task.port_access.send_if_modified(|it| std::mem::replace(it, now) != *it);
+                    }
                     // This may be the part of the task that can't be read.
                     let Ok(Some(now)) = supervision::catch(|| connected(network)) else { continue };
                     let number = self.network_maps.max(1);

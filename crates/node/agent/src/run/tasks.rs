@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Millis;
-use interfaces::network::NodeNetworking;
+use interfaces::network::{ContainerNetwork, NodeNetworking};
 use interfaces::runtime::ContainerBackend;
 use interfaces::{Clock, SessionDialer};
 use lifecycle::{TaskObservation, observe_after_restart};
 use template::TemplateContext;
 use tokio::sync::watch;
+use types::port_access::PortAccess;
 use types::{ContainerSpec, ErrorCode, Fault, ServiceId, TaskId, TaskSpec};
 use wire::agent_v1::StoredTask;
 use wire::v1::{ManagerMessage, NodeMessage};
@@ -185,6 +186,7 @@ where
         // The task's networks are sent before the task, in this session or in the next one.
         let number = self.network_maps.max(1);
         let connected = watch::Sender::new((number, network.container.connected.clone()));
+        let (port_access, access) = watch_port_access(&network.container);
         let ports = watch::Sender::new(assigned_ports(assignment.network.as_ref()));
         let bind_rules = watch::Sender::new(BindRules::from(&assignment));
         let start_hold = watch::Sender::new(assignment.start_hold.clone());
@@ -201,6 +203,7 @@ where
             wanted: wanted.subscribe(),
             connected: connected.subscribe(),
             unconnected: None,
+            port_access: access,
             scope,
             refused,
             unreadable,
@@ -222,6 +225,7 @@ where
             status,
             wanted,
             connected,
+            port_access,
             ports,
             bind_rules,
             start_hold,
@@ -233,6 +237,17 @@ where
         };
         self.tasks.insert(id, task);
     }
+}
+
+/// An earlier daemon may have stored a change without applying it, so the first value is new.
+fn watch_port_access(
+    container: &ContainerNetwork,
+) -> (watch::Sender<PortAccess>, watch::Receiver<PortAccess>) {
+    let (sender, mut receiver) = watch::channel(container.access.clone());
+    if !container.host_ports.is_empty() {
+        receiver.mark_changed();
+    }
+    (sender, receiver)
 }
 
 /// Returns the reason to reject the task, if there is one.

@@ -226,6 +226,7 @@ fn read_order(form: v1::VolumeOrder) -> Option<VolumeOrder> {
         password: RedactedString(password),
         target_secret: form.target_secret.map(RedactedString),
         verify: form.verify.map(Into::into),
+        cluster: form.cluster,
         lineage: form.incarnations,
     };
     Some(VolumeOrder {

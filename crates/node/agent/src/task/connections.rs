@@ -1,14 +1,38 @@
-//! Keeps a running task on the networks that were added to it after its start.
+//! Connects a task to its networks, and applies the changes to them and to its ports that don't
+//! replace it.
 
 use base::Millis;
 use interfaces::Clock;
-use interfaces::network::NodeNetworking;
-use interfaces::runtime::ContainerBackend;
+use interfaces::network::{NetworkSandbox, NodeNetworking};
+use interfaces::runtime::{ContainerBackend, RuntimeError};
 use lifecycle::TaskObservation;
 
-use super::{RETRY, TaskLoop};
+use super::{MAP_WAIT_MAX, RETRY, TaskLoop};
 
 impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
+    /// Joins the task's networks, once this node knows them.
+    pub(super) async fn attach(&self) -> Result<NetworkSandbox, RuntimeError> {
+        if self.network.needs_network_map() {
+            let number = self.network_map.0;
+            let mut carried = self.network_map.1.clone();
+            let clock = &self.node.clock;
+            let until = Millis(clock.monotonic().0 + MAP_WAIT_MAX.0);
+            tokio::select! {
+                biased;
+                known = carried.wait_for(|carried| *carried >= number) => drop(known),
+                () = clock.sleep_until(until) => {
+                    return Err(RuntimeError::Failed {
+                        step: "cannot join the task's networks",
+                        problem: "timed out waiting for the managers".to_owned(),
+                    });
+                }
+            }
+        }
+        let mut wanted = self.network.container.clone();
+        wanted.access.clone_from(&self.port_access.borrow());
+        self.node.network.attach(&wanted).await
+    }
+
     /// Detects network connections that an earlier daemon was assigned but did not make.
     pub(super) async fn recover_connections(&mut self) {
         if matches!(self.observed, TaskObservation::Running { .. }) {
@@ -17,6 +41,15 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             let same = there.len() == wanted.len()
                 && wanted.iter().all(|item| there.contains(&item.network));
             self.unconnected = (!same).then_some(0);
+        }
+    }
+
+    /// Applies a change to who may connect to the task's host ports.
+    pub(super) async fn follow_port_access(&mut self) {
+        let access = self.port_access.borrow_and_update().clone();
+        if let Err(error) = self.node.network.set_port_access(&self.id(), access).await {
+            // The data path keeps the new lists, and reports it if its repairs fail too.
+            tracing::warn!(task.id = %self.identity.id, %error, "cannot change a port's sources");
         }
     }
 

@@ -79,16 +79,48 @@ impl RunningJob {
             )));
         }
         let repository = open_for(&member.order, Access::Write, self.job.accepts_repository)?;
-        // A service that is deployed again after its node was removed gets a new record, so only
-        // the repository knows that there was data before. The user may be about to restore it.
-        let may_be_restored = self.job.is_scheduled
-            && local.mark.is_none_or(|mark| mark.job.is_none())
-            && interfaces::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
-        let state = &member.order.volume.backups;
-        let is_after_empty_start = state.empty_start.is_some()
-            || state.is_other_data(created)
-            || may_be_restored && repository.snapshots(name)?.are_of_earlier_volume(created.0);
+        let is_after_empty_start = self.is_after_empty_start(member, &repository, &local)?;
         Ok(PreparedBackup { member, repository, target, created, is_after_empty_start })
+    }
+
+    /// Decides whether a restore should prefer the backups so far to the one that is about to be
+    /// made. A volume with a new record may be empty, and only the repository knows that there was
+    /// data before. For example, the user has deployed a lost cluster's stack, and is about to
+    /// restore it.
+    fn is_after_empty_start(
+        &self,
+        member: &JobMember,
+        repository: &Repository,
+        local: &runtime::Volume,
+    ) -> io::Result<bool> {
+        let state = &member.order.volume.backups;
+        let created = Timestamp(local.created_at_ms);
+        if state.empty_start.is_some() || state.is_other_data(created) {
+            return Ok(true);
+        }
+
+        let is_first = state.data_created.is_none();
+        let may_be_restored = self.job.is_scheduled
+            && interfaces::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
+        let was_restored = local.mark.as_ref().is_some_and(|mark| mark.job.is_some());
+        if was_restored || !(is_first || may_be_restored) {
+            return Ok(false);
+        }
+
+        let backups = repository.snapshots(member.name())?;
+        let Some(earlier) = backups.of_earlier_volume(created.0) else { return Ok(false) };
+        if !is_first || earlier.is_unrelated || !repository.is_from_other_cluster(earlier) {
+            return Ok(may_be_restored);
+        }
+
+        // The managers pause the schedule when they see this.
+        let mut findings = member.findings.lock();
+        findings.is_unrestored = true;
+        findings.data_created = Some(created);
+        match self.job.is_scheduled {
+            true => Err(io::Error::other(format!("backup {earlier} has not been restored"))),
+            false => Ok(true),
+        }
     }
 
     fn save(&self, ready: &[&PreparedBackup<'_>]) -> io::Result<Vec<io::Result<SavedBackup>>> {
@@ -161,6 +193,9 @@ impl PreparedBackup<'_> {
         let mut message = format!("backup {} is in {target}", saved.snapshot);
         if let Some(Err(error)) = &prune {
             message += &format!("; old backups were not pruned: {error}");
+        }
+        if self.is_after_empty_start {
+            message += "; for a day, `volume restore` prefers the backups of its earlier data";
         }
         message.extend(warning.iter().map(|warning| format!("; {warning}")));
         let warnings = warning.into_iter().chain(self.same_disk_warning());

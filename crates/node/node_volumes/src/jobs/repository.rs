@@ -101,6 +101,7 @@ fn open(
     let password = &keys.password.0;
     let owner = BackupOwner::of(volume);
     let lineage = Lineage {
+        cluster: Some(keys.cluster.clone()).filter(|id| !id.is_empty()),
         incarnations: keys.lineage.clone(),
         latest_ms: volume.backups.latest.map(|time| time.0),
     };

@@ -50,6 +50,7 @@ impl Host {
         };
         let options = DataPathOptions {
             run_dir: dir.path().to_owned(),
+            data_dir: dir.path().to_owned(),
             instance_id: format!("bench{number}"),
             subnet: None,
             address: Some(host_address(number)),

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -13,6 +13,7 @@ use anyhow::{Context, Result};
 use interfaces::network::{ContainerNetwork, NodeNetworking};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::Linger;
+use types::port_access::{PortAccess, PortKey};
 use types::{
     Attachment, EndpointMode, EndpointPart, NetworkId, NetworkPart, PortPart, PortProtocol,
     PublishMode, ServiceId, ServicePart,
@@ -40,6 +41,8 @@ pub(super) struct TrafficPaths {
     bridge: TrafficPath,
     mesh_own: TrafficPath,
     mesh_other: TrafficPath,
+    /// Like `mesh_own`, to a port with a list of allowed sources.
+    listed: TrafficPath,
     route: TrafficPath,
     /// Through the other node, which replaces the client's address.
     masqueraded: TrafficPath,
@@ -74,6 +77,7 @@ impl TrafficPaths {
             bridge: line(&bridged, [10, 77, 0, 2].into(), PORT)?,
             mesh_own: line(&client, host_address(2), PUBLISHED)?,
             mesh_other: line(&client, host_address(1), PUBLISHED)?,
+            listed: line(&client, host_address(2), LISTED)?,
             route: line(&client, [10, 78, 0, 2].into(), PORT)?,
             masqueraded: line(&client, host_address(1), HIDDEN)?,
             hosts,
@@ -83,7 +87,7 @@ impl TrafficPaths {
 
     pub(super) fn comparisons(
         &self,
-    ) -> [(&'static str, &TrafficPath, &TrafficPath, &'static str); 5] {
+    ) -> [(&'static str, &TrafficPath, &TrafficPath, &'static str); 6] {
         let bridge = "VXLAN bridge";
         [
             ("network without services", &self.plain, &self.bridge, bridge),
@@ -91,6 +95,7 @@ impl TrafficPaths {
             ("virtual address", &self.service, &self.bridge, bridge),
             ("mesh through the task's own node", &self.mesh_own, &self.route, "direct route"),
             ("mesh through another node", &self.mesh_other, &self.masqueraded, "SNAT"),
+            ("mesh with 1,000 sources in a list", &self.listed, &self.mesh_own, "no list"),
         ]
     }
 
@@ -130,14 +135,8 @@ fn network_map(host: &Host) -> types::NetworkMapUpdate {
             mode: EndpointMode::Vip,
             v4: Some(v4.into()),
             v6: None,
-            ports: vec![PortPart {
-                name: String::new(),
-                protocol: PortProtocol::Tcp,
-                target: PORT,
-                published: PUBLISHED,
-                mode: PublishMode::Ingress,
-                host: String::new(),
-            }],
+            ports: [PUBLISHED, LISTED].map(port).to_vec(),
+            access: access(),
         });
         reported.endpoints.push(endpoint(network, 2, backend, Some(service)));
     }
@@ -148,6 +147,26 @@ fn network_map(host: &Host) -> types::NetworkMapUpdate {
         reported.endpoints.push(endpoint(network, number, [10, 9, 0, number as u8], None));
     }
     reported
+}
+
+fn port(published: u16) -> PortPart {
+    PortPart {
+        name: String::new(),
+        protocol: PortProtocol::Tcp,
+        target: PORT,
+        published,
+        mode: PublishMode::Ingress,
+        host: String::new(),
+    }
+}
+
+/// The client is in the widest subnet that a list can have, which takes the most lookups.
+fn access() -> PortAccess {
+    let others = (1..1_000_u32).map(|it| Ipv4Addr::from_bits(it.wrapping_mul(0x9e37_79b9) >> 1));
+    let list = others.map(|address| format!("{address},")).collect::<String>() + "192.0.0.0/4";
+    let key = |port: u16| PortKey::new(PortProtocol::Tcp, port, PORT);
+    let ports = [(key(PUBLISHED), None, false), (key(LISTED), Some(list.as_str()), false)];
+    PortAccess::new(ports.into_iter())
 }
 
 fn endpoint(
@@ -371,6 +390,7 @@ pub(super) fn milliseconds_per_gibibyte(line: &TrafficPath) -> Result<f64> {
 
 const PORT: u16 = 80;
 const PUBLISHED: u16 = 8080;
+const LISTED: u16 = 8081;
 const HIDDEN: u16 = 8090;
 /// A network with two tasks and nothing else.
 const PLAIN: u8 = 2;

@@ -475,6 +475,15 @@ impl ContainerBackend for FakeHost {
 }
 
 impl NodeNetworking for FakeHost {
+    /// The fake host carries no outside traffic.
+    async fn set_port_access(
+        &self,
+        _: &str,
+        _: types::port_access::PortAccess,
+    ) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     async fn update(&self, _update: NetworkMapUpdate) -> Result<(), RuntimeError> {
         self.work(1).await;
         self.lock().updated += 1;

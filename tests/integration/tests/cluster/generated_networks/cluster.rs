@@ -8,8 +8,11 @@ use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, SHORT, eventually, import_machine,
 };
 
+use super::intruder;
 use super::model::{Caller, CallerKind, OUTSIDE, OUTSIDE_PORT, World, subnet_of};
-use super::scenario::{Damage, Event, NODES, NetworkChange, Overlay, Ports, Scenario, Service};
+use super::scenario::{
+    Damage, Event, Firewall, List, NODES, NetworkChange, Overlay, Ports, Scenario, Service,
+};
 
 const SERVER: &str = env!("CARGO_BIN_EXE_echo_server");
 /// One node has no task of the service, which leaves room for a drain or a start-first update.
@@ -34,7 +37,8 @@ impl Cluster {
             .spawn()?;
         let cluster =
             Self { lab, scenario: scenario.clone(), closed_ports: Vec::new(), outside_server };
-        cluster.join_nodes()?;
+        cluster.start_nodes()?;
+        cluster.join(2)?;
 
         for (index, overlay) in scenario.overlays.iter().enumerate() {
             let option = match overlay {
@@ -45,26 +49,63 @@ impl Cluster {
             let options = format!("-d overlay --attachable --subnet {} {option}", subnet_of(index));
             cluster.run(&format!("network create {options} n{index}"))?;
         }
-        (0..scenario.services.len()).try_for_each(|index| cluster.create(index))?;
-        cluster.wait_for_replicas()?;
+        intruder::watch(cluster.lab.client().netns(), [scenario; 2], || {
+            (0..scenario.services.len()).try_for_each(|index| cluster.create(index))?;
+            cluster.join(3)?;
+            cluster.wait_for_replicas()
+        })?;
 
         let options = format!("--name alone --network n0 {MACHINE_MOUNT}");
         cluster.lab.host(3).run(&format!("run -d {options} {MACHINE_IMAGE} /bin/sleep 1d"))?;
         Ok(cluster)
     }
 
-    fn join_nodes(&self) -> Result<()> {
+    fn start_nodes(&self) -> Result<()> {
+        NODES.into_iter().try_for_each(|node| self.load_firewall(node))?;
         self.lab.hosts().iter().try_for_each(Host::start)?;
-        let address = |node| SocketAddr::new(self.scenario.underlay.advertised_by(node), 2377);
-        self.run(&format!("swarm init --advertise-addr {}", address(1)))?;
+        self.run(&format!("swarm init --advertise-addr {}", self.address_of(1)))?;
+        import_machine(&self.lab)
+    }
 
+    fn address_of(&self, node: usize) -> SocketAddr {
+        SocketAddr::new(self.scenario.underlay.advertised_by(node), 2377)
+    }
+
+    fn join(&self, node: usize) -> Result<()> {
         let token = self.run("swarm join-token -q worker")?;
-        for node in &NODES[1..] {
-            let options = format!("--token {token} --advertise-addr {}", address(*node));
-            self.lab.host(*node).run(&format!("swarm join {options} {}", address(1)))?;
+        let options = format!("--token {token} --advertise-addr {}", self.address_of(node));
+        self.lab.host(node).run(&format!("swarm join {options} {}", self.address_of(1))).map(drop)
+    }
+
+    /// Replaces all rules of the host in one transaction, as nftables.service does.
+    fn load_firewall(&self, node: usize) -> Result<()> {
+        let client = self.scenario.underlay.clients()[0];
+        let from_client = format!("{} saddr {client}", if client.is_ipv4() { "ip" } else { "ip6" });
+        let rules = match self.scenario.firewall_of(node) {
+            Firewall::None => None,
+            Firewall::Closed => Some(String::new()),
+            Firewall::AdmitsFirstClient => Some(format!("{from_client} accept;")),
+            Firewall::BansFirstClient => Some(format!("{from_client} drop; accept;")),
+        };
+        let table = rules.map(|rules| {
+            format!(
+                "table inet wall {{ chain input {{ type filter hook input priority 0; policy drop; \
+                 ct state established,related accept; iif lo accept; \
+                 meta l4proto != {{ tcp, udp }} accept; th dport != 8000-8999 accept; \
+                 {rules} }}; }}"
+            )
+        });
+        let script = format!("flush ruleset; {}", table.unwrap_or_default());
+        self.lab.host(node).inside("nft", &[&script])?.ok().map(drop)
+    }
+
+    fn list_option(&self, list: List) -> String {
+        match list {
+            List::None => "off".to_owned(),
+            List::Anyone => "anyone".to_owned(),
+            List::FirstClient => self.scenario.underlay.clients()[0].to_string(),
+            List::Stranger => "233.252.0.0/24,3fff::/20".to_owned(),
         }
-        import_machine(&self.lab)?;
-        self.lab.settle()
     }
 
     fn create(&self, index: usize) -> Result<()> {
@@ -76,15 +117,39 @@ impl Cluster {
              --network name=n{overlay},alias=a{index} --endpoint-mode {mode} \
              -e PORT={target} -e ID={{{{.Task.ID}}}} \
              --stop-grace-period 500ms --update-monitor 500ms --rollback-monitor 500ms {} \
+             --port-allow {} \
              {MACHINE_MOUNT} --mount type=bind,source={SERVER},target=/echo {MACHINE_IMAGE} /echo",
-            port_options("--publish", service)
+            port_options("--publish", service),
+            self.list_option(service.list)
         ))
         .map(drop)
     }
 
     /// Returns the command that ends the event, if it leaves the cluster in a temporary state.
     pub(super) fn apply(&mut self, event: Event) -> Result<Option<String>> {
+        let before = self.scenario.clone();
+        if let Event::ChangeList { service, list } = event {
+            self.scenario.services[service].list = list;
+        }
+        let after = self.scenario.clone();
+        intruder::watch(self.lab.client().netns(), [&before, &after], || self.carry_out(event))
+    }
+
+    fn carry_out(&mut self, event: Event) -> Result<Option<String>> {
         match event {
+            Event::ChangeList { service, list } => {
+                let list = self.list_option(list);
+                self.run(&format!("service update -q --port-allow {list} s{service}"))?;
+            }
+            Event::Boot => {
+                self.lab.host(2).pull_plug()?;
+                self.load_firewall(2)?;
+                self.lab.host(2).reconnect()?;
+                self.lab.host(2).start()?;
+                eventually("the old tasks to be reported", LONG, || {
+                    Ok(self.observe()?.callers.iter().all(|caller| caller.netns.exists()))
+                })?;
+            }
             Event::Update { service, is_start_first } => {
                 let order = if is_start_first { "start-first" } else { "stop-first" };
                 self.run(&format!("service update -q --force --update-order {order} s{service}"))?;
@@ -128,6 +193,7 @@ impl Cluster {
                 self.lab.host(node).kill()?;
                 self.lab.host(node).start()?;
             }
+            Event::Damage { node, damage: Damage::Rules } => self.load_firewall(node)?,
             Event::Damage { node, damage } => inflict(self.lab.host(node), damage)?,
         }
         self.wait_for_replicas().map(|()| None)
@@ -208,7 +274,9 @@ impl Cluster {
     pub(super) fn check_status(&self) -> Result<()> {
         eventually("healthy nodes", SHORT, || {
             let nodes = self.run("node ls")?;
-            ensure!(!nodes.contains('('), "{nodes}");
+            let may_close = self.scenario.firewalls.iter().any(|it| *it != Firewall::None);
+            let is_fine = |line: &str| !line.contains('(') || may_close && line.contains("closes");
+            ensure!(nodes.lines().all(is_fine), "{nodes}");
 
             // A peer's probes can arrive just before a node learns that it has joined a network.
             let is_fine = |line: &str| line.contains("  ok") || line.contains("tunnel packets");
@@ -250,7 +318,7 @@ fn inflict(host: &Host, damage: Damage) -> Result<()> {
     let link = link.context("the host has no link to the mesh")?;
 
     let command = match damage {
-        Damage::Rules => "nft flush ruleset".to_owned(),
+        Damage::Rules => unreachable!("the host's firewall is loaded again instead"),
         Damage::Link => format!("ip link delete {link}"),
         Damage::Routes => format!("ip route flush dev {link}"),
         Damage::MacAddress => format!("ip link set {link} address 02:00:00:00:00:99"),

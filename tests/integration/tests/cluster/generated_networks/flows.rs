@@ -79,6 +79,7 @@ fn surviving_protocols(world: &World, to: Destination, event: Event) -> Vec<Prot
             || matches!(event, Event::Recreate { .. } | Event::ChangeTarget { .. }));
 
     match event {
+        Event::Boot => Vec::new(),
         Event::Damage { .. } => vec![Protocol::Udp],
         _ if is_hit && may_move => Vec::new(),
         _ if is_hit => vec![Protocol::Udp],

@@ -5,7 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use super::scenario::{Families, NODES, Overlay, Ports, Scenario};
+use super::scenario::{Families, Firewall, List, NODES, Overlay, Ports, Scenario};
 
 /// The name and the port of the server on the clients' host.
 pub(super) const OUTSIDE: &str = "outside";
@@ -132,6 +132,10 @@ impl World {
             return Some(Expectation::default());
         };
 
+        if !is_admitted(&self.scenario, index, node, caller)? {
+            return Some(Expectation::default());
+        }
+
         let service = self.scenario.services[index];
         let underlay = self.scenario.underlay;
         let is_too_narrow = underlay.families == Families::V6
@@ -174,6 +178,28 @@ impl World {
             _ => None,
         };
         self.callers.iter().filter_map(id).collect()
+    }
+}
+
+/// A port's own list decides, and otherwise the node's firewall. The node itself is always
+/// admitted. Whether a container is depends on the way that its packets take.
+pub(super) fn is_admitted(
+    scenario: &Scenario,
+    service: usize,
+    node: usize,
+    caller: &CallerKind,
+) -> Option<bool> {
+    let is_first = *caller == CallerKind::Client(scenario.underlay.clients()[0]);
+    let is_named = match (scenario.services[service].list, scenario.firewall_of(node)) {
+        (List::Anyone, _) | (List::None, Firewall::None) => true,
+        (List::Stranger, _) | (List::None, Firewall::Closed) => false,
+        (List::FirstClient, _) | (List::None, Firewall::AdmitsFirstClient) => is_first,
+        (List::None, Firewall::BansFirstClient) => !is_first,
+    };
+    match caller {
+        CallerKind::Client(_) => Some(is_named),
+        CallerKind::Host(own) => Some(is_named || *own == node),
+        CallerKind::Task { .. } | CallerKind::Standalone => is_named.then_some(true),
     }
 }
 

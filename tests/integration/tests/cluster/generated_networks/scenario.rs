@@ -9,6 +9,8 @@ pub(super) struct Scenario {
     pub underlay: Underlay,
     pub overlays: [Overlay; 2],
     pub services: Vec<Service>,
+    /// Those of the second and the third node. A deploy needs one node that opens its ports.
+    pub firewalls: [Firewall; 2],
     pub events: Vec<Event>,
 }
 
@@ -46,6 +48,25 @@ pub(super) struct Service {
     pub is_dnsrr: bool,
     pub published: u16,
     pub target: u16,
+    pub list: List,
+}
+
+/// Whom a service's list of allowed sources names.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum List {
+    None,
+    Anyone,
+    FirstClient,
+    Stranger,
+}
+
+/// What a host's firewall does with the published ports.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Firewall {
+    None,
+    Closed,
+    AdmitsFirstClient,
+    BansFirstClient,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -82,6 +103,12 @@ pub(super) enum Event {
     Recreate {
         service: usize,
     },
+    ChangeList {
+        service: usize,
+        list: List,
+    },
+    /// The second node loses its power, and its firewall is loaded before its daemon starts.
+    Boot,
     Drain {
         node: usize,
     },
@@ -145,7 +172,22 @@ impl Dice {
             is_dnsrr: ports != Ports::Mesh && self.flip(),
             published,
             target: self.pick(&[80, published]),
+            list: List::None,
         }
+    }
+
+    fn restrict(&mut self, scenario: &mut Scenario) {
+        use Firewall::{AdmitsFirstClient, BansFirstClient, Closed};
+        let lists = [List::None, List::None, List::Anyone, List::FirstClient, List::Stranger];
+        for service in &mut scenario.services {
+            service.list = self.pick(&lists);
+        }
+        let firewalls = [Firewall::None, Closed, AdmitsFirstClient, BansFirstClient];
+        scenario.firewalls = [self.pick(&firewalls), self.pick(&firewalls)];
+
+        let change = Event::ChangeList { service: self.pick(&[0, 1, 2]), list: self.pick(&lists) };
+        let reload = Event::Damage { node: self.pick(&NODES), damage: Damage::Rules };
+        scenario.events.push(self.pick(&[change, reload, Event::Boot]));
     }
 
     fn event(&mut self) -> Event {
@@ -176,18 +218,27 @@ impl Scenario {
         // Neighboring seeds would otherwise begin with related numbers.
         let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29));
         let kinds = [Overlay::Plain, Overlay::Encrypted, Overlay::Internal];
-        Self {
+        let mut scenario = Self {
             underlay: dice.underlay(),
             overlays: [dice.pick(&kinds), dice.pick(&kinds)],
             services: (0..3).map(|number| dice.service(number)).collect(),
+            firewalls: [Firewall::None; 2],
             events: (0..3).map(|_| dice.event()).collect(),
-        }
+        };
+        dice.restrict(&mut scenario);
+        scenario
+    }
+
+    pub(super) fn firewall_of(&self, node: usize) -> Firewall {
+        node.checked_sub(2).map_or(Firewall::None, |index| self.firewalls[index])
     }
 
     /// Returns the scenarios that lack one thing, with the largest steps first.
     pub(super) fn simplifications(&self) -> Vec<Self> {
-        let changes: [fn(&mut Self); 9] = [
+        let changes: [fn(&mut Self); 11] = [
             |it| it.events.clear(),
+            |it| it.firewalls = [Firewall::None; 2],
+            |it| it.services.iter_mut().for_each(|service| service.list = List::None),
             |it| it.underlay.second_uplink = None,
             |it| it.underlay.has_clients_in_pools = false,
             |it| it.underlay.advertises_second_address = false,
@@ -225,8 +276,11 @@ impl Event {
             | Self::FailedChangeOfNetworks { service, .. }
             | Self::ChangePublished { service }
             | Self::ScaleToZero { service }
+            | Self::ChangeList { service, .. }
             | Self::Recreate { service } => Some(service),
-            Self::Drain { .. } | Self::RestartDaemon { .. } | Self::Damage { .. } => None,
+            Self::Boot | Self::Drain { .. } | Self::RestartDaemon { .. } | Self::Damage { .. } => {
+                None
+            }
         }
     }
 }

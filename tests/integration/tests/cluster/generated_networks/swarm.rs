@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::model::{Caller, CallerKind, Destination, Expectation, World, is_in};
-use super::scenario::{Families, NODES, Overlay, Ports, Scenario, Service, Underlay};
+use super::scenario::{
+    Families, Firewall, List, NODES, Overlay, Ports, Scenario, Service, Underlay,
+};
 
 const RECORDING: &str = include_str!("../../../../compat/networks/swarm.txt");
 const MANUAL: &str = include_str!("../../../../../docs/reference/swarm-compatibility.md");
@@ -131,9 +133,30 @@ fn world_of(recorded: &str) -> World {
         has_clients_in_pools: true,
     };
     let services = vec![
-        Service { overlay: 0, ports: Ports::Mesh, is_dnsrr: false, published: 8000, target: 80 },
-        Service { overlay: 0, ports: Ports::Host, is_dnsrr: true, published: 8100, target: 8100 },
-        Service { overlay: 1, ports: Ports::Mesh, is_dnsrr: false, published: 8200, target: 80 },
+        Service {
+            overlay: 0,
+            ports: Ports::Mesh,
+            is_dnsrr: false,
+            published: 8000,
+            target: 80,
+            list: List::None,
+        },
+        Service {
+            overlay: 0,
+            ports: Ports::Host,
+            is_dnsrr: true,
+            published: 8100,
+            target: 8100,
+            list: List::None,
+        },
+        Service {
+            overlay: 1,
+            ports: Ports::Mesh,
+            is_dnsrr: false,
+            published: 8200,
+            target: 80,
+            list: List::None,
+        },
     ];
 
     let tasks = recorded.lines().filter_map(|line| line.strip_prefix("task ")?.split_once(' '));
@@ -148,7 +171,13 @@ fn world_of(recorded: &str) -> World {
 
     let overlays = [Overlay::Plain, Overlay::Internal];
     World {
-        scenario: Scenario { underlay, overlays, services, events: Vec::new() },
+        scenario: Scenario {
+            underlay,
+            overlays,
+            services,
+            firewalls: [Firewall::None; 2],
+            events: Vec::new(),
+        },
         callers: kinds.map(|kind| Caller { kind, netns: PathBuf::new() }).collect(),
         closed_ports: Vec::new(),
     }

@@ -136,6 +136,7 @@ pub(crate) async fn store(
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut writers = manager::api::writer_warnings(&cluster.view, &spec);
     writers.extend(cluster.check_service_data(&spec).await?);
+    writers.extend(crate::routes::port_access::check(cluster, None, &spec).await?);
 
     let found = crate::routes::host_directories::find(cluster, &spec).await?;
     let (id, routes) = cluster.create_service_near(spec.clone(), &found).await?;
@@ -200,6 +201,7 @@ pub(crate) async fn replace(
     notes.extend(route_warnings(cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
     notes.extend(cluster.check_service_data(&spec).await?);
+    notes.extend(crate::routes::port_access::check(cluster, Some(service), &spec).await?);
     notes.extend(monitor_warning(&spec, Some(&service.spec)));
     notes.extend(delivery::scale_warning(service, &spec));
     notes.extend(rollout::superseding_warning(service, &spec, cluster.api.now()));

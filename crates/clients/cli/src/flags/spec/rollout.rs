@@ -33,6 +33,7 @@ pub(super) fn apply(spec: &mut ServiceSpec, change: &Change) {
         (labels::TIME_ZONE, &change.timezone),
         (labels::REBALANCE, &change.rebalance),
         (types::web::HTTP, &change.http),
+        (labels::PORT_ALLOW, &change.port_allow),
         (labels::FOLLOW_TAG, &change.follow_tag),
         (delivery::PRE_DEPLOY, &change.pre_deploy),
         (delivery::CANARY, &change.canary),

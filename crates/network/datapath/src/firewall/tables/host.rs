@@ -9,10 +9,10 @@ use linux_net::nft::table::{Chain, Table};
 use linux_net::nft::{INET, hook, priority};
 use netplan::{MeshSubnets, set};
 
-use super::bridge;
 use super::{
     NUMBER_PART, PORT_PART, PROTOCOL_PART, TCP, UDP, address_part, bytes, for_family, members, seen,
 };
+use super::{access, bridge};
 
 /// The parameters of the host's table.
 #[derive(Clone, Debug)]
@@ -20,6 +20,8 @@ pub(crate) struct HostTable<'a> {
     pub(crate) name: &'a str,
     /// The host's end of its link to the mesh.
     pub(crate) gateway: &'a str,
+    /// How the names of Shoal's links start.
+    pub(crate) link_prefix: &'a str,
     pub(crate) links: MeshSubnets,
     /// The cluster's VXLAN port, once it is known.
     pub(crate) vxlan_port: Option<u16>,
@@ -76,6 +78,8 @@ impl HostTable<'_> {
         ];
         sets.extend(bridge::sets());
         chains.extend(bridge::chains(self.gateway, self.vxlan_port));
+        sets.extend(access::sets());
+        chains.extend(access::chains(self.link_prefix));
         let time_outs = if self.has_timeouts { TIMEOUTS.to_vec() } else { Vec::new() };
         Table::new(INET, self.name, sets, time_outs, chains).with_counters(&[CLEAR_IN, CLEAR_OUT])
     }
@@ -204,6 +208,7 @@ impl HostTable<'_> {
 fn prerouting_rules() -> Vec<Rule> {
     let mut rules =
         vec![Rule::for_family(Family::V4).with_loopback_destination().return_from_chain()];
+    rules.extend(access::skip_rules());
     rules.extend(published_rules());
     rules
 }

@@ -5,12 +5,6 @@ use ipnet::IpNet;
 use super::{CHECKSUM_INTERNET, FIB_LINK, Family, PayloadBase, Rule, register};
 use crate::route::octets;
 
-const CONNTRACK_SOURCE_V4: u32 = 19;
-const CONNTRACK_SOURCE_V6: u32 = 21;
-const CONNTRACK_DESTINATION_V4: u32 = 20;
-const CONNTRACK_DESTINATION_V6: u32 = 22;
-const DIRECTION_ORIGINAL: u8 = 0;
-const DIRECTION_REPLY: u8 = 1;
 const IPV4_CHECKSUM_OFFSET: u32 = 10;
 const UPDATE_TRANSPORT_CHECKSUM: u32 = 1;
 
@@ -24,11 +18,7 @@ impl Rule {
     /// already match replies of the subnet's family.
     pub fn restore_source_in(self, subnet: IpNet) -> Self {
         let family = Family::of(subnet.addr());
-        let key = match family {
-            Family::V4 => CONNTRACK_DESTINATION_V4,
-            Family::V6 => CONNTRACK_DESTINATION_V6,
-        };
-        let called = |rule: Self| rule.load_tuple(key, DIRECTION_ORIGINAL, 0);
+        let called = |rule: Self| rule.load_called_address(family, 0);
 
         let matched =
             called(self).mask(0, 0, &octets(subnet.netmask())).equals(0, &octets(subnet.network()));
@@ -51,18 +41,6 @@ impl Rule {
                 }
                 Family::V6 => data,
             }
-        })
-    }
-
-    /// Loads the address that the connection was balanced to, whichever way the packet goes.
-    pub fn load_backend(self, family: Family, to: u32) -> Self {
-        let key = if family == Family::V4 { CONNTRACK_SOURCE_V4 } else { CONNTRACK_SOURCE_V6 };
-        self.load_tuple(key, DIRECTION_REPLY, to)
-    }
-
-    fn load_tuple(self, key: u32, direction: u8, to: u32) -> Self {
-        self.expression("ct", |data| {
-            data.number_be(1, register(to)).number_be(2, key).bytes(3, &[direction])
         })
     }
 }

@@ -3,10 +3,10 @@
 use netplan::{ElementEdit, ElementValue};
 
 use super::{
-    CHAIN_USER_DATA, Chain, DELETE_ELEMENT, ELEMENT_BYTES, ELEMENTS_PER_MESSAGE, NEW_CHAIN,
-    NEW_ELEMENT, NEW_OBJECT, NEW_RULE, NEW_SET, NEW_TABLE, RULE_USER_DATA, SET_HAS_TIMEOUT,
-    SET_IS_DYNAMIC, SET_IS_MAP, Set, SetKind, TABLE_USER_DATA, Table, VERDICT_TYPE, class_chain,
-    message, set_of, slot_chain,
+    ADMIT_CHAIN, CHAIN_USER_DATA, Chain, DELETE_ELEMENT, ELEMENT_BYTES, ELEMENTS_PER_MESSAGE,
+    NEW_CHAIN, NEW_ELEMENT, NEW_OBJECT, NEW_RULE, NEW_SET, NEW_TABLE, REFUSE_CHAIN, RULE_USER_DATA,
+    SET_HAS_TIMEOUT, SET_IS_DYNAMIC, SET_IS_MAP, Set, SetKind, TABLE_USER_DATA, Table,
+    VERDICT_TYPE, class_chain, message, set_of, slot_chain,
 };
 use crate::connection_limits::{ProtocolTimeouts, SET_COLLECTION_PERIOD};
 use crate::netlink::{APPEND, CREATE, EXCLUSIVE, Message};
@@ -77,9 +77,7 @@ impl Table {
         let flags = match set.kind {
             SetKind::Members => 0,
             SetKind::Seen(_) => SET_HAS_TIMEOUT | SET_IS_DYNAMIC,
-            SetKind::Bytes { .. } | SetKind::Numbers | SetKind::Classes | SetKind::Slots => {
-                SET_IS_MAP
-            }
+            _ => SET_IS_MAP,
         };
         let message = self
             .message(NEW_SET, CREATE)
@@ -99,7 +97,9 @@ impl Table {
                 message.number_be(6, data_type).number_be(7, bytes)
             }
             SetKind::Numbers => message.number_be(6, kind::NUMBER).number_be(7, 4),
-            SetKind::Classes | SetKind::Slots => message.number_be(6, VERDICT_TYPE).number_be(7, 0),
+            SetKind::Classes | SetKind::Slots | SetKind::Verdicts => {
+                message.number_be(6, VERDICT_TYPE).number_be(7, 0)
+            }
         }
     }
 
@@ -181,6 +181,12 @@ impl Table {
                     match value {
                         _ if kind == DELETE_ELEMENT => element,
                         ElementValue::Member => element,
+                        ElementValue::Admit => {
+                            element.nested(2, |data| verdict(data, GOTO, Some(ADMIT_CHAIN)))
+                        }
+                        ElementValue::Refuse => {
+                            element.nested(2, |data| verdict(data, GOTO, Some(REFUSE_CHAIN)))
+                        }
                         ElementValue::Bytes(bytes) => {
                             element.nested(2, |data| data.bytes(VALUE, bytes))
                         }

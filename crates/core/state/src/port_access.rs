@@ -1,0 +1,126 @@
+//! Works out who may connect to a service's published ports, and stores the ports and sites that an
+//! upgrade or an import leaves open.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use types::labels::{IMPORT, IMPORT_PORTS};
+use types::port_access::{Exemption, PortAccess, PortClaim, PortKey};
+use types::replay::Gate;
+use types::web::is_private_site;
+use types::{Feature, PortSpec, Record, RecordKind, Service, ServiceId, ServiceSpec};
+
+use crate::{Snapshot, StateEvent};
+
+impl Snapshot {
+    /// Returns the access to these ports of the service.
+    ///
+    /// A port that the spec no longer has may still lead to old tasks, and keeps its last list.
+    #[must_use]
+    pub fn port_access(&self, service: &Service, ports: &[PortSpec]) -> PortAccess {
+        let spec = &service.spec;
+        let history = self.history(service);
+        let requested = BTreeSet::from_iter(spec.ports().iter().map(PortSpec::key));
+        let is_picked = |port: &PortSpec| {
+            !requested.contains(&port.key())
+                && requested.contains(&PortKey::picked(port.protocol, port.target))
+        };
+        let last_spec = |port: &PortSpec| {
+            let mut specs = history.versions.iter().rev().map(|version| &version.spec);
+            let has_port = |it: &PortSpec| it.key() == port.key();
+            match requested.contains(&port.key()) {
+                true => spec,
+                false => specs.find(|spec| spec.ports().iter().any(has_port)).unwrap_or(spec),
+            }
+        };
+
+        let rules = ports.iter().map(|port| {
+            let picked = PortKey::picked(port.protocol, port.target);
+            let is_exempt = self.is_port_exempt(&spec.name, port.key())
+                || is_picked(port) && self.is_port_exempt(&spec.name, picked);
+            (port.key(), last_spec(port).list_of(port), is_exempt)
+        });
+
+        let run = spec.stack().and_then(|stack| self.deploy_run(stack));
+        let times = [
+            history.versions.last().map(|version| version.created),
+            run.map(|run| run.started),
+            // The old tasks may have had the port, on the host's network.
+            service.update.as_ref().map(|update| update.completed),
+        ];
+        let at = times.into_iter().flatten().max().unwrap_or_default();
+        let claim = PortClaim { at, waits: spec.labels.contains_key(IMPORT) };
+        PortAccess { claim, ..PortAccess::new(rules) }
+    }
+
+    /// `true` if the port ignores the hosts' firewalls, even without a list.
+    #[must_use]
+    pub fn is_port_exempt(&self, service: &str, port: PortKey) -> bool {
+        !self.supports(Feature::PortAccess)
+            || self.exempt_ports(service).is_some_and(|ports| ports.contains(&port))
+    }
+
+    /// `true` if the name's routes are served only to private networks, unless they have a list.
+    #[must_use]
+    pub fn is_site_private(&self, host: &str) -> bool {
+        is_private_site(host)
+            && self.supports(Feature::PortAccess)
+            && self.record(RecordKind::Exemption, &Exemption::key_of_site(host)).is_none()
+    }
+
+    fn exempt_ports(&self, service: &str) -> Option<&BTreeSet<PortKey>> {
+        match self.record(RecordKind::Exemption, &Exemption::key_of_service(service))? {
+            Record::Exemption(Exemption::Ports { ports, .. }) => Some(ports),
+            _ => None,
+        }
+    }
+
+    /// Leaves everything open that the cluster serves at its upgrade.
+    pub(crate) fn exempt_all_services(&mut self, events: &mut Vec<StateEvent>) {
+        for service in Vec::from_iter(self.services().cloned()) {
+            self.exempt_service(&service, events);
+        }
+    }
+
+    /// Leaves a service as open as it was in Swarm, when its import gives it its ports.
+    pub(crate) fn exempt_imported(
+        &mut self,
+        id: ServiceId,
+        old: &ServiceSpec,
+        events: &mut Vec<StateEvent>,
+    ) {
+        let service = self.service(id).filter(|_| self.follows(Gate::Exemptions)).cloned();
+        let has_started = |service: &Arc<Service>| {
+            old.labels.contains_key(IMPORT_PORTS) && !service.spec.labels.contains_key(IMPORT_PORTS)
+        };
+        if let Some(service) = service.filter(has_started) {
+            self.exempt_service(&service, events);
+        }
+    }
+
+    fn exempt_service(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
+        let spec = &service.spec;
+        let allocated = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+        let is_open = |port: &&PortSpec| port.host_address().is_none_or(|it| !it.is_loopback());
+        let mut ports = self.exempt_ports(&spec.name).cloned().unwrap_or_default();
+        ports.extend(spec.ports().iter().chain(allocated).filter(is_open).map(PortSpec::key));
+        let service = spec.name.clone();
+        let ports = (!ports.is_empty()).then_some(Exemption::Ports { service, ports });
+
+        let routes = spec.web(self.label_dialect()).unwrap_or_default().routes;
+        let hosts = routes.into_iter().map(|route| route.host).filter(|it| is_private_site(it));
+        for record in ports.into_iter().chain(hosts.map(Exemption::Site)).map(Record::Exemption) {
+            self.records.insert(record.key(), Arc::new(record));
+            events.push(StateEvent::Records);
+        }
+    }
+
+    /// Adds events for the stack's services that a deploy claims ports for, even unchanged.
+    pub(crate) fn announce_claims(&self, stack: &str, events: &mut Vec<StateEvent>) {
+        let has_ports = |service: &&Arc<Service>| {
+            !service.spec.ports().is_empty() || service.spec.uses_proxy(self.label_dialect())
+        };
+        let services = self.services_of_stack(stack).filter(has_ports);
+        events.extend(services.map(|service| StateEvent::Service(service.id)));
+    }
+}

@@ -1,0 +1,302 @@
+//! Works out which sources the host's firewall admits to a published port.
+//!
+//! A published port is forwarded, so the chains that protect the host's own ports never see its
+//! packets. It gets the sources that those chains would accept, and those that a forward rule
+//! accepts. For example, `ufw allow from 10.0.0.0/8 to any port 5432` admits that subnet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use linux_net::netns::enter;
+use linux_net::nft::evaluate::{Link, Packet, Request};
+use linux_net::nft::expression::{Family, NEW};
+use linux_net::nft::ruleset::Ruleset;
+use linux_net::nft::table::{BaseChain, NftSocket};
+use linux_net::nft::{INET, hook};
+use netplan::{AddressSet, Entrance, HostFirewall, NamespaceId, StateChanges, address_range};
+use parking_lot::Mutex;
+use types::PortProtocol;
+
+use super::host_firewall::tables_of;
+use super::iptables_legacy::LegacyTable;
+use super::tables::forwarding::has_guests;
+use crate::is_own_link;
+use crate::state::DataPathState;
+
+/// What was last read of the host's firewall.
+#[derive(Debug, Default)]
+pub(crate) struct FirewallCopy {
+    /// The nftables tables, and the generation at which they were read.
+    tables: (u32, Vec<Arc<Ruleset>>),
+    /// `None` if the host has no input chain.
+    pub(super) view: Option<Arc<FirewallView>>,
+    is_known: bool,
+}
+
+type NamespaceChanges = BTreeMap<NamespaceId, StateChanges>;
+
+#[derive(Debug)]
+struct UnknownFirewall;
+
+impl HostFirewall for UnknownFirewall {
+    fn entrances(&self, _: PortProtocol, _: u16, _: u16) -> Entrances {
+        Some(Arc::default())
+    }
+}
+
+/// The rules and the host's addresses at one moment.
+#[derive(Debug)]
+pub(super) struct FirewallView {
+    tables: Vec<Arc<Ruleset>>,
+    pub(super) doors: Vec<Door>,
+    boundaries: BTreeSet<u16>,
+    /// By protocol, and the boundaries below the called and the forwarded port.
+    known: Mutex<BTreeMap<(PortProtocol, u16, u16), Entrances>>,
+}
+
+/// An input chain that keeps some sources out.
+pub(super) struct Closer<'a> {
+    pub(super) table: &'a Ruleset,
+    pub(super) chain: &'a BaseChain,
+    /// The chain with the rule that drops them, unless the policy does.
+    pub(super) dropped_in: Option<String>,
+}
+
+type Entrances = Option<Arc<[Entrance]>>;
+
+/// One of the host's addresses, and a link over which it can be called.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Door {
+    link: Link,
+    pub(super) address: IpAddr,
+    /// This is the way by which other hosts are meant to reach the address.
+    pub(super) is_front: bool,
+}
+
+impl DataPathState {
+    /// Call this before a port is opened, so that it follows the rules of this moment.
+    pub(crate) fn follow_firewall(&mut self) -> io::Result<()> {
+        if self.host.may_have_changed() { self.apply_firewall() } else { Ok(()) }
+    }
+
+    pub(super) fn apply_firewall(&mut self) -> io::Result<()> {
+        let changes = self.read_firewall();
+        self.apply_changes(changes, &BTreeSet::new())
+    }
+
+    /// Gives the planner the current rules, and returns the changes that follow from them. If they
+    /// can't be read, the last ones stay in force. Without any, the ports that follow them close.
+    pub(crate) fn read_firewall(&mut self) -> NamespaceChanges {
+        // A legacy table can't be read while it changes.
+        let read = (1..READ_ATTEMPTS)
+            .fold(self.try_read_firewall(), |last, _| last.or_else(|_| self.try_read_firewall()));
+        match self.repairs.firewall.record(read) {
+            Some(changes) => changes,
+            None if self.firewall.is_known => NamespaceChanges::new(),
+            None => self.planner.set_firewall(Some(Arc::new(UnknownFirewall))),
+        }
+    }
+
+    fn try_read_firewall(&mut self) -> io::Result<NamespaceChanges> {
+        if let Some(socket) = self.host.filter() {
+            refresh_tables(socket, &self.names.table, &mut self.firewall.tables)?;
+        }
+        let legacy = enter(&self.namespace, || {
+            Family::ALL.into_iter().map(LegacyTable::read).collect::<io::Result<Vec<_>>>()
+        })?;
+        let mut tables = self.firewall.tables.1.clone();
+        tables.extend(legacy.iter().flatten().map(|table| Arc::new(table.to_ruleset())));
+
+        let mut chains = tables.iter().flat_map(|table| &table.base_chains);
+        let now = match chains.any(|chain| chain.hook == hook::INPUT) {
+            true => Some((tables, self.doors()?)),
+            false => None,
+        };
+        let known = self.firewall.view.as_ref().map(|view| (&view.tables, &view.doors));
+        let was_known = std::mem::replace(&mut self.firewall.is_known, true);
+        if was_known && known == now.as_ref().map(|(tables, doors)| (tables, doors)) {
+            return Ok(BTreeMap::new());
+        }
+
+        self.firewall.view = now.map(|(tables, doors)| Arc::new(FirewallView::new(tables, doors)));
+        let view = self.firewall.view.clone();
+        Ok(self.planner.set_firewall(view.map(|view| view as Arc<dyn HostFirewall>)))
+    }
+
+    /// Linux takes a packet for any of its addresses on any link.
+    fn doors(&mut self) -> io::Result<Vec<Door>> {
+        let links = self.host.refresh_links()?;
+        let own = self.host.route.addresses()?.into_iter().map(|(link, net)| (link, net.addr()));
+        let addresses = own.chain(self.host.route.floating_addresses()?);
+        let addresses = addresses.filter(|(_, address)| netplan::is_routable(*address));
+        let places = Vec::from_iter(addresses.filter_map(|(index, address)| {
+            let link = links.iter().find(|link| link.index == index && !is_own_link(&link.name))?;
+            Some((Link { name: link.name.clone(), index }, address))
+        }));
+
+        let mut doors = Vec::new();
+        let entries = BTreeMap::from_iter(places.iter().map(|(link, _)| (link.index, link)));
+        for link in entries.into_values().filter(|link| link.name != LOOPBACK) {
+            let seen = places.iter().filter(|(home, _)| home == link || !has_guests(&home.name));
+            doors.extend(seen.map(|(home, address)| Door {
+                link: link.clone(),
+                address: *address,
+                is_front: !has_guests(&link.name) && (home == link || home.name == LOOPBACK),
+            }));
+        }
+        Ok(doors)
+    }
+}
+
+/// Rules from before and after a transaction could add up to more than either admits.
+fn refresh_tables(
+    socket: &mut NftSocket,
+    own_comment: &str,
+    known: &mut (u32, Vec<Arc<Ruleset>>),
+) -> io::Result<()> {
+    for _ in 0..READ_ATTEMPTS {
+        let generation = socket.generation()?;
+        if generation == known.0 {
+            break;
+        }
+        let tables = tables_of(&socket.base_chains()?).into_iter();
+        let tables = tables.map(|table| Ruleset::read(socket, table, own_comment).map(Arc::new));
+        *known = (generation, tables.collect::<io::Result<_>>()?);
+    }
+    Ok(())
+}
+
+impl HostFirewall for FirewallView {
+    fn entrances(&self, protocol: PortProtocol, port: u16, forwarded: u16) -> Entrances {
+        let class = |port: u16| self.boundaries.range(..=port).next_back().copied().unwrap_or(0);
+        let key = (protocol, class(port), class(forwarded));
+        let find = || self.find_entrances(protocol, port, forwarded);
+        self.known.lock().entry(key).or_insert_with(find).clone()
+    }
+}
+
+impl FirewallView {
+    fn new(tables: Vec<Arc<Ruleset>>, doors: Vec<Door>) -> Self {
+        let mut boundaries = BTreeSet::new();
+        tables.iter().for_each(|table| table.port_boundaries(&mut boundaries));
+        Self { tables, doors, boundaries, known: Mutex::default() }
+    }
+
+    /// Returns one entrance for each door. A port is only unrestricted if it would also be open on
+    /// a link and an address that the host may get later.
+    fn find_entrances(&self, protocol: PortProtocol, port: u16, forwarded: u16) -> Entrances {
+        let entrance = |door: &Door| {
+            let (mut sources, _) = self.through_input(door, protocol, port);
+            if sources != all_sources(door.address) {
+                sources.extend(self.through_forward(door, protocol, port, forwarded));
+            }
+            Entrance { link: door.link.index, address: door.address, sources: Arc::new(sources) }
+        };
+        let future = |address: IpAddr| {
+            entrance(&Door { link: Link { name: "?".into(), index: 0 }, address, is_front: false })
+        };
+
+        let all: Arc<[Entrance]> = self.doors.iter().map(entrance).collect();
+        let is_open = |it: &Entrance| *it.sources == all_sources(it.address);
+        let is_unrestricted =
+            all.iter().all(is_open) && OTHER_ADDRESSES.map(future).iter().all(is_open);
+        (!is_unrestricted).then_some(all)
+    }
+
+    /// Returns the sources that pass all input chains, and the last chain that has dropped any.
+    pub(super) fn through_input(
+        &self,
+        door: &Door,
+        protocol: PortProtocol,
+        port: u16,
+    ) -> (AddressSet, Option<Closer<'_>>) {
+        let request =
+            Request { destination: Some(door.address), ..door.request(protocol, port, port) };
+        let mut sources = all_sources(door.address);
+        let mut closer = None;
+        for (table, chain) in self.chains(hook::INPUT, door) {
+            let mut passage = table.pass(&chain.name, &request, sources.clone());
+            if !chain.drops {
+                passage.accepted.extend(passage.undecided);
+            }
+            if passage.accepted != sources {
+                closer = Some(Closer { table, chain, dropped_in: passage.dropped_in });
+            }
+            sources = passage.accepted;
+        }
+        (sources, closer)
+    }
+
+    /// A rule that accepts any port from nearly everybody, as firewalld's `ct status dnat accept`
+    /// does, says nothing about this one.
+    fn through_forward(
+        &self,
+        door: &Door,
+        protocol: PortProtocol,
+        port: u16,
+        forwarded: u16,
+    ) -> AddressSet {
+        let mut sources = AddressSet::new();
+        for (table, chain) in self.chains(hook::FORWARD, door) {
+            let accepted = |port: u16, forwarded: u16| {
+                let mut request = door.request(protocol, port, forwarded);
+                request.packet.translated = true;
+                table.pass(&chain.name, &request, all_sources(door.address)).accepted
+            };
+            if !is_most(&accepted(0, 0), door.address) {
+                sources.extend(accepted(port, forwarded));
+            }
+        }
+        sources
+    }
+
+    fn chains(&self, hook: u32, door: &Door) -> impl Iterator<Item = (&Ruleset, &BaseChain)> {
+        let families = [INET, Family::of(door.address).number()];
+        let all =
+            self.tables.iter().flat_map(|it| it.base_chains.iter().map(|chain| (&**it, chain)));
+        all.filter(move |(_, chain)| chain.hook == hook && families.contains(&chain.family))
+    }
+}
+
+impl Door {
+    fn request(&self, protocol: PortProtocol, called_port: u16, port: u16) -> Request {
+        let packet = Packet {
+            family: Family::of(self.address),
+            input: Some(self.link.clone()),
+            output: None,
+            service: Some((protocol as u8, port)),
+            state: NEW,
+            translated: false,
+        };
+        Request { packet, destination: None, called_port }
+    }
+}
+
+/// Returns the sources of this address's family that a forwarded packet can have.
+fn all_sources(address: IpAddr) -> AddressSet {
+    let mut all =
+        AddressSet::from_iter(std::iter::once(address_range(IpNet::new_assert(address, 0))));
+    let martians = MARTIANS.iter().flat_map(|subnet| subnet.parse::<IpNet>());
+    let martians = martians.filter(|subnet| subnet.addr().is_ipv4() == address.is_ipv4());
+    martians.for_each(|subnet| all.remove(address_range(subnet)));
+    all
+}
+
+/// `true` for more than half of the addresses of this one's family, so for all but some bans.
+pub(super) fn is_most(sources: &AddressSet, address: IpAddr) -> bool {
+    let count: u128 = sources.iter().map(|range| range.end() - range.start()).sum();
+    count > address_range(IpNet::new_assert(address, 0)).end() / 2
+}
+
+const LOOPBACK: &str = "lo";
+const READ_ATTEMPTS: usize = 4;
+const MARTIANS: [&str; 6] =
+    ["0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/3", "::/127", "fe80::/10", "ff00::/8"];
+/// No host has these (RFC 7600, RFC 6666).
+const OTHER_ADDRESSES: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
+    IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1)),
+];

@@ -1,0 +1,185 @@
+//! Reports the published ports that the host's firewall closes, and those that bypass it.
+
+use std::net::IpAddr;
+
+use linux_net::nft::INET;
+use netplan::{HostFirewall, NetworkPlanner, Publication, serves_family};
+use serde::{Deserialize, Serialize};
+use types::PortProtocol;
+use types::port_access::{Audience, PortKey};
+
+use super::admission::{Closer, Door, FirewallView, is_most};
+use super::host_firewall::FIREWALLD;
+use super::iptables_legacy::LEGACY_TABLE;
+use crate::host::{FirewallKind, UFW_CHAIN};
+use crate::state::DataPathState;
+use crate::{DataPath, DataPathError};
+
+/// Stand in for a port that hasn't been picked yet, by the managers or by the kernel.
+const PICKED_PORTS: [u16; 2] = [30_000, 49_152];
+
+/// A port that is about to be published.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FirewallQuery {
+    pub port: PortKey,
+    /// An address, an interface, or empty for all addresses.
+    pub host: String,
+    /// The container's port, if the host will forward to that.
+    pub target: Option<u16>,
+}
+
+/// How many of the other hosts the firewall admits to a port.
+enum Reach<'a> {
+    Most,
+    Some,
+    /// It is closed at this door, and at all the others.
+    Nobody(&'a Door),
+}
+
+impl DataPath {
+    /// Says how to open each port that the firewall would close, as in "run `ufw allow 80/tcp`".
+    pub async fn closed_ports(
+        &self,
+        ports: Vec<FirewallQuery>,
+    ) -> Result<Vec<Option<String>>, DataPathError> {
+        self.with_node("cannot read the firewall", move |node| {
+            node.apply_firewall()?;
+            Ok(ports.iter().map(|port| node.way_to_open(port)).collect())
+        })
+        .await
+    }
+}
+
+impl DataPathState {
+    fn way_to_open(&self, query: &FirewallQuery) -> Option<String> {
+        let view = self.firewall.view.as_ref()?;
+        let PortKey { protocol, published, .. } = query.port;
+        let closed_door = |port: u16| {
+            let ports = [port, query.target.unwrap_or(port)];
+            match view.reach(&self.planner, protocol, ports, &query.host) {
+                Reach::Nobody(door) => Some(door),
+                Reach::Most | Reach::Some => None,
+            }
+        };
+        match published {
+            0 => PICKED_PORTS
+                .iter()
+                .all(|port| closed_door(*port).is_some())
+                .then(|| "publish a fixed port and allow it in the firewall".to_owned()),
+            port => Some(view.way_to_open(closed_door(port)?, protocol, port)),
+        }
+    }
+
+    /// Describes the ports that the firewall closes to everybody.
+    pub(crate) fn closed_ports(&self) -> Option<String> {
+        let mut all = self.reaches(&Audience::Firewall).filter_map(|(port, reach)| match reach {
+            Reach::Nobody(door) => Some((port, door)),
+            Reach::Most | Reach::Some => None,
+        });
+        let (port, door) = all.next()?;
+        let fix = self.firewall.view.as_ref()?.way_to_open(door, port.protocol, port.published);
+        Some(format!("the firewall closes {}; to open it, {fix}", describe(&port, all.count())))
+    }
+
+    /// Describes the exempt ports that the firewall would restrict.
+    pub(crate) fn bypassing_ports(&self) -> Option<String> {
+        let mut all = self.reaches(&Audience::Exempt).filter(|(_, it)| !matches!(it, Reach::Most));
+        let ports = describe(&all.next()?.0, all.count());
+        Some(format!("anyone can bypass the firewall on {ports}, as before the upgrade or import"))
+    }
+
+    fn reaches(&self, audience: &Audience) -> impl Iterator<Item = (Publication<'_>, Reach<'_>)> {
+        self.firewall.view.iter().flat_map(move |view| {
+            let all = self.planner.publications().filter(move |port| port.audience() == audience);
+            all.map(|port| {
+                let ports = [port.published, port.forwarded_port()];
+                (port, view.reach(&self.planner, port.protocol, ports, port.host))
+            })
+        })
+    }
+}
+
+fn describe(port: &Publication<'_>, others: usize) -> String {
+    let first = format!("{} of {}", PortKey::new(port.protocol, port.published, 0), port.owner);
+    if others == 0 { first } else { format!("{first} and {others} more") }
+}
+
+impl FirewallView {
+    fn reach(
+        &self,
+        planner: &NetworkPlanner,
+        protocol: PortProtocol,
+        [port, forwarded]: [u16; 2],
+        host: &str,
+    ) -> Reach<'_> {
+        let Some(entrances) = self.entrances(protocol, port, forwarded) else { return Reach::Most };
+        let bindings = planner.requested_bindings(protocol, port, host);
+        let is_bound = |address: IpAddr| {
+            serves_family(host, address)
+                && bindings.iter().any(|it| it.address.is_none_or(|own| own == address))
+        };
+        let doors = self.doors.iter().zip(entrances.iter().map(|it| &it.sources));
+        let mut doors =
+            Vec::from_iter(doors.filter(|(door, _)| door.is_front && is_bound(door.address)));
+
+        // Many hosts have rules only for IPv4. A port that these close counts as closed.
+        let any_port = self.entrances(protocol, 0, 0).unwrap_or_default();
+        if any_port.iter().all(|it| it.address.is_ipv4() || is_most(&it.sources, it.address)) {
+            doors.retain(|(door, _)| door.address.is_ipv4());
+        }
+
+        if doors.iter().all(|(door, sources)| is_most(sources, door.address)) {
+            Reach::Most
+        } else if doors.iter().all(|(_, sources)| sources.is_empty()) {
+            Reach::Nobody(doors[0].0)
+        } else {
+            Reach::Some
+        }
+    }
+
+    fn way_to_open(&self, door: &Door, protocol: PortProtocol, port: u16) -> String {
+        // These front ends add their rules behind an explicit drop, where they have no effect.
+        let is_explicit = |name: &&String| {
+            name.ends_with("-user-input") || name.ends_with("_deny") || name.ends_with("_pre")
+        };
+        match self.through_input(door, protocol, port).1 {
+            Some(ref closer) if let Some(name) = closer.dropped_in.as_ref().filter(is_explicit) => {
+                format!("remove the rule that denies it (chain {name}), and allow it")
+            }
+            Some(closer) => format!("run `{}`", command(&closer, protocol, port)),
+            None => "allow it in the firewall".to_owned(),
+        }
+    }
+}
+
+/// Returns the command that opens the port, in the language of whoever manages the chain.
+fn command(closer: &Closer<'_>, protocol: PortProtocol, port: u16) -> String {
+    let Closer { table, chain, dropped_in } = closer;
+    let zone = dropped_in.as_ref().and_then(|name| name.strip_prefix("filter_IN_"));
+    let is_v6 = chain.family == linux_net::nft::V6_ONLY;
+    let has_ufw = [UFW_CHAIN, "ufw6-before-input"].iter().any(|name| table.has_rules_in(name));
+    let tool = if is_v6 { "ip6tables" } else { "iptables" };
+    let name = protocol.name();
+    let rule = format!("-I INPUT -p {name} --dport {port} -j ACCEPT");
+    match (chain.table.as_str(), chain.name.as_str()) {
+        (FIREWALLD, _) => {
+            let zone = zone.map(|zone| format!("--zone={zone} ")).unwrap_or_default();
+            FirewallKind::Firewalld
+                .allow_command(protocol, &[port])
+                .replace("--add", &(zone + "--add"))
+        }
+        _ if has_ufw => FirewallKind::Ufw.allow_command(protocol, &[port]),
+        (LEGACY_TABLE, _) => format!("{tool}-legacy {rule}"),
+        ("filter", "INPUT") if chain.family != INET => format!("{tool} {rule}"),
+        (table, chain_name) => {
+            let family = if chain.family == INET {
+                "inet"
+            } else if is_v6 {
+                "ip6"
+            } else {
+                "ip"
+            };
+            format!("nft insert rule {family} {table} {chain_name} {name} dport {port} accept")
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Tests who may connect to a published port: its list, the host's firewall and its address.
+
+use std::io::{ErrorKind, Write};
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+
+use types::port_access::{PortAccess, PortKey};
+use types::{ConditionCode, NetworkId, PortProtocol};
+
+use super::firewalls::{DOCKER, FIREWALLD, IPTABLES, UFW, load};
+use super::lab::*;
+use super::local::bridge;
+use super::mesh::{host_v4, host_v6, published};
+use super::standalone::{attach, on};
+use crate::state::DataPathState;
+use crate::{PortRequest, StandaloneNetworking};
+
+/// Without a list, the ports follow the firewall.
+fn access(list: Option<&str>) -> PortAccess {
+    let key = |protocol| PortKey::new(protocol, 8080, 80);
+    PortAccess::new(
+        [PortProtocol::Tcp, PortProtocol::Udp].map(|it| (key(it), list, false)).into_iter(),
+    )
+}
+
+async fn set_list(lab: &mut Lab, list: Option<&str>) {
+    lab.network_map.services[0].access = access(list);
+    lab.update_all().await;
+}
+
+/// Says whether the client reaches the first host over TCP and UDP, with IPv4 and then IPv6.
+fn reach(lab: &Lab) -> [bool; 4] {
+    let client = &lab.client;
+    std::thread::scope(|scope| {
+        let attempts = [(request as fn(&OwnedFd, (IpAddr, u16)) -> _), request_udp];
+        let try_both = |to: IpAddr| attempts.map(|it| scope.spawn(move || it(client, (to, 8080))));
+        let [[a, b], [c, d]] = [host_v4(11), host_v6(11)].map(try_both);
+        [a, b, c, d].map(|attempt| attempt.join().unwrap().is_ok())
+    })
+}
+
+fn nft(host: &Host, rules: &str) {
+    let file = host.dir.path().join("rules.nft");
+    std::fs::write(&file, rules).unwrap();
+    run_in(&host.namespace, &format!("nft -f {}", file.display()));
+}
+
+async fn condition(host: &Host, code: ConditionCode) -> String {
+    let all = host.path.with_node("look", DataPathState::conditions).await.unwrap();
+    all.into_iter().find(|it| it.code == code).map(|it| it.message).unwrap_or_default()
+}
+
+#[test]
+fn a_list_admits_its_sources_and_cuts_off_one_that_is_removed() {
+    in_lab(2, async |lab| {
+        let _web = published(lab).await;
+        set_list(lab, Some("192.0.2.96/29, fd12::200")).await;
+        assert_eq!(reach(lab), [true, true, false, false]);
+        let (mut stream, _) = connect(&lab.client, (host_v4(11), 8080)).unwrap();
+
+        set_list(lab, Some("192.0.2.100, 10.0.0.0/8")).await;
+        writeln!(stream, "still open").unwrap();
+        assert_eq!(line(&mut stream).unwrap(), "still open");
+
+        set_list(lab, Some("192.0.2.101, fd12::/17")).await;
+        writeln!(stream, "cut").unwrap();
+        assert_eq!(line(&mut stream).unwrap_err().kind(), ErrorKind::ConnectionReset);
+        let host = &lab.hosts[0];
+        request(&host.namespace, (host.address, 8080)).expect("the node itself is admitted");
+        assert_eq!(host.path.repair().await.unwrap(), 0);
+
+        // An administrator saves the whole ruleset, and loads it again.
+        let saved = run_in(&host.namespace, "nft list ruleset");
+        assert!(saved.contains("192.0.2.101 : goto admit"), "{saved}");
+        flush(&host.namespace);
+        host.path.repair().await.unwrap();
+        assert_eq!(reach(lab), [false, false, true, true]);
+    });
+}
+
+#[test]
+fn a_port_gets_the_sources_that_the_firewall_accepts() {
+    let all = [true; 4];
+    let tcp = [true, false, true, false];
+    let ipv4 = [true, true, false, false];
+    let cases = [
+        ("ct state established accept; tcp dport 22 accept", "ct status dnat accept", [false; 4]),
+        ("fib daddr type local tcp flags syn tcp dport { 22, 8000-8100 } accept", "", tcp),
+        ("ip saddr 192.0.2.0/24 accept; ip6 saddr != fd12::/64 accept", "", ipv4),
+        ("ip saddr . th dport { 192.0.2.99-192.0.2.100 . 8080, 10.0.0.1 . 1 } accept", "", ipv4),
+        ("ip6 saddr vmap { fd12::100 : drop, fd12::7 : accept }; iif eth0 accept", "", ipv4),
+        (
+            "ip saddr 192.0.2.7 drop; limit rate over 9/second drop; limit rate 9/second accept",
+            "",
+            all,
+        ),
+        ("ip daddr 192.0.2.11 accept; iifname wg0 accept", "", ipv4),
+        ("", "tcp dport 8080 accept", tcp),
+        ("udp dport 8080 meta mark != 5 drop; accept", "", tcp),
+    ];
+    in_lab(2, async move |lab| {
+        let _web = published(lab).await;
+        set_list(lab, None).await;
+        let host = &lab.hosts[0];
+        for (input, forward, expected) in cases {
+            let chain = |hook: &str, rules: &str| {
+                format!(
+                    "chain {hook} {{ type filter hook {hook} priority 0; policy drop; {rules}\n}}\n"
+                )
+            };
+            let input = format!("meta l4proto ipv6-icmp accept; {input}");
+            let chains = chain("input", &input) + &chain("forward", forward);
+            nft(host, &format!("flush ruleset\ntable inet wall {{\n{chains}}}\n"));
+            host.path.repair().await.unwrap();
+            assert_eq!(reach(lab), expected, "{chains}");
+            let problem = condition(host, ConditionCode::PortClosed).await;
+            assert_eq!(problem.is_empty(), expected[1], "{chains}: {problem}");
+        }
+    });
+}
+
+#[test]
+fn common_firewalls_close_a_new_port_and_the_report_has_their_command() {
+    for (recording, command) in [
+        (UFW, "`ufw allow 8080/tcp`"),
+        (
+            FIREWALLD,
+            "`firewall-cmd --permanent --zone=public --add-port=8080/tcp && firewall-cmd --reload`",
+        ),
+        (IPTABLES, "`iptables -I INPUT -p tcp --dport 8080 -j ACCEPT`"),
+        (DOCKER, ""),
+    ] {
+        in_lab(2, async move |lab| {
+            let _web = published(lab).await;
+            let _wall = load(&lab.hosts[0].namespace, recording);
+            lab.hosts[0].path.repair().await.unwrap();
+            let is_open = |lab: &Lab| request(&lab.client, (host_v4(11), 8080)).is_ok();
+            let bypass = condition(&lab.hosts[0], ConditionCode::FirewallBypassed).await;
+            assert!(is_open(lab), "it is from an older release");
+            assert_eq!(bypass.contains("8080/tcp of service service1"), !command.is_empty());
+
+            set_list(lab, None).await;
+            let problem = condition(&lab.hosts[0], ConditionCode::PortClosed).await;
+            assert!(problem.contains(command), "{command}: {problem}");
+            assert_eq!(
+                (is_open(lab), problem.is_empty()),
+                (command.is_empty(), command.is_empty())
+            );
+
+            set_list(lab, Some("anyone")).await;
+            assert!(is_open(lab));
+        });
+    }
+}
+
+#[test]
+fn a_container_on_a_bridge_keeps_its_list_and_its_family() {
+    in_lab(1, async |lab| {
+        let path = &lab.hosts[0].path;
+        bridge(path).await;
+        for (host, list, expected) in [
+            (None, "192.0.2.100", [true, true, false, false]),
+            (None, "fd12::100", [false, false, true, true]),
+            (Some("0.0.0.0"), "192.0.2.100, fd12::100", [true, true, false, false]),
+            (Some("::"), "192.0.2.100, fd12::100", [false, false, true, true]),
+        ] {
+            let host = host.map(|host| host.parse().unwrap());
+            let port =
+                |protocol| PortRequest { protocol, target: 80, host, first: 8080, last: 8080 };
+            let ports = [PortProtocol::Tcp, PortProtocol::Udp].map(port).to_vec();
+            let mut wanted = StandaloneNetworking { ports, ..on("web", &[NetworkId::BRIDGE]) };
+            wanted.container.access = access(Some(list));
+            let (web, _) = attach(path, &wanted).await;
+            let _server = Server::start_in(&web, "web", 80);
+            assert_eq!(reach(lab), expected, "{host:?} {list}");
+            path.detach_standalone("web").await.unwrap();
+        }
+    });
+}

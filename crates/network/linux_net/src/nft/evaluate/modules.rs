@@ -1,0 +1,143 @@
+//! Evaluates the matches and targets that iptables implements in kernel modules.
+//!
+//! The offsets are those of the structures in the kernel's `include/uapi/linux/netfilter/xt_*.h`.
+
+use super::values::{self, Byte, Condition};
+use super::{Evaluator, PacketDetail, Verdict, name_in, number};
+use crate::netlink::attribute;
+use crate::nft::expression::{NEW, TCP_SYN};
+
+impl Evaluator<'_> {
+    pub(super) fn legacy_match(&mut self, data: &[u8]) {
+        let info = attribute(data, 3).unwrap_or_default();
+        let port = self.packet.service.map(|(_, port)| port);
+        let is_request = self.request.is_some();
+        let holds = match (name_in(data, 1), number(data, 2).unwrap_or_default()) {
+            (b"comment", _) => return,
+            (b"limit" | b"hashlimit" | b"connlimit", _) => return self.limit(None),
+            (b"iprange", 1) if is_request => return self.decide(self.in_source_range(info)),
+            (b"udp", _) => self.matches_ports(libc::IPPROTO_UDP as u8, info),
+            (b"tcp", _) => self.matches_ports(libc::IPPROTO_TCP as u8, info),
+            // An `xt_sctp_info` whose flags only ask for the destination ports at its start.
+            (b"sctp", _) if (read_u32(info, 284), read_u32(info, 288)) == (Some(2), Some(0)) => {
+                port.map(|port| (read_u16(info, 0)..=read_u16(info, 2)).contains(&Some(port)))
+            }
+            (b"multiport", 1) => port.and_then(|port| lists_port(info, port)),
+            (b"conntrack", 2 | 3) if self.packet.state == NEW => matches_new(info).then_some(true),
+            (b"state", _) if is_request => read_u32(info, 0).map(|states| states & NEW != 0),
+            (b"addrtype", 1) => self.request.and_then(|it| it.destination).and(matches_local(info)),
+            (b"mark" | b"connmark", 1) if is_request => {
+                info.get(8).map(|inverted| (read_u32(info, 0) == Some(0)) == (*inverted == 0))
+            }
+            // `--set` only records the source. The other commands depend on earlier packets.
+            (b"recent", _) if is_request => (info.get(8..10) == Some(&[2, 0])).then_some(true),
+            // An IP set isn't read, and counts as empty. The lowest flag inverts the match.
+            (b"set", 1..) if is_request => info.get(3).map(|flags| flags & 1 != 0),
+            _ => None,
+        };
+        self.note(PacketDetail::More);
+        self.decide(holds.map_or(Condition::Unknown, Condition::Known));
+    }
+
+    /// Evaluates an `xt_udp` or `xt_tcp`.
+    fn matches_ports(&self, protocol: u8, info: &[u8]) -> Option<bool> {
+        const INVERT_DESTINATION: u8 = 2;
+        const INVERT_FLAGS: u8 = 4;
+        let (own, port) = self.packet.service?;
+        if own != protocol {
+            return Some(false);
+        }
+
+        let [option, mask, flags, inverted] = match protocol == libc::IPPROTO_TCP as u8 {
+            true => *info.get(8..)?.first_chunk()?,
+            false => [0, 0, 0, *info.get(8)?],
+        };
+        // The source range comes first. We don't know the source port, so it must allow any.
+        let [from, to, low, high] = [0, 2, 4, 6].map(|at| read_u16(info, at));
+        let is_known = (from?, to?, option) == (0, u16::MAX, 0)
+            && inverted & !(INVERT_DESTINATION | INVERT_FLAGS) == 0
+            && (mask == 0 || self.request.is_some());
+
+        let has_flags = (TCP_SYN & mask == flags) == (inverted & INVERT_FLAGS == 0);
+        let has_port = (low?..=high?).contains(&port) == (inverted & INVERT_DESTINATION == 0);
+        is_known.then_some(has_flags && has_port)
+    }
+
+    /// Evaluates an `xt_iprange_mtinfo` that only has a range of sources.
+    fn in_source_range(&self, info: &[u8]) -> Condition {
+        const SOURCE: u8 = 1;
+        const SOURCE_INVERTED: u8 = SOURCE | 1 << 4;
+        let family = self.packet.family;
+        let source = Byte::source(family);
+        let end = |at: usize| &info[at..at + source.len()];
+        let within = || values::within(&source, end(0), end(16), source.len(), family);
+        match info.get(64) {
+            Some(&SOURCE) => within(),
+            Some(&SOURCE_INVERTED) => !within(),
+            _ => Condition::Unknown,
+        }
+    }
+}
+
+pub(super) fn verdict_of_target(name: &[u8]) -> Verdict {
+    match name {
+        b"REJECT" | b"DROP" => Verdict::Drop,
+        b"LOG" | b"NFLOG" | b"ULOG" | b"AUDIT" | b"MARK" | b"CONNMARK" | b"TCPMSS" | b"CT"
+        | b"NOTRACK" | b"CLASSIFY" | b"DSCP" | b"TOS" | b"SET" | b"TRACE" | b"TTL" | b"HL" => {
+            Verdict::None
+        }
+        _ => Verdict::Elsewhere,
+    }
+}
+
+/// Returns `true` if an `xt_conntrack_mtinfo2` asks only for states, and a new connection matches.
+fn matches_new(info: &[u8]) -> bool {
+    const STATE: u16 = 1;
+    const STATE_ALIAS: u16 = 1 << 13;
+    let [flags, inverted, states] =
+        [146, 148, 150].map(|at| read_u16(info, at).unwrap_or_default());
+    flags & !STATE_ALIAS == STATE && (u32::from(states) & NEW != 0) == (inverted & STATE == 0)
+}
+
+/// Evaluates an `xt_addrtype_info_v1` for a local destination; `None` if it is about the source.
+fn matches_local(info: &[u8]) -> Option<bool> {
+    const LOCAL: u16 = 1 << libc::RTN_LOCAL;
+    const INVERT_DESTINATION: u32 = 2;
+    let is_inverted = read_u32(info, 4)? & INVERT_DESTINATION != 0;
+    (read_u16(info, 0)? == 0).then_some((read_u16(info, 2)? & LOCAL != 0) != is_inverted)
+}
+
+/// Looks for a destination port in an `xt_multiport_v1`; `None` if it is about other ports.
+fn lists_port(info: &[u8], port: u16) -> Option<bool> {
+    const DESTINATION: u8 = 1;
+    let [DESTINATION, count, .., inverted] = *info.first_chunk::<48>()? else { return None };
+    let is_listed = (0..usize::from(count.min(15))).any(|at| {
+        let last = at + usize::from(info[32 + at] != 0);
+        (read_u16(info, 2 + 2 * at)..=read_u16(info, 2 + 2 * last)).contains(&Some(port))
+    });
+    Some(is_listed == (inverted == 0))
+}
+
+fn read_u16(info: &[u8], at: usize) -> Option<u16> {
+    info.get(at..)?.first_chunk().copied().map(u16::from_ne_bytes)
+}
+
+fn read_u32(info: &[u8], at: usize) -> Option<u32> {
+    info.get(at..)?.first_chunk().copied().map(u32::from_ne_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_ports_has_single_ones_and_ranges() {
+        let mut info = [0; 48];
+        info[..2].copy_from_slice(&[1, 3]);
+        info[2..8].copy_from_slice(&[80, 8000, 8010].map(u16::to_ne_bytes).concat());
+        info[33] = 1;
+        let listed = [80, 81, 8005, 8011].map(|port| lists_port(&info, port));
+        assert_eq!(listed, [true, false, true, false].map(Some));
+        assert_eq!(lists_port(&info[..47], 80), None);
+    }
+}

@@ -1,0 +1,189 @@
+//! A copy of another firewall's table, which says from which sources it accepts a connection.
+//!
+//! A rule that depends on something unknown is passed over. So a knock that opens a port doesn't
+//! open it for everybody, and a ban or a rate limit doesn't close it for everybody.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use netplan::AddressSet;
+
+use super::evaluate::{
+    Request, SetContents, Verdict, evaluate_request, expressions, name_in, number, read_verdict,
+};
+use super::foreign::ChainName;
+use super::table::{BaseChain, NftSocket};
+use crate::netlink::attribute;
+
+/// The names and attributes of a rule's expressions.
+type Expressions = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Two copies are equal if only counters have changed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Ruleset {
+    pub base_chains: Vec<BaseChain>,
+    chains: BTreeMap<String, Vec<Expressions>>,
+    sets: BTreeMap<String, Option<Arc<SetContents>>>,
+}
+
+/// What a chain does with the sources that enter it. It drops the others.
+#[derive(Debug, Default)]
+pub struct Passage {
+    /// A rule accepts these.
+    pub accepted: AddressSet,
+    /// No rule decides about these.
+    pub undecided: AddressSet,
+    /// The last chain in which a rule has dropped some.
+    pub dropped_in: Option<String>,
+}
+
+impl Ruleset {
+    /// Reads what the base chains of one table lead to, except for the rules with this comment.
+    pub fn read(socket: &mut NftSocket, table: Vec<BaseChain>, comment: &str) -> io::Result<Self> {
+        let mut pending = Vec::from_iter(table.iter().map(BaseChain::chain_name));
+        let mut this = Self { base_chains: table, ..Self::default() };
+        while let Some(chain) = pending.pop() {
+            if this.chains.contains_key(&chain.name) {
+                continue;
+            }
+
+            let mut rules = or_vanished(socket.foreign_rules(&chain))?;
+            rules.retain(|rule| rule.comment != comment);
+            this.add_chain(&chain.name, rules.iter().map(|rule| rule.expressions.as_slice()));
+
+            let mut verdicts = Vec::new();
+            for (name, data) in rules.iter().flat_map(|rule| expressions(&rule.expressions)) {
+                match name {
+                    b"immediate" => verdicts.extend(attribute(data, 2).map(read_verdict)),
+                    b"lookup" => verdicts.extend(this.read_set(socket, &chain, data)?),
+                    _ => {}
+                }
+            }
+            for verdict in verdicts {
+                if let Verdict::Jump(name) | Verdict::Goto(name) = verdict {
+                    pending.push(ChainName { name, ..chain.clone() });
+                }
+            }
+        }
+        Ok(this)
+    }
+
+    /// Returns the verdicts in the set, if it is new.
+    fn read_set(
+        &mut self,
+        socket: &mut NftSocket,
+        chain: &ChainName,
+        lookup: &[u8],
+    ) -> io::Result<BTreeSet<Verdict>> {
+        let name = String::from_utf8_lossy(name_in(lookup, 1)).into_owned();
+        if self.sets.contains_key(&name) {
+            return Ok(BTreeSet::new());
+        }
+
+        let set = or_vanished(socket.foreign_members(chain, &name))?;
+        let verdicts =
+            set.iter().flat_map(|set| &set.elements).map(|it| it.verdict.clone()).collect();
+        self.sets.insert(name, set.map(Arc::new));
+        Ok(verdicts)
+    }
+
+    /// Each rule is the encoded list of its expressions.
+    pub fn add_chain<'a>(&mut self, name: &str, rules: impl Iterator<Item = &'a [u8]>) {
+        let parse = |rule: &[u8]| {
+            let all = expressions(rule).filter(|(name, _)| !matches!(*name, b"counter" | b"last"));
+            all.map(|(name, data)| (name.to_vec(), data.to_vec())).collect()
+        };
+        self.chains.insert(name.to_owned(), rules.map(parse).collect());
+    }
+
+    #[must_use]
+    pub fn has_rules_in(&self, chain: &str) -> bool {
+        self.chains.get(chain).is_some_and(|rules| !rules.is_empty())
+    }
+
+    /// Follows a request from these sources through a chain.
+    #[must_use]
+    pub fn pass(&self, chain: &str, request: &Request, sources: AddressSet) -> Passage {
+        self.walk(chain, request, sources, 0)
+    }
+
+    fn walk(&self, chain: &str, request: &Request, mut left: AddressSet, depth: usize) -> Passage {
+        let mut passage = Passage::default();
+        for rule in self.chains.get(chain).into_iter().flatten().filter(|_| depth <= DEPTH_MAX) {
+            if left.is_empty() {
+                break;
+            }
+
+            let all = rule.iter().map(|(name, data)| (name.as_slice(), data.as_slice()));
+            let found = evaluate_request(all, request, &mut |set| self.sets.get(set)?.clone());
+            for (sources, verdict) in found.verdicts {
+                let sources = &sources & &left;
+                let mut done = match &verdict {
+                    _ if sources.is_empty() => continue,
+                    Verdict::None | Verdict::Elsewhere => continue,
+                    Verdict::Accept => Passage { accepted: sources.clone(), ..Passage::default() },
+                    Verdict::Return => Passage { undecided: sources.clone(), ..Passage::default() },
+                    Verdict::Drop => {
+                        Passage { dropped_in: Some(chain.to_owned()), ..Passage::default() }
+                    }
+                    Verdict::Jump(to) | Verdict::Goto(to) => {
+                        self.walk(to, request, sources.clone(), depth + 1)
+                    }
+                };
+                let is_jump = matches!(verdict, Verdict::Jump(_));
+                let returned =
+                    if is_jump { std::mem::take(&mut done.undecided) } else { AddressSet::new() };
+
+                // What a rule with a limit drops may pass at the next attempt.
+                let gone =
+                    if found.is_limited { &done.accepted | &done.undecided } else { sources };
+                gone.into_iter().for_each(|range| left.remove(range));
+                left.extend(returned);
+                passage.dropped_in = done.dropped_in.or(passage.dropped_in);
+                passage.accepted.extend(done.accepted);
+                passage.undecided.extend(done.undecided);
+            }
+        }
+        passage.undecided.extend(left);
+        passage
+    }
+
+    /// Lists the ports at which the verdict may differ from that for the port before.
+    ///
+    /// Any two bytes in a comparison might be a port, so the list has extra entries.
+    pub fn port_boundaries(&self, all: &mut BTreeSet<u16>) {
+        let mut add = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
+            let ports = bytes.as_chunks().0.iter().copied().map(read);
+            all.extend(ports.flat_map(|port| [port, port.saturating_add(1)]));
+        };
+        for member in self.sets.values().flatten().flat_map(|set| &set.elements) {
+            add(&member.first, u16::from_be_bytes);
+            add(&member.last, u16::from_be_bytes);
+        }
+
+        let mut has_mask = false;
+        for (name, data) in self.chains.values().flatten().flatten() {
+            match name.as_slice() {
+                b"cmp" | b"range" => add(data, u16::from_be_bytes),
+                b"match" => add(data, u16::from_ne_bytes),
+                b"bitwise" => has_mask |= number(data, 3) == Some(2),
+                _ => {}
+            }
+        }
+        if has_mask {
+            all.extend(0..=u16::MAX);
+        }
+    }
+}
+
+/// A chain or set that has vanished meanwhile is empty.
+fn or_vanished<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
+        result => result,
+    }
+}
+
+/// The kernel's own limit.
+const DEPTH_MAX: usize = 16;

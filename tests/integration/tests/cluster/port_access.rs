@@ -1,0 +1,136 @@
+//! A port is open only to those whom the user has named.
+
+use std::net::{SocketAddr, TcpListener};
+
+use integration::steps::web::{lab_with_client, wait_for_status};
+use integration::{Host, IMAGE, LONG, Lab, SHORT, eventually, in_namespace, joined};
+
+/// Drops everything but the cluster's own ports.
+const FIREWALL: &str = "table inet wall { chain input { type filter hook input priority 0; \
+                        policy drop; ct state established,related accept; iif lo accept; \
+                        meta l4proto ipv6-icmp accept; tcp dport 2377 accept; }; }";
+
+fn start(managers: usize, workers: usize) -> Lab {
+    let mut lab = joined(managers, workers).unwrap();
+    lab.add_client().unwrap();
+    lab
+}
+
+fn nft(host: &Host, script: &str) {
+    host.inside("nft", &[script]).unwrap().ok().unwrap();
+}
+
+fn await_reach(lab: &Lab, to: SocketAddr, is_open: bool) {
+    let what = format!("{to} to be open: {is_open}");
+    eventually(&what, LONG, || Ok(lab.client().whoami(to).is_ok() == is_open)).unwrap();
+}
+
+/// Runs the command that a message has between backticks.
+fn follow_advice(host: &Host, message: &str) {
+    let command = message.split('`').find(|part| part.starts_with("nft ")).expect(message);
+    host.inside("sh", &["-c", command]).unwrap().ok().unwrap();
+}
+
+#[test]
+fn a_list_changes_without_a_restart_and_holds_without_managers() {
+    let lab = start(1, 1);
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    let client = lab.client().port_v4(0).ip();
+    let ports = "-p 8080:80 -p mode=host,published=8081,target=80";
+    manager
+        .run(&format!(
+            "service create -d --name db --mode global {ports} --port-allow {client} {IMAGE}"
+        ))
+        .unwrap();
+    let ids = || Vec::from_iter(manager.running_tasks("db").unwrap().into_iter().map(|it| it.id));
+    manager.wait_for_running("db", 2, LONG).unwrap();
+    let tasks = ids();
+    [8080, 8081].into_iter().for_each(|port| await_reach(&lab, worker.port_v4(port), true));
+    assert!(manager.whoami(worker.port_v4(8081)).is_err());
+    assert!(manager.run("service ls").unwrap().contains(&client.to_string()));
+
+    let own = manager.port_v4(0).ip();
+    manager.run(&format!("service update -q --label-add shoal.port-allow.8081={own} db")).unwrap();
+    await_reach(&lab, worker.port_v4(8081), false);
+    assert_eq!(ids(), tasks);
+
+    manager.kill().unwrap();
+    worker.kill().unwrap();
+    nft(worker, "flush ruleset");
+    worker.start().unwrap();
+    eventually("the port", LONG, || manager.whoami(worker.port_v4(8081)).map(|_| true)).unwrap();
+    assert!(lab.client().whoami(worker.port_v4(8081)).is_err());
+}
+
+#[test]
+fn a_port_that_the_firewall_closes_is_refused_with_advice_that_works() {
+    let lab = start(1, 1);
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    lab.hosts().iter().for_each(|host| nft(host, FIREWALL));
+
+    let create = format!("service create -d --name db -p 8080:80 {IMAGE}");
+    let refusal = manager.attempt(&create).unwrap().failure().unwrap();
+    assert!(refusal.contains("shoal.port-allow=anyone"), "{refusal}");
+    follow_advice(manager, &refusal);
+    let warning = manager.attempt(&create).unwrap().err;
+    assert!(warning.contains("the firewall closes port 8080/tcp on h2"), "{warning}");
+    await_reach(&lab, manager.port_v4(8080), true);
+    assert!(lab.client().whoami(worker.port_v4(8080)).is_err());
+
+    let status = eventually("the problem", LONG, || {
+        Ok(Some(manager.attempt("status")?.out).filter(|it| it.contains("8080/tcp of service db")))
+    });
+    follow_advice(worker, &status.unwrap());
+    await_reach(&lab, worker.port_v4(8080), true);
+
+    let run =
+        |options: &str| worker.attempt(&format!("run -d -p 9090:80 {options} {IMAGE}")).unwrap();
+    assert!(run("").failure().unwrap().contains("firewall closes port 9090/tcp"));
+    assert!(run("-l shoal.ports-allow=anyone").failure().unwrap().contains("shoal.port-allow"));
+    run("-l shoal.port-allow=anyone").ok().unwrap();
+    await_reach(&lab, worker.port_v4(9090), true);
+}
+
+#[test]
+fn a_program_on_one_address_keeps_it_and_the_others_are_published() {
+    let lab = start(1, 0);
+    let host = lab.host(1);
+    let listen = |port: u16| {
+        in_namespace(&host.netns(), move || Ok(TcpListener::bind(("127.0.0.53", port))?))
+    };
+    let held = [53, 54].map(|port| listen(port).unwrap());
+    host.run(&format!("service create -d --name dns -p 53:80 {IMAGE}")).unwrap();
+    host.run(&format!("run -d -p 54:80 {IMAGE}")).unwrap();
+    [53, 54].into_iter().for_each(|port| await_reach(&lab, host.port_v4(port), true));
+    eventually("no problem", SHORT, || Ok(host.attempt("status")?.code == 0)).unwrap();
+
+    drop(held);
+    for port in [53, 54] {
+        assert!(host.whoami(([127, 0, 0, 53], port).into()).is_err());
+        listen(port).expect("the program can restart");
+    }
+}
+
+#[test]
+fn a_private_site_is_served_to_private_and_attached_networks_and_no_port_bypasses_its_list() {
+    let lab = lab_with_client(1, 0);
+    let host = lab.host(1);
+    let ip = |host: &Host, line: &str| {
+        host.inside("ip", &Vec::from_iter(line.split(' '))).unwrap().ok().unwrap()
+    };
+    ip(lab.client(), "address add 203.0.113.5/32 dev eth0");
+    ip(host, "route add 203.0.113.5/32 dev eth0");
+    host.run(&format!("service create -d --name wiki --http wiki.internal:80 {IMAGE}")).unwrap();
+
+    let from_afar = "--interface 203.0.113.5 https://wiki.internal/";
+    wait_for_status(&lab, host, "https://wiki.internal/", "200");
+    wait_for_status(&lab, host, from_afar, "403");
+    ip(host, "address add 203.0.113.1/24 dev eth0");
+    wait_for_status(&lab, host, from_afar, "200");
+
+    host.run("service update -d --label-add shoal.http-allow=10.0.0.0/8 wiki").unwrap();
+    let refusal = host.attempt("service update -d --publish-add 8080:80 wiki").unwrap();
+    assert!(refusal.failure().unwrap().contains("would bypass"));
+    host.run("service update -d --publish-add 8080:80 --port-allow 10.0.0.0/8 wiki").unwrap();
+    host.attempt("service update -d --port-allow off wiki").unwrap().failure().unwrap();
+}
