@@ -3,15 +3,19 @@
 use state::{Change, ChangeAuthor, Snapshot};
 use testkit::{apply, fixture, service_id};
 use types::port_access::Audience;
-use types::{EndpointSpec, PortProtocol, PortSpec, ServiceSpec};
+use types::{EndpointSpec, PortProtocol, PortSpec, PublishMode, ServiceSpec};
 
 /// Replaces the service `db` with a new one that has this name and these ports.
 fn recreate(view: &mut Snapshot, name: &str, ports: &[u16], site: &str) {
     let old = view.services().next().unwrap().clone();
     apply(view, ChangeAuthor::Api, Change::RemoveService(old.id));
 
-    let port =
-        |published: &u16| PortSpec { published: *published, target: 80, ..PortSpec::default() };
+    let port = |published: &u16| PortSpec {
+        published: *published,
+        target: 80,
+        mode: PublishMode::Host,
+        ..PortSpec::default()
+    };
     let endpoint = EndpointSpec { ports: ports.iter().map(port).collect(), ..Default::default() };
     let labels = [("shoal.http".to_owned(), site.to_owned())].into();
     let spec = ServiceSpec {
