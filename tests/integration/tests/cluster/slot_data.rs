@@ -116,9 +116,16 @@ fn a_volume_that_is_named_after_its_node_keeps_its_last_replica_there() {
     assert_fails(&refused, &["would start without its data", "h2"]);
     assert_fails(&manager.attempt("volume move data-h2 h1").unwrap(), &["service db"]);
 
+    run(manager, "service scale db=0");
+    let starts = |host: usize| {
+        let file = lab.host(host).data_dir().join("volumes/data-h2/_data/starts");
+        fs::read_to_string(file).unwrap_or_default().lines().count()
+    };
+    let before = starts(2).max(starts(1));
+    assert!(before > 0);
     run(manager, "service update -d --mount-add source=data-h2,target=/data db");
-    let starts = lab.host(1).data_dir().join("volumes/data-h2/_data/starts");
-    let has_moved = || Ok(fs::read_to_string(&starts).unwrap_or_default().lines().count() > 3);
+    run(manager, "service scale -d db=1");
+    let has_moved = || Ok(starts(1) > before);
     eventually("the service on its data", LONG, has_moved).unwrap();
 }
 

@@ -45,13 +45,13 @@ fn access_rules_and_keys_are_never_routine() {
     let mut world = World::new();
     urgency(&mut world);
 
-    set_label(&mut world, "web", HTTP, "shop.test:80");
+    set_label(&mut world, "web", HTTP, "shop.example.com:80");
     assert_eq!(urgency(&mut world), Some(Urgency::Routine));
     set_label(&mut world, "web", "shoal.http-allow", "10.0.0.0/8");
     assert_eq!(urgency(&mut world), Some(Urgency::Urgent));
 
     set_label(&mut world, "db", "shoal.http-allow", "10.0.0.0/8");
-    set_label(&mut world, "db", HTTP, "admin.test:80");
+    set_label(&mut world, "db", HTTP, "admin.example.com:80");
     assert_eq!(urgency(&mut world), Some(Urgency::Urgent));
 
     let expect = world.view.cluster().unwrap().network_key_generation;

@@ -39,6 +39,18 @@ fn reach(lab: &Lab) -> [bool; 4] {
     })
 }
 
+/// On a busy machine, a response may come too late. One that must not come counts at any attempt.
+fn assert_reach(lab: &Lab, expected: [bool; 4], case: &str) {
+    let mut reached = [false; 4];
+    for _ in 0..10 {
+        reached.iter_mut().zip(reach(lab)).for_each(|(ever, now)| *ever |= now);
+        if reached == expected {
+            return;
+        }
+    }
+    assert_eq!(reached, expected, "{case}");
+}
+
 fn nft(host: &Host, rules: &str) {
     let file = host.dir.path().join("rules.nft");
     std::fs::write(&file, rules).unwrap();
@@ -55,7 +67,7 @@ fn a_list_admits_its_sources_and_cuts_off_one_that_is_removed() {
     in_lab(2, async |lab| {
         let _web = published(lab).await;
         set_list(lab, Some("192.0.2.96/29, fd12::200")).await;
-        assert_eq!(reach(lab), [true, true, false, false]);
+        assert_reach(lab, [true, true, false, false], "IPv4");
         let (mut stream, _) = connect(&lab.client, (host_v4(11), 8080)).unwrap();
 
         set_list(lab, Some("192.0.2.100, 10.0.0.0/8")).await;
@@ -69,12 +81,11 @@ fn a_list_admits_its_sources_and_cuts_off_one_that_is_removed() {
         request(&host.namespace, (host.address, 8080)).expect("the node itself is admitted");
         assert_eq!(host.path.repair().await.unwrap(), 0);
 
-        // An administrator saves the whole ruleset, and loads it again.
-        let saved = run_in(&host.namespace, "nft list ruleset");
-        assert!(saved.contains("192.0.2.101 : goto admit"), "{saved}");
+        let listing = run_in(&host.namespace, "nft list ruleset");
+        assert!(listing.contains("192.0.2.101 : goto admit"), "{listing}");
         flush(&host.namespace);
         host.path.repair().await.unwrap();
-        assert_eq!(reach(lab), [false, false, true, true]);
+        assert_reach(lab, [false, false, true, true], "IPv6");
     });
 }
 
@@ -90,7 +101,8 @@ fn a_port_gets_the_sources_that_the_firewall_accepts() {
         ("ip saddr . th dport { 192.0.2.99-192.0.2.100 . 8080, 10.0.0.1 . 1 } accept", "", ipv4),
         ("ip6 saddr vmap { fd12::100 : drop, fd12::7 : accept }; iif eth0 accept", "", ipv4),
         (
-            "ip saddr 192.0.2.7 drop; limit rate over 9/second drop; limit rate 9/second accept",
+            "ip saddr 192.0.2.7 drop; th dport 8080 limit rate over 9/second drop; \
+             th dport 8080 limit rate 9/second accept",
             "",
             all,
         ),
@@ -112,7 +124,7 @@ fn a_port_gets_the_sources_that_the_firewall_accepts() {
             let chains = chain("input", &input) + &chain("forward", forward);
             nft(host, &format!("flush ruleset\ntable inet wall {{\n{chains}}}\n"));
             host.path.repair().await.unwrap();
-            assert_eq!(reach(lab), expected, "{chains}");
+            assert_reach(lab, expected, &chains);
             let problem = condition(host, ConditionCode::PortClosed).await;
             assert_eq!(problem.is_empty(), expected[1], "{chains}: {problem}");
         }
@@ -172,7 +184,7 @@ fn a_container_on_a_bridge_keeps_its_list_and_its_family() {
             wanted.container.access = access(Some(list));
             let (web, _) = attach(path, &wanted).await;
             let _server = Server::start_in(&web, "web", 80);
-            assert_eq!(reach(lab), expected, "{host:?} {list}");
+            assert_reach(lab, expected, &format!("{host:?} {list}"));
             path.detach_standalone("web").await.unwrap();
         }
     });

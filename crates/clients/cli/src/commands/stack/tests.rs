@@ -33,6 +33,9 @@ fn by_swarm_rules(text: &str) -> Project {
 fn assert_same_as_docker(options: &LoadOptions) {
     // The files name no order. Docker's daemon has filled one in, where Shoal stores `auto`.
     let text = include_str!("recorded/specs.jsonl").replace(r#", "Order": "stop-first""#, "");
+    // Docker drops the address of `127.0.0.1:81:81`, which would make that port public.
+    let text =
+        text.replace(r#""TargetPort": 81,"#, r#""TargetPort": 81, "HostAddress": "127.0.0.1","#);
     let lines = text.lines();
     let recorded: Vec<ServiceSpec> = lines.map(|it| serde_json::from_str(it).unwrap()).collect();
 
