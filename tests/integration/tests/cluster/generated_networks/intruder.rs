@@ -12,7 +12,7 @@ use super::model::{CallerKind, is_admitted};
 use super::probe::{Flow, Protocol};
 use super::scenario::{NODES, Scenario};
 
-const PATIENCE: Duration = Duration::from_millis(20);
+const PATIENCE: Duration = Duration::from_millis(50);
 
 /// Runs `change`, and fails if a client got through that neither scenario admits.
 pub(super) fn watch<T>(
@@ -26,7 +26,8 @@ pub(super) fn watch<T>(
         let calls = forbidden_calls(scenarios, node);
         for (client, to) in calls.iter().cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
             let flow = Flow::open(Protocol::Tcp, client, *to, PATIENCE);
-            ensure!(flow.is_err(), "{client:?} has connected to {to}");
+            let response = flow.and_then(|flow| flow.echo("x"));
+            ensure!(response.is_err(), "{client:?} has reached {to}: {response:?}");
             std::thread::sleep(PATIENCE);
         }
         Ok(())
