@@ -31,11 +31,17 @@ impl Lab {
     }
 }
 
+/// A port that a test's firewall closes doesn't keep its node from being ready.
+fn columns(line: &str) -> Vec<&str> {
+    let is_ready = |text: &str| text.starts_with("Ready (the firewall closes");
+    line.split('\t').map(|text| if is_ready(text) { "Ready" } else { text }).collect()
+}
+
 /// Returns the leader, if it reports that all these hosts do their part.
 fn find_leader<'a>(running: &[&'a Host]) -> Result<&'a Host> {
     for host in running {
         let listed = host.shoal(&["node", "ls", "--format", NODE_FORMAT])?;
-        let nodes: Vec<Vec<&str>> = listed.out.lines().map(|it| it.split('\t').collect()).collect();
+        let nodes: Vec<Vec<&str>> = listed.out.lines().map(columns).collect();
         if !nodes.iter().any(|node| node[..] == [host.name(), "Ready", "Leader"]) {
             continue;
         }

@@ -144,7 +144,7 @@ impl Cluster {
             Event::Boot => {
                 self.lab.host(2).pull_plug()?;
                 self.load_firewall(2)?;
-                self.lab.host(2).reconnect()?;
+                self.scenario.underlay.reconnect(&self.lab, 2)?;
                 self.lab.host(2).start()?;
                 eventually("the old tasks to be reported", LONG, || {
                     Ok(self.observe()?.callers.iter().all(|caller| caller.netns.exists()))

@@ -102,6 +102,20 @@ impl Underlay {
         Ok(())
     }
 
+    /// Brings a node's link up again. The router has lost its routes over that link.
+    pub(super) fn reconnect(&self, lab: &Lab, node: usize) -> Result<()> {
+        lab.host(node).reconnect()?;
+        if self.is_routed {
+            for address in self.on_first_link(node) {
+                on_router(lab, &format!("ip route replace {address} dev port{node}"))?;
+            }
+            for gateway in self.numbered(FIRST_SUBNET, ROUTER) {
+                on_router(lab, &format!("ip addr replace {gateway} dev port{node} nodad"))?;
+            }
+        }
+        Ok(())
+    }
+
     fn on_first_link(&self, node: usize) -> Vec<IpAddr> {
         let mut all = self.numbered(FIRST_SUBNET, node);
         all.extend(self.advertises_second_address.then(|| self.advertised_by(node)));
