@@ -144,7 +144,7 @@ impl DataPathState {
         self.apply_yielded()
     }
 
-    /// Takes the ports that services and containers have claimed anew, where they are free.
+    /// Takes the ports that services and containers have claimed again, where they are free.
     pub(crate) fn follow_claims(&mut self) -> io::Result<()> {
         let ports = self.host_programs.ports.keys();
         let claims = ports.map(|port| (*port, self.planner.claim_to(*port))).collect();
