@@ -15,5 +15,6 @@ pub mod images;
 pub mod login;
 pub mod metrics;
 pub mod own_ca;
+pub mod ports;
 pub mod sites;
 pub mod web;

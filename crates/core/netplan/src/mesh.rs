@@ -508,8 +508,7 @@ pub(crate) fn bindings_of(
         Some(address) => vec![binding(Some(address))],
         None => {
             let addresses = own.get(host).into_iter().flatten().copied();
-            let routed = addresses
-                .filter(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
+            let routed = addresses.filter(|address| address.is_loopback() || is_routable(*address));
             routed.map(|address| binding(Some(address))).collect()
         }
     }

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use types::limits::{MTU_V6_MIN, VXLAN_OVERHEAD_V6};
+use types::limits::{ENCRYPTED_OVERHEAD, MTU_V6_MIN, VXLAN_OVERHEAD_V6};
 use types::{NetworkPart, PeerPart};
 
 use crate::network_map::NetworkTable;
@@ -34,18 +34,20 @@ impl NetworkTable {
     /// Returns the MTU for the routes to a peer, or zero for the device's.
     pub(crate) fn mtu_towards(&self, peer: &PeerPart) -> u32 {
         let membership = Membership::of(self, peer);
-        // The kernel fragments VXLAN over IPv4, but not over IPv6.
-        let own = self.underlay_mtu.saturating_sub(VXLAN_OVERHEAD_V6);
-        let is_limited = membership.destination().is_ipv6() && own < self.part.mtu;
+        let own = overhead_that_must_fit(&membership)
+            .map(|overhead| self.underlay_mtu.saturating_sub(overhead));
 
         let limits = [membership.mtu(self.part.mtu, peer), route_mtu(self.part.mtu)];
-        smallest(limits.into_iter().chain(is_limited.then_some(own)))
+        smallest(limits.into_iter().chain(own.filter(|own| *own < self.part.mtu)))
     }
 
     /// Returns the MTU for the one route that the mesh's replies to all near peers share.
     pub(crate) fn return_mtu(&self, destination: IpAddr) -> u32 {
-        let over_ipv6 = |peer: &&PeerPart| Membership::of(self, peer).destination().is_ipv6();
-        let limits = self.peers.values().filter(over_ipv6).map(|peer| self.mtu_towards(peer));
+        let must_fit = |peer: &&PeerPart| {
+            let membership = Membership::of(self, peer);
+            !membership.is_far && overhead_that_must_fit(&membership).is_some()
+        };
+        let limits = self.peers.values().filter(must_fit).map(|peer| self.mtu_towards(peer));
         // A task that replies to a wider node hasn't been clamped, and can't go below 1280.
         mtu_for(destination, smallest(limits.chain([route_mtu(self.part.mtu)])), true)
     }
@@ -62,6 +64,15 @@ impl NetworkPlanner {
             }
         }
         self.finalize(all)
+    }
+}
+
+/// Returns the size of the headers around a packet to the peer, unless the kernel fragments one that
+/// is too large for this node's link. It only does that reliably for plain VXLAN over IPv4.
+fn overhead_that_must_fit(peer: &Membership) -> Option<u32> {
+    match peer.encrypted {
+        true => Some(ENCRYPTED_OVERHEAD),
+        false => peer.destination().is_ipv6().then_some(VXLAN_OVERHEAD_V6),
     }
 }
 

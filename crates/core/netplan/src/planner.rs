@@ -325,11 +325,6 @@ impl NetworkPlanner {
         &self.host.bindings
     }
 
-    #[must_use]
-    pub fn unavailable(&self) -> &BTreeSet<PortBinding> {
-        &self.unavailable
-    }
-
     /// Adds a container, or updates it.
     pub fn attach(&mut self, id: &str, container: LocalContainer) -> NamespaceChanges {
         let mut all = NamespaceChanges::new();
@@ -428,12 +423,11 @@ impl NetworkPlanner {
         &mut self,
         addresses: BTreeMap<String, Vec<IpAddr>>,
     ) -> NamespaceChanges {
-        let mut all = NamespaceChanges::new();
-        if self.node_addresses != addresses {
-            self.node_addresses = addresses;
-            self.update_ports(&mut all);
+        if self.node_addresses == addresses {
+            return NamespaceChanges::new();
         }
-        self.finalize(all)
+        self.node_addresses = addresses;
+        self.replan_ports()
     }
 
     /// Sets the floating IPs that the host has at the moment.
@@ -456,12 +450,11 @@ impl NetworkPlanner {
 
     /// Sets the ports that another process holds, which are therefore not published.
     pub fn set_unavailable(&mut self, unavailable: BTreeSet<PortBinding>) -> NamespaceChanges {
-        let mut all = NamespaceChanges::new();
-        if self.unavailable != unavailable {
-            self.unavailable = unavailable;
-            self.update_ports(&mut all);
+        if self.unavailable == unavailable {
+            return NamespaceChanges::new();
         }
-        self.finalize(all)
+        self.unavailable = unavailable;
+        self.replan_ports()
     }
 
     pub(crate) fn network_mut(

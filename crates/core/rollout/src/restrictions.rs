@@ -142,6 +142,7 @@ pub fn check_restrictions_stay(
     }
 
     let history = view.history(service);
+    let is_kept = |key: &String| new.labels.contains_key(key) || turned_off.contains(key);
     let mut lifted = service.spec.labels.iter().filter_map(|(key, value)| {
         let off = match key.as_str() {
             HTTP_FORWARD_AUTH_HEADERS => return None,
@@ -150,11 +151,9 @@ pub fn check_restrictions_stay(
             key if key.ends_with(".middlewares") && !value.is_empty() => "\"\"",
             _ => return None,
         };
-        let is_lifted = restricts(key, new)
-            && !new.labels.contains_key(key)
-            && !is_from_files(&history, key, value)
-            && !turned_off.contains(key);
-        is_lifted.then_some((key, off))
+        // A list would otherwise go unnoticed with its port, and be missing when that returns.
+        let applies = restricts(key, new) || is_list_label(key) && restricts(key, &service.spec);
+        (applies && !is_kept(key) && !is_from_files(&history, key, value)).then_some((key, off))
     });
     let Some((key, off)) = lifted.next() else { return Ok(()) };
 

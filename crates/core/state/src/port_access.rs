@@ -8,9 +8,19 @@ use types::labels::{IMPORT, IMPORT_PORTS};
 use types::port_access::{Exemption, PortAccess, PortClaim, PortKey};
 use types::replay::Gate;
 use types::web::is_private_site;
-use types::{Feature, PortSpec, Record, RecordKind, Service, ServiceId, ServiceSpec};
+use types::{
+    Feature, PortSpec, Record, RecordKind, Service, ServiceHistory, ServiceId, ServiceSpec,
+    ServiceVersion,
+};
 
 use crate::{Snapshot, StateEvent};
+
+/// Only a person's or a pipeline's change to the service claims its ports. For example, a moved tag
+/// or a rotated secret doesn't take port 22 while sshd restarts.
+fn is_claim(history: &ServiceHistory, version: &ServiceVersion) -> bool {
+    !version.is_automatic()
+        && history.before(version.number).is_none_or(|before| before.spec != version.spec)
+}
 
 impl Snapshot {
     /// Returns the access to these ports of the service.
@@ -42,11 +52,13 @@ impl Snapshot {
         });
 
         let run = spec.stack().and_then(|stack| self.deploy_run(stack));
+        let version = history.versions.iter().rfind(|version| is_claim(&history, version));
+        // The old tasks may have had the port, on the host's network.
+        let update = service.update.as_ref().filter(|_| version == history.current());
         let times = [
-            history.versions.last().map(|version| version.created),
+            version.map(|version| version.created),
             run.map(|run| run.started),
-            // The old tasks may have had the port, on the host's network.
-            service.update.as_ref().map(|update| update.completed),
+            update.map(|update| update.completed),
         ];
         let at = times.into_iter().flatten().max().unwrap_or_default();
         let claim = PortClaim { at, waits: spec.labels.contains_key(IMPORT) };

@@ -58,6 +58,9 @@ pub enum VersionCause {
     AutomaticRollback = 4,
 }
 
+/// The caller of a version that has followed its image's tag.
+pub const FOLLOW_TAG_CALLER: &str = "follow-tag";
+
 impl VersionCause {
     pub const ALL: [Self; 4] =
         [Self::Create, Self::Update, Self::Rollback, Self::AutomaticRollback];
@@ -70,6 +73,14 @@ impl VersionCause {
             Self::Rollback => "rollback",
             Self::AutomaticRollback => "automatic rollback",
         }
+    }
+}
+
+impl ServiceVersion {
+    /// `true` if the cluster has made this version without a request, or its caller is unknown.
+    #[must_use]
+    pub fn is_automatic(&self) -> bool {
+        ["", FOLLOW_TAG_CALLER].contains(&self.caller.as_str())
     }
 }
 

@@ -117,7 +117,9 @@ pub use external_endpoint::{ExternalEndpoint, is_valid_endpoint_name};
 pub use fault::{ErrorCode, Fault, RejectedObject};
 pub use feature::Feature;
 pub use generic_resources::GenericResources;
-pub use history::{DeployMark, FileRevisions, ServiceHistory, ServiceVersion, VersionCause};
+pub use history::{
+    DeployMark, FOLLOW_TAG_CALLER, FileRevisions, ServiceHistory, ServiceVersion, VersionCause,
+};
 pub use ids::{ClusterId, NetworkId, NodeId, SecretOrConfigId, ServiceId, TaskId, VolumeId};
 pub use image_index::{ImageIndex, ImageVariant};
 pub use image_name::ImageName;

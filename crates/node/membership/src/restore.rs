@@ -37,7 +37,7 @@ pub enum RestoreMode {
 pub struct RestoreOutcome {
     /// The nodes know this manager's address, and so reconnect automatically.
     pub is_address_known: bool,
-    /// Says which scheduled backup was chosen.
+    /// Says which scheduled backup was chosen, or how old an uploaded one is.
     pub source: String,
     /// The nodes in the backup, as commands accept them.
     pub former_nodes: Vec<String>,

@@ -64,7 +64,7 @@ pub fn choose_snapshot(
         }
         Some(flaw @ (Flaw::Foreign | Flaw::Unrelated)) => {
             let origin = match flaw {
-                Flaw::Foreign => "from another copy of this cluster",
+                Flaw::Foreign => "from another cluster, or a copy of this one",
                 _ => "of another service's volume with that name",
             };
             return Err(invalid_data(format!(
@@ -84,6 +84,7 @@ pub fn choose_snapshot(
     }
     if at_ms.is_none() {
         check_one_history(own)?;
+        notes.extend(describe_earlier_cluster(own, snapshot));
         notes.extend(describe_neighbors(own).filter(|_| snapshot.size_bytes == 0));
     }
     let others = others.iter().map(|other| same_moment(snapshot, other).cloned()).collect();
@@ -101,8 +102,8 @@ fn check_other_copy(
         |it: &&BackupSnapshot| it.is_foreign && it.time_ms - chosen.time_ms > DOUBT_AFTER_MS;
     let Some(newer) = skipped.iter().map(|(it, _)| *it).find(is_rival) else { return Ok(()) };
     Err(invalid_data(format!(
-        "{volume} has backup {chosen}, and the much newer backup {newer} from another copy of this \
-         cluster: pass the time of one to --at"
+        "{volume} has backup {chosen}, and the much newer backup {newer} from another cluster, or a \
+         copy of this one: pass the time of one to --at"
     )))
 }
 
@@ -119,6 +120,18 @@ fn check_one_history(list: &BackupList) -> io::Result<()> {
         "several clusters have backed up {} to this target: pass the time of a backup to --at",
         list.volume
     )))
+}
+
+/// The chosen backup's cluster may have been a test, and not the successor of the one before it.
+fn describe_earlier_cluster(list: &BackupList, chosen: &BackupSnapshot) -> Option<String> {
+    let cluster = chosen.cluster.as_ref()?;
+    let earlier = list.all.iter().rev().filter(|it| it.time_ms < chosen.time_ms && !it.is_foreign);
+    let mut others = earlier.filter_map(|it| Some((it, it.cluster.as_ref()?)));
+    let (last, other) = others.find(|(_, other)| *other != cluster)?;
+    Some(format!(
+        "it is from cluster {cluster}; the last backup of cluster {other} is {last} (use --at TIME \
+         to restore it)"
+    ))
 }
 
 /// A stack that was deployed under another name has volumes with other names.
@@ -157,7 +170,8 @@ fn describe_skipped(skipped: &[(&BackupSnapshot, Option<Flaw>)]) -> Vec<String> 
                 "made after the volume started empty (use --at TIME to restore it)".to_owned()
             }
             Flaw::Foreign => {
-                "made by another copy of this cluster (use --at TIME to restore it)".to_owned()
+                "made by another cluster, or a copy of this one (use --at TIME to restore it)"
+                    .to_owned()
             }
             Flaw::Unrelated => "of another service's volume with this name".to_owned(),
             Flaw::Incomplete(other) => {
@@ -232,6 +246,17 @@ mod tests {
             own.all = vec![BackupSnapshot { size_bytes, ..BackupSnapshot::example(1, false, &[]) }];
             let notes = choose_snapshot(&own, &[], None, NOW).unwrap().notes.concat();
             assert_eq!(notes.contains("backups of shop_data"), is_named, "{notes}");
+        }
+    }
+
+    #[test]
+    fn a_restore_names_the_cluster_of_its_backup_if_an_earlier_one_has_used_the_target() {
+        let mut own = backups("data", &[(1, false, &[]), (2, false, &[])]);
+        for (first, is_named) in [("staging", false), ("production", true)] {
+            own.all[0].cluster = Some(first.to_owned());
+            own.all[1].cluster = Some("staging".to_owned());
+            let notes = choose_snapshot(&own, &[], None, NOW).unwrap().notes.concat();
+            assert_eq!(notes.contains("from cluster staging; the last"), is_named, "{notes}");
         }
     }
 

@@ -140,6 +140,22 @@ fn a_worker_that_joins_again_without_its_settings_leaves_no_task_behind() {
 }
 
 #[test]
+fn a_worker_that_joins_again_without_any_of_its_state_stops_the_tasks_that_were_replaced() {
+    let lab = running(1, 1, "web", 2).unwrap();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    manager.run("swarm update --dispatcher-heartbeat 1s").unwrap();
+    let former = containers(worker).unwrap();
+    assert_eq!(former.len(), 1);
+
+    worker.kill().unwrap();
+    fs::rename(worker.data_dir().join("swarm"), worker.folder().join("lost")).unwrap();
+    worker.start().unwrap();
+    worker.join(manager, "worker").unwrap();
+    let is_gone = || Ok(containers(worker)?.iter().all(|it| !former.contains(it)));
+    eventually("the former task to stop", LONG, is_gone).unwrap();
+}
+
+#[test]
 fn the_first_manager_rejoins_without_its_log() {
     let lab = running(3, 0, "web", 3).unwrap();
     let host = lab.host(1);

@@ -1,28 +1,15 @@
 //! A port is open only to those whom the user has named.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 
+use integration::steps::ports::{FIREWALL, await_reach, nft};
 use integration::steps::web::{lab_with_client, wait_for_status};
 use integration::{Host, IMAGE, LONG, Lab, SHORT, eventually, in_namespace, joined};
-
-/// Drops everything but the cluster's own ports.
-const FIREWALL: &str = "table inet wall { chain input { type filter hook input priority 0; \
-                        policy drop; ct state established,related accept; iif lo accept; \
-                        meta l4proto ipv6-icmp accept; tcp dport 2377 accept; }; }";
 
 fn start(managers: usize, workers: usize) -> Lab {
     let mut lab = joined(managers, workers).unwrap();
     lab.add_client().unwrap();
     lab
-}
-
-fn nft(host: &Host, script: &str) {
-    host.inside("nft", &[script]).unwrap().ok().unwrap();
-}
-
-fn await_reach(lab: &Lab, to: SocketAddr, is_open: bool) {
-    let what = format!("{to} to be open: {is_open}");
-    eventually(&what, LONG, || Ok(lab.client().whoami(to).is_ok() == is_open)).unwrap();
 }
 
 /// Runs the command that a message has between backticks.
@@ -127,6 +114,10 @@ fn a_private_site_is_served_to_private_and_attached_networks_and_no_port_bypasse
     wait_for_status(&lab, host, from_afar, "403");
     ip(host, "address add 203.0.113.1/24 dev eth0");
     wait_for_status(&lab, host, from_afar, "200");
+
+    let warning = host.attempt("service update -d --publish-add 8081:80 wiki").unwrap().err;
+    assert!(warning.contains("but port 8081/tcp is open"), "{warning}");
+    host.run("service update -d --publish-rm 80 wiki").unwrap();
 
     host.run("service update -d --label-add shoal.http-allow=10.0.0.0/8 wiki").unwrap();
     let refusal = host.attempt("service update -d --publish-add 8080:80 wiki").unwrap();

@@ -102,6 +102,15 @@ fn a_deploy_neither_ignores_a_restriction_nor_lifts_one_that_its_files_never_had
 }
 
 #[test]
+fn a_list_from_a_command_is_not_dropped_together_with_its_port() {
+    let lab = joined(1, 0).unwrap();
+    let db = |ports: &[&str]| json!({ "db": { "image": IMAGE, "ports": ports, "deploy": idle() } });
+    deploy(&lab, &db(&["5432:80"])).ok().unwrap();
+    lab.host(1).run("service update -d --port-allow 10.0.0.0/8 shop_db").unwrap();
+    assert_refused(deploy(&lab, &db(&[])), &["would lift shoal.port-allow"]);
+}
+
+#[test]
 fn a_rollback_skips_all_of_a_release_that_has_failed() {
     let lab = joined(1, 0).unwrap();
     let host = lab.host(1);

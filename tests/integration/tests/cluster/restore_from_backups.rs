@@ -90,7 +90,7 @@ fn a_cluster_that_has_lost_every_host_comes_back_with_its_images_and_newest_data
     manager.start().unwrap();
     worker.start().unwrap();
     back_up_orders(new, new, "copy");
-    wait_for_output(manager, "volume restore data", "another copy of this cluster");
+    wait_for_output(manager, "volume restore data", "a copy of this one");
     assert_eq!(fs::read_to_string(orders(worker)).unwrap(), "newest");
 }
 

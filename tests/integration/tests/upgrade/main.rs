@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod leases;
+mod ports;
 mod stacks;
 mod too_old;
 mod unfinished;

@@ -22,7 +22,7 @@ pub(super) fn baseline(
         let is_by_hand = view.history(service).current().is_some_and(|version| {
             version.created > started
                 && !version.caller.starts_with(GitFollow::CALLER_PREFIX)
-                && !["", manager::api::FOLLOW_TAG_CALLER].contains(&version.caller.as_str())
+                && !version.is_automatic()
         });
 
         let mut synced = SyncedService::default();

@@ -10,6 +10,7 @@ use node_network::FirewallQuery;
 use state::Snapshot;
 use types::labels::{HTTP_CLIENTS, IMPORT_PORTS, PORT_ALLOW};
 use types::port_access::{self, ANYONE, is_list_label};
+use types::web::RouteAction;
 use types::{
     Constraint, ErrorCode, Fault, Feature, NetworkId, Node, NodeId, PortProtocol, PortSpec,
     PublishMode, Service, ServiceSpec,
@@ -62,6 +63,7 @@ pub(crate) async fn check(
     let unlisted = unlisted.filter(|_| !is_imported && !is_on_host_network(spec));
     let unlisted = Vec::from_iter(unlisted.filter(is_unlisted));
     check_own_site(view, spec, &unlisted)?;
+    warnings.extend(private_site_warning(view, spec, &unlisted));
     if let Some(old) = old.filter(|old| old.spec.labels != spec.labels) {
         // A port that is already open stays so when its site gets a login.
         let open = Vec::from_iter(spec.ports().iter().filter(|port| spec.list_of(port).is_none()));
@@ -129,8 +131,7 @@ fn check_own_site(view: &Snapshot, spec: &ServiceSpec, ports: &[&PortSpec]) -> R
     let web = spec.web(dialect).unwrap_or_default();
     let needs_certificate = spec.labels.contains_key(HTTP_CLIENTS);
     let bypass = ports.iter().find(|port| {
-        port.protocol == PortProtocol::Tcp
-            && (port.host.is_empty() || port.host_address().is_some_and(|it| it.is_unspecified()))
+        is_tcp_on_all_addresses(port)
             && (web.guards_port(port.target)
                 || needs_certificate && web.target_ports().contains(&port.target))
     });
@@ -147,6 +148,31 @@ fn check_own_site(view: &Snapshot, spec: &ServiceSpec, ports: &[&PortSpec]) -> R
          the service label {PORT_ALLOW}"
     );
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
+}
+
+fn is_tcp_on_all_addresses(port: &PortSpec) -> bool {
+    port.protocol == PortProtocol::Tcp
+        && (port.host.is_empty() || port.host_address().is_some_and(|it| it.is_unspecified()))
+}
+
+/// A private name only restricts the requests for that name, which its user may not expect.
+fn private_site_warning(
+    view: &Snapshot,
+    spec: &ServiceSpec,
+    ports: &[&PortSpec],
+) -> Option<String> {
+    let ports = ports.iter().filter(|port| is_tcp_on_all_addresses(port));
+    let routes = spec.web(view.label_dialect()).unwrap_or_default().routes;
+    let mut private = routes.iter().filter(|route| view.is_site_private(&route.host));
+    private.find_map(|route| {
+        let port = ports.clone().find(|port| route.action == RouteAction::Forward(port.target))?;
+        Some(format!(
+            "{} is served only to private networks, but {} is open to all whom the firewall \
+             admits: to limit it, set {PORT_ALLOW}",
+            route.host,
+            port.key()
+        ))
+    })
 }
 
 /// Fails if a port would be closed on every node, and warns if it would be closed on some.

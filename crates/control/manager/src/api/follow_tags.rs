@@ -9,13 +9,11 @@ use interfaces::runtime::RegistryAuth;
 use registry::RegistryClient;
 use state::{Change, ChangeAuthor, ServiceClass, Snapshot, StateEvent, StoredObject};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use types::{ImageName, RecordKind, Service, ServiceId, labels};
+use types::{FOLLOW_TAG_CALLER, ImageName, RecordKind, Service, ServiceId, labels};
 use web::follow_tag::{decide, followed_name};
 
 use super::ClusterApi;
 
-/// The caller in the history of a service that was updated.
-pub const CALLER: &str = "follow-tag";
 const LOOKUPS_AT_ONCE: usize = 8;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The least time between two scans of the services.
@@ -104,7 +102,7 @@ impl ClusterApi {
             if changes.is_empty() {
                 continue;
             }
-            match self.store_changes(ChangeAuthor::Api, CALLER, changes).await {
+            match self.store_changes(ChangeAuthor::Api, FOLLOW_TAG_CALLER, changes).await {
                 Ok(_) if is_update => {
                     tracing::info!(service, image = name, "the tag has moved; updating the service")
                 }

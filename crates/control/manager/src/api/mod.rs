@@ -82,7 +82,6 @@ pub use dispatch::LiveLoad;
 pub use events::{ClusterEvent, ClusterEventLog, EventStream};
 pub use explain::ServiceExplanation;
 pub use explain_delivery::{last_scaling, trial_lines};
-pub use follow_tags::CALLER as FOLLOW_TAG_CALLER;
 pub use history::{RollbackPreview, version_changes};
 pub use logs::{LogBroker, LogItem, LogRequest, LogStream, TaskLine};
 pub use network_check::{CheckItem, CheckStream, CheckedPath};

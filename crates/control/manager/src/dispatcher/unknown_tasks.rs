@@ -63,12 +63,16 @@ impl Dispatcher {
         self.send(node, Out::Dismiss(v1::Dismiss { tasks: vec![wire::id_bytes(task.0)] }));
     }
 
-    /// Passes on the orders that nodes have missed, once per session.
+    /// Passes on the orders that nodes have missed, once per session. That includes the orders for a
+    /// host's former node, for example if the host has lost its identity and joined again.
     fn dismiss_removed_tasks(&mut self, view: &Snapshot) {
         let mut orders = Vec::new();
         for (node, tasks) in self.handle.unknown_tasks.borrow().iter() {
             let Some(session) = self.sessions.get_mut(node) else { continue };
-            let removed = tasks.iter().filter(|item| view.has_removed(&item.task));
+            let removed = tasks.iter().filter(|item| match view.task(item.task.id) {
+                Some(stored) => !stored.is_active(),
+                None => view.has_removed(&item.task),
+            });
             let unsent = removed.filter(|item| session.dismissed.insert(item.task.id));
             let tasks: Vec<_> = unsent.map(|item| wire::id_bytes(item.task.id.0)).collect();
             orders.extend((!tasks.is_empty()).then_some((*node, v1::Dismiss { tasks })));
@@ -86,7 +90,7 @@ impl Dispatcher {
         }
         self.handle.unknown_tasks.send_modify(|known| {
             known.retain(|node, list| {
-                list.retain(|item| view.task(item.task.id).is_none());
+                list.retain(|item| view.task(item.task.id).is_none_or(|it| it.node != Some(*node)));
                 !list.is_empty() && view.node(*node).is_some()
             })
         });
@@ -98,7 +102,10 @@ impl Dispatcher {
         let has_reported = |node: &NodeId| facts.borrow().reports.contains_key(node);
         let mut copy = view.clone();
         let mut known = self.handle.unknown_tasks.borrow().clone();
-        known.retain(|node, _| has_reported(node));
+        known.retain(|node, list| {
+            list.retain(|item| view.task(item.task.id).is_none());
+            has_reported(node)
+        });
         self.volumes.poll_now(self.clock.monotonic());
         copy.apply_proposal(
             view.index() + 1,

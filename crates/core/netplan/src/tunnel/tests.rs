@@ -104,6 +104,23 @@ fn elements(planner: &NetworkPlanner, scope: NamespaceId, set: &str) -> Vec<Vec<
 }
 
 #[test]
+fn a_node_with_a_smaller_link_than_the_network_limits_its_own_encrypted_packets() {
+    let mut planner = planner();
+    planner.set_underlay_mtu(1280);
+    planner.update(&NetworkMapUpdate {
+        full: true,
+        own: Some(own(1)),
+        networks: vec![network(2, true)],
+        peers: vec![peer(2, 2, 12)],
+        endpoints: vec![endpoint(2, 2)],
+        ..NetworkMapUpdate::default()
+    });
+    let routes = &planner.desired(NamespaceId::Overlay(id(2))).unwrap().routes;
+    let route = routes.iter().find(|(key, _)| key.net == "10.0.2.2/32".parse().unwrap());
+    assert_eq!(route.unwrap().1.mtu, 1150);
+}
+
+#[test]
 fn an_encrypted_network_uses_the_tunnel_and_the_host_drops_its_plaintext() {
     let mut planner = planner();
     let update = NetworkMapUpdate {

@@ -77,8 +77,17 @@ impl DataPathState {
             Reach::Most | Reach::Some => None,
         });
         let (port, door) = all.next()?;
-        let fix = self.firewall.view.as_ref()?.way_to_open(door, port.protocol, port.published);
-        Some(format!("the firewall closes {}; to open it, {fix}", describe(&port, all.count())))
+        let view = self.firewall.view.as_ref()?;
+        let fix = view.way_to_open(door, port.protocol, port.published);
+        let is_open_over_v6 = |door: &Door| {
+            door.is_front && door.address.is_ipv6() && serves_family(port.host, door.address)
+        };
+        let family = match view.only_filters_v4(port.protocol) {
+            true if view.doors.iter().any(is_open_over_v6) => ", but only over IPv4",
+            _ => "",
+        };
+        let ports = describe(&port, all.count());
+        Some(format!("the firewall closes {ports}{family}; to open it, {fix}"))
     }
 
     /// Describes the exempt ports that the firewall would restrict.
@@ -123,8 +132,7 @@ impl FirewallView {
             Vec::from_iter(doors.filter(|(door, _)| door.is_front && is_bound(door.address)));
 
         // Many hosts have rules only for IPv4. A port that these close counts as closed.
-        let any_port = self.entrances(protocol, 0, 0).unwrap_or_default();
-        if any_port.iter().all(|it| it.address.is_ipv4() || is_most(&it.sources, it.address)) {
+        if self.only_filters_v4(protocol) {
             doors.retain(|(door, _)| door.address.is_ipv4());
         }
 
@@ -135,6 +143,11 @@ impl FirewallView {
         } else {
             Reach::Some
         }
+    }
+
+    fn only_filters_v4(&self, protocol: PortProtocol) -> bool {
+        let any_port = self.entrances(protocol, 0, 0).unwrap_or_default();
+        any_port.iter().all(|it| it.address.is_ipv4() || is_most(&it.sources, it.address))
     }
 
     fn way_to_open(&self, door: &Door, protocol: PortProtocol, port: u16) -> String {

@@ -72,6 +72,9 @@ impl Membership {
             let view = store::export::import(state, &key)
                 .map_err(|error| Fault::invalid("FILE", error.to_string()))?;
             let cluster = manager::api::cluster_record(&view)?;
+            if message.is_empty() {
+                message = format!("The backup's last change is from {}.", view.time());
+            }
             let files = target.map(|target| Files::new(target, cluster));
             let warning = files.as_ref().and_then(|it| it.warn_of_later(BackupPlace::of(&view)));
             if let Some(warning) = warning {

@@ -1,10 +1,10 @@
-//! Partitions, blocked protocols and slow links.
+//! Partitions, blocked protocols, lost firewall rules and slow links.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::Cost::MaxLoss;
 use super::Event;
-use crate::checks::recover;
+use crate::checks::{expect_effect, recover};
 use crate::plan::Shape;
 use crate::world::World;
 
@@ -17,6 +17,7 @@ pub(super) const EVENTS: &[Event] = &[
         .only(Shape::has_workers)
         .costs(MaxLoss),
     Event::new("leader-is-deaf", leader_is_deaf).only(Shape::has_spare_managers).costs(MaxLoss),
+    Event::new("firewall-is-flushed", firewall_is_flushed),
     Event::new("node-gets-no-udp", node_gets_no_udp).only(Shape::has_workers),
     Event::new("router-blocks-udp", router_blocks_udp).only(Shape::has_nat),
     Event::new("home-is-offline", home_is_offline).only(Shape::has_nat).costs(MaxLoss),
@@ -48,6 +49,29 @@ fn primary_reaches_only_standby(world: &World) -> Result<()> {
 fn leader_is_deaf(world: &World) -> Result<()> {
     let _cut = world.block(world.leader()?, world.nodes())?;
     world.pause(25)
+}
+
+/// Of two ports, only the one whose list admits the client may ever accept its connections.
+fn firewall_is_flushed(world: &World) -> Result<()> {
+    let node = world.any_node(|node| !node.is_at_home())?;
+    let ports = "-p 9001:80 -p 9002:80 --port-allow 203.0.113.1 -l shoal.port-allow.9002=anyone";
+    let server = "--stop-signal KILL shop/base /usr/bin/python3 -m http.server 80";
+    world.run(&format!("service create -q --name listed {ports} {server}"))?;
+
+    let reaches = |port: u16| -> Result<bool> {
+        let url = format!("http://{}:{port}/", node.address());
+        Ok(world.lab.client().inside("curl", &["-sfm1", &url])?.code == 0)
+    };
+    node.host().inside("nft", &["flush ruleset"])?.ok()?;
+    let mut has_leaked = false;
+    world.retry(60, || {
+        let is_back = reaches(9002)?;
+        has_leaked |= reaches(9001)?;
+        ensure!(is_back, "{node} doesn't serve its open port");
+        Ok(())
+    })?;
+    expect_effect(!has_leaked, "a client that isn't on a port's list has reached it")?;
+    world.run("service rm listed").map(drop)
 }
 
 fn node_gets_no_udp(world: &World) -> Result<()> {

@@ -322,7 +322,7 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
     let count = |is_meant: fn(&VolumeBackup) -> bool| all.iter().filter(|it| is_meant(it)).count();
     for (count, origin) in [
         (count(|it| it.is_after_empty_start), "after the volume started empty"),
-        (count(|it| it.is_foreign), "by another copy of this cluster"),
+        (count(|it| it.is_foreign), "by another cluster, or a copy of this one"),
         (count(|it| it.is_unrelated), "for another service's volume with this name"),
     ] {
         if count > 0 {
