@@ -145,11 +145,15 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
     let argument = view.volume_argument(volume);
     let state = &volume.backups;
     if let Some(start) = state.empty_start.filter(|start| start.resumed.is_none()) {
-        let message = format!(
-            "the backups of volume {name} are paused: it has been without its earlier data since \
-             {}",
-            start.at
-        );
+        let cause = match state.latest {
+            Some(_) => format!("it has been without its earlier data since {}", start.at),
+            None => {
+                "its target may have backups of that name from a lost cluster, or from one that \
+                     still runs"
+                    .to_owned()
+            }
+        };
+        let message = format!("the backups of volume {name} are paused: {cause}");
         let hint = format!(
             "run `shoal volume restore {argument}`, or `shoal volume backup {argument}` to \
              continue with the new data"

@@ -127,8 +127,8 @@ impl Advice {
 
 fn last_resort(own: &Usable) -> String {
     let put_back = "if you have a copy of the file, put it back";
-    let restore = "run `shoal swarm restore` on a new host, with a backup or the newest file in \
-                   this host's `snapshots` directory";
+    let restore = "run `shoal swarm restore` on a new host, with a backup, or with the newest file \
+                   in this host's `snapshots` directory and the `key` beside it";
     match own {
         Usable::All(kept) => format!(
             "{put_back}. Otherwise, keep the whole log, up to entry {}, with `{FORCE}`",

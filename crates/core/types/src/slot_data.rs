@@ -155,7 +155,7 @@ impl Data {
         match self {
             Self::Volume { name, .. } => {
                 mount.is_named_volume()
-                    && mount.data_behind_volume().is_none()
+                    && !mount.has_driver_settings()
                     && expand_source(&mount.source, service, slot).as_ref() == Some(name)
             }
             Self::Directory { path, .. } => {

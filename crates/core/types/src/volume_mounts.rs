@@ -40,11 +40,16 @@ impl Mount {
         crate::volume_plugin(&self.volume.as_ref()?.driver.as_ref()?.name)
     }
 
+    /// `true` if the mount asks for anything but a directory among the node's volumes.
+    #[must_use]
+    pub fn has_driver_settings(&self) -> bool {
+        self.plugin().is_some() || !self.driver_options().is_empty()
+    }
+
     /// `true` if the volume's data is not on the node's own disks.
     #[must_use]
     pub fn is_external(&self) -> bool {
-        let driver = self.volume.as_ref().and_then(|options| options.driver.as_ref());
-        self.plugin().is_some() || driver.is_some_and(|driver| is_external_volume(&driver.options))
+        self.plugin().is_some() || is_external_volume(self.driver_options())
     }
 }
 
@@ -138,8 +143,7 @@ impl ServiceSpec {
         if mount.plugin().is_some() {
             return Err("requires a volume of the local driver: a plugin stores its own volumes");
         }
-        let driver = mount.volume.as_ref().and_then(|options| options.driver.as_ref());
-        if driver.is_some_and(|driver| !driver.options.is_empty()) {
+        if !mount.driver_options().is_empty() {
             return Err(
                 "requires a volume on the node's own disk, not tmpfs, nfs, cifs or a device",
             );

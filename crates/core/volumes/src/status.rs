@@ -175,6 +175,9 @@ fn rollback(input: VolumeInput<'_>, volume: &Volume) -> Option<String> {
 pub(crate) fn stranding(input: VolumeInput<'_>, volume: &Volume) -> (String, String) {
     let primary = node_name(input, volume.primary);
     match failover::is_primary_down(input, volume) {
+        true if volume.primary.is_some_and(|id| input.view.node(id).is_none()) => {
+            ("its node was removed".to_owned(), "that host".to_owned())
+        }
         true => (format!("{primary} is down"), primary),
         false if input.disk(volume) == types::DiskActivity::Hung => {
             (format!("its disk on {primary} hangs"), "the disk".to_owned())

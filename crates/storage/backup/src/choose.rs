@@ -84,7 +84,7 @@ pub fn choose_snapshot(
     }
     if at_ms.is_none() {
         check_one_history(own)?;
-        notes.extend(describe_earlier_cluster(own, snapshot));
+        notes.extend(describe_origin(own, snapshot).filter(|_| own.cluster.is_some()));
         notes.extend(describe_neighbors(own).filter(|_| snapshot.size_bytes == 0));
     }
     let others = others.iter().map(|other| same_moment(snapshot, other).cloned()).collect();
@@ -117,21 +117,21 @@ fn check_one_history(list: &BackupList) -> io::Result<()> {
         return Ok(());
     }
     Err(invalid_data(format!(
-        "several clusters have backed up {} to this target: pass the time of a backup to --at",
+        "several clusters have backed up {0} to this target: pass the time of a backup to --at, from \
+         `shoal volume backups {0} --format '{{{{.Time}}}} {{{{.Cluster}}}}'`",
         list.volume
     )))
 }
 
-/// The chosen backup's cluster may have been a test, and not the successor of the one before it.
-fn describe_earlier_cluster(list: &BackupList, chosen: &BackupSnapshot) -> Option<String> {
-    let cluster = chosen.cluster.as_ref()?;
+/// Another cluster may have been a test, and not the predecessor of this one.
+fn describe_origin(list: &BackupList, chosen: &BackupSnapshot) -> Option<String> {
+    let cluster = chosen.cluster.as_ref().filter(|it| list.cluster.as_ref() != Some(it))?;
     let earlier = list.all.iter().rev().filter(|it| it.time_ms < chosen.time_ms && !it.is_foreign);
     let mut others = earlier.filter_map(|it| Some((it, it.cluster.as_ref()?)));
-    let (last, other) = others.find(|(_, other)| *other != cluster)?;
-    Some(format!(
-        "it is from cluster {cluster}; the last backup of cluster {other} is {last} (use --at TIME \
-         to restore it)"
-    ))
+    let other = others.find(|(_, other)| *other != cluster).map(|(last, other)| {
+        format!("; the last backup of cluster {other} is {last} (use --at TIME to restore it)")
+    });
+    Some(format!("it was made by another cluster, {cluster}{}", other.unwrap_or_default()))
 }
 
 /// A stack that was deployed under another name has volumes with other names.
@@ -250,13 +250,17 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_names_the_cluster_of_its_backup_if_an_earlier_one_has_used_the_target() {
+    fn a_restore_names_the_other_clusters_that_have_used_the_target() {
         let mut own = backups("data", &[(1, false, &[]), (2, false, &[])]);
-        for (first, is_named) in [("staging", false), ("production", true)] {
-            own.all[0].cluster = Some(first.to_owned());
-            own.all[1].cluster = Some("staging".to_owned());
+        own.cluster = Some("new".to_owned());
+        for (clusters, named) in [
+            (["old", "new"], [false, false]),
+            (["staging", "staging"], [false, true]),
+            (["old", "staging"], [true, true]),
+        ] {
+            own.all.iter_mut().zip(clusters).for_each(|(it, id)| it.cluster = Some(id.into()));
             let notes = choose_snapshot(&own, &[], None, NOW).unwrap().notes.concat();
-            assert_eq!(notes.contains("from cluster staging; the last"), is_named, "{notes}");
+            assert_eq!(["old", "staging"].map(|id| notes.contains(id)), named, "{notes}");
         }
     }
 

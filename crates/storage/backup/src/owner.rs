@@ -13,7 +13,7 @@ const SERVICE_TAG: &str = "shoal-service=";
 /// The volume record on whose behalf backups are written, listed and expired.
 #[derive(Clone, Debug, Default)]
 pub struct BackupOwner {
-    id: Option<String>,
+    pub(crate) id: Option<String>,
     qualifier: String,
     services: Vec<String>,
 }
@@ -63,7 +63,7 @@ impl BackupOwner {
             return is_earlier.then_some(Relation::Earlier);
         }
 
-        let is_same_record = values(VOLUME_TAG).any(|id| self.id.as_deref() == Some(id));
+        let is_same_record = self.id.is_some() && record_in(tags) == self.id;
         Some(if is_same_record || values(SERVICE_TAG).any(is_owner) {
             Relation::Own
         } else if !has_services {
@@ -74,6 +74,11 @@ impl BackupOwner {
             Relation::Unrelated
         })
     }
+}
+
+/// Returns the ID of the volume record that a backup's tags name.
+pub(crate) fn record_in(tags: &[String]) -> Option<String> {
+    tags.iter().find_map(|tag| Some(tag.strip_prefix(VOLUME_TAG)?.to_owned()))
 }
 
 /// Decides which backups the owner may restore by default, and which it may remove. `latest_ms` is

@@ -40,7 +40,13 @@ pub(crate) fn select_expired(
 ) -> Vec<BackupSnapshot> {
     // The backups of another incarnation or cluster may be all that a running cluster has.
     all.retain(|item| item.is_own && item.incarnation == newest.incarnation);
-    all.retain(|item| item.cluster.is_none() || item.cluster == newest.cluster);
+    all.retain(|item| match (&item.cluster, &item.record) {
+        (cluster, _) if *cluster == newest.cluster => true,
+        (Some(_), _) => false,
+        // Earlier releases didn't note the cluster, so only the same volume's backups are ours.
+        (None, Some(_)) => item.record == newest.record,
+        (None, None) => item.created_ms.is_none_or(|it| Some(it) == newest.created_ms),
+    });
     // Later times come from a clock that was wrong. Those backups stay, and push out no others.
     all.retain(|item| item.time_ms <= newest.time_ms);
     let kept_of = |positions: Vec<usize>| {
@@ -76,6 +82,31 @@ mod tests {
         for (newest, expired) in [(4, 0), (5, 1)] {
             let all = (0..6).map(snapshot).collect();
             assert_eq!(select_expired(all, keep, &snapshot(newest)), [snapshot(expired)]);
+        }
+    }
+
+    #[test]
+    fn a_backup_without_a_cluster_only_expires_for_the_same_volume() {
+        let keep = BackupRetention { days: 1, ..BackupRetention::default() };
+        let snapshot = |day: u64, record: Option<&str>, created_ms| BackupSnapshot {
+            record: record.map(str::to_owned),
+            created_ms,
+            ..BackupSnapshot::example(day * DAY, false, &[])
+        };
+        let newest =
+            BackupSnapshot { cluster: Some("c".into()), ..snapshot(9, Some("a"), Some(1)) };
+        for (record, created_ms, expires) in [
+            (Some("a"), Some(2), true),
+            (Some("b"), Some(1), false),
+            (None, Some(1), true),
+            (None, Some(2), false),
+        ] {
+            let all = vec![snapshot(1, record, created_ms), newest.clone()];
+            assert_eq!(
+                select_expired(all, keep, &newest).len(),
+                usize::from(expires),
+                "{record:?}"
+            );
         }
     }
 

@@ -193,6 +193,7 @@ impl<'a> Saver<'a> {
             is_unrelated: false,
             is_own: true,
             cluster: self.source.repository.lineage.cluster.clone(),
+            record: self.source.repository.owner.id.clone(),
             incarnation: self.source.repository.lineage.own(),
             tree: root,
         }))

@@ -27,7 +27,9 @@ pub struct BackupSnapshot {
     /// `false` if another volume may need it, so that this one must not remove it.
     pub(crate) is_own: bool,
     /// The ID of the cluster that made it. Releases up to 0.5 don't note that.
-    pub(crate) cluster: Option<String>,
+    pub cluster: Option<String>,
+    /// The ID of the volume's record. Releases up to 0.4 don't note that.
+    pub(crate) record: Option<String>,
     /// `None` if the cluster that made it had never been restored.
     pub(crate) incarnation: Option<u64>,
     /// The other volumes that were captured in the same freeze.
@@ -49,6 +51,8 @@ impl BackupSnapshot {
 #[derive(Clone, Debug, Default)]
 pub struct BackupList {
     pub volume: String,
+    /// The ID of the cluster that lists them, if it is known.
+    pub cluster: Option<String>,
     /// The oldest first.
     pub all: Vec<BackupSnapshot>,
     /// Paths of the snapshot files that cannot be read. They may belong to any volume.
@@ -132,6 +136,7 @@ impl Repository {
                 is_unrelated: false,
                 is_own: true,
                 cluster: tags.iter().find_map(|tag| Some(tag.strip_prefix(CLUSTER_TAG)?.into())),
+                record: owner::record_in(&tags),
                 incarnation: tags
                     .iter()
                     .find_map(|tag| tag.strip_prefix(INCARNATION_TAG)?.parse().ok()),
@@ -144,7 +149,8 @@ impl Repository {
         all.sort_by_key(|snapshot| snapshot.time_ms);
         self.lineage.mark_foreign(&mut all);
         let neighbors = neighbors.into_iter().collect();
-        Ok(BackupList { volume: volume.to_owned(), all, unreadable, neighbors })
+        let cluster = self.lineage.cluster.clone();
+        Ok(BackupList { volume: volume.to_owned(), cluster, all, unreadable, neighbors })
     }
 
     /// The trees of all snapshots, including those that restic has made.
@@ -203,6 +209,7 @@ impl BackupSnapshot {
             is_unrelated: false,
             is_own: true,
             cluster: None,
+            record: None,
             incarnation: None,
             tree: id,
         }

@@ -234,7 +234,10 @@ impl VolumeStore {
                 Err(VolumeMismatch::Driver) => other_driver(&known),
                 Err(VolumeMismatch::Options) => {
                     let name = &wanted.name;
-                    format!("volume {name} already exists with different options: remove it first")
+                    format!(
+                        "volume {name} already exists with different options: use another name, or \
+                         remove it with its data"
+                    )
                 }
             };
             return Err(refused("cannot create the volume", problem));

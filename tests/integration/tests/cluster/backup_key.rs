@@ -53,3 +53,43 @@ fn the_password_comes_before_the_first_backup_and_is_enough_for_a_new_cluster() 
     eventually("the restore", LONG, || new.run("volume restore data").map(|_| true)).unwrap();
     assert_eq!(fs::read_to_string(rows(new)).unwrap(), "committed");
 }
+
+#[test]
+fn a_backup_to_a_share_that_was_mounted_late_does_not_hide_the_lost_clusters() {
+    let lab = booted(2).unwrap();
+    load_image(&lab).unwrap();
+    let [old, new] = [1, 2].map(|number| lab.host(number));
+    let [share, unmounted, password] = ["share", "away", "key"].map(|it| lab.folder().join(it));
+    let rows = |host: &Host| host.data_dir().join("volumes/data/_data/rows");
+    let deploy = |host: &Host| {
+        let mount =
+            format!("source=data,target=/data,volume-label=shoal.backup={}", share.display());
+        run(host, &format!("service create --name db --mount {mount} {IMAGE}"));
+        eventually("a backup", LONG, || Ok(!host.run("volume backups -q data")?.is_empty()))
+            .unwrap();
+    };
+    for host in [old, new] {
+        run(host, &format!("swarm init --advertise-addr {}", host.address()));
+    }
+
+    fs::write(&password, run(old, "volume backups --key")).unwrap();
+    deploy(old);
+    fs::write(rows(old), "committed").unwrap();
+    eventually("its data", LONG, || old.run("volume backup data").map(|_| true)).unwrap();
+    run(old, "swarm leave --force");
+    fs::rename(&share, &unmounted).unwrap();
+
+    run(new, &format!("volume backups --use-key {}", password.display()));
+    deploy(new);
+    let back_up = |options: &str| {
+        let line = format!("volume backup {options} data");
+        eventually("the backup", LONG, || new.run(&line).map(|_| true)).unwrap();
+    };
+    back_up("");
+    fs::rename(&share, lab.folder().join("mount-point")).unwrap();
+    fs::rename(&unmounted, &share).unwrap();
+    back_up("--new-repository");
+    let report = eventually("the restore", LONG, || new.run("volume restore data").map(Some));
+    assert!(report.unwrap().contains("made by another cluster"));
+    assert_eq!(fs::read_to_string(rows(new)).unwrap(), "committed");
+}

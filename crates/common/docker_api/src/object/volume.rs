@@ -90,7 +90,9 @@ pub struct VolumeBackup {
     pub added_bytes: u64,
     /// The volume had recently lost its data and started empty.
     pub is_after_empty_start: bool,
-    /// Another copy of the cluster made it, such as a test restore.
+    /// The ID of the cluster that made it. It is empty for a backup of 0.5 or older.
+    pub cluster: String,
+    /// Another cluster made it, or a copy of this one such as a test restore.
     pub is_foreign: bool,
     /// It is of another service's volume with the same name.
     pub is_unrelated: bool,

@@ -51,8 +51,9 @@ impl Dispatcher {
                     });
                 }
                 self.resend_changed_ports();
-                // The removal of a service also stops its unknown tasks.
-                if has_service && !self.handle.unknown_tasks.borrow().is_empty() {
+                // An unknown task stops with its service, or with its record on a former node.
+                let has_task = last_service.is_some();
+                if (has_service || has_task) && !self.handle.unknown_tasks.borrow().is_empty() {
                     self.flush_soon();
                 }
             }

@@ -34,6 +34,34 @@ impl Snapshot {
         for slot in BTreeSet::from_iter(known.chain([1])) {
             self.inherit_slot(service, slot, events);
         }
+        self.inherit_templates(service, events);
+    }
+
+    /// A source such as `data-{{.Node.Hostname}}-{{.Task.Slot}}` means the same data to any service
+    /// that runs that slot on that node.
+    fn inherit_templates(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
+        let spec = &service.spec;
+        let container = &spec.task.container;
+        let mut found = Vec::new();
+        for mount in spec.unstable_mounts(container).filter(|it| !it.source.contains(".Service.")) {
+            let is_same = |it: &&Binding| {
+                matches!(&it.data, Data::Template { source, .. } if *source == mount.source)
+                    && it.target == path::clean(&mount.target)
+                    && !spec.may_leave(&mount.source)
+            };
+            let removed = self.slot_records().filter(|record| record.removed.is_some());
+            found.extend(
+                removed.filter_map(|it| Some((it.slot, it.bindings.iter().find(is_same)?.clone()))),
+            );
+        }
+
+        for (slot, binding) in found {
+            let mut record = self.record_of(service, slot);
+            if record.bindings.iter().all(|it| it.target != binding.target) {
+                record.bindings.push(binding);
+                self.store_slot_data(record, events);
+            }
+        }
     }
 
     fn inherit_slot(&mut self, service: &Service, slot: u32, events: &mut Vec<StateEvent>) {

@@ -352,7 +352,13 @@ impl Snapshot {
                 continue;
             }
 
-            if binding.is_kept_by(container, &spec.name, slot) {
+            // A slot that is scaled away hasn't left its data, whatever the others mount meanwhile.
+            let is_dormant = stored.slot > 1
+                && replica_count(service) < Some(stored.slot.into())
+                && stored.bindings.contains(binding)
+                && !spec.may_leave(binding.data.name())
+                && record.bindings.iter().all(|it| it.target != binding.target);
+            if is_dormant || binding.is_kept_by(container, &spec.name, slot) {
                 record.bindings.retain(|it| it.target != binding.target);
                 record.bindings.push(binding.clone());
             } else if !record.former.contains(binding) {

@@ -86,7 +86,7 @@ impl Mount {
         self.volume.as_ref().map_or("", |options| &options.subpath)
     }
 
-    fn driver_options(&self) -> &Labels {
+    pub(crate) fn driver_options(&self) -> &Labels {
         static NONE: Labels = Labels::new();
         let driver = self.volume.as_ref().and_then(|options| options.driver.as_ref());
         driver.map_or(&NONE, |driver| &driver.options)

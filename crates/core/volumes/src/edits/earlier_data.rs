@@ -123,7 +123,10 @@ pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> b
             };
             may_run_elsewhere(after, service, *node) || !after.slot_records().any(is_taken)
         }
-        Data::Template { node, .. } => may_run_elsewhere(after, service, *node),
+        Data::Template { node, .. } => {
+            let mut own = after.slot_records_of(&service.spec.name).flat_map(|it| &it.bindings);
+            own.all(|binding| binding.data != *data) && may_run_elsewhere(after, service, *node)
+        }
         Data::Volume { .. } => gets_namesake(after, service, data),
         // The directories of a single replica, or of each slot, are checked for any new service.
         Data::Directory { node, path, .. } => {

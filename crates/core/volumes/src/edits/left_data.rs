@@ -336,6 +336,7 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
         "service {name} would start without {whose} at {target}, which is in {data}{}",
         place.unwrap_or_default()
     );
+    let mount = new.service.spec.task.container.mount_at(target);
     let way = match data {
         _ if is_mounted
             && new.service.spec.mode.is_global()
@@ -352,6 +353,9 @@ fn left_data(before: &Snapshot, new: &ServiceData<'_>, had: &Had) -> Fault {
         }
         Data::ImageVolume { .. } => "leave its mounts as they are".to_owned(),
         _ if is_mounted => format!("let it run on {}", node.unwrap_or_default()),
+        Data::Volume { .. } if mount.is_some_and(Mount::has_driver_settings) => {
+            format!("mount {} at {target} without a driver or its options", source_of(before, had))
+        }
         _ if had.owner != *name => {
             format!("mount {} at {target} if it replaces {}", source_of(before, had), had.owner)
         }

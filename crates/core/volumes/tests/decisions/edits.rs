@@ -214,6 +214,21 @@ fn an_update_that_parts_a_service_from_its_data_must_name_it() {
 }
 
 #[test]
+fn driver_options_make_it_another_volume_despite_its_name() {
+    for (name, kind) in [("local", "ext4"), ("local", "tmpfs"), ("rexray", "")] {
+        let mut scene = Scene::database("");
+        let spec = scene.edited(|spec| {
+            let options = [("type", kind), ("device", "/dev/sdb")].into_iter();
+            let options = options.filter(|_| !kind.is_empty()).map(|(k, v)| (k.into(), v.into()));
+            let driver = types::VolumeDriver { name: name.into(), options: options.collect() };
+            mount(spec).volume.as_mut().unwrap().driver = Some(driver);
+        });
+        let refusal = scene.deploy(&[spec], false).unwrap_err();
+        assert!(refusal.hint.contains("without a driver or its options"), "{refusal:?}");
+    }
+}
+
+#[test]
 fn a_new_mount_must_not_hide_a_part_of_the_data() {
     for (target, read_only, is_refused) in
         [("/data/db", false, true), ("/data/db", true, false), ("/database", false, false)]
@@ -473,6 +488,49 @@ fn several_replicas_keep_to_the_node_of_a_directory_and_are_warned_that_they_sha
     let mut scene = with_directory("/data", data);
     let spec = scene.edited(|spec| spec.mode = ServiceMode::Replicated(2));
     assert_says(&scene.deploy(&[spec], false).unwrap(), Some("write to the same files"));
+}
+
+#[test]
+fn a_renamed_service_gets_the_nodes_of_sources_that_are_named_after_node_and_slot() {
+    let source = "/srv/{{.Node.Hostname}}-{{.Task.Slot}}";
+    let mut scene = Scene::database("");
+    let spec = scene.edited(|spec| {
+        let [source, target] = [source, "/data"].map(String::from);
+        *mount(spec) = Mount { kind: MountKind::Bind, source, target, ..Mount::default() };
+        spec.labels.insert(types::labels::LEAVE_DATA.into(), "data".into());
+        spec.mode = ServiceMode::Replicated(2);
+    });
+    scene.deploy(&[spec], false).unwrap();
+
+    for (slot, node) in [(1, "a"), (2, "b")] {
+        let data = Data::Template { node: node_id(node), source: source.into() };
+        let bindings = vec![Binding { target: "/data".into(), data }];
+        let record = SlotData { service: "db".into(), slot, bindings, ..SlotData::default() };
+        let bind = Change::SetRecord(Arc::new(types::Record::SlotData(record)));
+        apply(&mut scene.view, ChangeAuthor::Api, bind);
+    }
+
+    scene.deploy(&[scene.renamed(|_| {})], true).unwrap();
+    let service = scene.view.service_by_name("postgres").unwrap();
+    let nodes = Vec::from_iter(scene.view.anchors_of(service).map(|anchor| anchor.node));
+    assert_eq!(nodes, ["a", "b"].map(node_id));
+}
+
+#[test]
+fn a_slot_that_is_scaled_away_keeps_its_data_through_other_edits() {
+    let mut scene = Scene::database("");
+    let data = Data::Directory { node: node_id("b"), path: "/srv/2".into(), identity: None };
+    let bindings = vec![Binding { target: "/data".into(), data }];
+    let dormant = SlotData { service: "db".into(), slot: 2, bindings, ..SlotData::default() };
+    let bind = Change::SetRecord(Arc::new(types::Record::SlotData(dormant.clone())));
+    apply(&mut scene.view, ChangeAuthor::Api, bind);
+
+    let spec = scene.edited(|spec| spec.task.force_update += 1);
+    scene.deploy(&[spec], false).unwrap();
+    assert_eq!(scene.view.slot_data("db", 2), Some(&dormant));
+    let spec = scene.edited(|spec| spec.mode = ServiceMode::Replicated(2));
+    let refusal = scene.deploy(&[spec], false).unwrap_err();
+    assert!(refusal.hint.contains("shoal.leave-data=/srv/2"), "{refusal:?}");
 }
 
 #[test]

@@ -99,9 +99,11 @@ impl RunningJob {
             return Ok(true);
         }
 
-        let is_first = state.data_created.is_none();
-        let may_be_restored = self.job.is_scheduled
-            && interfaces::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
+        let is_new = interfaces::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
+        // The first backups may have gone to a mount point, before the share was mounted on it.
+        let is_new_target = state.repository.as_ref().map(|it| &*it.id) != repository.id();
+        let is_first = state.data_created.is_none() || is_new && is_new_target;
+        let may_be_restored = self.job.is_scheduled && is_new;
         let was_restored = local.mark.as_ref().is_some_and(|mark| mark.job.is_some());
         if was_restored || !(is_first || may_be_restored) {
             return Ok(false);

@@ -121,7 +121,7 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
              swarm leave` and `shoal swarm join` on that host."
         ));
     }
-    for record in cluster.view.slot_records() {
+    for record in cluster.view.slot_records().filter(|record| record.removed.is_none()) {
         let own = record.bindings.iter().find(|it| it.data.fixed_node() == Some(node.id));
         warnings.extend(own.map(|binding| {
             let service = &record.service;

@@ -198,6 +198,7 @@ fn listed(snapshots: &BackupList) -> ApiResult {
         size_bytes: snapshot.size_bytes,
         added_bytes: snapshot.added_bytes,
         is_after_empty_start: snapshot.is_after_empty_start,
+        cluster: snapshot.cluster.clone().unwrap_or_default(),
         is_foreign: snapshot.is_foreign,
         is_unrelated: snapshot.is_unrelated,
         group: snapshot.group.clone(),

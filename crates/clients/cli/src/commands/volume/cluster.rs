@@ -337,6 +337,7 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
             "Time": Timestamp(backup.time_ms).to_string(),
             "Size": human::size(backup.size_bytes),
             "Added": human::size(backup.added_bytes),
+            "Cluster": backup.cluster,
             "Foreign": backup.is_foreign,
             "Unrelated": backup.is_unrelated,
             "AfterEmptyStart": backup.is_after_empty_start,
