@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use docker_api::{Body, Query, percent_encode};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use parking_lot::Mutex;
-use types::{AccessRole, Caller, CallerTransport, NodeId, Permission};
+use types::{Caller, CallerTransport, Grants, NodeId, Permission, StackScope};
 
 const CALLER_HEADER: HeaderName = HeaderName::from_static("shoal-caller");
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("shoal-request");
@@ -51,7 +51,7 @@ impl UserCache {
 
 /// Every caller without a token is an administrator.
 pub(crate) fn administrator(name: String, groups: Vec<String>, via: CallerTransport) -> Caller {
-    Caller { name, groups, via, role: AccessRole::ADMIN }
+    Caller { name, groups, via, grants: Grants::admin() }
 }
 
 /// Records the caller and the request ID on a request.
@@ -119,11 +119,14 @@ pub(crate) fn client_header(headers: &HeaderMap) -> HeaderMap {
 
 fn encode(caller: &Caller) -> String {
     let mut pairs = vec![("name", caller.name.as_str()), ("via", caller.via.name())];
-    pairs.push(("right", caller.role.permission.name()));
     pairs.extend(caller.groups.iter().take(GROUPS_MAX).map(|group| ("group", group.as_str())));
-    pairs.extend(caller.role.stacks.iter().flatten().map(|stack| ("stack", stack.as_str())));
-    // A role for no stack is not one for all.
-    pairs.extend(caller.role.stacks.is_some().then_some(("stack", "")));
+    // Release 0.5 reads only the first grant, which is the highest.
+    for ((role, stacks), (role_key, stack_key)) in caller.grants.iter().zip(GRANT_KEYS) {
+        pairs.push((role_key, role.name()));
+        pairs.extend(stacks.names().map(|stack| (stack_key, stack.as_str())));
+        // A role for no stack is not one for all.
+        pairs.extend(stacks.limit().map(|_| (stack_key, "")));
+    }
     let pairs = pairs.iter().map(|(key, value)| format!("{key}={}", percent_encode(value)));
     pairs.collect::<Vec<_>>().join("&")
 }
@@ -132,18 +135,21 @@ fn encode(caller: &Caller) -> String {
 fn decode(text: &str) -> Caller {
     let query = Query::parse(text);
     let all = |key| query.all(key).map(str::to_owned);
-    let stacks = query.all("stack").next().is_some();
-    let stacks = stacks.then(|| all("stack").filter(|stack| !stack.is_empty()).collect());
-    let permission =
-        Permission::ALL.into_iter().find(|permission| permission.name() == query.get("right"));
+    let grant = |(role_key, stack_key)| {
+        let stacks = match query.all(stack_key).next() {
+            Some(_) => StackScope::Only(all(stack_key).filter(|it| !it.is_empty()).collect()),
+            None => StackScope::All,
+        };
+        Some((Permission::named(query.get(role_key))?, stacks))
+    };
+    let grants = GRANT_KEYS.into_iter().map_while(grant).collect();
     let via = CallerTransport::ALL.into_iter().find(|via| via.name() == query.get("via"));
-    let permission = permission.unwrap_or(Permission::Open);
     let via = via.unwrap_or(CallerTransport::Manager);
-    let name = query.get("name").to_owned();
-    let groups = all("group").collect();
-    Caller { name, groups, via, role: AccessRole { permission, stacks } }
+    Caller { name: query.get("name").to_owned(), groups: all("group").collect(), via, grants }
 }
 
+/// The keys for the role and the stacks of each grant. Only deploy and view can be combined.
+const GRANT_KEYS: [(&str, &str); 2] = [("right", "stack"), ("right2", "stack2")];
 /// How long a user's name and groups are cached.
 const CACHE_TTL: Duration = Duration::from_secs(30);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -158,10 +164,13 @@ mod tests {
     use super::*;
 
     fn caller(stacks: Option<&[&str]>) -> Caller {
-        let stacks = stacks.map(|names| names.iter().map(|&name| name.to_owned()).collect());
-        let role = AccessRole { permission: Permission::Deploy, stacks };
+        let stacks = stacks.map_or(StackScope::All, |names| {
+            StackScope::Only(names.iter().map(|&name| name.to_owned()).collect())
+        });
+        let viewed = StackScope::from_list(["bank".to_owned()]);
+        let grants = Grants::from_iter([(Permission::Deploy, stacks), (Permission::View, viewed)]);
         let groups = vec!["a&b=c".to_owned(), "ü".to_owned()];
-        Caller { name: "ann =&%\n".into(), groups, via: CallerTransport::Tls, role }
+        Caller { name: "ann =&%\n".into(), groups, via: CallerTransport::Tls, grants }
     }
 
     #[test]
@@ -188,7 +197,7 @@ mod tests {
             let request = Request::get("/info").header("shoal-caller", text);
             let mut request = request.body(Body::default()).unwrap();
             assert_eq!(
-                read_forwarded_caller(&mut request, None).0.role.permission,
+                read_forwarded_caller(&mut request, None).0.grants.highest().0,
                 Permission::Open,
                 "{text}"
             );

@@ -287,7 +287,7 @@ fn recovery_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/volumes/{}/backup", Write, Deploy, cluster::volumes::backup)
         .on(POST, "/shoal/volumes/{}/cancel", Write, Deploy, cluster::volumes::cancel)
         .on(POST, "/shoal/volumes/{}/verify", Write, Deploy, cluster::volumes::verify)
-        .on(POST, "/shoal/volumes/{}/restore", Write, Admin, cluster::volumes::restore)
+        .on(POST, "/shoal/volumes/{}/restore", Write, Deploy, cluster::volumes::restore)
         .on(POST, "/shoal/volumes/{}/restore-from", Write, Admin, cluster::volumes::restore_from)
         .on(GET, "/shoal/volumes/{}/backups", Leader, View, cluster::volumes::backups)
         .on(GET, "/shoal/volumes/{}", Leader, Admin, cluster::remote_volumes::inspect)
@@ -299,6 +299,9 @@ fn recovery_routes(table: RouteTable) -> RouteTable {
             View,
             cluster::volumes::local_backups,
         )
+        .on(GET, "/shoal/backup-targets", Read, Admin, cluster::backup_targets::list)
+        .on(POST, "/shoal/backup-targets/{}", Write, Admin, cluster::backup_targets::set)
+        .on(DELETE, "/shoal/backup-targets/{}", Write, Admin, cluster::backup_targets::remove)
         .on(GET, "/shoal/backup-key", Read, Admin, cluster::volumes::key)
         .on(POST, "/shoal/backup-key", Write, Admin, cluster::volumes::use_key)
         .on(POST, "/shoal/backup-key/confirm", Write, Admin, cluster::volumes::confirm_key)

@@ -3,7 +3,7 @@
 //! A route that isn't listed here needs the admin role. What a deploy token may store is checked
 //! again for every change, in `access::authorize_changes`.
 
-use access::{AccessTarget, is_shared};
+use access::{AccessTarget, allows, is_shared_with_caller};
 use docker_api::ApiRequest;
 use manager::ClusterRequest;
 use manager::api::containers::by_any_name;
@@ -29,6 +29,8 @@ enum Rule {
     Network,
     File(SecretOrConfigKind),
     Stack,
+    /// The path names a volume, whose backups the request is about.
+    Backups,
     /// The path or the query names services or tasks.
     ServiceOrTask,
     /// The path names any object that can be explained.
@@ -47,7 +49,6 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/distribution/{}/json" => Rule::Public,
         "/events"
         | "/shoal/usage"
-        | "/shoal/volumes"
         | "/shoal/web/stats"
         | "/shoal/nodes/{}/paths"
         | "/shoal/explain/volume/{}"
@@ -56,7 +57,14 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
         | "/shoal/web" => Rule::InHandler,
         "/shoal/web/logs" | "/shoal/overview" | "/shoal/overview/tasks" => Rule::InHandler,
-        "/shoal/problems" | "/shoal/progress" | "/shoal/stacks" => Rule::InHandler,
+        "/shoal/problems" | "/shoal/progress" | "/shoal/stacks" | "/shoal/volumes" => {
+            Rule::InHandler
+        }
+        "/shoal/volumes/{}/backup"
+        | "/shoal/volumes/{}/backups"
+        | "/shoal/volumes/{}/cancel"
+        | "/shoal/volumes/{}/restore"
+        | "/shoal/volumes/{}/verify" => Rule::Backups,
         "/shoal/web/{}/renew" | "/shoal/explain/host/{}" | "/containers/json" => Rule::InHandler,
         "/containers/{}/json"
         | "/containers/{}/logs"
@@ -109,6 +117,7 @@ fn required_permission(route: &Route) -> Permission {
     ];
     match rule(route) {
         None => Permission::Admin,
+        Some(Rule::Backups) => Permission::Deploy,
         Some(_) if needs_deploy.contains(&route.pattern) => Permission::Deploy,
         Some(_) => route.permission,
     }
@@ -117,10 +126,10 @@ fn required_permission(route: &Route) -> Permission {
 /// Checks what can be decided without the cluster's state.
 pub(crate) fn check_route(caller: &Caller, route: &Route) -> Result<(), Fault> {
     let required = required_permission(route);
-    if caller.role.permission < required {
+    if caller.grants.highest().0 < required {
         return access::authorize(caller, required, AccessTarget::None);
     }
-    if rule(route) == Some(Rule::AllStacks) && caller.role.stacks.is_some() {
+    if rule(route) == Some(Rule::AllStacks) && !allows(caller, required, None) {
         let message = format!(
             "Permission denied: {} is limited to its stacks, but this covers the cluster",
             caller.name
@@ -137,27 +146,37 @@ pub(crate) fn check_objects(
     request: &ApiRequest,
 ) -> Result<(), Fault> {
     cluster.confirm_token()?;
-    if cluster.caller.role.stacks.is_none() {
+    let caller = &cluster.caller;
+    let required = required_permission(route);
+    if allows(caller, required, None) {
         return Ok(());
     }
+
     let view = &cluster.view;
     let name = request.parameter.as_str();
-    let check_unless_shared =
-        |labels: &Labels| match request.method().is_safe() && is_shared(labels) {
-            true => Ok(()),
-            false => check_stack(&cluster.caller, name, stack_of(labels)),
-        };
+    let check = |name: &str, stack: Option<&str>| {
+        access::authorize(caller, required, AccessTarget::One { name, stack })
+    };
+    let check_unless_shared = |labels: &Labels| match request.method().is_safe()
+        && is_shared_with_caller(caller, required, labels)
+    {
+        true => Ok(()),
+        false => check(name, stack_of(labels)),
+    };
     match rule(route) {
         Some(Rule::Public | Rule::InHandler) => Ok(()),
-        Some(Rule::Service) => {
-            check_stack(&cluster.caller, name, find::service(view, name)?.spec.stack())
-        }
-        Some(Rule::Task) => check_task(cluster, find::task(view, name)?),
+        Some(Rule::Service) => check(name, find::service(view, name)?.spec.stack()),
         Some(Rule::Network) => check_unless_shared(&find::network(view, name)?.spec.labels),
         Some(Rule::File(kind)) => {
             check_unless_shared(&secrets_and_configs::resolve(view, kind, name)?.spec.labels)
         }
-        Some(Rule::Stack) => check_stack(&cluster.caller, name, Some(name)),
+        Some(Rule::Stack) => check(name, Some(name)),
+        Some(Rule::Backups) => {
+            access::authorize_backups(view, caller, name.split('@').next().unwrap_or(name))
+        }
+        // The other rules are only for routes that read.
+        _ if required > Permission::View => check(route.pattern, None),
+        Some(Rule::Task) => check_task(cluster, find::task(view, name)?),
         Some(Rule::ServiceOrTask) if name.is_empty() => {
             request.query.all("target").try_for_each(|it| check_service_or_task(cluster, it))
         }
@@ -198,20 +217,25 @@ pub(crate) fn check_stack(caller: &Caller, name: &str, stack: Option<&str>) -> R
     access::authorize(caller, Permission::View, AccessTarget::One { name, stack })
 }
 
-fn stack_of(labels: &Labels) -> Option<&str> {
+pub(crate) fn stack_of(labels: &Labels) -> Option<&str> {
     labels.get(labels::STACK).map(String::as_str)
 }
 
-/// Returns `true` if the service with these labels is in the caller's stacks.
+/// Returns `true` if the caller may view the service with these labels.
 pub(crate) fn is_visible(caller: &Caller, labels: &Labels) -> bool {
-    caller.role.stacks.is_none() || stack_of(labels).is_some_and(|stack| caller.role.covers(stack))
+    allows(caller, Permission::View, stack_of(labels))
+}
+
+/// Returns `true` if the caller may view all stacks, and the objects outside them.
+pub(crate) fn sees_cluster(caller: &Caller) -> bool {
+    allows(caller, Permission::View, None)
 }
 
 /// Returns `true` if the problem concerns the caller's stacks or its own token.
 pub(crate) fn sees_problem(cluster: &ClusterRequest, problem: &Problem) -> bool {
     let ClusterRequest { view, caller, .. } = cluster;
     // Without a leader, an empty list would be no proof that the stacks are healthy.
-    if caller.role.stacks.is_none() || problem.kind == ProblemKind::NoLeader {
+    if sees_cluster(caller) || problem.kind == ProblemKind::NoLeader {
         return true;
     }
 
@@ -221,11 +245,10 @@ pub(crate) fn sees_problem(cluster: &ClusterRequest, problem: &Problem) -> bool 
         "service" => {
             view.service_by_name(name).is_some_and(|it| is_visible(caller, &it.spec.labels))
         }
-        "stack" => caller.role.covers(name),
+        "stack" => allows(caller, Permission::View, Some(name)),
         "token" => caller.token_name() == Some(name),
         "volume" => {
-            let volume = view.volume(&problem.subject.id);
-            volume.is_some_and(|volume| own.any(|it| volume.services.contains(&it.id)))
+            view.volume(&problem.subject.id).is_some_and(|it| access::sees_volume(view, caller, it))
         }
         "certificate" => own.any(|service| {
             let routes = service.spec.web(view.label_dialect()).unwrap_or_default().routes;
@@ -237,12 +260,12 @@ pub(crate) fn sees_problem(cluster: &ClusterRequest, problem: &Problem) -> bool 
 
 /// Like [`is_visible`], for a network, secret or config.
 pub(crate) fn is_visible_or_shared(caller: &Caller, labels: &Labels) -> bool {
-    is_visible(caller, labels) || is_shared(labels)
+    is_visible(caller, labels) || is_shared_with_caller(caller, Permission::View, labels)
 }
 
 #[cfg(test)]
 mod tests {
-    use types::{AccessRole, CallerTransport};
+    use types::{CallerTransport, Grants, StackScope};
 
     use super::*;
 
@@ -259,11 +282,14 @@ mod tests {
         view POST /shoal/stacks/{}/check
         view GET /shoal/explain/stack/{} /shoal/explain/host/{}
         view GET /shoal/overview /shoal/overview/tasks
-        all GET /events /shoal/usage /shoal/volumes /shoal/explain/volume/{}
+        view GET /shoal/volumes
+        all GET /events /shoal/usage /shoal/explain/volume/{}
         all GET /shoal/web/stats /shoal/explain/node/{} /shoal/nodes/{}/paths
         deploy GET /shoal/services/{}/history /distribution/{}/json
         deploy GET /containers/{}/json /containers/{}/archive /exec/{}/json
-        deploy GET /shoal/services/{}/one-off
+        deploy GET /shoal/services/{}/one-off /shoal/volumes/{}/backups
+        deploy POST /shoal/volumes/{}/backup /shoal/volumes/{}/cancel /shoal/volumes/{}/restore
+        deploy POST /shoal/volumes/{}/verify
         deploy POST /shoal/services/{}/one-off /shoal/containers/{}/run /containers/{}/resize
         deploy POST /shoal/containers/{}/port-forward /shoal/services/{}/promote
         deploy GET /containers/json /shoal/stacks/{}/source /shoal/stacks/{}/specs
@@ -290,24 +316,29 @@ mod tests {
             let words: Vec<_> = line.split_whitespace().collect();
             listed.extend(words[2..].iter().map(|path| (format!("{} {path}", words[1]), words[0])));
         }
-        let shop = || Some(["shop".to_owned()].into());
+        let shop = |role| (role, StackScope::from_list(["shop".to_owned()]));
+        let view_all = (Permission::View, StackScope::All);
         let callers = [
-            (Permission::Open, shop(), &["nobody"][..]),
-            (Permission::View, shop(), &["nobody", "view"]),
-            (Permission::View, None, &["nobody", "view", "all"]),
-            (Permission::Deploy, shop(), &["nobody", "view", "deploy"]),
-            (Permission::Admin, None, &["nobody", "view", "all", "deploy", "admin"]),
+            (vec![], &["nobody"][..]),
+            (vec![shop(Permission::View)], &["nobody", "view"]),
+            (vec![view_all.clone()], &["nobody", "view", "all"]),
+            (vec![shop(Permission::Deploy)], &["nobody", "view", "deploy"]),
+            (vec![shop(Permission::Deploy), view_all], &["nobody", "view", "all", "deploy"]),
+            (
+                vec![(Permission::Admin, StackScope::All)],
+                &["nobody", "view", "all", "deploy", "admin"],
+            ),
         ];
         for route in crate::routes::table().rows() {
             let key = format!("{} {}", route.method, route.pattern);
             let group = listed.remove(&key).unwrap_or("admin");
-            for (permission, stacks, groups) in callers.clone() {
-                let role = AccessRole { permission, stacks };
+            for (grants, groups) in callers.clone() {
+                let grants = Grants::from_iter(grants);
                 let caller = Caller {
                     name: "ci".into(),
                     groups: Vec::new(),
                     via: CallerTransport::Token,
-                    role,
+                    grants,
                 };
                 assert_eq!(
                     check_route(&caller, route).is_ok(),

@@ -1,12 +1,11 @@
 //! Identifies the caller of a request that has come through the HTTP proxy, by its bearer token.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use docker_api::{Body, ErrorOrigin, error_response, strip_version};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use types::{AccessRole, Caller, CallerTransport, ErrorCode, Fault, Permission};
+use types::{Caller, CallerTransport, ErrorCode, Fault, Grants};
 
 use crate::dashboard;
 use crate::server::ApiServer;
@@ -29,6 +28,10 @@ pub(crate) async fn handle(
     }
 
     let path = strip_version(request.uri().path()).unwrap_or_default();
+    // Docker's Python SDK asks for the version before its user can set a header.
+    if credentials.is_none() && request.method() == Method::GET && path == "/version" {
+        return crate::routes::node::system::api_versions();
+    }
     // A token that revokes itself must still get the response.
     let is_revocation = request.method() == Method::DELETE && path.starts_with("/shoal/tokens/");
     let caller = match bearer_token(credentials.as_ref()) {
@@ -60,8 +63,8 @@ pub(crate) async fn handle(
 }
 
 pub(crate) fn anonymous() -> Caller {
-    let role = AccessRole { permission: Permission::Open, stacks: Some(BTreeSet::new()) };
-    Caller { name: "anonymous".to_owned(), groups: Vec::new(), via: CallerTransport::Token, role }
+    let grants = Grants::default();
+    Caller { name: "anonymous".to_owned(), groups: Vec::new(), via: CallerTransport::Token, grants }
 }
 
 fn bearer_token(credentials: Option<&HeaderValue>) -> Result<&str, Fault> {

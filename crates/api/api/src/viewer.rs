@@ -43,14 +43,32 @@ const SHOWN_PREFIXES: &[&str] = &["com.docker.compose.", "com.docker.stack.", "c
 const SHOWN_ATTRIBUTES: &[&str] =
     &["execDuration", "execID", "exitCode", "image", "name", "oldName", "reclaimed", "signal"];
 
-/// Returns `true` if the caller may see whole specs, and the contents of configs.
-pub(crate) fn sees_values(caller: &Caller) -> bool {
-    caller.role.permission >= Permission::Deploy
+/// Returns `true` if the caller may see the whole spec of a service with these labels.
+pub(crate) fn sees_values(caller: &Caller, labels: &Labels) -> bool {
+    access::allows(caller, Permission::Deploy, crate::token_access::stack_of(labels))
 }
 
-/// Filters must match these too, or they would confirm a guessed value.
+/// The same for a network, secret or config, which a stack may use without owning it.
+pub(crate) fn sees_resource(caller: &Caller, labels: &Labels) -> bool {
+    sees_values(caller, labels) || access::is_shared_with_caller(caller, Permission::Deploy, labels)
+}
+
+/// Returns a service's labels. Filters must match these too, or they would confirm a guessed value.
 pub(crate) fn labels_for<'a>(caller: &Caller, labels: &'a Labels) -> Cow<'a, Labels> {
-    if sees_values(caller) { Cow::Borrowed(labels) } else { Cow::Owned(shown_labels(labels)) }
+    if sees_values(caller, labels) {
+        Cow::Borrowed(labels)
+    } else {
+        Cow::Owned(shown_labels(labels))
+    }
+}
+
+/// The same for a network, secret or config.
+pub(crate) fn resource_labels_for<'a>(caller: &Caller, labels: &'a Labels) -> Cow<'a, Labels> {
+    if sees_resource(caller, labels) {
+        Cow::Borrowed(labels)
+    } else {
+        Cow::Owned(shown_labels(labels))
+    }
 }
 
 pub(crate) fn secret_or_config(spec: SecretOrConfigRequest) -> SecretOrConfigRequest {

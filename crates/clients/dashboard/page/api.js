@@ -5,7 +5,7 @@ export const isShared = location.pathname.endsWith('/ui/');
 const SESSION_TIMEOUT_MS = 30_000;
 
 /** `token` protects against CSRF. The API token is never stored in the browser. @type {Session} */
-export const session = { token: '', title: 'Shoal', prefix: 'shoal', name: '', role: 'admin', stacks: null, ...JSON.parse(localStorage.session ?? '{}') };
+export const session = { token: '', title: 'Shoal', prefix: 'shoal', name: '', role: 'admin', stacks: null, viewed: null, ...JSON.parse(localStorage.session ?? '{}') };
 
 /** @param {Partial<Session>} next */
 function adopt(next) {

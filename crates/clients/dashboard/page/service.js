@@ -7,7 +7,7 @@ import { h } from './dom.js';
 import { eventTable } from './events.js';
 import { href } from './format.js';
 import { serviceLogs } from './logs.js';
-import { mayDeploy, seesCluster } from './roles.js';
+import { mayChange, seesCluster } from './roles.js';
 import { loadSites } from './sites.js';
 import { lastChange, settings } from './spec.js';
 import { taskPanel } from './tasks.js';
@@ -29,12 +29,12 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
   const all = [
     ['tasks', 'Tasks', () => [(!isPlain || service.HasDelivery) && explanation(cluster, 'service', service), taskPanel(cluster, scope), charts(loadUsage(scope))]],
     ['logs', 'Logs', () => serviceLogs(service, task)],
-    ['shell', 'Shell', () => lazy(shellModule, ({ shell }) => shell(service, task)), mayDeploy()],
+    ['shell', 'Shell', () => lazy(shellModule, ({ shell }) => shell(service, task)), mayChange(service.Stack)],
     ['events', 'Events', () => panel('Events', command(['events', '--filter', `service=${name}`]), eventTable(isOwn)), seesCluster()],
-    ['versions', 'Versions', () => versions(cluster, service), mayDeploy()],
+    ['versions', 'Versions', () => versions(cluster, service), mayChange(service.Stack)],
     ['change', 'Last deploy', () => panel('Changes in the last deploy', null, lastChange(service))],
     ['settings', 'Settings', () => settings(service)],
-    ['edit', 'Edit', () => lazy(editorModule, ({ editService }) => editService(service)), mayDeploy()],
+    ['edit', 'Edit', () => lazy(editorModule, ({ editService }) => editService(service)), mayChange(service.Stack)],
   ];
   const stack = service.Stack && ['stack ', h('a', { href: href('stacks', service.Stack) }, service.Stack)];
   const links = [stack, loadSites()([service], Infinity)].map((link) => link && [' · ', link]);

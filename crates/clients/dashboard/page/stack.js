@@ -10,7 +10,7 @@ import { gitPanel } from './git.js';
 import { stackHistory } from './history.js';
 import { stackLogs } from './logs.js';
 import { deployLink } from './overview.js';
-import { mayDeploy } from './roles.js';
+import { mayChange } from './roles.js';
 import { rollBackStack } from './rollback.js';
 import { serviceTable } from './service-table.js';
 import { loadSites } from './sites.js';
@@ -64,7 +64,7 @@ export function stackScreen(cluster, name, tab) {
     ['services', 'Services', () => servicesTab(cluster, stack), true],
     ['logs', 'Logs', () => (stack.services.length ? stackLogs(stack) : note(NO_SERVICES)), true],
     ['history', 'History', () => stackHistory(cluster, name), true],
-    ['files', 'Files', () => filesTab(stack), mayDeploy()],
+    ['files', 'Files', () => filesTab(stack), mayChange(name)],
   ];
   const tabs = all.filter(([, , , isAllowed]) => isAllowed);
   const [current, , view] = tabs.find(([id]) => id === tab) ?? tabs[0];

@@ -83,7 +83,7 @@ interface Run { output: string; code: number | null; isUnknown?: boolean }
 interface Inputs { input?: string; files?: { name: string; content: string }[]; variables?: Record<string, string>; keep?: { stack: string } }
 /** A stack that Docker's CLI deployed has no record. */
 interface StackRow extends Partial<Stack> { ID: string; Name: string; services: Service[]; health: string }
-interface Session { token: string; title: string; prefix: string; name: string; role: string; stacks: string[] | null }
+interface Session { token: string; title: string; prefix: string; name: string; role: string; stacks: string[] | null; viewed: string[] | null }
 type Texts = Map<string, string>;
 /** The editable parts of an object. `spec` is set if a change of status alone also raises the version. */
 interface Snapshot<T> { value: T; version: number; texts: Texts; spec?: string }

@@ -142,6 +142,7 @@ fn without_cookie(response: Response<Body>) -> ApiResult {
 
 fn describe(session: &Session, caller: &Caller, headers: &HeaderMap) -> Response<Body> {
     let name = text(headers, "host");
+    let (role, stacks) = caller.grants.highest();
     let port = if name.contains(':') && !name.ends_with(']') { "" } else { ":443" };
     docker_api::json(&json!({
         "token": session.csrf_token,
@@ -149,8 +150,9 @@ fn describe(session: &Session, caller: &Caller, headers: &HeaderMap) -> Response
         "prefix": format!("shoal -H tcp://{name}{port}"),
         "shared": true,
         "name": caller.token_name(),
-        "role": caller.role.permission.name(),
-        "stacks": caller.role.stacks,
+        "role": role.name(),
+        "stacks": stacks.limit(),
+        "viewed": caller.grants.scope(types::Permission::View).limit(),
     }))
 }
 

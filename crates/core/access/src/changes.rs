@@ -10,11 +10,12 @@ pub use types::labels::is_shared;
 use types::stack::covers;
 use types::web::{LabelDialect, WebRoute, host_matches, hosts_overlap};
 use types::{
-    Caller, ErrorCode, Fault, Labels, MountKind, NetworkDriver, Permission, Record, RecordKind,
+    Caller, Fault, Labels, MountKind, NetworkDriver, Permission, Record, RecordKind,
     SecretOrConfig, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec, Service, ServiceId,
     ServiceSpec, Task, labels,
 };
 
+use crate::denied;
 use crate::exclusions::{excluded_setting, of_network};
 use crate::references::{names_secret, other_reader};
 
@@ -44,6 +45,14 @@ pub fn authorize_whole_stack(view: &Snapshot, caller: &Caller, name: &str) -> Re
     authorize_changes(view, caller, &removals.collect::<Vec<_>>())
 }
 
+/// Checks that the caller may change a service, as it is now.
+///
+/// # Errors
+/// Names a setting that the caller couldn't have deployed.
+pub fn authorize_service(view: &Snapshot, caller: &Caller, id: ServiceId) -> Result<(), Fault> {
+    authorize_changes(view, caller, &[Change::RunJob(id)])
+}
+
 /// Checks that the caller may run commands in a task's container, or copy files to and from it.
 ///
 /// # Errors
@@ -63,13 +72,10 @@ pub fn authorize_entry(view: &Snapshot, caller: &Caller, task: &Task) -> Result<
         let attachments = task.network.iter().flat_map(|it| it.all());
         let mut networks =
             attachments.filter(|it| view.ingress().is_none_or(|mesh| mesh.id != it.network));
-        networks.try_for_each(|attachment| deployer.check_network(Some(attachment.network)))
+        let stack = spec.stack().unwrap_or_default();
+        networks.try_for_each(|attachment| deployer.check_network(Some(attachment.network), stack))
     };
     check().map_err(|reason| denied(caller, &reason))
-}
-
-fn denied(caller: &Caller, reason: &str) -> Fault {
-    Fault::new(ErrorCode::PermissionDenied, format!("Permission denied: {} {reason}", caller.name))
 }
 
 /// A list overrides the hosts' firewalls, and so does an import. So a deploy token may only keep or
@@ -93,20 +99,21 @@ fn check_port_access(old: Option<&ServiceSpec>, spec: &ServiceSpec) -> Checked {
 }
 
 /// The reason for a denial, as the rest of a sentence about the caller.
-type Checked<T = ()> = Result<T, String>;
+pub(crate) type Checked<T = ()> = Result<T, String>;
 
-struct Deployer<'a> {
-    view: &'a Snapshot,
-    stacks: &'a BTreeSet<String>,
+pub(crate) struct Deployer<'a> {
+    pub(crate) view: &'a Snapshot,
+    /// The stacks on which it has the deploy role.
+    pub(crate) stacks: &'a BTreeSet<String>,
     /// The host names that its token is limited to, if any.
     hosts: Option<&'a BTreeSet<String>>,
     requires_userns: bool,
 }
 
 impl<'a> Deployer<'a> {
-    fn new(view: &'a Snapshot, caller: &'a Caller) -> Result<Self, Fault> {
-        let stacks = caller.role.stacks.as_ref();
-        let stacks = stacks.filter(|_| caller.role.permission >= Permission::Deploy);
+    pub(crate) fn new(view: &'a Snapshot, caller: &'a Caller) -> Result<Self, Fault> {
+        let (role, stacks) = caller.grants.highest();
+        let stacks = stacks.limit().filter(|_| role == Permission::Deploy);
         let stacks = stacks.ok_or_else(|| denied(caller, "cannot make changes"))?;
         let token = caller.token_name().and_then(|name| view.token(name));
         let hosts = token.map(|token| &token.hosts).filter(|hosts| !hosts.is_empty());
@@ -133,7 +140,7 @@ impl<'a> Deployer<'a> {
                 self.check_rollback(*id, RollbackTarget::Version(*number))
             }
             Change::RunJob(id) | Change::StepHold { id, .. } | Change::SetRebalance { id, .. } => {
-                self.check_contents(&self.own_service(*id)?.spec)
+                self.check_service(*id)
             }
             // A removed service's volumes would keep the options that an administrator gave them.
             Change::RemoveService(id) => {
@@ -166,6 +173,8 @@ impl<'a> Deployer<'a> {
                 self.check_unshared(old.kind.name(), &spec.name, &spec.labels)
             }
             Change::RemoveSecretOrConfig(id) => self.own_file(*id).map(drop),
+
+            Change::SetVolume(volume) => self.check_volume_job(volume),
 
             Change::SetRecord(record) => match &**record {
                 Record::Stack(stack) if covers(self.stacks, &stack.name) => Ok(()),
@@ -206,7 +215,7 @@ impl<'a> Deployer<'a> {
     /// Other stacks may depend on a shared object, so only an administrator changes it.
     fn check_unshared(&self, kind: &str, name: &str, labels: &Labels) -> Checked {
         self.check_owned(kind, name, labels)?;
-        match labels.contains_key(labels::SHARED) {
+        match [labels::SHARED, labels::SHARED_WITH].iter().any(|key| labels.contains_key(*key)) {
             true => Err(format!("cannot share {kind} {name}, or change it while it is shared")),
             false => Ok(()),
         }
@@ -224,8 +233,8 @@ impl<'a> Deployer<'a> {
             return Err(format!("cannot use {kind} {name}: its name must start with {stack}_"));
         }
         let is_known = |other: &str| {
-            let mut granted = self.view.tokens().filter_map(|token| token.role.stacks.as_ref());
-            granted.any(|stacks| covers(stacks, other))
+            let granted = self.view.tokens().flat_map(|token| token.grants.iter());
+            granted.filter_map(|(_, stacks)| stacks.limit()).any(|stacks| covers(stacks, other))
                 || self.view.services_of_stack(other).next().is_some()
                 || kind == "volume" && self.view.has_left_volumes(other)
         };
@@ -235,6 +244,10 @@ impl<'a> Deployer<'a> {
             Some(other) => Err(format!("cannot use {kind} {name}: the name is for stack {other}")),
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn check_service(&self, id: ServiceId) -> Checked {
+        self.check_contents(&self.own_service(id)?.spec)
     }
 
     fn own_service(&self, id: ServiceId) -> Checked<&'a Service> {
@@ -299,6 +312,7 @@ impl<'a> Deployer<'a> {
 
         let old = id.and_then(|id| self.view.service(id)).map(|service| &*service.spec);
         check_port_access(old, spec)?;
+        crate::backups::check_commands(old, spec)?;
         // An administrator may have given the service the routes that it has. One in Traefik's
         // labels doesn't count as served while those are off.
         let added = |dialect| {
@@ -343,8 +357,11 @@ impl<'a> Deployer<'a> {
     /// Checks everything that a task of this spec can reach.
     fn check_contents(&self, spec: &ServiceSpec) -> Checked {
         self.check_settings(spec)?;
-        let check = |name| self.check_users("volume", name, |it| volumes(it).any(|it| it == name));
-        volumes(spec).try_for_each(check)
+        volumes(spec).try_for_each(|name| self.check_volume_users(name))
+    }
+
+    pub(crate) fn check_volume_users(&self, name: &str) -> Checked {
+        self.check_users("volume", name, |spec| volumes(spec).any(|it| it == name))
     }
 
     /// Checks the spec itself, whichever other services share its volumes.
@@ -361,13 +378,21 @@ impl<'a> Deployer<'a> {
         if container.labels.get(labels::STACK).is_some_and(|other| other != stack) {
             return Err("cannot label containers with another stack".to_owned());
         }
-        spec.task.networks.iter().try_for_each(|it| self.check_network(it.network()))?;
+        spec.task.networks.iter().try_for_each(|it| self.check_network(it.network(), stack))?;
+        self.check_targets(spec)?;
         let is_drivers = |name: &&String| self.view.csi_volumes_with_secret(name).next().is_some();
         if let Some(name) = container.secrets.iter().map(|file| &file.name).find(is_drivers) {
             return Err(format!("cannot use secret {name}: a CSI volume depends on it"));
         }
-        for file in self.files(spec).iter().filter(|file| !is_shared(&file.spec.labels)) {
-            self.check_owned(file.kind.name(), &file.spec.name, &file.spec.labels)?;
+        for file in self.files(spec) {
+            let SecretOrConfigSpec { name, labels, .. } = &file.spec;
+            let is_secret = file.kind == SecretOrConfigKind::Secret;
+            if is_secret && self.view.backup_targets().any(|target| target.secret == *name) {
+                return Err(format!("cannot use secret {name}: a backup target depends on it"));
+            }
+            if !is_shared_with(labels, stack) {
+                self.check_owned(file.kind.name(), name, labels)?;
+            }
         }
         for name in volumes(spec) {
             self.check_name("volume", name, stack)?;
@@ -380,11 +405,11 @@ impl<'a> Deployer<'a> {
         Ok(())
     }
 
-    fn check_network(&self, id: Option<types::NetworkId>) -> Checked {
+    fn check_network(&self, id: Option<types::NetworkId>, stack: &str) -> Checked {
         let network = id.and_then(|id| self.view.network(id));
         let network = network.filter(|it| it.spec.driver == NetworkDriver::Overlay);
         let spec = &network.ok_or("cannot use networks other than overlays")?.spec;
-        if is_shared(&spec.labels) {
+        if is_shared_with(&spec.labels, stack) {
             return Ok(());
         }
         self.check_owned("network", &spec.name, &spec.labels)
@@ -398,6 +423,11 @@ impl<'a> Deployer<'a> {
         let named = names.filter_map(|name| self.view.secret_for(spec, name));
         mounted.chain(named).map(|file| &**file).collect()
     }
+}
+
+/// `true` if the stack may use an object with these labels without owning it.
+fn is_shared_with(labels: &Labels, stack: &str) -> bool {
+    is_shared(labels) || covers(&labels::shared_with(labels), stack)
 }
 
 /// Traefik's labels count even while they are off, since turning them on checks no permissions.

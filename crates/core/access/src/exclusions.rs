@@ -3,6 +3,7 @@
 //! Every struct is taken apart without `..`, so a new field doesn't compile until somebody has
 //! decided here whether it is safe. References to other objects are checked in `changes`.
 
+use types::backup_target::requested_by;
 use types::{
     ContainerSpec, EndpointSpec, HostOptions, InterfaceOptions, Labels, LogDriver, Mount,
     MountKind, NetworkDriver, NetworkSpec, PortSpec, Privileges, Selinux, ServiceSpec, TaskSpec,
@@ -61,9 +62,12 @@ pub fn excluded_setting(spec: &ServiceSpec) -> Option<&'static str> {
     own.or_else(|| of_labels(labels)).or_else(|| of_container(container))
 }
 
-/// A backup writes to a path on the host, with credentials from any secret.
+/// A backup writes to a path on the host, with credentials from any secret. With a named target, an
+/// administrator has chosen both.
 fn of_labels(labels: &Labels) -> Option<&'static str> {
-    first([(labels.keys().any(|key| key.starts_with("shoal.backup")), "volume backups")])
+    let has_backups = labels.keys().any(|key| key.starts_with("shoal.backup"));
+    let is_named = requested_by(labels).is_some() && !labels.contains_key(labels::BACKUP_SECRET);
+    first([(has_backups && !is_named, "volume backups other than to a named target")])
 }
 
 fn of_container(container: &ContainerSpec) -> Option<&'static str> {

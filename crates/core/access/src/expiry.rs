@@ -3,10 +3,7 @@
 
 use state::{Change, Snapshot};
 use types::stack::{StackExpiry, StackRecord, StackRemoval};
-use types::{
-    AccessRole, Caller, CallerTransport, Fault, Labels, Mount, Permission, RecordKind, Service,
-    labels,
-};
+use types::{Caller, CallerTransport, Fault, Grants, Labels, Mount, RecordKind, Service, labels};
 
 use crate::changes::{authorize_whole_stack, is_shared, volumes};
 use crate::file_users::FileUsers;
@@ -23,12 +20,11 @@ pub fn begin_removal(
     expiry: &StackExpiry,
 ) -> Result<Vec<Change>, Fault> {
     if !expiry.token_stacks.is_empty() {
-        let stacks = Some(expiry.token_stacks.clone());
         let caller = Caller {
             name: "the token that set the expiry".to_owned(),
             groups: Vec::new(),
             via: CallerTransport::Manager,
-            role: AccessRole { permission: Permission::Deploy, stacks },
+            grants: Grants::deploy(expiry.token_stacks.clone()),
         };
         authorize_whole_stack(view, &caller, &stack.name)?;
     }
@@ -108,5 +104,7 @@ pub fn leftovers(view: &Snapshot, stack: &str) -> Vec<Change> {
 }
 
 fn belongs_to(marks: &Labels, stack: &str) -> bool {
-    marks.get(labels::STACK).is_some_and(|it| it == stack) && !is_shared(marks)
+    marks.get(labels::STACK).is_some_and(|it| it == stack)
+        && !is_shared(marks)
+        && !marks.contains_key(labels::SHARED_WITH)
 }

@@ -23,6 +23,7 @@ pub enum FileUser<'a> {
     /// A volume with backup labels of its own, which no service has used.
     VolumeBackups(&'a str),
     ClusterBackups,
+    BackupTarget(&'a str),
     ClusterVolume(&'a str),
     /// The stack needs it for its repository, its registry logins or its encrypted files.
     GitFollow(&'a str),
@@ -52,6 +53,9 @@ impl<'a> FileUser<'a> {
             Self::ServiceBackups(_) | Self::ClusterBackups => {
                 "turn those backups off first; to change it, use `shoal secret update`".to_owned()
             }
+            Self::BackupTarget(_) => {
+                "remove that target first; to change it, use `shoal secret update`".to_owned()
+            }
             Self::VolumeBackups(_) => {
                 "remove that volume first; to change it, use `shoal secret update`".to_owned()
             }
@@ -72,6 +76,7 @@ impl fmt::Display for FileUser<'_> {
             Self::ServiceBackups(it) => write!(f, "the backups of service {}", it.spec.name),
             Self::VolumeBackups(name) => write!(f, "the backups of volume {name}"),
             Self::ClusterBackups => f.write_str("the cluster's backups"),
+            Self::BackupTarget(name) => write!(f, "backup target {name}"),
             Self::ClusterVolume(name) => write!(f, "cluster volume {name}"),
             Self::GitFollow(stack) => write!(f, "stack {stack}, which follows Git"),
             Self::Deploy(stack) => write!(f, "the deploy of stack {stack}, which may roll back"),
@@ -157,6 +162,10 @@ impl<'a> FileUsers<'a> {
         let find = |kind, name: &str| view.secret_or_config_by_name(kind, name).map(|it| it.id);
         if let Some(schedule) = view.cluster().and_then(|cluster| cluster.backup.as_deref()) {
             self.add(find(Secret, &schedule.secret), FileUser::ClusterBackups);
+        }
+
+        for target in view.backup_targets() {
+            self.add(find(Secret, &target.secret), FileUser::BackupTarget(&target.name));
         }
 
         let web = view.web_settings();

@@ -1,9 +1,10 @@
-//! Decides whether a caller may make a request, from its role, the required permission and the
+//! Decides whether a caller may make a request, from its grants, the required permission and the
 //! target object.
 //!
-//! Access is denied by default. An object outside any stack is only accessible to callers whose
-//! role covers all stacks.
+//! Access is denied by default. An object outside any stack is only accessible through a grant that
+//! covers all stacks.
 
+mod backups;
 mod changes;
 mod exclusions;
 mod expiry;
@@ -11,9 +12,12 @@ mod file_users;
 mod references;
 
 use types::stack::covers;
-use types::{Caller, ErrorCode, Fault, Permission};
+use types::{Caller, ErrorCode, Fault, Labels, Permission, labels};
 
-pub use crate::changes::{authorize_changes, authorize_entry, authorize_whole_stack, is_shared};
+pub use crate::backups::{authorize_backups, sees_volume};
+pub use crate::changes::{
+    authorize_changes, authorize_entry, authorize_service, authorize_whole_stack, is_shared,
+};
 pub use crate::exclusions::excluded_setting;
 pub use crate::expiry::{begin_removal, is_volume_mounted, leftovers};
 pub use crate::file_users::{FileUser, FileUsers};
@@ -28,41 +32,68 @@ pub enum AccessTarget<'a> {
     One { name: &'a str, stack: Option<&'a str> },
 }
 
-/// Fails if the caller's role doesn't grant the permission for this object.
+/// `true` if one of the caller's grants has the permission for this stack, or for the objects
+/// outside any stack. For example, "deploy staging, view production" may view both, and change only
+/// staging.
+#[must_use]
+pub fn allows(caller: &Caller, permission: Permission, stack: Option<&str>) -> bool {
+    let mut grants = caller.grants.iter();
+    permission == Permission::Open
+        || grants.any(|(role, stacks)| role >= permission && stacks.covers(stack))
+}
+
+/// `true` if an administrator has let a stack on which the caller has this role use the network,
+/// secret or config.
+#[must_use]
+pub fn is_shared_with_caller(caller: &Caller, permission: Permission, labels: &Labels) -> bool {
+    let listed = labels::shared_with(labels);
+    // Two patterns overlap if one covers an example of the other.
+    let example = |pattern: &String| pattern.replace('*', "x");
+    let mut grants = caller.grants.iter().filter(|(role, _)| *role >= permission);
+    grants.any(|(_, own)| {
+        is_shared(labels)
+            || own.names().any(|it| covers(&listed, &example(it)))
+            || listed.iter().any(|it| own.covers(Some(&example(it))))
+    })
+}
+
+/// Fails unless the caller has the permission for this object. Any grant may read a list, which is
+/// then filtered.
 pub fn authorize(
     caller: &Caller,
-    right: Permission,
+    permission: Permission,
     object: AccessTarget<'_>,
 ) -> Result<(), Fault> {
-    let rejected = |reason: String| {
-        let message = format!("Permission denied: {} {reason}", caller.name);
-        Err(Fault::new(ErrorCode::PermissionDenied, message))
-    };
-    let role = &caller.role;
-    if role.permission < right {
-        let has = role.permission.name();
-        let needs = right.name();
-        return rejected(format!("has {has} permission, but this requires {needs}"));
-    }
-    let Some(stacks) = role.stacks.as_ref().filter(|_| right > Permission::Open) else {
-        return Ok(());
-    };
-    match object {
-        AccessTarget::None if right == Permission::View => Ok(()),
-        AccessTarget::One { stack: Some(stack), .. } if covers(stacks, stack) => Ok(()),
-        AccessTarget::None => rejected("may only change objects in its own stacks".to_owned()),
+    let (highest, _) = caller.grants.highest();
+    let needed = permission.name();
+    let reason = match object {
+        _ if highest < permission => {
+            format!("has {} permission, but this requires {needed}", highest.name())
+        }
+        AccessTarget::None if permission == Permission::View => return Ok(()),
+        AccessTarget::None if allows(caller, permission, None) => return Ok(()),
+        AccessTarget::One { stack, .. } if allows(caller, permission, stack) => return Ok(()),
+        AccessTarget::None => "may only change objects in its own stacks".to_owned(),
+        AccessTarget::One { name, stack } if allows(caller, Permission::View, stack) => {
+            format!("has view permission for {name}, but this requires {needed}")
+        }
         AccessTarget::One { name, stack: Some(stack) } => {
-            rejected(format!("has no permission for {name} in stack {stack}"))
+            format!("has no permission for {name} in stack {stack}")
         }
         AccessTarget::One { name, stack: None } => {
-            rejected(format!("has no permission for {name}, which is not in any of its stacks"))
+            format!("has no permission for {name}, which is not in any of its stacks")
         }
-    }
+    };
+    Err(denied(caller, &reason))
+}
+
+fn denied(caller: &Caller, reason: &str) -> Fault {
+    Fault::new(ErrorCode::PermissionDenied, format!("Permission denied: {} {reason}", caller.name))
 }
 
 #[cfg(test)]
 mod tests {
-    use types::{AccessRole, CallerTransport};
+    use types::{CallerTransport, StackScope};
 
     use super::*;
 
@@ -86,17 +117,44 @@ mod tests {
         deploy in shop asks for view: yes
         deploy in shop asks for deploy: ann may only change objects in its own stacks
         deploy in shop asks for open: yes
+        deploy in test and view in shop asks for view on web of shop: yes
+        deploy in test and view in shop asks for deploy on web of test: yes
+        deploy in test and view in shop asks for deploy on web of shop: ann has view permission \
+            for web, but this requires deploy
+        deploy in test and view in shop asks for view on web of bank: ann has no permission for \
+            web in stack bank
+        deploy in test and view asks for view on web: yes
+        deploy in test and view asks for deploy: ann may only change objects in its own stacks
+        deploy in test and deploy in shop asks for deploy on web of test: yes
     ";
 
     fn right(name: &str) -> Permission {
-        Permission::ALL.into_iter().find(|right| right.name() == name).expect(name)
+        Permission::named(name).expect(name)
     }
 
-    fn caller(role: &str) -> Caller {
-        let (has, stacks) = role.split_once(" in ").map_or((role, None), |(a, b)| (a, Some(b)));
-        let stacks = stacks.map(|names| names.split(',').map(str::to_owned).collect());
-        let role = AccessRole { permission: right(has), stacks };
-        Caller { name: "ann".into(), groups: Vec::new(), via: CallerTransport::Socket, role }
+    fn caller(grants: &str) -> Caller {
+        let grant = |text: &str| {
+            let (role, stacks) = text.split_once(" in ").unwrap_or((text, ""));
+            (right(role), StackScope::from_list(stacks.split_terminator(',').map(str::to_owned)))
+        };
+        let grants = grants.split(" and ").map(grant).collect();
+        Caller { name: "ann".into(), groups: Vec::new(), via: CallerTransport::Socket, grants }
+    }
+
+    #[test]
+    fn a_shared_object_reaches_only_the_stacks_that_it_names() {
+        for (grants, listed, is_reached) in [
+            ("deploy in shop", "blog, shop", true),
+            ("deploy in shop", "shop2", false),
+            ("deploy in pr-*", "pr-1", true),
+            ("deploy in pr-1", "pr-*", true),
+            ("deploy in pr-*", "pr-1*", true),
+            ("deploy in test and view in shop", "shop", false),
+        ] {
+            let labels = Labels::from([(labels::SHARED_WITH.to_owned(), listed.to_owned())]);
+            let found = is_shared_with_caller(&caller(grants), Permission::Deploy, &labels);
+            assert_eq!(found, is_reached, "{grants}: {listed}");
+        }
     }
 
     #[test]

@@ -46,6 +46,8 @@ pub(crate) fn other_reader(
         Some("the proxy")
     } else if schedule.is_some_and(|it| it.secret == name) || of_volumes.any(|it| it == name) {
         Some("a backup")
+    } else if view.backup_targets().any(|target| target.secret == name) {
+        Some("a backup target")
     } else if view.csi_volumes_with_secret(name).next().is_some() {
         Some("a CSI volume")
     } else {

@@ -67,8 +67,8 @@ impl NetworkPlanner {
     }
 }
 
-/// Returns the size of the headers around a packet to the peer, unless the kernel fragments one that
-/// is too large for this node's link. It only does that reliably for plain VXLAN over IPv4.
+/// Returns the size of the headers around a packet to the peer, unless the kernel fragments one
+/// that is too large for this node's link. It only does that reliably for plain VXLAN over IPv4.
 fn overhead_that_must_fit(peer: &Membership) -> Option<u32> {
     match peer.encrypted {
         true => Some(ENCRYPTED_OVERHEAD),

@@ -19,7 +19,8 @@ use crate::{Snapshot, StateEvent};
 /// or a rotated secret doesn't take port 22 while sshd restarts.
 fn is_claim(history: &ServiceHistory, version: &ServiceVersion) -> bool {
     !version.is_automatic()
-        && history.before(version.number).is_none_or(|before| before.spec != version.spec)
+        && (version.cause == types::VersionCause::Create
+            || history.before(version.number).is_some_and(|before| before.spec != version.spec))
 }
 
 impl Snapshot {

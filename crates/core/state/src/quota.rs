@@ -62,8 +62,9 @@ impl Snapshot {
 
     fn usage_of_token(&self, token: &ApiToken) -> Usage {
         let mut total: Usage = [0; 3];
+        let stacks = token.grants.scope(types::Permission::Deploy);
         for service in self.services() {
-            if service.spec.stack().is_some_and(|stack| token.role.covers(stack)) {
+            if service.spec.stack().is_some_and(|stack| stacks.covers(Some(stack))) {
                 for (sum, amount) in total.iter_mut().zip(self.peak_usage(service)) {
                     *sum = sum.saturating_add(amount);
                 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use types::backup_target::NamedBackupTarget;
 use types::web::{LabelDialect, WebSettings};
 use types::{
     AcmeAccount, ApiToken, ErrorCode, Fault, FollowedTag, Record, RecordKey, RecordKind,
@@ -36,6 +37,18 @@ impl Snapshot {
     pub fn token(&self, name: &str) -> Option<&ApiToken> {
         let Record::Token(token) = self.record(RecordKind::Token, name)? else { return None };
         Some(token)
+    }
+
+    pub fn backup_targets(&self) -> impl Iterator<Item = &NamedBackupTarget> {
+        self.records_of(RecordKind::BackupTarget).filter_map(|record| match record {
+            Record::BackupTarget(target) => Some(target),
+            _ => None,
+        })
+    }
+
+    #[must_use]
+    pub fn backup_target(&self, name: &str) -> Option<&NamedBackupTarget> {
+        self.backup_targets().find(|target| target.name == name)
     }
 
     pub fn web_certificates(&self) -> impl Iterator<Item = &WebCertificate> {
@@ -133,6 +146,15 @@ impl Snapshot {
             Record::Token(_) if self.tokens().count() >= limits::TOKENS_MAX => {
                 return Err(ApplyError::Full { what: "tokens", max: limits::TOKENS_MAX });
             }
+            Record::BackupTarget(target)
+                if self.backup_target(&target.name).is_none()
+                    && self.backup_targets().count() >= limits::BACKUP_TARGETS_MAX =>
+            {
+                let max = limits::BACKUP_TARGETS_MAX;
+                return Err(ApplyError::Full { what: "backup targets", max });
+            }
+            // The records of the volumes that use it have its location.
+            Record::BackupTarget(_) => events.push(StateEvent::Volume(None)),
             // Clients may already trust the first CA, and orders belong to the first account.
             Record::WebCa(_) | Record::AcmeAccount(_)
                 if self.records.contains_key(&record.key()) =>

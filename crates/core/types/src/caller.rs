@@ -2,7 +2,7 @@
 //!
 //! A caller is identified where its connection is accepted. Only managers may forward one.
 
-use std::collections::BTreeSet;
+use crate::{Grants, StackScope};
 
 /// User or program that makes a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub struct Caller {
     pub name: String,
     pub groups: Vec<String>,
     pub via: CallerTransport,
-    pub role: AccessRole,
+    pub grants: Grants,
 }
 
 impl Caller {
@@ -22,7 +22,7 @@ impl Caller {
             name: format!("{}{}", Self::TOKEN_PREFIX, token.name),
             groups: Vec::new(),
             via: CallerTransport::Token,
-            role: token.role.clone(),
+            grants: token.grants.clone(),
         }
     }
 
@@ -34,7 +34,7 @@ impl Caller {
 
     #[must_use]
     pub fn is_admin(&self) -> bool {
-        self.role == AccessRole::ADMIN
+        self.grants.scope(Permission::Admin) == StackScope::All
     }
 }
 
@@ -82,6 +82,11 @@ impl Permission {
     pub const ALL: [Self; 4] = [Self::Open, Self::View, Self::Deploy, Self::Admin];
 
     #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|permission| permission.name() == name)
+    }
+
+    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Open => "open",
@@ -89,22 +94,5 @@ impl Permission {
             Self::Deploy => "deploy",
             Self::Admin => "admin",
         }
-    }
-}
-
-/// A caller's highest permission, and the stacks it applies to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AccessRole {
-    pub permission: Permission,
-    /// `None` means all stacks, and objects outside any stack.
-    pub stacks: Option<BTreeSet<String>>,
-}
-
-impl AccessRole {
-    pub const ADMIN: Self = Self { permission: Permission::Admin, stacks: None };
-
-    #[must_use]
-    pub fn covers(&self, stack: &str) -> bool {
-        self.stacks.as_ref().is_none_or(|stacks| crate::stack::covers(stacks, stack))
     }
 }

@@ -31,6 +31,8 @@ pub enum Feature {
     BackupRecords,
     /// A published port has a list of sources, or else respects the host's firewall.
     PortAccess,
+    /// A token has several grants, and a stack can use a named backup target.
+    TeamAccess,
 }
 
 impl Feature {
@@ -47,7 +49,8 @@ impl Feature {
             | Self::Releases
             | Self::DiskChecks
             | Self::BackupRecords
-            | Self::PortAccess => level >= 8,
+            | Self::PortAccess
+            | Self::TeamAccess => level >= 8,
         }
     }
 }

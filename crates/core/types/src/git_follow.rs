@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessRole, Caller, CallerTransport, Fault, Permission, limits};
+use crate::{Caller, CallerTransport, Fault, Grants, limits};
 
 pub const FOLLOWS_MAX: usize = 1_000;
 const SETTINGS_BYTES_MAX: usize = 32 * 1024;
@@ -79,13 +79,12 @@ impl GitFollow {
     /// The identity that deploys a commit, as it appears in the history of services.
     #[must_use]
     pub fn caller(&self, commit: &str) -> Caller {
-        let stacks = Some([self.name.clone()].into());
-        let deployer = AccessRole { permission: Permission::Deploy, stacks };
+        let deployer = Grants::deploy([self.name.clone()]);
         Caller {
             name: format!("{}{commit:.12}", Self::CALLER_PREFIX),
             groups: Vec::new(),
             via: CallerTransport::Manager,
-            role: if self.settings.is_admin { AccessRole::ADMIN } else { deployer },
+            grants: if self.settings.is_admin { Grants::admin() } else { deployer },
         }
     }
 

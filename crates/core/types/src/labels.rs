@@ -234,6 +234,19 @@ pub fn is_shared(labels: &Labels) -> bool {
     labels.get(SHARED).is_some_and(|value| value == "true")
 }
 
+/// `true` if some stack's deploy role may mount a secret with these labels.
+#[must_use]
+pub fn is_usable_by_a_stack(labels: &Labels) -> bool {
+    labels.contains_key(STACK) || labels.contains_key(SHARED_WITH) || is_shared(labels)
+}
+
+/// The names and patterns of the stacks that may use the object without owning it.
+#[must_use]
+pub fn shared_with(labels: &Labels) -> std::collections::BTreeSet<String> {
+    let list = labels.get(SHARED_WITH).map_or("", String::as_str);
+    crate::web::items(list).map(str::to_owned).collect()
+}
+
 /// Returns the name and phase of the import that a config records. A config in a stack never
 /// counts, because a deploy token could have written it.
 #[must_use]

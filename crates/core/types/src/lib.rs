@@ -5,6 +5,7 @@
 //! no further validation.
 
 mod alert;
+pub mod backup_target;
 mod bind_source;
 mod caller;
 mod capability;
@@ -30,6 +31,7 @@ pub mod floating_ip;
 pub mod foreign_text;
 mod generic_resources;
 pub mod git_follow;
+mod grants;
 mod history;
 mod ids;
 mod image_index;
@@ -88,7 +90,7 @@ pub mod writable_data;
 
 pub use alert::{Alert, AlertFormat, AlertMessage, AlertProblem, AlertTarget};
 pub use bind_source::{BindSource, BindSources};
-pub use caller::{AccessRole, Caller, CallerTransport, Permission};
+pub use caller::{Caller, CallerTransport, Permission};
 pub use capability::{CAPABILITIES, Capability};
 pub use cause::{FaultCause, RetainCause, TaskCause, UpdateCause};
 pub use cluster::{Cluster, ClusterSpec, ForcedInfo, RaftGroupId, Removals, RestoreInfo};
@@ -117,6 +119,7 @@ pub use external_endpoint::{ExternalEndpoint, is_valid_endpoint_name};
 pub use fault::{ErrorCode, Fault, RejectedObject};
 pub use feature::Feature;
 pub use generic_resources::GenericResources;
+pub use grants::{Grants, StackScope};
 pub use history::{
     DeployMark, FOLLOW_TAG_CALLER, FileRevisions, ServiceHistory, ServiceVersion, VersionCause,
 };

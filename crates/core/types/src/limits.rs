@@ -100,6 +100,7 @@ pub const DEPLOY_ID_BYTES_MAX: usize = 64;
 /// The owner of each floating IP broadcasts one frame a second.
 pub const FLOATING_IPS_MAX: usize = 16;
 pub const TOKENS_MAX: usize = 1_000;
+pub const BACKUP_TARGETS_MAX: usize = 100;
 /// The most routes in a cluster. Every node that serves the web is sent all of them.
 pub const WEB_ROUTES_MAX: usize = 20_000;
 /// The most routes while a manager may still run release 0.5.

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 
 use base::Timestamp;
 
+use crate::backup_target::NamedBackupTarget;
 use crate::csi::CsiVolume;
 use crate::git_follow::GitFollow;
 use crate::port_access::Exemption;
 use crate::slot_data::SlotData;
 use crate::stack::{DeployRun, RemovedStack, StackQuota, StackRecord};
-use crate::{AccessRole, RedactedString, ServiceId};
+use crate::{Grants, RedactedString, ServiceId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
@@ -26,6 +27,7 @@ pub enum Record {
     SlotData(SlotData),
     DeployRun(Box<DeployRun>),
     Exemption(Exemption),
+    BackupTarget(NamedBackupTarget),
 }
 
 /// The numbers are stored.
@@ -43,10 +45,11 @@ pub enum RecordKind {
     SlotData = 10,
     DeployRun = 11,
     Exemption = 12,
+    BackupTarget = 13,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -59,6 +62,7 @@ impl RecordKind {
         Self::SlotData,
         Self::DeployRun,
         Self::Exemption,
+        Self::BackupTarget,
     ];
 }
 
@@ -79,6 +83,7 @@ impl Record {
             Self::RemovedStack(stack) => (RecordKind::RemovedStack, stack.name.clone()),
             Self::DeployRun(run) => (RecordKind::DeployRun, run.stack.clone()),
             Self::Exemption(exemption) => (RecordKind::Exemption, exemption.key()),
+            Self::BackupTarget(target) => (RecordKind::BackupTarget, target.name.clone()),
             Self::SlotData(it) => (RecordKind::SlotData, SlotData::key_of(&it.service, it.slot)),
         }
     }
@@ -90,7 +95,7 @@ pub struct ApiToken {
     pub name: String,
     /// The SHA-256 of the token.
     pub digest: [u8; 32],
-    pub role: AccessRole,
+    pub grants: Grants,
     /// The host names that its services may use. If there are none, any free name is allowed.
     pub hosts: BTreeSet<String>,
     pub quota: StackQuota,

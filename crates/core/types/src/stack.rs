@@ -14,7 +14,7 @@ pub use self::history::{
     DeployEntry, DeployResult, DeployedService, HISTORY_ENTRIES_MAX, Release, ServiceMark,
 };
 pub use self::run::{DeployOutcome, DeployRun, DeployState};
-use crate::{NodeId, RedactedString};
+use crate::{Fault, NodeId, RedactedString};
 
 pub const RECORDS_MAX: usize = 10_000;
 /// The limit for the source and the inputs of one deploy.
@@ -287,6 +287,38 @@ pub fn covers(patterns: &BTreeSet<String>, stack: &str) -> bool {
         Some(prefix) => stack.strip_prefix(prefix).is_some_and(is_plain),
         None => pattern == stack,
     })
+}
+
+/// Checks the name of a token or a backup target.
+///
+/// # Errors
+/// States the rule.
+pub fn check_name(field: &str, name: &str) -> Result<(), Fault> {
+    let rule = "use at most 64 letters, digits and -_., starting with a letter or digit";
+    if is_plain_name(name) { Ok(()) } else { Err(Fault::invalid(field, rule)) }
+}
+
+/// Checks a list for [`covers`].
+///
+/// # Errors
+/// States the rule.
+pub fn check_patterns(field: &str, patterns: &BTreeSet<String>) -> Result<(), Fault> {
+    if !patterns.iter().all(|it| is_plain_name(it.strip_suffix('*').unwrap_or(it))) {
+        let rule = "use a stack's name, or the start of a name and *, such as pr-*";
+        return Err(Fault::invalid(field, rule));
+    }
+    // A caller's stacks travel with every forwarded request, in a header.
+    match patterns.len() {
+        0..=50 => Ok(()),
+        _ => Err(Fault::invalid(field, "use at most 50 stacks")),
+    }
+}
+
+fn is_plain_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.len() <= 64
+        && name.bytes().all(is_allowed)
 }
 
 /// A stack that has had a service with named volumes removed. Those volumes remain on the nodes, so

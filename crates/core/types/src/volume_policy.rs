@@ -61,7 +61,7 @@ pub struct VolumePolicy {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct BackupPolicy {
-    /// An absolute path, or `s3://bucket/prefix`.
+    /// An absolute path, or `s3://bucket/prefix`. In a mount, it can also be `target://name`.
     pub target: String,
     pub schedule: Schedule,
     pub keep: BackupRetention,
@@ -168,7 +168,10 @@ fn parse_backup(labels: &Labels) -> Result<Option<BackupPolicy>, Fault> {
         let stray = BACKUP_LABELS.into_iter().find(|label| labels.contains_key(*label));
         return stray.map_or(Ok(None), |label| Err(needs(label, BACKUP)));
     };
-    let is_bucket = is_bucket(BACKUP, &target)?;
+    let is_bucket = match crate::backup_target::requested_by(labels) {
+        Some(name) => crate::stack::check_name(BACKUP, name).map(|()| false)?,
+        None => is_bucket(BACKUP, &target)?,
+    };
     let secret = labels.get(BACKUP_SECRET).cloned();
     match (is_bucket, &secret) {
         (true, None) => {

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use base::IdGenerator;
+use types::backup_target::requested_by;
 use types::{
     Feature, Labels, LossGuard, NodeId, Service, ServiceId, Task, Volume, VolumeId, VolumePolicy,
 };
@@ -355,6 +356,7 @@ fn update_labels(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingS
     let local = input.local(&volume.name, volume.primary);
     if !mount_labels.is_empty() {
         volume.labels = mount_labels;
+        resolve_backup_target(input, &mut volume.labels, users);
     } else if let Some(local) = local.filter(|_| volume.labels.is_empty()) {
         volume.labels = known(&local.labels);
     }
@@ -363,6 +365,20 @@ fn update_labels(input: VolumeInput<'_>, volume: &mut Volume, users: &[MountingS
     volume.standby_is_complete &= before.is_replicated == policy.is_replicated;
     if before.max_loss != policy.max_loss {
         volume.loss_guard = LossGuard::Off;
+    }
+}
+
+/// Backups continue after their stack is removed from the target's list, so that they never stop
+/// unnoticed. If the target is gone, its name stays, and each backup fails.
+fn resolve_backup_target(
+    input: VolumeInput<'_>,
+    labels: &mut Labels,
+    users: &[MountingService<'_>],
+) {
+    let Some(name) = requested_by(labels) else { return };
+    let user = users.iter().find(|(_, own)| requested_by(own) == Some(name));
+    if let Some((target, (service, _))) = input.view.backup_target(name).zip(user) {
+        target.resolve(service.spec.stack(), labels);
     }
 }
 

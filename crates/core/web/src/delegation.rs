@@ -12,9 +12,10 @@ use crate::plan::{Owner, has_labels};
 
 /// The names and patterns of the stacks that a token or a Git repository has the deploy role for.
 pub(crate) fn delegated_stacks(view: &Snapshot) -> BTreeSet<String> {
-    let tokens = view.tokens().filter(|token| token.role.permission == Permission::Deploy);
+    let grants = view.tokens().flat_map(|token| token.grants.iter());
+    let grants = grants.filter(|(role, _)| *role == Permission::Deploy);
     let followed = view.git_follows().filter(|it| !it.settings.is_admin).map(|it| &it.name);
-    tokens.flat_map(|token| token.role.stacks.iter().flatten()).chain(followed).cloned().collect()
+    grants.flat_map(|(_, stacks)| stacks.names()).chain(followed).cloned().collect()
 }
 
 /// Checks a change by a caller who is limited to `stacks`. `id` is `None` for a new service, and

@@ -102,8 +102,8 @@ fn check_other_copy(
         |it: &&BackupSnapshot| it.is_foreign && it.time_ms - chosen.time_ms > DOUBT_AFTER_MS;
     let Some(newer) = skipped.iter().map(|(it, _)| *it).find(is_rival) else { return Ok(()) };
     Err(invalid_data(format!(
-        "{volume} has backup {chosen}, and the much newer backup {newer} from another cluster, or a \
-         copy of this one: pass the time of one to --at"
+        "{volume} has backup {chosen}, and the much newer backup {newer} from another cluster, \
+         or a copy of this one: pass the time of one to --at"
     )))
 }
 
@@ -117,8 +117,8 @@ fn check_one_history(list: &BackupList) -> io::Result<()> {
         return Ok(());
     }
     Err(invalid_data(format!(
-        "several clusters have backed up {0} to this target: pass the time of a backup to --at, from \
-         `shoal volume backups {0} --format '{{{{.Time}}}} {{{{.Cluster}}}}'`",
+        "several clusters have backed up {0} to this target: pass the time of a backup to --at, \
+         from `shoal volume backups {0} --format '{{{{.Time}}}} {{{{.Cluster}}}}'`",
         list.volume
     )))
 }

@@ -1,5 +1,7 @@
 //! Tests API tokens through the proxy, with Docker's CLI and Shoal's.
 
+mod teams;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 

@@ -65,6 +65,17 @@ pub(super) async fn run(
     }
     for (spec, _) in steps.services.iter().filter(|(spec, is_sent)| *is_sent || is_retried(spec)) {
         let name = &spec.name;
+        // An unchanged service must not fail a deploy only because it is beyond the caller's role.
+        if let Some(old) = before.service_by_name(name).filter(|_| steps.refreshed.contains(name))
+            && let Err(fault) = access::authorize_service(&before, &trial.caller, old.id)
+        {
+            warn(
+                "service",
+                name,
+                vec![format!("its registry login was not updated: {}", fault.message)],
+            );
+            continue;
+        }
         let turned_off = steps.turned_off.get(name).map_or(&[][..], Vec::as_slice);
         let stored = store_service(trial.next_dry_step(), spec.clone(), logins.get(name)).await;
         let restricted = predecessors(&before, steps, spec)

@@ -41,7 +41,7 @@ fn read(option: &str, view: &Snapshot, name: &str) -> Result<String, Fault> {
     let spec = &secret.ok_or_else(|| invalid("doesn't exist: use `shoal secret create`"))?.spec;
 
     // A commit or a deploy token could mount such a secret.
-    if spec.labels.contains_key(labels::STACK) || access::is_shared(&spec.labels) {
+    if labels::is_usable_by_a_stack(&spec.labels) {
         return Err(invalid("is shared or belongs to a stack: create a separate one"));
     }
 
@@ -62,7 +62,7 @@ pub(crate) fn check_update(view: &Snapshot, spec: &SecretOrConfigSpec) -> Result
         Fault::new(ErrorCode::FailedPrecondition, message)
     };
     let Some(stack) = access::follower_using(view, name) else { return Ok(()) };
-    if spec.labels.contains_key(labels::STACK) || access::is_shared(&spec.labels) {
+    if labels::is_usable_by_a_stack(&spec.labels) {
         return Err(in_use(stack, "it can't be shared or belong to a stack"));
     }
 

@@ -4,6 +4,7 @@
 //! [`manager::ClusterRequest`].
 
 pub(crate) mod alerts;
+pub(crate) mod backup_targets;
 pub(crate) mod cluster_backup;
 pub(crate) mod containers;
 pub(crate) mod csi_volumes;

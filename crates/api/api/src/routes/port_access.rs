@@ -167,8 +167,8 @@ fn private_site_warning(
     private.find_map(|route| {
         let port = ports.clone().find(|port| route.action == RouteAction::Forward(port.target))?;
         Some(format!(
-            "{} is served only to private networks, but {} is open to all whom the firewall \
-             admits: to limit it, set {PORT_ALLOW}",
+            "{} is served only to private networks, but {} is open to every source that the \
+             firewall allows: to limit it, set {PORT_ALLOW}",
             route.host,
             port.key()
         ))

@@ -20,6 +20,7 @@ fn response_of(route: &str) -> fn(Json) -> Json {
     match route {
         "alerts" => rewrite::<Vec<object::AlertSummary>>,
         "backup-key" => rewrite::<object::BackupKey>,
+        "backup-targets" => rewrite::<Vec<object::BackupTargetObject>>,
         "csi-volumes" => rewrite::<Vec<object::csi::CsiVolumeObject>>,
         "explain/service/{}" => rewrite::<object::Explanation>,
         "images/{}/json" => rewrite::<object::SharedImageSummary>,

@@ -1,7 +1,7 @@
 //! `shoal token`: bearer tokens for the API.
 
 use base::Millis;
-use docker_api::object::{CreatedToken, TokenRequest, TokenSummary};
+use docker_api::object::{CreatedToken, Grant, TokenRequest, TokenSummary};
 use serde_json::json;
 use types::stack::StackQuota;
 
@@ -36,12 +36,16 @@ pub(crate) struct Create {
     /// Name of the token, which appears in the log and in the history of services
     name: String,
     /// What the token may do
-    #[arg(long, value_parser = ["view", "deploy", "admin"])]
-    role: String,
+    #[arg(long, value_parser = ROLES, required_unless_present = "grant")]
+    role: Option<String>,
     /// Limit the token to this stack, or to a pattern such as 'pr-*'; can be repeated, and is
     /// required for deploy
-    #[arg(long)]
+    #[arg(long, requires = "role")]
     stack: Vec<String>,
+    /// Add a role on some stacks, such as deploy:staging or view:shop,blog, or `view` for all
+    /// stacks; can be repeated
+    #[arg(long, value_name = "ROLE[:STACKS]", value_parser = parse_grant)]
+    grant: Vec<Grant>,
     /// Limit a deploy token's services to this host name, such as *.blog.example.com; can be
     /// repeated
     #[arg(long, value_name = "NAME")]
@@ -62,6 +66,8 @@ pub(crate) struct Create {
     #[arg(long)]
     require_userns: bool,
 }
+
+const ROLES: [&str; 3] = ["view", "deploy", "admin"];
 
 const TOKENS: ListLayout = ListLayout {
     table: "{{.Name}}\t{{.Role}}\t{{.Stacks}}\t{{.CreatedBy}}\t{{.Expires}}",
@@ -84,11 +90,12 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     match command {
         Command::Create(args) => {
             let quota = quota(&args)?;
-            let Create { name, role, stack, http, expires, .. } = args;
+            let Create { name, role, stack, grant, http, expires, .. } = args;
             let request = TokenRequest {
                 name,
-                role,
+                role: role.unwrap_or_default(),
                 stacks: stack,
+                grants: grant,
                 hosts: http,
                 lifetime_ms: expires.0,
                 quota,
@@ -105,6 +112,16 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             batch::remove_all(daemon, &names, IfMissing::Fail, &path).await
         }
     }
+}
+
+fn parse_grant(text: &str) -> Result<Grant, String> {
+    let (role, stacks) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
+    if !ROLES.contains(&role) {
+        return Err("start with view, deploy or admin, as in deploy:staging".to_owned());
+    }
+    // An empty name stays, so that `view:$UNSET` is refused instead of covering all stacks.
+    let stacks = stacks.into_iter().flat_map(|list| list.split(',')).map(|it| it.trim().to_owned());
+    Ok(Grant { role: role.to_owned(), stacks: stacks.collect() })
 }
 
 fn quota(args: &Create) -> Result<StackQuota, CliError> {
@@ -126,10 +143,17 @@ fn row(token: &TokenSummary) -> Row {
         at if at <= now() => format!("{at} (expired)"),
         at => at.to_string(),
     };
+    let highest = Grant { role: token.role.clone(), stacks: token.stacks.clone() };
+    let grants = [&highest].into_iter().chain(token.grants.iter().skip(1));
+    let (roles, stacks): (Vec<&str>, Vec<String>) = grants
+        .map(|Grant { role, stacks }| {
+            (role.as_str(), if stacks.is_empty() { "all".to_owned() } else { stacks.join(",") })
+        })
+        .unzip();
     row_of(json!({
         "Name": token.name,
-        "Role": token.role,
-        "Stacks": if token.stacks.is_empty() { "all".to_owned() } else { token.stacks.join(",") },
+        "Role": roles.join("; "),
+        "Stacks": stacks.join("; "),
         "Hosts": token.hosts.join(","),
         "MaxTasks": token.quota.tasks.to_string(),
         "MaxMemory": token.quota.memory_bytes.to_string(),

@@ -3,6 +3,7 @@
 mod any_node;
 pub(crate) mod cluster;
 mod csi;
+mod targets;
 
 use std::collections::BTreeMap;
 
@@ -39,6 +40,9 @@ pub(crate) enum Command {
     Rm(Rm),
     /// Remove unused volumes
     Prune(Prune),
+    /// Manage the named backup targets that stacks may use
+    #[command(subcommand)]
+    Target(targets::Command),
     #[command(flatten)]
     Cluster(cluster::Command),
 }
@@ -109,6 +113,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     match command {
         Command::Create(args) => create(daemon, &args).await,
         Command::Cluster(command) => cluster::run(daemon, command).await,
+        Command::Target(command) => targets::run(daemon, command).await,
         Command::Ls(args) if args.cluster => cluster::ls(daemon, &args).await,
         Command::Ls(args) => ls(daemon, &args).await,
         Command::Inspect(args) => any_node::inspect(daemon, &args).await,

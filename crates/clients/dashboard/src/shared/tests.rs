@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use serde_json::Value as Json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use types::{AccessRole, CallerTransport};
+use types::{CallerTransport, Grants};
 
 use super::*;
 use crate::sessions::{COMMANDS_PER_TOKEN_MAX, SESSIONS_PER_TOKEN_MAX};
@@ -31,7 +31,7 @@ impl DashboardHost for Manager {
         Box::pin(async move {
             let name = token.strip_prefix("token-").ok_or_else(signed_out)?.to_owned();
             let via = CallerTransport::Token;
-            Ok(Caller { name, groups: Vec::new(), via, role: AccessRole::ADMIN })
+            Ok(Caller { name, groups: Vec::new(), via, grants: Grants::admin() })
         })
     }
 

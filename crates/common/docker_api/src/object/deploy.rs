@@ -20,6 +20,8 @@ pub struct DeploySteps {
     pub resources: Vec<(String, Value)>,
     /// All services of the project, and whether the deploy creates or updates them.
     pub services: Vec<(ServiceSpec, bool)>,
+    /// The unchanged services that are only sent to refresh their registry login or their status.
+    pub refreshed: Vec<String>,
     /// The services to remove once the others have converged.
     pub pruned_last: Vec<String>,
     /// The new images that their registries say they don't have.

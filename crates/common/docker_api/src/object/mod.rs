@@ -95,12 +95,12 @@ pub use swarm::{
 pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, TaskStatus};
 pub use types::{container_id, container_id_for_name, task_of_container};
 pub use volume::{
-    BackupKey, ClusterBackupStatus, ClusterVolume, FollowedVolume, NodeVolume, NodeVolumeTask,
-    UNREADABLE_HEADER, VolumeBackup, VolumeOutcome, VolumesByNode,
+    BackupKey, BackupTargetObject, ClusterBackupStatus, ClusterVolume, FollowedVolume, NodeVolume,
+    NodeVolumeTask, UNREADABLE_HEADER, VolumeBackup, VolumeOutcome, VolumesByNode,
 };
 pub use web::{
-    CreatedToken, NameTraffic, TokenRequest, TokenSummary, WebCa, WebImport, WebKeys, WebPorts,
-    WebRouteSummary, WebStats,
+    CreatedToken, Grant, NameTraffic, TokenRequest, TokenSummary, WebCa, WebImport, WebKeys,
+    WebPorts, WebRouteSummary, WebStats,
 };
 
 /// The version of an object, which an update must specify.

@@ -78,6 +78,16 @@ pub struct VolumeOutcome {
     pub message: String,
 }
 
+/// A named target for volume backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct BackupTargetObject {
+    pub name: String,
+    pub location: String,
+    pub secret: String,
+    pub stacks: std::collections::BTreeSet<String>,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct VolumeBackup {

@@ -91,6 +91,14 @@ pub struct CreatedToken {
     pub token: String,
 }
 
+/// A role on some stacks, or on all if it lists none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Grant {
+    pub role: String,
+    pub stacks: Vec<String>,
+}
+
 /// The body of `POST /shoal/tokens/create`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -98,6 +106,8 @@ pub struct TokenRequest {
     pub name: String,
     pub role: String,
     pub stacks: Vec<String>,
+    /// These add to `role` and `stacks`, which may then be empty.
+    pub grants: Vec<Grant>,
     pub hosts: Vec<String>,
     pub lifetime_ms: u64,
     pub quota: types::stack::StackQuota,
@@ -108,8 +118,10 @@ pub struct TokenRequest {
 #[serde(rename_all = "PascalCase", default)]
 pub struct TokenSummary {
     pub name: String,
+    /// The highest of its roles.
     pub role: String,
     pub stacks: Vec<String>,
+    pub grants: Vec<Grant>,
     pub hosts: Vec<String>,
     pub quota: types::stack::StackQuota,
     pub created_by: String,

@@ -873,7 +873,7 @@ pub struct AlertRecord {
 pub struct NamedRecord {
     #[prost(
         oneof = "named_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 40"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 40"
     )]
     pub record: ::core::option::Option<named_record::Record>,
 }
@@ -907,9 +907,31 @@ pub mod named_record {
         /// needs format level 8
         #[prost(message, tag = "11")]
         Exemption(super::super::super::v1::Exemption),
+        /// needs format level 8
+        #[prost(message, tag = "12")]
+        BackupTarget(super::BackupTargetRecord),
         #[prost(message, tag = "40")]
         CsiVolume(super::super::super::v1::CsiVolume),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupTargetRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub location: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub secret: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrantRecord {
+    #[prost(string, tag = "1")]
+    pub role: ::prost::alloc::string::String,
+    /// empty: all stacks
+    #[prost(string, repeated, tag = "2")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedStackRecord {
@@ -925,7 +947,7 @@ pub struct RemoveRecord {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TokenRecord {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -952,6 +974,9 @@ pub struct TokenRecord {
     pub cpu_nanos_max: u64,
     #[prost(bool, tag = "12")]
     pub requires_userns: bool,
+    /// needs format level 8
+    #[prost(message, repeated, tag = "13")]
+    pub lower_grants: ::prost::alloc::vec::Vec<GrantRecord>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateRecord {

@@ -2,10 +2,11 @@
 
 use base::Timestamp;
 use bytes::Bytes;
+use types::backup_target::NamedBackupTarget;
 use types::stack::{RemovedStack, StackQuota};
 use types::{
-    AccessRole, AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Permission,
-    Record, RecordKey, RecordKind, RedactedString, WebCa, WebCertificate,
+    AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Permission, Record,
+    RecordKey, RecordKind, RedactedString, StackScope, WebCa, WebCertificate,
 };
 
 use super::{git_follows, stacks, stored_fault};
@@ -20,6 +21,10 @@ impl From<&Record> for form::NamedRecord {
             Record::CsiVolume(volume) => Form::CsiVolume((*volume).into()),
             Record::SlotData(record) => Form::SlotData((&record).into()),
             Record::Exemption(exemption) => Form::Exemption(exemption.into()),
+            Record::BackupTarget(NamedBackupTarget { name, location, secret, stacks }) => {
+                let stacks = stacks.into_iter().collect();
+                Form::BackupTarget(form::BackupTargetRecord { name, location, secret, stacks })
+            }
             Record::DeployRun(run) => Form::DeployRun(stacks::run_to_wire(*run)),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
             Record::RemovedStack(RemovedStack { name, at }) => {
@@ -51,6 +56,10 @@ impl TryFrom<form::NamedRecord> for Record {
             Form::CsiVolume(volume) => Self::CsiVolume(Box::new(volume.try_into()?)),
             Form::SlotData(record) => Self::SlotData(record.try_into()?),
             Form::Exemption(exemption) => Self::Exemption(exemption.try_into()?),
+            Form::BackupTarget(form::BackupTargetRecord { name, location, secret, stacks }) => {
+                let stacks = stacks.into_iter().collect();
+                Self::BackupTarget(NamedBackupTarget { name, location, secret, stacks })
+            }
             Form::DeployRun(run) => Self::DeployRun(Box::new(stacks::run_from_wire(run)?)),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
             Form::RemovedStack(it) => {
@@ -80,11 +89,17 @@ pub(super) fn key_from_wire(key: form::RemoveRecord) -> Result<RecordKey, Fault>
 }
 
 fn token_to_wire(token: ApiToken) -> form::TokenRecord {
+    let grant = |(role, stacks): (Permission, &StackScope)| form::GrantRecord {
+        role: role.name().to_owned(),
+        stacks: stacks.names().cloned().collect(),
+    };
+    let form::GrantRecord { role, stacks } = grant(token.grants.highest());
     form::TokenRecord {
         name: token.name,
         digest: Bytes::copy_from_slice(&token.digest),
-        role: token.role.permission.name().to_owned(),
-        stacks: token.role.stacks.into_iter().flatten().collect(),
+        role,
+        stacks,
+        lower_grants: token.grants.iter().skip(1).map(grant).collect(),
         hosts: token.hosts.into_iter().collect(),
         created: token.created.0,
         created_by: token.created_by,
@@ -97,15 +112,16 @@ fn token_to_wire(token: ApiToken) -> form::TokenRecord {
 }
 
 fn token_from_wire(token: form::TokenRecord) -> Result<ApiToken, Fault> {
-    let permission = Permission::ALL.into_iter().find(|it| it.name() == token.role);
-    let role = AccessRole {
-        permission: permission.ok_or_else(|| stored_fault("has an unknown role"))?,
-        stacks: (!token.stacks.is_empty()).then(|| token.stacks.into_iter().collect()),
+    let grant = |form::GrantRecord { role, stacks }| {
+        let role = Permission::named(&role).ok_or_else(|| stored_fault("has an unknown role"))?;
+        Ok((role, StackScope::from_list(stacks)))
     };
+    let highest = form::GrantRecord { role: token.role, stacks: token.stacks };
+    let grants = [highest].into_iter().chain(token.lower_grants).map(grant);
     Ok(ApiToken {
         name: token.name,
         digest: token.digest[..].try_into().map_err(|_| stored_fault("has an invalid digest"))?,
-        role,
+        grants: grants.collect::<Result<_, Fault>>()?,
         hosts: token.hosts.into_iter().collect(),
         created: Timestamp(token.created),
         created_by: token.created_by,

@@ -323,14 +323,11 @@ fn git_follow() -> types::git_follow::GitFollow {
 pub(super) fn record_changes() -> Vec<Change> {
     use types::Record;
     let secret = |text: &str| types::RedactedString(text.into());
-    let role = types::AccessRole {
-        permission: types::Permission::Deploy,
-        stacks: Some(["shop".into()].into()),
-    };
+    let grants = types::Grants::deploy(["shop".into()]);
     let token = types::ApiToken {
         name: "ci".into(),
         digest: [7; 32],
-        role,
+        grants,
         hosts: ["a.test".into()].into(),
         quota: types::stack::StackQuota {
             tasks: 1,

@@ -259,7 +259,7 @@ pub(crate) fn with_token(created: Timestamp, expires: Timestamp) -> Scene {
     let token = types::Record::Token(types::ApiToken {
         name: "ci".into(),
         digest: [0; 32],
-        role: types::AccessRole::ADMIN,
+        grants: types::Grants::admin(),
         hosts: [].into(),
         quota: Default::default(),
         created,

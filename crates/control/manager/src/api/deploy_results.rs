@@ -13,7 +13,7 @@ use rollout::{DeployPatience, DeployVerdict, deploy_wait, judge_deploy};
 use state::{Change, Snapshot, StateEvent, StoredObject};
 use types::git_follow::GitFollow;
 use types::stack::{DeployOutcome, DeployRun, DeployState, StackExpiry, StackRecord};
-use types::{AccessRole, Caller, CallerTransport, ErrorCode, Fault, Service, ServiceId};
+use types::{Caller, CallerTransport, ErrorCode, Fault, Grants, Service, ServiceId};
 
 use super::deploys::finish_record;
 use super::release_rollback::is_rolling_back;
@@ -202,7 +202,7 @@ fn deployer(view: &Snapshot, stack: &str, name: String) -> Caller {
         name,
         groups: Vec::new(),
         via,
-        role: AccessRole::ADMIN,
+        grants: Grants::admin(),
     })
 }
 

@@ -4,6 +4,7 @@
 
 mod accept_data;
 mod alerts;
+mod backup_targets;
 mod cluster_backup;
 pub mod containers;
 mod csi;

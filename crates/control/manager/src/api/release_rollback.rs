@@ -90,7 +90,9 @@ impl ClusterRequest {
     /// Names the releases that can't be restored without an object that has been removed.
     pub fn lost_releases_warning(&self, uses: impl Fn(&TaskSpec) -> bool + Copy) -> Option<String> {
         let lost = releases_needing(&self.view, uses);
-        let lost = lost.filter(|(stack, _)| self.caller.role.covers(stack));
+        let lost = lost.filter(|(stack, _)| {
+            access::allows(&self.caller, types::Permission::View, Some(stack))
+        });
         let lost = Vec::from_iter(lost.map(|(stack, numbers)| {
             let numbers = Vec::from_iter(numbers.iter().map(u64::to_string)).join(", ");
             format!("stack {stack} can no longer be rolled back to deploy {numbers}")

@@ -198,6 +198,7 @@ fn validated(
     }
     spec.validate(view.format_level())?;
     spec.validate_volumes()?;
+    super::backup_targets::check_new_uses(view, &spec, stored)?;
     template::check_spec(&spec.task.container, stored.map(|stored| &stored.task.container))?;
     check_preferences(&spec, stored)?;
     resolve_networks(view, &mut spec)?;

@@ -7,9 +7,7 @@ use docker_api::object::{StackDeployRequest, StackFiles, StoredInputs};
 use orchestrator::stack_history;
 use state::{Change, Snapshot};
 use types::stack::{self, ExpiryTerms, StackDeploy, StackExpiry, StackRecord};
-use types::{
-    AccessRole, Caller, CallerTransport, ErrorCode, Fault, Permission, RecordKind, limits,
-};
+use types::{Caller, CallerTransport, ErrorCode, Fault, Grants, Permission, RecordKind, limits};
 
 use super::tokens::LIFETIME_MAX;
 use super::{ClusterRequest, cluster_record};
@@ -206,7 +204,7 @@ impl ClusterRequest {
             lifetime: Millis(lifetime),
             removes_volumes: request.removes_volumes,
             epoch: cluster_record(&self.view)?.epoch,
-            token_stacks: self.caller.role.stacks.clone().unwrap_or_default(),
+            token_stacks: self.caller.grants.scope(Permission::Deploy).names().cloned().collect(),
             ..StackExpiry::default()
         }))
     }
@@ -244,10 +242,7 @@ pub(super) fn token_named(view: &Snapshot, stack: &str, caller: &str) -> Option<
             name: caller.to_owned(),
             groups: Vec::new(),
             via: CallerTransport::Token,
-            role: AccessRole {
-                permission: Permission::Deploy,
-                stacks: Some([stack.to_owned()].into()),
-            },
+            grants: Grants::deploy([stack.to_owned()]),
         },
         Caller::with_token,
     ))

@@ -1,28 +1,26 @@
 //! Creates, removes and verifies API tokens.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use sha2::{Digest as _, Sha256};
 use state::{Change, Snapshot};
 use types::limits::TOKEN_LIFETIME_UNLIMITED;
-use types::stack::StackQuota;
-use types::{AccessRole, ApiToken, Caller, ErrorCode, Fault, Permission, Record, RecordKind};
+use types::stack::{StackQuota, check_name, check_patterns};
+use types::{
+    ApiToken, Caller, ErrorCode, Fault, Feature, Grants, Permission, Record, RecordKind, StackScope,
+};
 
 use super::{ClusterApi, ClusterRequest};
 
-const NAME_BYTES_MAX: usize = 64;
-/// The stacks travel with every forwarded request, in a header.
-const LIST_LENGTH_MAX: usize = 50;
+const HOSTS_MAX: usize = 50;
 pub(super) const LIFETIME_MAX: Millis = Millis::from_secs(10 * 366 * 24 * 60 * 60);
 
 /// What an administrator asks for in a new token.
 #[derive(Clone, Debug)]
 pub struct TokenSpec {
     pub name: String,
-    pub permission: Permission,
-    pub stacks: BTreeSet<String>,
+    pub grants: Grants,
     pub hosts: Vec<String>,
     pub lifetime: Millis,
     pub quota: StackQuota,
@@ -30,30 +28,23 @@ pub struct TokenSpec {
 
 impl TokenSpec {
     fn validate(&self) -> Result<(), Fault> {
-        let is_name = |name: &str| {
-            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-            name.starts_with(|first: char| first.is_ascii_alphanumeric())
-                && name.len() <= NAME_BYTES_MAX
-                && name.bytes().all(is_allowed)
-        };
-        let is_stack = |name: &String| is_name(name.strip_suffix('*').unwrap_or(name));
-        let rule = "use at most 64 letters, digits and -_., starting with a letter or digit";
-        let (field, message) = match self.permission {
-            _ if !is_name(&self.name) => ("name", rule),
-            _ if !self.stacks.iter().all(is_stack) => {
-                ("--stack", "use a stack's name, or the start of a name and *, such as pr-*")
-            }
-            _ if self.stacks.len() > LIST_LENGTH_MAX => ("--stack", "use at most 50 stacks"),
-            _ if self.hosts.len() > LIST_LENGTH_MAX => ("--http", "use at most 50 names"),
+        check_name("name", &self.name)?;
+        let mut limits = self.grants.iter().filter_map(|(_, stacks)| stacks.limit());
+        limits.try_for_each(|stacks| check_patterns("--stack", stacks))?;
+
+        let (role, stacks) = self.grants.highest();
+        let (field, message) = match role {
+            Permission::Open => ("--role", "use view, deploy or admin"),
+            _ if self.hosts.len() > HOSTS_MAX => ("--http", "use at most 50 names"),
             _ if self.lifetime == Millis::ZERO
                 || self.lifetime > LIFETIME_MAX && self.lifetime != TOKEN_LIFETIME_UNLIMITED =>
             {
                 ("--expires", "use a duration of at most ten years, such as 90d, or off")
             }
-            Permission::Deploy if self.stacks.is_empty() => {
+            Permission::Deploy if *stacks == StackScope::All => {
                 ("--stack", "a deploy token needs at least one stack")
             }
-            Permission::Admin if !self.stacks.is_empty() => {
+            Permission::Admin if self.grants != Grants::admin() => {
                 ("--stack", "an admin token cannot be limited to stacks")
             }
             Permission::Admin | Permission::View if !self.hosts.is_empty() => {
@@ -75,17 +66,20 @@ impl ClusterRequest {
     /// Returns the new token. Only its digest is stored.
     pub async fn create_token(&self, spec: TokenSpec) -> Result<String, Fault> {
         spec.validate()?;
+        if spec.grants.iter().count() > 1 && !self.view.supports(Feature::TeamAccess) {
+            let fault = Fault::invalid("--grant", "several roles need all managers to be upgraded");
+            return Err(fault.hint("run `shoal swarm upgrade` first"));
+        }
 
         let host =
             |name: &String| types::web::parse_host(name).map_err(|it| Fault::invalid("--http", it));
         let secret = pki::web::generate_token()
             .map_err(|_| Fault::new(ErrorCode::Internal, "cannot generate a random token"))?;
-        let stacks = Some(spec.stacks).filter(|stacks| !stacks.is_empty());
         let now = self.api.now();
         let token = ApiToken {
             name: spec.name,
             digest: Sha256::digest(&secret).into(),
-            role: AccessRole { permission: spec.permission, stacks },
+            grants: spec.grants,
             hosts: spec.hosts.iter().map(host).collect::<Result<_, _>>()?,
             quota: spec.quota,
             created: now,
@@ -105,7 +99,7 @@ impl ClusterRequest {
     /// Checks the caller's token again, since the manager that accepted it may have been behind.
     pub fn confirm_token(&self) -> Result<(), Fault> {
         let Some(name) = self.caller.token_name() else { return Ok(()) };
-        let token = self.view.token(name).filter(|token| token.role == self.caller.role);
+        let token = self.view.token(name).filter(|token| token.grants == self.caller.grants);
         valid_caller(token, self.api.now()).map(drop)
     }
 }

@@ -191,6 +191,16 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
 }
 
 impl ClusterRequest {
+    /// The volumes of the stacks that the caller may view.
+    #[must_use]
+    pub fn volumes_of_own_stacks(&self) -> Vec<ClusterVolume> {
+        self.api.with_volumes(|input| {
+            let all = input.view.volumes();
+            let own = all.filter(|volume| access::sees_volume(input.view, &self.caller, volume));
+            own.map(|volume| shown(input, volume)).collect()
+        })
+    }
+
     /// Finds the volume that `NAME` or `NAME@NODE` selects.
     pub fn volume(&self, text: &str) -> Result<Arc<Volume>, Fault> {
         self.api.with_volumes(|input| Selector::new(text).find_record(input, |_| true))

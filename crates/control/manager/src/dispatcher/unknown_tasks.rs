@@ -63,8 +63,8 @@ impl Dispatcher {
         self.send(node, Out::Dismiss(v1::Dismiss { tasks: vec![wire::id_bytes(task.0)] }));
     }
 
-    /// Passes on the orders that nodes have missed, once per session. That includes the orders for a
-    /// host's former node, for example if the host has lost its identity and joined again.
+    /// Passes on the orders that nodes have missed, once per session. That includes the orders for
+    /// a host's former node, for example if the host has lost its identity and joined again.
     fn dismiss_removed_tasks(&mut self, view: &Snapshot) {
         let mut orders = Vec::new();
         for (node, tasks) in self.handle.unknown_tasks.borrow().iter() {

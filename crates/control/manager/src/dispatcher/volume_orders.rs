@@ -147,7 +147,8 @@ pub(crate) fn backup_keys(
         let is_manager = |node: NodeId| view.node(node).is_some_and(|node| node.manager.is_some());
         // The labels were written on the primary, or have come along with the volume.
         let sources = volume.primary.into_iter().chain(volume.handover.map(|arrival| arrival.from));
-        let is_trusted = service.is_some() || sources.chain(node).all(is_manager);
+        let is_from_user = service.is_some() || volume.backup_origin().is_some();
+        let is_trusted = is_from_user || sources.chain(node).all(is_manager);
         let mut names =
             stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.clone()]);
         names

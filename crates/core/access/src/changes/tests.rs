@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use state::ChangeAuthor;
 use testkit::{fixture, service_id};
-use types::{AccessRole, CallerTransport};
+use types::{CallerTransport, Grants};
 
 use super::*;
 
@@ -54,9 +54,8 @@ fn service(stack: &str) -> Value {
 }
 
 fn deployer() -> Caller {
-    let stacks = Some(["shop".to_owned()].into());
-    let role = AccessRole { permission: Permission::Deploy, stacks };
-    Caller { name: "ci".into(), groups: Vec::new(), via: CallerTransport::Token, role }
+    let grants = Grants::deploy(["shop".to_owned()]);
+    Caller { name: "ci".into(), groups: Vec::new(), via: CallerTransport::Token, grants }
 }
 
 fn cluster_with(other: Value) -> Snapshot {

@@ -28,6 +28,11 @@ pub(super) fn task_count(text: &str) -> Result<(), String> {
     text.parse::<usize>().map(drop).map_err(|_| format!("`{text}` is not a number of tasks"))
 }
 
+pub(super) fn stack_patterns(text: &str) -> Result<(), String> {
+    let patterns = crate::web::items(text).map(str::to_owned).collect();
+    crate::stack::check_patterns("", &patterns).map_err(|fault| fault.message)
+}
+
 pub(super) fn stack_rules(text: &str) -> Result<(), String> {
     match text {
         STACK_RULES_SWARM | STACK_RULES_COMPOSE => Ok(()),

@@ -93,6 +93,11 @@ labels! {
     SHARED = "shoal.shared",
         Label::on(&[Network, Secret, Config, Volume, CsiVolume, Service], TRUE_FALSE)
             .only_warns().see("../how-to/deploy-from-ci.md");
+    /// The stacks that may use the object without owning it, as names or patterns such as `pr-*`,
+    /// separated by commas
+    SHARED_WITH = "shoal.shared-with",
+        Label::on(&[Network, Secret, Config], Parsed(parsers::stack_patterns))
+            .see("../how-to/give-your-team-access.md#let-a-stack-use-your-secrets");
     /// `true` to let other services and containers write to its volumes and host directories at
     /// the same time
     SHARED_DATA = "shoal.shared-data",
@@ -181,7 +186,8 @@ labels! {
         volume(Switch("1", "0")).see("../how-to/replicate-a-volume.md");
     /// The most that an automatic failover may lose; at least `3s`, and `30s` by default
     MAX_LOSS = "shoal.max-loss", volume(Duration);
-    /// The backup target: `/DIRECTORY` or `s3://BUCKET/PREFIX`; no backups by default
+    /// The backup target: `/DIRECTORY`, `s3://BUCKET/PREFIX` or `target://NAME`; no backups by
+    /// default
     BACKUP = "shoal.backup",
         volume(Text).off_removes().see("../how-to/back-up-a-volume.md");
     /// The name of the secret with the S3 credentials

@@ -45,6 +45,12 @@ pub fn earlier_targets(volume: &Volume) -> Option<String> {
 
 /// A directory, or `s3://BUCKET/PREFIX` with the content of its secret. Needs a tokio runtime.
 pub fn open_target(target: &str, secret: Option<&str>) -> io::Result<BackupTarget> {
+    if let Some(name) = target.strip_prefix(types::backup_target::SCHEME) {
+        return Err(io::Error::other(format!(
+            "there is no backup target {name} for this volume: run `shoal volume target set`, and \
+             put the label in a service's mount"
+        )));
+    }
     let Some(place) = target.strip_prefix("s3://") else {
         return Ok(BackupTarget::Directory(target.into()));
     };

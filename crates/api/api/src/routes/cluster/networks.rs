@@ -27,7 +27,10 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let dangling = filters.flag("dangling")?;
     let listed = |network: &&Arc<Network>| {
         is_listed(&filters, network)
-            && filters.labels("label", &viewer::labels_for(&cluster.caller, &network.spec.labels))
+            && filters.labels(
+                "label",
+                &viewer::resource_labels_for(&cluster.caller, &network.spec.labels),
+            )
             && crate::token_access::is_visible_or_shared(&cluster.caller, &network.spec.labels)
             && dangling.is_none_or(|wanted| wanted != cluster.view.is_network_used(network.id))
     };
@@ -46,7 +49,7 @@ fn is_listed(filters: &Filters, network: &Network) -> bool {
 }
 
 fn for_caller(cluster: &ClusterRequest, network: &Network) -> object::Network {
-    let labels = viewer::labels_for(&cluster.caller, &network.spec.labels).into_owned();
+    let labels = viewer::resource_labels_for(&cluster.caller, &network.spec.labels).into_owned();
     object::Network { labels, ..objects::network(network) }
 }
 

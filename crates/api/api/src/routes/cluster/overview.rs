@@ -21,17 +21,20 @@ use types::{
     Task, TaskState,
 };
 
-use crate::token_access::{check_stack, check_task, is_visible, is_visible_or_shared};
+use crate::token_access::{
+    check_stack, check_task, is_visible, is_visible_or_shared, sees_cluster,
+};
 
 pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let diagnosed = super::alerts::diagnosed_problems(&cluster).await;
     let view = &cluster.view;
     let problems = cluster.reachability_problems();
     let caller = &cluster.caller;
+    let (role, own_stacks) = caller.grants.highest();
     let identity = OverviewCaller {
         name: caller.token_name().unwrap_or(&caller.name).to_owned(),
-        role: caller.role.permission.name().to_owned(),
-        stacks: caller.role.stacks.clone(),
+        role: role.name().to_owned(),
+        stacks: own_stacks.limit().cloned(),
     };
 
     let networks = view.networks().filter(|it| is_visible_or_shared(caller, &it.spec.labels));
@@ -46,7 +49,7 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
     let members = services.iter().zip(&shown).filter(|(item, _)| !item.spec.is_one_off());
     let states = members.filter_map(|(item, shown)| Some((item.spec.stack()?, shown.progress)));
     let mut stacks = super::stack_health::health_of_stacks(view, states, &diagnosed);
-    stacks.retain(|stack, _| caller.role.covers(stack));
+    stacks.retain(|stack, _| access::allows(caller, types::Permission::View, Some(stack)));
     let nodes = view.nodes().map(|item| node(&cluster, item));
 
     Ok(docker_api::json(&Overview {
@@ -75,7 +78,7 @@ pub(crate) async fn tasks(cluster: ClusterRequest, request: ApiRequest) -> ApiRe
         ("", name) => view.tasks_on_node(find::node(view, name)?.id).cloned().collect(),
         _ => return Err(Fault::invalid("node", "specify a service or a node, not both")),
     };
-    if cluster.caller.role.stacks.is_some() {
+    if !sees_cluster(&cluster.caller) {
         tasks.retain(|task| check_task(&cluster, task).is_ok());
     }
     Ok(docker_api::list(tasks.into_iter().map(move |item| task(&cluster, &item))))
@@ -167,7 +170,7 @@ fn slow_start(cluster: &ClusterRequest, service: &Service) -> Option<OverviewRea
 
 fn node(cluster: &ClusterRequest, node: &Node) -> OverviewNode {
     let facts = cluster.api.node_facts(&cluster.view, node);
-    let lists_volumes = node.is_lost() && cluster.caller.role.stacks.is_none();
+    let lists_volumes = node.is_lost() && sees_cluster(&cluster.caller);
     let described = &node.description;
     let conditions = facts.conditions.iter();
     let conditions = conditions
@@ -237,9 +240,9 @@ fn secret_or_config(
 }
 
 fn other_user(caller: &Caller, user: &FileUser<'_>) -> String {
-    match caller.role.stacks {
-        None => user.to_string(),
-        Some(_) => "something outside your services".to_owned(),
+    match sees_cluster(caller) {
+        true => user.to_string(),
+        false => "something outside your services".to_owned(),
     }
 }
 

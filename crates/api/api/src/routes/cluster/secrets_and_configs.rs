@@ -62,7 +62,8 @@ fn list(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind
             && filters.prefix("id", &object.id.to_string())
             && filters.any("name", |part| object.spec.name.contains(part))
             && filters.exact("names", &object.spec.name)
-            && filters.labels("label", &viewer::labels_for(&cluster.caller, &object.spec.labels))
+            && filters
+                .labels("label", &viewer::resource_labels_for(&cluster.caller, &object.spec.labels))
     };
     let objects: Vec<SecretOrConfigObject> = cluster
         .view
@@ -79,7 +80,7 @@ fn get(cluster: &ClusterRequest, request: &ApiRequest, kind: SecretOrConfigKind)
 
 fn for_caller(cluster: &ClusterRequest, object: &SecretOrConfig) -> SecretOrConfigObject {
     let mut shown = SecretOrConfigObject::from_record(object);
-    if !viewer::sees_values(&cluster.caller) {
+    if !viewer::sees_resource(&cluster.caller, &object.spec.labels) {
         shown.spec = viewer::secret_or_config(shown.spec);
     }
     shown

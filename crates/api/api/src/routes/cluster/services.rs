@@ -60,7 +60,7 @@ fn for_caller(
     reasons: Vec<types::ServiceReason>,
 ) -> docker_api::object::Service {
     let mut shown = objects::service(&cluster.view, service, reasons);
-    if !viewer::sees_values(&cluster.caller) {
+    if !viewer::sees_values(&cluster.caller, &service.spec.labels) {
         for spec in [&mut shown.spec].into_iter().chain(&mut shown.previous_spec) {
             *spec = Arc::new(viewer::service_spec(spec));
         }

@@ -17,8 +17,10 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
         .map(|follow| StackRecord { name: follow.name.clone(), ..StackRecord::default() })
         .collect();
 
-    let visible =
-        view.stacks().chain(&undeployed).filter(|stack| cluster.caller.role.covers(&stack.name));
+    let visible = view
+        .stacks()
+        .chain(&undeployed)
+        .filter(|stack| access::allows(&cluster.caller, Permission::View, Some(&stack.name)));
     Ok(docker_api::json(&visible.map(|stack| summary(&cluster, stack)).collect::<Vec<_>>()))
 }
 
@@ -50,7 +52,7 @@ pub(crate) async fn begin(cluster: ClusterRequest, mut request: ApiRequest) -> A
 pub(crate) async fn check(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
     let plan = request.bytes(types::limits::DEPLOY_PLAN_BYTES_MAX).await?;
     let plan: DeploySteps = docker_api::decode_json(&plan)?;
-    let skipped = cluster.caller.role.permission < Permission::Deploy;
+    let skipped = !access::allows(&cluster.caller, Permission::Deploy, Some(&request.parameter));
     let warnings = if skipped { Vec::new() } else { check_plan(&cluster, &plan).await? };
     if request.query.flag("stored") {
         check_as_author(&cluster, &request.parameter, &plan).await?;

@@ -25,10 +25,11 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
 
 fn for_caller(view: &Snapshot, caller: &types::Caller, task: &Task) -> docker_api::object::Task {
     let mut shown = objects::task(view, task);
-    if !viewer::sees_values(caller) {
+    let stack = view.service(task.service).and_then(|service| service.spec.stack());
+    if !access::allows(caller, types::Permission::Deploy, stack) {
         shown.spec = Arc::new(viewer::task_spec(&shown.spec));
         for network in shown.networks_attachments.iter_mut().map(|it| &mut it.network.spec) {
-            network.labels = viewer::labels_for(caller, &network.labels).into_owned();
+            network.labels = viewer::resource_labels_for(caller, &network.labels).into_owned();
         }
     }
     shown
@@ -41,7 +42,7 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     let is_visible = |task: &Task| {
         let is_own =
             |service: &Arc<types::Service>| token_access::is_visible(&caller, &service.spec.labels);
-        caller.role.stacks.is_none() || view.service(task.service).is_some_and(is_own)
+        token_access::sees_cluster(&caller) || view.service(task.service).is_some_and(is_own)
     };
     let listed = |task: &&Arc<Task>| is_visible(task) && wanted.matches(&view, &caller, task);
     let tasks: Vec<Arc<Task>> = match (wanted.services.is_empty(), wanted.nodes.is_empty()) {

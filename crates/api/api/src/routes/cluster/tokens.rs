@@ -1,19 +1,24 @@
 //! `/shoal/tokens`. A token is returned once, when it is created.
 
 use base::Millis;
-use docker_api::object::{CreatedToken, TokenRequest, TokenSummary};
+use docker_api::object::{CreatedToken, Grant, TokenRequest, TokenSummary};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::TokenSpec;
-use types::{ApiToken, Fault, Permission};
+use types::{ApiToken, Fault, Permission, StackScope};
 
 use crate::server::set_object_name;
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    let grant = |(role, stacks): (Permission, &StackScope)| Grant {
+        role: role.name().to_owned(),
+        stacks: stacks.names().cloned().collect(),
+    };
     let summary = |token: &ApiToken| TokenSummary {
         name: token.name.clone(),
-        role: token.role.permission.name().to_owned(),
-        stacks: token.role.stacks.iter().flatten().cloned().collect(),
+        role: grant(token.grants.highest()).role,
+        stacks: grant(token.grants.highest()).stacks,
+        grants: token.grants.iter().map(grant).collect(),
         hosts: token.hosts.iter().cloned().collect(),
         quota: token.quota,
         created_by: token.created_by.clone(),
@@ -24,14 +29,20 @@ pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
-    let TokenRequest { name, role, stacks, hosts, lifetime_ms, quota } = request.json().await?;
+    let TokenRequest { name, role, stacks, mut grants, hosts, lifetime_ms, quota } =
+        request.json().await?;
     set_object_name(&request, &name);
-    let roles = [Permission::View, Permission::Deploy, Permission::Admin];
-    let permission = roles.into_iter().find(|known| known.name() == role);
-    let permission =
-        permission.ok_or_else(|| Fault::invalid("Role", "use view, deploy or admin"))?;
-    let stacks = stacks.into_iter().collect();
-    let spec = TokenSpec { name, permission, stacks, hosts, lifetime: Millis(lifetime_ms), quota };
+    if grants.is_empty() || !role.is_empty() || !stacks.is_empty() {
+        grants.push(Grant { role, stacks });
+    }
+
+    let grant = |Grant { role, stacks }| {
+        let role = Permission::named(&role).filter(|role| *role > Permission::Open);
+        let role = role.ok_or_else(|| Fault::invalid("Role", "use view, deploy or admin"))?;
+        Ok((role, StackScope::from_list(stacks)))
+    };
+    let grants = grants.into_iter().map(grant).collect::<Result<_, Fault>>()?;
+    let spec = TokenSpec { name, grants, hosts, lifetime: Millis(lifetime_ms), quota };
     let token = cluster.create_token(spec).await?;
     Ok(docker_api::created(&CreatedToken { token }))
 }

@@ -10,13 +10,17 @@ use http::Response;
 use manager::ClusterRequest;
 use manager::api::{JobRequest, cluster_record, find};
 use node::Node;
-use types::{ErrorCode, Fault, NodeId, Volume, VolumeAction};
+use types::volume_policy::ON_OWN_FILE_SYSTEM;
+use types::{ErrorCode, Fault, NodeId, Permission, Volume, VolumeAction};
 
 fn message_response(message: Result<String, Fault>) -> ApiResult {
     Ok(docker_api::json(&VolumeOutcome { message: message? }))
 }
 
 pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
+    if !crate::token_access::sees_cluster(&cluster.caller) {
+        return Ok(docker_api::json(&cluster.volumes_of_own_stacks()));
+    }
     let local = cluster.api.volumes().into_iter().map(|(volume, _)| volume);
     Ok(docker_api::list(local.chain(cluster.csi_volume_rows())))
 }
@@ -70,13 +74,27 @@ async fn run_job(
     let response = message_response(cluster.run_volume_job(volume, &job).await)?;
 
     let mut warnings = Vec::from_iter(cluster.view.data_missed_by(volume));
-    if job.action == VolumeAction::Backup {
-        warnings.extend(cluster.backup_warnings(volume));
+    match job.action {
+        VolumeAction::Backup => warnings.extend(cluster.backup_warnings(volume)),
+        // In a recovery, this is the new cluster's own first backup, in a bare mount point.
+        VolumeAction::Restore { .. } if is_on_own_disk(volume) && !job.accepts_repository => {
+            warnings.push(format!(
+                "that backup was on the volume's own disk: if the target should be a network \
+                 share, an administrator must mount it and run `shoal volume restore \
+                 --new-repository {}`",
+                cluster.view.volume_argument(volume)
+            ));
+        }
+        _ => {}
     }
     Ok(with_warnings(response, &warnings))
 }
 
-fn with_warnings(response: Response<Body>, warnings: &[String]) -> Response<Body> {
+fn is_on_own_disk(volume: &Volume) -> bool {
+    volume.backups.warning.as_ref().is_some_and(|it| it.contains(ON_OWN_FILE_SYSTEM))
+}
+
+pub(super) fn with_warnings(response: Response<Body>, warnings: &[String]) -> Response<Body> {
     let warning = (!warnings.is_empty()).then(|| format!("WARNING: {}", warnings.join("; ")));
     docker_api::with_warning(response, warning)
 }
@@ -113,7 +131,11 @@ pub(crate) async fn restore_from(cluster: ClusterRequest, request: ApiRequest) -
 pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
     let at = backup_time(&request)?;
     let name = Some(request.query.get("as").to_owned()).filter(|text| !text.is_empty());
-    name.iter().try_for_each(|name| types::validate_volume_name("--as", name))?;
+    if let Some(name) = &name {
+        // The check below would tell anyone else which volumes exist.
+        access::authorize(&cluster.caller, Permission::Admin, access::AccessTarget::None)?;
+        types::validate_volume_name("--as", name)?;
+    }
     let is_taken = |name: &&String| cluster.view.volumes_named(name).next().is_some();
     if let Some(name) = name.as_ref().filter(is_taken) {
         let source = request.parameter.replace('@', " --from-node ");

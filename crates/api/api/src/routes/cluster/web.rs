@@ -59,7 +59,7 @@ pub(super) fn routes(cluster: &ClusterRequest) -> Vec<WebRouteSummary> {
         })
     });
 
-    let sees_all = is_visible(&cluster.caller, &types::Labels::default());
+    let sees_all = crate::token_access::sees_cluster(&cluster.caller);
     let wildcards = plan.certificates.keys().filter(|name| sees_all && !plan.has_routes(name));
     let wildcards = wildcards
         .map(|name| WebRouteSummary { target: "certificate only".to_owned(), ..certificate(name) });

@@ -20,7 +20,7 @@ use types::request_log::{
 use types::{ErrorCode, Fault, NodeId, Service};
 
 use crate::routes::node_queries::{NODE_TIMEOUT, ask_each_node};
-use crate::token_access::{check_stack, is_visible};
+use crate::token_access::{check_stack, is_visible, sees_cluster};
 
 const TAIL_DEFAULT: usize = 100;
 const FOLLOWED_MAX: usize = 5 * TAIL_MAX;
@@ -88,7 +88,7 @@ pub(crate) async fn recent_errors(
 fn select(cluster: &ClusterRequest, name: &str) -> Result<RequestQuery, Fault> {
     let view = &cluster.view;
     let mut query = RequestQuery::default();
-    if cluster.caller.role.stacks.is_some() {
+    if !sees_cluster(&cluster.caller) {
         let own = view.services().filter(|it| is_visible(&cluster.caller, &it.spec.labels));
         query.services = Some(own.map(|service| service.id.to_string()).collect());
     }

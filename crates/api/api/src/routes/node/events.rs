@@ -124,7 +124,7 @@ pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     };
     let events = futures::stream::iter(past).chain(coming.take_until(ended));
     // This comes before the filters, which could otherwise confirm a guessed value.
-    let sees_values = viewer::sees_values(&crate::caller::caller_of(request.extensions()));
+    let sees_values = crate::caller::caller_of(request.extensions()).is_admin();
     let events = events.map(move |event| if sees_values { event } else { viewer::event(event) });
     let events = events.filter(move |event| ready(wanted.matches(event)));
     let version = request.version();

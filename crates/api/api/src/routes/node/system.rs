@@ -61,6 +61,14 @@ fn dotted((major, minor): (u32, u32)) -> String {
     format!("{major}.{minor}")
 }
 
+/// The part of `/version` that needs no token, because the headers of `/_ping` have it too.
+pub(crate) fn api_versions() -> http::Response<docker_api::Body> {
+    docker_api::json(&serde_json::json!({
+        "ApiVersion": dotted(docker_api::API_VERSION),
+        "MinAPIVersion": dotted(docker_api::API_VERSION_MIN),
+    }))
+}
+
 pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> ApiResult {
     let api = dotted(docker_api::API_VERSION);
     let oldest = dotted(docker_api::API_VERSION_MIN);

@@ -204,6 +204,9 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
     let known = node.runtime.volumes().find(&wanted.name).ok().flatten();
     let known = known.map(|known| VolumePolicy::parse(&known.labels).ok());
     let problem = match known {
+        _ if types::backup_target::requested_by(&wanted.labels).is_some() => {
+            "a named target only works in the mount of a service: use its location instead"
+        }
         _ if types::volume_plugin(&wanted.driver).is_some() => {
             "not supported for the volume of a plugin, which stores it itself"
         }

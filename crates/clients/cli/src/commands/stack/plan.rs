@@ -276,7 +276,9 @@ impl DeployPlan {
 
     /// The plan in the form that the leader tries and commits.
     pub(super) fn steps(&self, options: &PlanOptions) -> object::DeploySteps {
+        let refreshed = self.services.iter().filter(|it| it.is_sent() && !it.is_changed());
         object::DeploySteps {
+            refreshed: refreshed.map(|change| change.spec.name.clone()).collect(),
             pruned: if options.prune { self.orphans.clone() } else { Vec::new() },
             resources: self
                 .resources

@@ -22,11 +22,11 @@ fn create(value: Value) -> Vec<Change> {
 
 fn with_token(pattern: &str, quota: StackQuota) -> Snapshot {
     let mut view = cluster_with(service("bank"));
-    let role = AccessRole { permission: Permission::Deploy, stacks: Some([pattern.into()].into()) };
+    let grants = Grants::deploy([pattern.into()]);
     let token = types::ApiToken {
         name: "ci".into(),
         digest: [0; 32],
-        role,
+        grants,
         hosts: [].into(),
         quota,
         created: view.time(),
@@ -307,9 +307,9 @@ fn a_stack_record_wakes_watchers_only_if_it_expires() {
 fn a_token_cannot_lift_a_sandbox_and_can_be_required_to_use_one() {
     let check = |requires_userns: bool, labels: Value| {
         let view = with_token("shop", StackQuota { requires_userns, ..Default::default() });
-        let role = view.token("ci").unwrap().role.clone();
+        let grants = view.token("ci").unwrap().grants.clone();
         let via = types::CallerTransport::Token;
-        let caller = Caller { name: "token:ci".into(), groups: Vec::new(), via, role };
+        let caller = Caller { name: "token:ci".into(), groups: Vec::new(), via, grants };
         let mut value = service("shop");
         value["TaskTemplate"]["ContainerSpec"]["Labels"] = labels;
         authorize_changes(&view, &caller, &create(value)).map_err(|fault| fault.message)

@@ -274,7 +274,7 @@ impl Scene {
             name: "root".into(),
             groups: Vec::new(),
             via: types::CallerTransport::Socket,
-            role: types::AccessRole::ADMIN,
+            grants: types::Grants::admin(),
         };
         self.manager.part.cluster.request(self.view(), caller)
     }

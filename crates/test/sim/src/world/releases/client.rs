@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use types::SecretOrConfigKind::Secret;
 use types::{
-    AccessRole, Caller, CallerTransport, ErrorCode, FailureAction, Fault, FileReference,
+    Caller, CallerTransport, ErrorCode, FailureAction, Fault, FileReference, Grants,
     SecretOrConfigSpec, SensitiveBytes, ServiceSpec, UpdateConfig, labels,
 };
 
@@ -132,7 +132,7 @@ pub(super) async fn request(group: &RaftGroup, apis: &Apis, deploy: &str) -> Clu
         {
             let via = CallerTransport::Manager;
             let caller =
-                Caller { name: "ci".into(), groups: Vec::new(), via, role: AccessRole::ADMIN };
+                Caller { name: "ci".into(), groups: Vec::new(), via, grants: Grants::admin() };
             let mut request = api.request(view, caller);
             deploy.clone_into(&mut request.deploy);
             return request;

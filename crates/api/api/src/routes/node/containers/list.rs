@@ -20,7 +20,7 @@ use super::find;
 use super::long_id;
 use super::view::ContainerView;
 use crate::caller::caller_of;
-use crate::token_access::is_visible;
+use crate::viewer::sees_values;
 
 const FILTERS: &[&str] = &[
     "ancestor",
@@ -53,7 +53,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     let caller = caller_of(request.extensions());
     if !caller.is_admin() {
         // Standalone containers belong to no stack, whatever their labels say.
-        views.retain(|view| view.settings.is_none() && is_visible(&caller, &view.facts.labels));
+        views.retain(|view| view.settings.is_none() && sees_values(&caller, &view.facts.labels));
     }
 
     let mut links = link_names(&views);
