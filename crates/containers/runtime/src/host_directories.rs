@@ -10,7 +10,8 @@ use base::Timestamp;
 use interfaces::runtime::{DirectoryUse, RuntimeError};
 use interfaces::runtime_errors::{blocking, io_failed};
 use local_volumes::host_directory;
-use types::slot_data::{DirectoryId, FoundDirectory};
+use types::slot_data::{DirectoryId, FoundDirectory, is_volume_name};
+use types::writable_data::DataName;
 
 use crate::{ContainerRuntime, Inner};
 
@@ -24,8 +25,7 @@ pub(crate) async fn identify(
     inner: &Arc<Inner>,
     path: &str,
 ) -> Result<Option<DirectoryId>, RuntimeError> {
-    let inner = Arc::clone(inner);
-    with_timeout(path, move |path| identify_now(&inner, path)).await
+    with_timeout(inner, path, None, identify_now).await
 }
 
 pub(crate) async fn examine(
@@ -39,9 +39,8 @@ pub(crate) async fn examine(
     };
     // The start is recorded after the exec, by when the process may have written already.
     let since = Timestamp(container.record.created_at_ms);
-    let inner = Arc::clone(inner);
-    let examine = move |path: &Path| {
-        Ok(match identify_now(&inner, path)? {
+    let examine = move |inner: &Inner, path: &Path| {
+        Ok(match identify_now(inner, path)? {
             None => DirectoryUse::NoData,
             Some(id) if host_directory::has_changed(path, since, &mount_points)? => {
                 DirectoryUse::Written(id)
@@ -49,14 +48,13 @@ pub(crate) async fn examine(
             Some(_) => DirectoryUse::Unchanged,
         })
     };
-    with_timeout(path, examine).await
+    with_timeout(inner, path, DirectoryUse::NoData, examine).await
 }
 
 impl ContainerRuntime {
     /// Returns `None` unless the path has files that could become a slot's data, or is a share.
     pub async fn find_files(&self, path: &str) -> Result<Option<FoundDirectory>, RuntimeError> {
-        let inner = Arc::clone(&self.inner);
-        let look = move |path: &Path| {
+        let look = |inner: &Inner, path: &Path| {
             if !host_directory::has_files(path)? && !inner.has_container_data_for(path) {
                 return Ok(None);
             }
@@ -65,9 +63,9 @@ impl ContainerRuntime {
             }
             let changed = path.metadata()?.mtime();
             let names = host_directory::checksum_of_names(path)?;
-            Ok(identify_now(&inner, path)?.map(|_| FoundDirectory::Local { changed, names }))
+            Ok(identify_now(inner, path)?.map(|_| FoundDirectory::Local { changed, names }))
         };
-        with_timeout(path, look).await
+        with_timeout(&self.inner, path, None, look).await
     }
 }
 
@@ -81,12 +79,30 @@ fn identify_now(inner: &Inner, path: &Path) -> io::Result<Option<DirectoryId>> {
     Ok((!is_reserved).then_some(id))
 }
 
+/// Returns the directory at the path of a binding, or `None` for a volume that binds none.
+fn resolve(inner: &Inner, path: &str) -> Result<Option<PathBuf>, RuntimeError> {
+    if !is_volume_name(path) {
+        return Ok(Some(path.into()));
+    }
+    let volume = inner.volumes.find(path)?.filter(|it| !it.is_from_plugin());
+    Ok(match volume.and_then(|it| DataName::behind_volume(&it.options, "")) {
+        Some(DataName::Directory(directory)) => Some(directory.into()),
+        _ => None,
+    })
+}
+
 async fn with_timeout<T: Send + 'static>(
+    inner: &Arc<Inner>,
     path: &str,
-    look: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    without_directory: T,
+    look: impl FnOnce(&Inner, &Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    let owned = PathBuf::from(path);
-    let lookup = blocking(STEP, move || look(&owned).map_err(io_failed(STEP, &owned)));
+    let inner = Arc::clone(inner);
+    let owned = path.to_owned();
+    let lookup = blocking(STEP, move || match resolve(&inner, &owned)? {
+        Some(directory) => look(&inner, &directory).map_err(io_failed(STEP, &directory)),
+        None => Ok(without_directory),
+    });
     let timed_out = |_| io_failed(STEP, Path::new(path))(io::ErrorKind::TimedOut.into());
     tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await.map_err(timed_out)?
 }

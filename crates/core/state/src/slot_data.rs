@@ -110,7 +110,9 @@ impl Snapshot {
         };
         let replicas = replica_count(service).filter(|_| self.supports(Feature::SlotData));
         let Some(replicas @ 1..) = replicas else { return Vec::new() };
-        let followed = service.spec.own_directories(container, task.slot.number(), replicas);
+        let slot = task.slot.number();
+        let volumes = service.spec.own_plain_volumes(container, slot, replicas);
+        let followed = service.spec.own_directories(container, slot, replicas).chain(volumes);
         followed.map(|(_, mount)| base::path::clean(&mount.target)).collect()
     }
 

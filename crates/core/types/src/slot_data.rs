@@ -61,7 +61,8 @@ pub struct Binding {
 pub enum Data {
     /// The volume's record says which node has it.
     Volume { id: VolumeId, name: String, subpath: String },
-    /// Without an identity, the next task takes whichever directory is at the path.
+    /// Without an identity, the next task takes whichever directory is at the path. For a volume
+    /// that was created as a bind, `path` is its name, because only the node knows its directory.
     Directory { node: NodeId, path: String, identity: Option<DirectoryId> },
     /// The anonymous volume of an image's `VOLUME`, next to a mount that misses the data.
     ImageVolume { node: NodeId, name: String },
@@ -153,13 +154,9 @@ impl Data {
     #[must_use]
     pub fn is_source_of(&self, mount: &Mount, service: &str, slot: u32) -> bool {
         match self {
-            Self::Volume { name, .. } => {
-                mount.is_named_volume()
-                    && !mount.has_driver_settings()
-                    && expand_source(&mount.source, service, slot).as_ref() == Some(name)
-            }
+            Self::Volume { name, .. } => mount.plain_volume(service, slot).as_ref() == Some(name),
             Self::Directory { path, .. } => {
-                mount.host_directory(service, slot).as_ref() == Some(path)
+                mount.possible_directory(service, slot).as_ref() == Some(path)
             }
             Self::Template { source, .. } => mount.source == *source,
             Self::ImageVolume { .. } => false,
@@ -171,8 +168,11 @@ impl Data {
     #[must_use]
     pub fn is_for_a_slot_of(&self, spec: &ServiceSpec) -> bool {
         let is_for_any = |mount: &Mount| self.is_source_of(mount, &spec.name, u32::MAX);
-        !matches!(self, Self::ImageVolume { .. })
-            && !spec.task.container.mounts.iter().any(is_for_any)
+        match self {
+            Self::ImageVolume { .. } => false,
+            Self::Template { source, .. } => source.contains(".Task.Slot"),
+            _ => !spec.task.container.mounts.iter().any(is_for_any),
+        }
     }
 
     /// `true` if only a task with a slot number finds the data.
@@ -186,6 +186,7 @@ impl fmt::Display for Data {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Volume { name, .. } => write!(f, "volume {name}"),
+            Self::Directory { path, .. } if is_volume_name(path) => write!(f, "volume {path}"),
             Self::Directory { path, .. } => write!(f, "directory {path}"),
             Self::ImageVolume { name, .. } => write!(f, "anonymous volume {name}"),
             Self::Template { source, .. } => f.write_str(source),
@@ -235,18 +236,37 @@ impl Binding {
     }
 }
 
+/// `true` if the path of a [`Data::Directory`] is the name of the volume that binds it.
+#[must_use]
+pub fn is_volume_name(path: &str) -> bool {
+    !path.starts_with('/')
+}
+
 fn clean_subpath(mount: &Mount) -> String {
     path::clean(&format!("/{}", mount.subpath()))
 }
 
 impl Mount {
+    /// The name of the volume in that slot, if the mount asks for no driver and no options.
+    #[must_use]
+    pub fn plain_volume(&self, service: &str, slot: u32) -> Option<String> {
+        let is_plain = self.is_named_volume() && !self.has_driver_settings();
+        expand_source(&self.source, service, slot).filter(|_| is_plain)
+    }
+
+    /// The path for a [`Data::Directory`], if the mount leads to a host directory or may do so.
+    #[must_use]
+    pub fn possible_directory(&self, service: &str, slot: u32) -> Option<String> {
+        self.host_directory(service, slot).or_else(|| self.plain_volume(service, slot))
+    }
+
     /// The path on the host of a bind mount, or of a volume whose options bind a directory. `None`
     /// if the path differs from task to task, or from node to node.
     #[must_use]
     pub fn host_directory(&self, service: &str, slot: u32) -> Option<String> {
         match (self.kind, self.data_behind_volume()) {
             (MountKind::Bind, _) => Some(path::clean(&expand_source(&self.source, service, slot)?)),
-            (_, Some(DataName::Directory(path))) => Some(path),
+            (_, Some(DataName::Directory(path))) => expand_source(&path, service, slot),
             _ => None,
         }
     }
@@ -292,7 +312,12 @@ impl ServiceSpec {
     #[must_use]
     pub fn has_data_named_after_slots(&self) -> bool {
         self.task.container.mounts.iter().any(|mount| {
-            let [first, second] = [1, 2].map(|slot| expand_source(&mount.source, &self.name, slot));
+            let [first, second] = [1, 2].map(|slot| {
+                (
+                    expand_source(&mount.source, &self.name, slot),
+                    mount.host_directory(&self.name, slot),
+                )
+            });
             mount.may_be_writable_data() && self.follows(mount) && first != second
         })
     }
@@ -318,6 +343,23 @@ impl ServiceSpec {
     ) -> impl Iterator<Item = (String, &'a Mount)> {
         self.followed_directories(container, slot).filter(move |(path, mount)| {
             replicas <= 1 || mount.host_directory(&self.name, slot + 1).as_ref() != Some(path)
+        })
+    }
+
+    /// Like [`Self::own_directories`], for the volumes that a node may have created as binds.
+    pub fn own_plain_volumes<'a>(
+        &'a self,
+        container: &'a ContainerSpec,
+        slot: u32,
+        replicas: u64,
+    ) -> impl Iterator<Item = (String, &'a Mount)> {
+        let mounts = container.mounts.iter();
+        let followed = mounts.filter(|mount| mount.may_be_writable_data() && self.follows(mount));
+        followed.filter_map(move |mount| {
+            let name = mount.plain_volume(&self.name, slot)?;
+            let is_own =
+                replicas <= 1 || mount.plain_volume(&self.name, slot + 1).as_ref() != Some(&name);
+            is_own.then_some((name, mount))
         })
     }
 

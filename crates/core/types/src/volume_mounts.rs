@@ -29,7 +29,9 @@ impl Mount {
     /// `true` if the source depends on the node or on the service's ID. A name with the task's ID
     /// doesn't count, because it asks for new data in every task.
     pub(crate) fn has_unstable_source(&self) -> bool {
-        let placeholders = self.source.split("{{").skip(1).filter_map(|it| it.split_once("}}"));
+        let texts = [&self.source].into_iter().chain(self.driver_options().get("device"));
+        let placeholders = texts.flat_map(|it| it.split("{{").skip(1));
+        let placeholders = placeholders.filter_map(|it| it.split_once("}}"));
         let has = |field: &str| placeholders.clone().any(|(text, _)| text.contains(field));
         (has(".Node.") || has(".Service.ID")) && !has(".Task.ID") && !has(".Task.Name")
     }

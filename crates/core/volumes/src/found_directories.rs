@@ -9,19 +9,23 @@ use std::collections::BTreeMap;
 use base::path;
 use state::Snapshot;
 use types::labels::{FOLLOW_MOUNT_PREFIX, IMPORT, LEAVE_DATA};
-use types::slot_data::{Binding, Data, FoundDirectory, SlotData, WRITTEN_BINDINGS_MAX};
+use types::slot_data::{
+    Binding, Data, FoundDirectory, SlotData, WRITTEN_BINDINGS_MAX, is_volume_name,
+};
 use types::writable_data::DataName;
-use types::{ErrorCode, Fault, Feature, NodeId, Service, ServiceMode, ServiceSpec};
+use types::{ErrorCode, Fault, Feature, Mount, NodeId, Service, ServiceMode, ServiceSpec};
 
+use crate::VolumeInput;
 use crate::records::allowed_nodes;
 
 /// For each node that has responded, the paths that have files.
 pub type FoundDirectories = BTreeMap<NodeId, BTreeMap<String, FoundDirectory>>;
 
 /// The paths in a new spec that the nodes have to be asked about, because no record or stored
-/// service says whose they are.
+/// service says whose they are. A volume that some node has created with options may be a bind.
 #[must_use]
-pub fn unclaimed_directories(view: &Snapshot, spec: &ServiceSpec) -> Vec<String> {
+pub fn unclaimed_directories(input: VolumeInput<'_>, spec: &ServiceSpec) -> Vec<String> {
+    let view = input.view;
     let is_single = matches!(spec.mode, ServiceMode::Replicated(0 | 1));
     // An import takes a service as it runs in Swarm, and can't follow advice.
     let is_imported = spec.labels.contains_key(IMPORT);
@@ -31,18 +35,30 @@ pub fn unclaimed_directories(view: &Snapshot, spec: &ServiceSpec) -> Vec<String>
 
     let known = view.service_by_name(&spec.name);
     let is_claimed = |path: &String| {
-        let mut own =
-            known.iter().flat_map(|it| it.spec.followed_directories(&it.spec.task.container, 1));
+        let mut own = known.iter().flat_map(|it| possible_directories(&it.spec));
         if own.any(|(own, _)| own == *path) {
             return true;
         }
-        let name = DataName::Directory(path.clone());
+        let name = match is_volume_name(path) {
+            true => DataName::of_volume(path, ""),
+            false => DataName::Directory(path.clone()),
+        };
         let mut users = view.services_mounting(&name).into_iter().filter_map(|id| view.service(id));
         users.any(|service| service.spec.mount_writing_to(&name).is_some())
             || view.slot_records().flat_map(SlotData::all).any(|it| it.data.name() == path)
     };
-    let paths = spec.followed_directories(&spec.task.container, 1).map(|(path, _)| path);
+    let has_options = |name: &str| {
+        let mut nodes = input.facts.reports.keys();
+        nodes.any(|node| input.local(name, Some(*node)).is_some_and(|it| it.is_external))
+    };
+    let paths = possible_directories(spec).map(|(path, _)| path);
+    let paths = paths.filter(|path| !is_volume_name(path) || has_options(path));
     paths.filter(|it| !spec.may_leave(it) && !is_claimed(it)).take(WRITTEN_BINDINGS_MAX).collect()
+}
+
+fn possible_directories(spec: &ServiceSpec) -> impl Iterator<Item = (String, &Mount)> {
+    let container = &spec.task.container;
+    spec.followed_directories(container, 1).chain(spec.own_plain_volumes(container, 1, 1))
 }
 
 /// Returns the record that keeps the service's first task with the files. `view` has the service.
@@ -69,7 +85,7 @@ pub fn bind_found_directories(
     let stored = view.slot_data(&name, 1).cloned();
     let mut record = stored.unwrap_or(SlotData { service: name, slot: 1, ..SlotData::default() });
     let bound_before = record.bindings.len();
-    for (path, mount) in spec.followed_directories(&spec.task.container, 1) {
+    for (path, mount) in possible_directories(spec) {
         let target = path::clean(&mount.target);
         let Some(owner) = found.keys().find(|node| files_at(node, &path).is_some()) else {
             continue;

@@ -130,6 +130,40 @@ fn a_volume_that_is_named_after_its_node_keeps_its_last_replica_there() {
 }
 
 #[test]
+fn a_directory_behind_a_volume_keeps_its_service() {
+    let lab = lab();
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    let [made, own] = ["made", "own"].map(|name| lab.folder().join(name));
+    for directory in [&made, &own] {
+        fs::create_dir(directory).unwrap();
+    }
+
+    run(worker, &format!("volume create -o type=none -o o=bind -o device={} made", made.display()));
+    await_text(manager, "volume ls --cluster", "made");
+    fs::write(made.join("rows"), "committed").unwrap();
+    create(manager, "--name made --mount source=made,target=/data").ok().unwrap();
+    assert_eq!(running(manager, "made", "Node"), "h2");
+    let device = format!("volume-opt=device={}/{{{{.Service.Name}}}}", lab.folder().display());
+    let options = format!("volume-opt=type=none,volume-opt=o=bind,{device}");
+    create_on_worker(manager, &format!("--name own --mount source=own,target=/data,{options}"));
+
+    for service in ["made", "own"] {
+        await_text(manager, &format!("explain {service}"), "on node h2");
+        let line = format!("service update -d --constraint-add node.hostname!=h2 {service}");
+        assert_fails(&manager.attempt(&line).unwrap(), &["would start without its data", "h2"]);
+    }
+
+    // An empty directory in its place is what a missing disk looks like.
+    run(manager, "service scale made=0");
+    fs::rename(&made, lab.folder().join("disk")).unwrap();
+    fs::create_dir(&made).unwrap();
+    run(manager, "service scale -d made=1");
+    await_text(manager, "service ps --no-trunc made", "shoal service accept-data made made");
+    run(manager, "service accept-data made made");
+    assert!(made.join("starts").exists());
+}
+
+#[test]
 fn volumes_stay_with_their_slots_through_drains_losses_and_removals() {
     let lab = lab();
     let manager = lab.host(1);

@@ -7,7 +7,7 @@ use access::AccessTarget;
 use docker_api::{ApiRequest, ApiResult, percent_encode};
 use futures::StreamExt;
 use manager::ClusterRequest;
-use manager::api::{FoundDirectories, unclaimed_directories};
+use manager::api::FoundDirectories;
 use types::slot_data::{FoundDirectory, WRITTEN_BINDINGS_MAX};
 use types::{Fault, Permission, ServiceSpec};
 
@@ -18,7 +18,7 @@ pub(crate) async fn find(
     cluster: &ClusterRequest,
     spec: &ServiceSpec,
 ) -> Result<FoundDirectories, Fault> {
-    let paths = unclaimed_directories(&cluster.view, spec);
+    let paths = cluster.unclaimed_directories(spec);
     // Only an administrator may mount host directories, so anyone else's request is refused.
     let is_allowed = access::authorize(&cluster.caller, Permission::Admin, AccessTarget::None);
     if paths.is_empty() || is_allowed.is_err() {

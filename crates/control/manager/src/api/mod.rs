@@ -95,7 +95,7 @@ pub use state::{completed, task_counts};
 pub use tokens::TokenSpec;
 pub use unknown_tasks::fingerprint;
 
-pub use ::volumes::{FoundDirectories, JobRequest, ServiceEdit, unclaimed_directories};
+pub use ::volumes::{FoundDirectories, JobRequest, ServiceEdit};
 
 /// The cluster API of one manager. Clones share their state.
 #[derive(Clone)]

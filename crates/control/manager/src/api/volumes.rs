@@ -191,6 +191,14 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
 }
 
 impl ClusterRequest {
+    /// The paths of a new spec that may already have files on some nodes.
+    #[must_use]
+    pub fn unclaimed_directories(&self, spec: &types::ServiceSpec) -> Vec<String> {
+        self.api.with_volumes(|input| {
+            volumes::unclaimed_directories(VolumeInput { view: &self.view, ..input }, spec)
+        })
+    }
+
     /// The volumes of the stacks that the caller may view.
     #[must_use]
     pub fn volumes_of_own_stacks(&self) -> Vec<ClusterVolume> {

@@ -41,18 +41,25 @@ impl Snapshot {
     /// that runs that slot on that node.
     fn inherit_templates(&mut self, service: &Service, events: &mut Vec<StateEvent>) {
         let spec = &service.spec;
-        let container = &spec.task.container;
+        let mounts = spec.unstable_mounts(&spec.task.container);
         let mut found = Vec::new();
-        for mount in spec.unstable_mounts(container).filter(|it| !it.source.contains(".Service.")) {
+        for mount in mounts.filter(|it| !it.source.contains(".Service.")) {
             let is_same = |it: &&Binding| {
                 matches!(&it.data, Data::Template { source, .. } if *source == mount.source)
                     && it.target == path::clean(&mount.target)
                     && !spec.may_leave(&mount.source)
             };
-            let removed = self.slot_records().filter(|record| record.removed.is_some());
-            found.extend(
-                removed.filter_map(|it| Some((it.slot, it.bindings.iter().find(is_same)?.clone()))),
-            );
+            let mut left = Vec::from_iter(self.slot_records().filter_map(|record| {
+                let is_own_stack = spec.stack() == Some(&record.removed.as_ref()?.stack);
+                Some((record.slot, !is_own_stack, record.bindings.iter().find(is_same)?))
+            }));
+            left.sort_by_key(|(slot, is_other_stack, _)| (*slot, *is_other_stack));
+            for of_slot in left.chunk_by(|a, b| a.0 == b.0) {
+                // The stack's own data comes first. If that is ambiguous, the user chooses.
+                let (slot, rank, binding) = of_slot[0];
+                let is_certain = of_slot.iter().all(|it| it.1 != rank || it.2 == binding);
+                found.extend(is_certain.then(|| (slot, binding.clone())));
+            }
         }
 
         for (slot, binding) in found {
@@ -146,6 +153,12 @@ impl Snapshot {
                 predecessor,
             )));
         }
+        let is_directory = |(name, _): &(String, &Mount)| {
+            let mut all = self.inheritable_data(service, name);
+            all.next().is_some_and(|(_, data)| matches!(data, Data::Directory { .. }))
+        };
+        let binds = spec.own_plain_volumes(container, slot, replicas).filter(is_directory);
+        heirs.extend(binds.map(|(name, mount)| (name, mount, Predecessor::AnyService)));
         let kept = spec.unslotted_mounts().filter(|_| slot == 1 && replicas > 1);
         heirs.extend(kept.map(|(name, mount)| (name, mount, Predecessor::RemovedService)));
         for (name, mount) in spec.followed_volumes(Slot::Replica(slot)) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use state::Snapshot;
-use types::slot_data::{Binding, Data, SlotData};
+use types::slot_data::{Binding, Data, SlotData, is_volume_name};
 use types::{Mount, NodeId, Service, ServiceMode};
 
 use super::ServiceEdit;
@@ -128,6 +128,9 @@ pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> b
             own.all(|binding| binding.data != *data) && may_run_elsewhere(after, service, *node)
         }
         Data::Volume { .. } => gets_namesake(after, service, data),
+        Data::Directory { node, path, .. } if is_volume_name(path) => {
+            after.excludes(service, *node)
+        }
         // The directories of a single replica, or of each slot, are checked for any new service.
         Data::Directory { node, path, .. } => {
             let spec = &service.spec;

@@ -510,6 +510,12 @@ fn a_renamed_service_gets_the_nodes_of_sources_that_are_named_after_node_and_slo
         apply(&mut scene.view, ChangeAuthor::Api, bind);
     }
 
+    let before = scene.view.clone();
+    let global = scene.renamed(|spec| spec.mode = ServiceMode::Global);
+    let refusal = scene.deploy(&[global], true).unwrap_err();
+    assert!(refusal.hint.contains("use the replicated mode"), "{refusal:?}");
+
+    scene.view = before;
     scene.deploy(&[scene.renamed(|_| {})], true).unwrap();
     let service = scene.view.service_by_name("postgres").unwrap();
     let nodes = Vec::from_iter(scene.view.anchors_of(service).map(|anchor| anchor.node));

@@ -178,7 +178,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
             self.search.without_data.contains(target) || known.any(|it| it.target == *target)
         };
         let path_of = |mount: &Mount| {
-            mount.host_directory(&self.identity.service_name, self.identity.slot.number())
+            mount.possible_directory(&self.identity.service_name, self.identity.slot.number())
         };
         let targets = self.search.targets.iter().filter(|target| !is_known(target));
         targets
