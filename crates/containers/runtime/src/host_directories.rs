@@ -10,7 +10,7 @@ use base::Timestamp;
 use interfaces::runtime::{DirectoryUse, RuntimeError};
 use interfaces::runtime_errors::{blocking, io_failed};
 use local_volumes::host_directory;
-use types::slot_data::{DirectoryId, FoundDirectory, is_volume_name};
+use types::slot_data::{DirectoryId, FoundDirectory, volume_in};
 use types::writable_data::DataName;
 
 use crate::{ContainerRuntime, Inner};
@@ -81,11 +81,9 @@ fn identify_now(inner: &Inner, path: &Path) -> io::Result<Option<DirectoryId>> {
 
 /// Returns the directory at the path of a binding, or `None` for a volume that binds none.
 fn resolve(inner: &Inner, path: &str) -> Result<Option<PathBuf>, RuntimeError> {
-    if !is_volume_name(path) {
-        return Ok(Some(path.into()));
-    }
-    let volume = inner.volumes.find(path)?.filter(|it| !it.is_from_plugin());
-    Ok(match volume.and_then(|it| DataName::behind_volume(&it.options, "")) {
+    let Some((name, subpath)) = volume_in(path) else { return Ok(Some(path.into())) };
+    let volume = inner.volumes.find(name)?.filter(|it| !it.is_from_plugin());
+    Ok(match volume.and_then(|it| DataName::behind_volume(&it.options, subpath)) {
         Some(DataName::Directory(directory)) => Some(directory.into()),
         _ => None,
     })

@@ -62,7 +62,8 @@ pub enum Data {
     /// The volume's record says which node has it.
     Volume { id: VolumeId, name: String, subpath: String },
     /// Without an identity, the next task takes whichever directory is at the path. For a volume
-    /// that was created as a bind, `path` is its name, because only the node knows its directory.
+    /// that was created as a bind, `path` starts with its name, because only the node knows its
+    /// directory.
     Directory { node: NodeId, path: String, identity: Option<DirectoryId> },
     /// The anonymous volume of an image's `VOLUME`, next to a mount that misses the data.
     ImageVolume { node: NodeId, name: String },
@@ -186,7 +187,7 @@ impl fmt::Display for Data {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Volume { name, .. } => write!(f, "volume {name}"),
-            Self::Directory { path, .. } if is_volume_name(path) => write!(f, "volume {path}"),
+            Self::Directory { path, .. } if volume_in(path).is_some() => write!(f, "volume {path}"),
             Self::Directory { path, .. } => write!(f, "directory {path}"),
             Self::ImageVolume { name, .. } => write!(f, "anonymous volume {name}"),
             Self::Template { source, .. } => f.write_str(source),
@@ -236,10 +237,10 @@ impl Binding {
     }
 }
 
-/// `true` if the path of a [`Data::Directory`] is the name of the volume that binds it.
+/// Returns the name and the subpath, if the path of a [`Data::Directory`] starts with a volume.
 #[must_use]
-pub fn is_volume_name(path: &str) -> bool {
-    !path.starts_with('/')
+pub fn volume_in(path: &str) -> Option<(&str, &str)> {
+    Some(path.split_once('/').unwrap_or((path, ""))).filter(|(name, _)| !name.is_empty())
 }
 
 fn clean_subpath(mount: &Mount) -> String {
@@ -257,7 +258,13 @@ impl Mount {
     /// The path for a [`Data::Directory`], if the mount leads to a host directory or may do so.
     #[must_use]
     pub fn possible_directory(&self, service: &str, slot: u32) -> Option<String> {
-        self.host_directory(service, slot).or_else(|| self.plain_volume(service, slot))
+        self.host_directory(service, slot).or_else(|| self.path_in_plain_volume(service, slot))
+    }
+
+    /// For example, `data/pg` for the subpath `pg` of the volume `data`.
+    fn path_in_plain_volume(&self, service: &str, slot: u32) -> Option<String> {
+        let name = self.plain_volume(service, slot)?;
+        Some(format!("{name}{}", clean_subpath(self).trim_end_matches('/')))
     }
 
     /// The path on the host of a bind mount, or of a volume whose options bind a directory. `None`
@@ -356,10 +363,8 @@ impl ServiceSpec {
         let mounts = container.mounts.iter();
         let followed = mounts.filter(|mount| mount.may_be_writable_data() && self.follows(mount));
         followed.filter_map(move |mount| {
-            let name = mount.plain_volume(&self.name, slot)?;
-            let is_own =
-                replicas <= 1 || mount.plain_volume(&self.name, slot + 1).as_ref() != Some(&name);
-            is_own.then_some((name, mount))
+            let [own, next] = [slot, slot + 1].map(|it| mount.path_in_plain_volume(&self.name, it));
+            Some((own.filter(|own| replicas <= 1 || Some(own) != next.as_ref())?, mount))
         })
     }
 

@@ -9,9 +9,7 @@ use std::collections::BTreeMap;
 use base::path;
 use state::Snapshot;
 use types::labels::{FOLLOW_MOUNT_PREFIX, IMPORT, LEAVE_DATA};
-use types::slot_data::{
-    Binding, Data, FoundDirectory, SlotData, WRITTEN_BINDINGS_MAX, is_volume_name,
-};
+use types::slot_data::{Binding, Data, FoundDirectory, SlotData, WRITTEN_BINDINGS_MAX, volume_in};
 use types::writable_data::DataName;
 use types::{ErrorCode, Fault, Feature, Mount, NodeId, Service, ServiceMode, ServiceSpec};
 
@@ -39,21 +37,44 @@ pub fn unclaimed_directories(input: VolumeInput<'_>, spec: &ServiceSpec) -> Vec<
         if own.any(|(own, _)| own == *path) {
             return true;
         }
-        let name = match is_volume_name(path) {
-            true => DataName::of_volume(path, ""),
-            false => DataName::Directory(path.clone()),
+        let name = match volume_in(path) {
+            Some((name, subpath)) => DataName::of_volume(name, subpath),
+            None => DataName::Directory(path.clone()),
         };
         let mut users = view.services_mounting(&name).into_iter().filter_map(|id| view.service(id));
         users.any(|service| service.spec.mount_writing_to(&name).is_some())
             || view.slot_records().flat_map(SlotData::all).any(|it| it.data.name() == path)
     };
-    let has_options = |name: &str| {
-        let mut nodes = input.facts.reports.keys();
-        nodes.any(|node| input.local(name, Some(*node)).is_some_and(|it| it.is_external))
-    };
     let paths = possible_directories(spec).map(|(path, _)| path);
-    let paths = paths.filter(|path| !is_volume_name(path) || has_options(path));
+    let paths = paths.filter(|path| {
+        volume_in(path).is_none() || nodes_with_options(input, path).next().is_some()
+    });
     paths.filter(|it| !spec.may_leave(it) && !is_claimed(it)).take(WRITTEN_BINDINGS_MAX).collect()
+}
+
+/// The nodes that have created the volume at the start of this path with options.
+fn nodes_with_options(input: VolumeInput<'_>, path: &str) -> impl Iterator<Item = NodeId> {
+    input.facts.reports.keys().copied().filter(move |node| {
+        let local = volume_in(path).and_then(|(name, _)| input.local(name, Some(*node)));
+        local.is_some_and(|it| it.is_external)
+    })
+}
+
+/// Counts a volume that was created with options as found, if no node has files in it yet. On any
+/// other node, the task would get a plain volume instead of the disk that was prepared for it.
+pub fn add_prepared_volumes(
+    input: VolumeInput<'_>,
+    paths: &[String],
+    found: &mut FoundDirectories,
+) {
+    for path in paths {
+        if found.values().all(|own| !own.contains_key(path)) {
+            for node in nodes_with_options(input, path) {
+                let empty = FoundDirectory::Local { changed: 0, names: 0 };
+                found.entry(node).or_default().insert(path.clone(), empty);
+            }
+        }
+    }
 }
 
 fn possible_directories(spec: &ServiceSpec) -> impl Iterator<Item = (String, &Mount)> {
@@ -119,8 +140,9 @@ pub fn bind_found_directories(
 }
 
 fn missed_directory(service: &str, path: &str, node: &str) -> Fault {
+    let what = if volume_in(path).is_some() { "the volume" } else { "files in" };
     let message = format!(
-        "service {service} would start on an empty directory, although {node} has files in {path}"
+        "service {service} would start on an empty directory, although {node} has {what} {path}"
     );
     let hint = format!(
         "to keep the data, let it run on {node} or copy the directory first; to go on without it, \

@@ -37,7 +37,9 @@ use types::{NodeId, ScrubStatus, ServiceId, Volume, VolumeId, VolumePhase};
 pub use backup_key::check_new_backup;
 pub use condition::condition;
 pub use edits::{ServiceEdit, check_edit};
-pub use found_directories::{FoundDirectories, bind_found_directories, unclaimed_directories};
+pub use found_directories::{
+    FoundDirectories, add_prepared_volumes, bind_found_directories, unclaimed_directories,
+};
 pub use group::{can_have_standby, group_of};
 pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};
 pub use listed::{ListedVolume, check_removal, listed, new_record};

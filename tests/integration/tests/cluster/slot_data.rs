@@ -140,8 +140,10 @@ fn a_directory_behind_a_volume_keeps_its_service() {
 
     run(worker, &format!("volume create -o type=none -o o=bind -o device={} made", made.display()));
     await_text(manager, "volume ls --cluster", "made");
-    fs::write(made.join("rows"), "committed").unwrap();
-    create(manager, "--name made --mount source=made,target=/data").ok().unwrap();
+    let mount = "--name made --mount source=made,target=/data";
+    let refused = create(manager, &format!("{mount} --constraint node.hostname==h1"));
+    assert_fails(&refused, &["h2 has the volume made"]);
+    create(manager, mount).ok().unwrap();
     assert_eq!(running(manager, "made", "Node"), "h2");
     let device = format!("volume-opt=device={}/{{{{.Service.Name}}}}", lab.folder().display());
     let options = format!("volume-opt=type=none,volume-opt=o=bind,{device}");

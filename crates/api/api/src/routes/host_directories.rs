@@ -31,6 +31,7 @@ pub(crate) async fn find(
     let responses = responses.filter_map(|response| std::future::ready(response.ok()));
     let mut found: FoundDirectories = responses.collect().await;
     found.values_mut().for_each(|own| own.retain(|path, _| paths.contains(path)));
+    cluster.add_prepared_volumes(&paths, &mut found);
     Ok(found)
 }
 

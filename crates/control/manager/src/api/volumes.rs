@@ -199,6 +199,11 @@ impl ClusterRequest {
         })
     }
 
+    /// Adds the empty volumes that nodes have prepared for these paths.
+    pub fn add_prepared_volumes(&self, paths: &[String], found: &mut volumes::FoundDirectories) {
+        self.api.with_volumes(|input| volumes::add_prepared_volumes(input, paths, found));
+    }
+
     /// The volumes of the stacks that the caller may view.
     #[must_use]
     pub fn volumes_of_own_stacks(&self) -> Vec<ClusterVolume> {

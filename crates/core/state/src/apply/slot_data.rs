@@ -176,6 +176,10 @@ impl Snapshot {
             let has_room = record.bindings.len() < WRITTEN_BINDINGS_MAX;
             match record.bindings.iter_mut().find(|it| it.target == found.target) {
                 None => record.bindings.extend(has_room.then(|| found.clone())),
+                // The user has removed the volume, and created it again as a bind.
+                Some(bound) if matches!(bound.data, Data::Volume { .. }) && is_directory(found) => {
+                    bound.clone_from(found);
+                }
                 // An earlier report describes the directory that the user has just replaced.
                 Some(bound) if !known.contains(found) => learn_identity(bound, found),
                 Some(_) => {}

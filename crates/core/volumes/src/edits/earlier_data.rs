@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use state::Snapshot;
-use types::slot_data::{Binding, Data, SlotData, is_volume_name};
+use types::slot_data::{Binding, Data, SlotData, volume_in};
 use types::{Mount, NodeId, Service, ServiceMode};
 
 use super::ServiceEdit;
@@ -128,7 +128,7 @@ pub(super) fn misses_data(after: &Snapshot, service: &Service, data: &Data) -> b
             own.all(|binding| binding.data != *data) && may_run_elsewhere(after, service, *node)
         }
         Data::Volume { .. } => gets_namesake(after, service, data),
-        Data::Directory { node, path, .. } if is_volume_name(path) => {
+        Data::Directory { node, path, .. } if volume_in(path).is_some() => {
             after.excludes(service, *node)
         }
         // The directories of a single replica, or of each slot, are checked for any new service.

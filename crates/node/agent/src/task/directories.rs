@@ -11,7 +11,7 @@ use base::{Millis, chain};
 use interfaces::Clock;
 use interfaces::network::NodeNetworking;
 use interfaces::runtime::{ContainerBackend, DirectoryUse, RuntimeError, StepCause};
-use types::slot_data::{Binding, Data, DirectoryId};
+use types::slot_data::{Binding, Data, DirectoryId, volume_in};
 use types::{Mount, TaskStatus};
 
 use super::{TaskLoop, is_wanted};
@@ -53,6 +53,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                 Some(own) => match self.node.runtime.identify_directory(&path).await? {
                     Some(found) if found.matches(own) => continue,
                     Some(_) => "is not the directory that has the service's data",
+                    None if volume_in(&path).is_some() => {
+                        "is missing, or no longer the volume that was created with o=bind"
+                    }
                     None => "is missing, or no longer on a local disk",
                 },
             };
@@ -174,7 +177,9 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
         self.search.targets.extend(rules.followed_targets.iter().cloned());
 
         let is_known = |target: &String| {
-            let mut known = rules.bindings.iter().chain(self.status.written());
+            // A volume may have been created again since, as a bind.
+            let bound = rules.bindings.iter().filter(|it| !matches!(it.data, Data::Volume { .. }));
+            let mut known = bound.chain(self.status.written());
             self.search.without_data.contains(target) || known.any(|it| it.target == *target)
         };
         let path_of = |mount: &Mount| {
