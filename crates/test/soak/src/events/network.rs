@@ -1,6 +1,7 @@
 //! Partitions, blocked protocols, lost firewall rules and slow links.
 
 use anyhow::{Result, ensure};
+use integration::MACHINE_MOUNT;
 
 use super::Cost::MaxLoss;
 use super::Event;
@@ -56,7 +57,7 @@ fn firewall_is_flushed(world: &World) -> Result<()> {
     let node = world.any_node(|node| !node.is_at_home())?;
     let ports = "-p 9001:80 -p 9002:80 --port-allow 203.0.113.1 -l shoal.port-allow.9002=anyone";
     let server = "--stop-signal KILL shop/base /usr/bin/python3 -m http.server 80";
-    world.run(&format!("service create -q --name listed {ports} {server}"))?;
+    world.run(&format!("service create -q --name listed {ports} {MACHINE_MOUNT} {server}"))?;
 
     let reaches = |port: u16| -> Result<bool> {
         let url = format!("http://{}:{port}/", node.address());
