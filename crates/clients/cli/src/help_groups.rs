@@ -65,7 +65,7 @@ const COMMANDS: &[(&str, &[Group])] = &[
         &[
             ("Manage volumes", "create ls inspect update rm prune"),
             ("Moves and failover", "move start use dismiss-loss"),
-            ("Backups", "backup backups verify restore"),
+            ("Backups", "backup backups verify restore target"),
         ],
     ),
 ];

@@ -75,8 +75,9 @@ fn a_list_admits_its_sources_and_cuts_off_one_that_is_removed() {
         assert_eq!(line(&mut stream).unwrap(), "still open");
 
         set_list(lab, Some("192.0.2.101, fd12::/17")).await;
-        writeln!(stream, "cut").unwrap();
-        assert_eq!(line(&mut stream).unwrap_err().kind(), ErrorKind::ConnectionReset);
+        // A delayed acknowledgement may already have caused the reset.
+        let echo = writeln!(stream, "cut").and_then(|()| line(&mut stream));
+        assert_eq!(echo.unwrap_err().kind(), ErrorKind::ConnectionReset);
         let host = &lab.hosts[0];
         request(&host.namespace, (host.address, 8080)).expect("the node itself is admitted");
         assert_eq!(host.path.repair().await.unwrap(), 0);
