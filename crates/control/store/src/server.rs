@@ -316,11 +316,12 @@ impl<M: Machine> AppendCall<M> {
         request.leader_commit = request.leader_commit.filter(|_| follows && self.logs_match);
 
         if is_current(core, &request.vote) {
-            core.pacing.note_call(request.vote);
             let entries = request.entries.iter().map(|entry| entry.log_id);
             let ids = request.prev_log_id.into_iter().chain(entries);
             core.contradiction.check_entries(request.vote.leader_id, ids)?;
             core.contradiction.note_committed(request.leader_commit);
+            // A leader that is refused must not hold off the election of another.
+            core.pacing.note_call(request.vote);
         }
         check_can_save(core, &request.vote)?;
         Ok(request)

@@ -208,6 +208,42 @@ fn a_manager_reports_the_entries_that_a_reverted_majority_has_lost() {
 }
 
 #[test]
+fn a_reverted_majority_replaces_a_leader_whose_entries_it_refuses() {
+    let lab = joined(3, 0).unwrap();
+    let (witness, others) = lab.hosts().split_first().unwrap();
+    for host in others {
+        host.stop().unwrap();
+        host.save_raft_files().unwrap();
+        host.start().unwrap();
+    }
+    // Each election raises the term of the witness's last entry, so that it wins the final one.
+    for round in 0..6 {
+        lab.hosts().iter().for_each(|host| host.kill().unwrap());
+        lab.hosts().iter().for_each(|host| host.start().unwrap());
+        create_configs(witness, &format!("early{round}-"), 1);
+    }
+    eventually("one state", LONG, || common_state(lab.hosts(), None).map(|_| true)).unwrap();
+
+    lab.hosts().iter().for_each(|host| host.kill().unwrap());
+    for host in others {
+        host.revert_raft_files().unwrap();
+        host.start().unwrap();
+    }
+    create_configs(&others[0], "late", 20);
+    eventually("one state", LONG, || common_state(others, None).map(|_| true)).unwrap();
+    others.iter().for_each(|host| host.kill().unwrap());
+
+    witness.start().unwrap();
+    others[0].start().unwrap();
+    let is_refused = || Ok(others[0].log().contains("the leader lacks entries"));
+    eventually("the refusal", LONG, is_refused).unwrap();
+    others[1].start().unwrap();
+    wait_for_text(&others[0], "status", "the other managers have lost entries");
+    eventually("one state", LONG, || common_state(lab.hosts(), None).map(|_| true)).unwrap();
+    assert!(run(witness, "config ls").contains("late19"));
+}
+
+#[test]
 fn a_manager_ignores_a_reverted_one_that_orders_it_to_be_a_worker() {
     let lab = joined(1, 1).unwrap();
     let [first, second] = [1, 2].map(|number| lab.host(number));
