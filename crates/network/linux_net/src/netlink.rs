@@ -499,7 +499,7 @@ pub const APPEND: u16 = 0x800;
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
 const NESTED: u16 = 0x8000;
-const BYTE_ORDER: u16 = 0x4000;
+pub(crate) const BYTE_ORDER: u16 = 0x4000;
 const HEADER_BYTES: usize = 16;
 /// Enough for a route, and for most other requests.
 const INITIAL_CAPACITY: usize = 96;

@@ -5,6 +5,7 @@
 pub mod evaluate;
 pub mod expression;
 pub mod foreign;
+mod ip_set;
 pub mod ruleset;
 pub mod table;
 pub mod trace;

@@ -108,7 +108,10 @@ impl DataPathState {
             Family::ALL.into_iter().map(LegacyTable::read).collect::<io::Result<Vec<_>>>()
         })?;
         let mut tables = self.firewall.tables.1.clone();
-        tables.extend(legacy.iter().flatten().map(|table| Arc::new(table.to_ruleset())));
+        for mut table in legacy.iter().flatten().map(LegacyTable::to_ruleset) {
+            self.host.filter().map_or(Ok(()), |socket| table.read_ip_sets(socket))?;
+            tables.push(Arc::new(table));
+        }
 
         let mut chains = tables.iter().flat_map(|table| &table.base_chains);
         let now = match chains.any(|chain| chain.hook == hook::INPUT) {
@@ -157,9 +160,10 @@ fn refresh_tables(
     own_comment: &str,
     known: &mut (u32, Vec<Arc<Ruleset>>),
 ) -> io::Result<()> {
+    let mut is_outdated = known.1.iter().any(|table| table.is_volatile);
     for _ in 0..READ_ATTEMPTS {
         let generation = socket.generation()?;
-        if generation == known.0 {
+        if !std::mem::take(&mut is_outdated) && generation == known.0 {
             break;
         }
         let tables = tables_of(&socket.base_chains()?).into_iter();

@@ -133,6 +133,60 @@ fn a_port_gets_the_sources_that_the_firewall_accepts() {
 }
 
 #[test]
+fn a_ban_in_a_set_applies_until_it_expires() {
+    let wall = "table inet wall {
+        set banned { type ipv4_addr; flags timeout; elements = { 192.0.2.100 timeout 1h }; }
+        chain input { type filter hook input priority 0; ip saddr @banned drop; }
+    }";
+    in_lab(2, async move |lab| {
+        let _web = published(lab).await;
+        set_list(lab, None).await;
+        let host = &lab.hosts[0];
+        nft(host, wall);
+        host.path.repair().await.unwrap();
+        assert_reach(lab, [false, false, true, true], "banned");
+
+        let short = "flush set inet wall banned
+            add element inet wall banned { 192.0.2.100 timeout 1s }";
+        nft(host, short);
+        host.path.repair().await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        host.path.repair().await.unwrap();
+        assert_reach(lab, [true; 4], "expired");
+    });
+}
+
+#[test]
+fn a_ban_in_an_ip_set_applies() {
+    // `iptables -A INPUT -m set --match-set all src -j DROP`, as recorded from iptables 1.8.9.
+    const BAN: &str = include_str!("firewalls/ipset-ban");
+    in_lab(2, async move |lab| {
+        let _web = published(lab).await;
+        set_list(lab, None).await;
+        let host = &lab.hosts[0];
+        let ipset = |line: &str| run_in(&host.namespace, &format!("ipset {line}"));
+        for set in ["all list:set", "hosts hash:ip timeout 3600", "nets hash:net"] {
+            ipset(&format!("create {set}"));
+        }
+        ipset("add all hosts");
+        ipset("add all nets");
+        let _wall = load(&host.namespace, BAN);
+
+        for (change, is_open) in [
+            ("add hosts 192.0.2.7", true),
+            ("add hosts 192.0.2.100", false),
+            ("flush hosts", true),
+            ("add nets 192.0.0.0/16", false),
+            ("add nets 192.0.2.96/29 nomatch", true),
+        ] {
+            ipset(change);
+            host.path.repair().await.unwrap();
+            assert_reach(lab, [is_open, is_open, true, true], change);
+        }
+    });
+}
+
+#[test]
 fn common_firewalls_close_a_new_port_and_the_report_has_their_command() {
     for (recording, command) in [
         (UFW, "`ufw allow 8080/tcp`"),

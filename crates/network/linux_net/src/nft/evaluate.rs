@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use netplan::AddressSet;
 
+pub(super) use self::modules::{ip_set_index, ip_set_key};
 use self::values::{Byte, Condition};
 use super::expression::{
     ACCEPT, CONNTRACK_CALLED_PORT, ConntrackKey, DROP, FIB_ADDRESS_TYPE, FIB_DESTINATION, Family,
@@ -232,7 +233,7 @@ impl<'a> Evaluator<'a> {
             b"reject" => self.verdict = Verdict::Drop,
             b"masq" | b"nat" | b"redir" | b"tproxy" => self.verdict = Verdict::Accept,
             b"queue" => self.verdict = Verdict::Elsewhere,
-            b"match" => self.legacy_match(data),
+            b"match" => self.legacy_match(data, sets),
             b"target" => self.verdict = modules::verdict_of_target(name_in(data, 1)),
             _ => self.decide(Condition::Unknown),
         }

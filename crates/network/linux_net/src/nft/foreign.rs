@@ -56,26 +56,25 @@ impl NftSocket {
         Ok(answers.iter().filter_map(found).collect())
     }
 
-    /// Reads a set or map of the chain's table. Returns `None` if it is too large, or if its
-    /// elements come and go without a transaction.
+    /// `true` if the set's elements come and go without a transaction.
+    pub fn is_volatile_set(&mut self, chain: &ChainName, set: &str) -> io::Result<bool> {
+        Ok(self.set_flags(chain, set)? & SET_IS_VOLATILE != 0)
+    }
+
+    fn set_flags(&mut self, chain: &ChainName, set: &str) -> io::Result<u32> {
+        let response = self.raw().query(set_message(chain, set, GET_SET))?;
+        Ok(response.get(4..).and_then(|rest| number(rest, SET_FLAGS)).unwrap_or_default())
+    }
+
+    /// Reads a set or map of the chain's table. Returns `None` if it is too large.
     pub fn foreign_members(
         &mut self,
         chain: &ChainName,
         set: &str,
     ) -> io::Result<Option<SetContents>> {
-        let message = |kind| {
-            let message = Message::new(SUBSYSTEM << 8 | kind, 0, &[chain.family, 0, 0, 0]);
-            message.text(1, &chain.table).text(2, set)
-        };
-        let response = self.raw().query(message(GET_SET))?;
-        let flags = response.get(4..).and_then(|rest| attribute(rest, SET_FLAGS));
-        let flags =
-            flags.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u32::from_be_bytes);
-        if flags & SET_IS_VOLATILE != 0 {
-            return Ok(None);
-        }
+        let flags = self.set_flags(chain, set)?;
         let mut elements = Vec::new();
-        for response in self.raw().dump(message(GET_ELEMENT))? {
+        for response in self.raw().dump(set_message(chain, set, GET_ELEMENT))? {
             let list = response.get(4..).and_then(|rest| attribute(rest, 3)).unwrap_or_default();
             elements
                 .extend(attributes(list).into_iter().filter_map(|(_, item)| parse_member(item)));
@@ -158,6 +157,11 @@ fn chain_message(chain: &ChainName, kind: u16, flags: u16) -> Message {
     message.text(1, &chain.table).text(2, &chain.name)
 }
 
+fn set_message(chain: &ChainName, set: &str, kind: u16) -> Message {
+    let message = Message::new(SUBSYSTEM << 8 | kind, 0, &[chain.family, 0, 0, 0]);
+    message.text(1, &chain.table).text(2, set)
+}
+
 fn parse(response: &[u8]) -> Option<ForeignRule> {
     let rest = response.get(4..)?;
     let handle = u64::from_be_bytes(*attribute(rest, RULE_HANDLE)?.first_chunk()?);
@@ -237,8 +241,10 @@ const ELEMENT_ENDS_RANGE: u32 = 1;
 /// Makes a deletion fail instead of deleting the object's contents.
 const NON_RECURSIVE: u16 = 0x100;
 
-/// A range takes two elements, so this allows 10,000.
-const MEMBERS_MAX: usize = 20_001;
+/// The most that Shoal reads of one set: twice the default size of an IP set.
+pub(super) const RANGES_MAX: usize = 131_072;
+/// A range takes two elements.
+const MEMBERS_MAX: usize = 2 * RANGES_MAX + 1;
 
 /// Runs before the chains of an administrator's other tools.
 const USER_PRIORITY: i32 = -10;

@@ -9,9 +9,12 @@ use std::sync::Arc;
 
 use netplan::AddressSet;
 
+use super::V6_ONLY;
 use super::evaluate::{
-    Request, SetContents, Verdict, evaluate_request, expressions, name_in, number, read_verdict,
+    Request, SetContents, Verdict, evaluate_request, expressions, ip_set_index, ip_set_key,
+    name_in, number, read_verdict,
 };
+use super::expression::Family;
 use super::foreign::ChainName;
 use super::table::{BaseChain, NftSocket};
 use crate::netlink::attribute;
@@ -25,6 +28,8 @@ pub struct Ruleset {
     pub base_chains: Vec<BaseChain>,
     chains: BTreeMap<String, Vec<Expressions>>,
     sets: BTreeMap<String, Option<Arc<SetContents>>>,
+    /// A set can change without a transaction, so a copy may be outdated at any time.
+    pub is_volatile: bool,
 }
 
 /// What a chain does with the sources that enter it. It drops the others.
@@ -66,7 +71,21 @@ impl Ruleset {
                 }
             }
         }
+        this.read_ip_sets(socket)?;
         Ok(this)
+    }
+
+    /// Reads the IP sets that the rules of iptables look up.
+    pub fn read_ip_sets(&mut self, socket: &mut NftSocket) -> io::Result<()> {
+        let is_v6 = self.base_chains.iter().any(|chain| chain.family == V6_ONLY);
+        let family = if is_v6 { Family::V6 } else { Family::V4 };
+        let matches = self.chains.values().flatten().flatten().filter(|(name, _)| name == b"match");
+        for index in BTreeSet::from_iter(matches.filter_map(|(_, data)| ip_set_index(data))) {
+            let set = or_vanished(socket.ip_set(index, family))?;
+            self.sets.insert(ip_set_key(index), set.map(Arc::new));
+            self.is_volatile = true;
+        }
+        Ok(())
     }
 
     /// Returns the verdicts in the set, if it is new.
@@ -81,6 +100,7 @@ impl Ruleset {
             return Ok(BTreeSet::new());
         }
 
+        self.is_volatile |= or_vanished(socket.is_volatile_set(chain, &name))?;
         let set = or_vanished(socket.foreign_members(chain, &name))?;
         let verdicts =
             set.iter().flat_map(|set| &set.elements).map(|it| it.verdict.clone()).collect();
@@ -157,7 +177,9 @@ impl Ruleset {
             let ports = bytes.as_chunks().0.iter().copied().map(read);
             all.extend(ports.flat_map(|port| [port, port.saturating_add(1)]));
         };
-        for member in self.sets.values().flatten().flat_map(|set| &set.elements) {
+        let members = self.sets.values().flatten().flat_map(|set| &set.elements);
+        // A key of four bytes is an address, of which a list of bans has thousands.
+        for member in members.filter(|member| member.first.len() != 4) {
             add(&member.first, u16::from_be_bytes);
             add(&member.last, u16::from_be_bytes);
         }

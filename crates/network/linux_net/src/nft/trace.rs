@@ -194,7 +194,11 @@ impl<'a> Tracer<'a> {
         let Self { socket, sets, .. } = self;
         evaluate(&rule.expressions, packet, &mut |set| {
             let known = sets.entry((chain.clone(), set.to_owned()));
-            let read = || socket.foreign_members(chain, set).unwrap_or_default().map(Arc::new);
+            // Shoal's rules must not come and go with a set's elements.
+            let read = || match socket.is_volatile_set(chain, set) {
+                Ok(false) => socket.foreign_members(chain, set).unwrap_or_default().map(Arc::new),
+                Ok(true) | Err(_) => None,
+            };
             known.or_insert_with(read).clone()
         })
     }

@@ -3,12 +3,12 @@
 //! The offsets are those of the structures in the kernel's `include/uapi/linux/netfilter/xt_*.h`.
 
 use super::values::{self, Byte, Condition};
-use super::{Evaluator, PacketDetail, Verdict, name_in, number};
+use super::{Evaluator, PacketDetail, SetReader, Verdict, name_in, number};
 use crate::netlink::attribute;
 use crate::nft::expression::{NEW, TCP_SYN};
 
 impl Evaluator<'_> {
-    pub(super) fn legacy_match(&mut self, data: &[u8]) {
+    pub(super) fn legacy_match(&mut self, data: &[u8], sets: SetReader<'_>) {
         let info = attribute(data, 3).unwrap_or_default();
         let port = self.packet.service.map(|(_, port)| port);
         let is_request = self.request.is_some();
@@ -31,8 +31,7 @@ impl Evaluator<'_> {
             }
             // `--set` only records the source. The other commands depend on earlier packets.
             (b"recent", _) if is_request => (info.get(8..10) == Some(&[2, 0])).then_some(true),
-            // An IP set isn't read, and counts as empty. The lowest flag inverts the match.
-            (b"set", 1..) if is_request => info.get(3).map(|flags| flags & 1 != 0),
+            (b"set", 1..) if is_request => return self.decide(self.in_ip_set(data, sets)),
             _ => None,
         };
         self.note(PacketDetail::More);
@@ -63,6 +62,18 @@ impl Evaluator<'_> {
         is_known.then_some(has_flags && has_port)
     }
 
+    /// Evaluates an `xt_set_info`. A set that can't be read counts as empty.
+    fn in_ip_set(&self, data: &[u8], sets: SetReader<'_>) -> Condition {
+        const INVERTED: u8 = 1;
+        let Some(flags) = attribute(data, 3).and_then(|info| info.get(3)) else {
+            return Condition::Unknown;
+        };
+        let family = self.packet.family;
+        let set = ip_set_index(data).and_then(|index| sets(&ip_set_key(index)));
+        let (found, _) = set.unwrap_or_default().find(&Byte::source(family), family);
+        if flags & INVERTED == 0 { found } else { !found }
+    }
+
     /// Evaluates an `xt_iprange_mtinfo` that only has a range of sources.
     fn in_source_range(&self, info: &[u8]) -> Condition {
         const SOURCE: u8 = 1;
@@ -77,6 +88,19 @@ impl Evaluator<'_> {
             _ => Condition::Unknown,
         }
     }
+}
+
+/// The index of the IP set in which a match looks up the source address.
+pub(in crate::nft) fn ip_set_index(data: &[u8]) -> Option<u16> {
+    const FIRST_IS_SOURCE: u8 = 2;
+    let is_set = name_in(data, 1) == b"set" && number(data, 2) > Some(0);
+    let info = attribute(data, 3).filter(|_| is_set)?;
+    read_u16(info, 0).filter(|_| info.get(3).is_some_and(|flags| flags & FIRST_IS_SOURCE != 0))
+}
+
+/// The name for a [`SetReader`]. No set of nftables can have it.
+pub(in crate::nft) fn ip_set_key(index: u16) -> String {
+    format!("\0{index}")
 }
 
 pub(super) fn verdict_of_target(name: &[u8]) -> Verdict {
