@@ -33,7 +33,7 @@ pub(crate) fn find(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<Pr
 
 fn unsaved_key(view: &Snapshot) -> Option<Problem> {
     let effect = match view.cluster()?.backup_key_state {
-        types::BackupKeyState::Saved => return None,
+        types::BackupKeyState::Saved | types::BackupKeyState::Imported => return None,
         types::BackupKeyState::InUse => "they can't be restored after its loss",
         types::BackupKeyState::Unsaved => "none are taken",
     };

@@ -37,6 +37,8 @@ pub enum BackupKeyState {
     /// Nobody is known to have it, but backups were set up before the upgrade to format level 8.
     InUse = 1,
     Saved = 2,
+    /// A user has supplied it, so this cluster probably replaces a lost one.
+    Imported = 3,
 }
 
 /// A recorded time that is further ahead than this comes from a clock that was wrong.

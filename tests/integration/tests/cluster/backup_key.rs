@@ -81,6 +81,13 @@ fn a_backup_to_a_share_that_was_mounted_late_does_not_hide_the_lost_clusters() {
 
     run(new, &format!("volume backups --use-key {}", password.display()));
     deploy(new);
+    let is_refused = || {
+        let output = new.attempt("volume restore data")?;
+        assert_ne!(output.code, 0, "an empty backup was restored: {output:?}");
+        Ok(output.err.contains("mount the share"))
+    };
+    eventually("the refusal", LONG, is_refused).unwrap();
+
     let back_up = |options: &str| {
         let line = format!("volume backup {options} data");
         eventually("the backup", LONG, || new.run(&line).map(|_| true)).unwrap();

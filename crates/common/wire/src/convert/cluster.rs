@@ -123,6 +123,7 @@ impl TryFrom<v1::Cluster> for Cluster {
                 0 => types::BackupKeyState::Unsaved,
                 1 => types::BackupKeyState::InUse,
                 2 => types::BackupKeyState::Saved,
+                3 => types::BackupKeyState::Imported,
                 other => return Err(super::unknown("cluster.backup_key_state", other)),
             },
             exported_trust: cluster.exported_trust,

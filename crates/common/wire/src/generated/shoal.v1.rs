@@ -2796,6 +2796,9 @@ pub struct VolumeOrder {
     /// its ID, by which the cluster knows its own backups
     #[prost(string, tag = "21")]
     pub cluster: ::prost::alloc::string::String,
+    /// a user has supplied it, to restore a lost cluster
+    #[prost(bool, tag = "22")]
+    pub is_password_imported: bool,
     /// for a holder: those of the tasks that may come to it
     #[prost(string, repeated, tag = "5")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

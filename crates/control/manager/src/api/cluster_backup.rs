@@ -37,7 +37,8 @@ impl ClusterRequest {
     /// Records that a user has the password of the volumes' backups. Until the upgrade is complete,
     /// nothing waits for that.
     pub async fn confirm_backup_key(&self) -> Result<(), Fault> {
-        let is_saved = cluster_record(&self.view)?.backup_key_state == BackupKeyState::Saved;
+        let state = cluster_record(&self.view)?.backup_key_state;
+        let is_saved = matches!(state, BackupKeyState::Saved | BackupKeyState::Imported);
         if is_saved || !self.view.supports(Feature::BackupRecords) {
             return Ok(());
         }

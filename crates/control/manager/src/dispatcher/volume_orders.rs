@@ -89,6 +89,7 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
             .standby
             .and_then(|standby| Some(view.node(standby)?.manager.clone()?.address)),
         password,
+        is_password_imported: is_password_imported(view),
         incarnations: view.lineage().to_vec(),
         cluster: cluster_id(view),
         target_secret: target_secret.flatten().map(|secret| secret.0),
@@ -104,6 +105,10 @@ fn cluster_id(view: &Snapshot) -> String {
     view.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default()
 }
 
+fn is_password_imported(view: &Snapshot) -> bool {
+    view.cluster().is_some_and(|it| it.backup_key_state == types::BackupKeyState::Imported)
+}
+
 /// What a node needs to read the backups of the volume with this key.
 fn source_order(view: &Snapshot, key: &str, node: NodeId) -> Option<v1::VolumeOrder> {
     let source = view.volume(key)?;
@@ -113,6 +118,7 @@ fn source_order(view: &Snapshot, key: &str, node: NodeId) -> Option<v1::VolumeOr
         volume: Some((&**source).into()),
         password,
         target_secret: target_secret.flatten().map(|secret| secret.0),
+        is_password_imported: is_password_imported(view),
         incarnations: view.lineage().to_vec(),
         cluster: cluster_id(view),
         ..v1::VolumeOrder::default()
@@ -159,6 +165,7 @@ pub(crate) fn backup_keys(
     Some(BackupKeys {
         cluster: cluster_id(view),
         password,
+        is_imported: is_password_imported(view),
         target_secret: text.map(RedactedString),
         verify: None,
         lineage: view.lineage().to_vec(),

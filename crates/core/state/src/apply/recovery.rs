@@ -48,7 +48,10 @@ impl Snapshot {
                 }
             }),
             Change::SaveBackupKey(key) => self.with_cluster(stamp, events, |cluster| {
-                cluster.backup_key_state = types::BackupKeyState::Saved;
+                cluster.backup_key_state = match key {
+                    Some(_) => types::BackupKeyState::Imported,
+                    None => types::BackupKeyState::Saved,
+                };
                 key.iter().for_each(|key| cluster.backup_key.clone_from(key));
             }),
             Change::RecordExport { trust } => self.with_cluster(stamp, events, |cluster| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use backup::{BackupList, BackupSnapshot, Repository};
 use base::Timestamp;
-use interfaces::volumes::VolumeOrder;
+use interfaces::volumes::{BackupKeys, VolumeOrder};
 use types::volume_policy::VERIFY_COMMAND;
 use types::{RepositoryId, Volume, VolumeAction, VolumePhase};
 
@@ -134,6 +134,10 @@ impl RunningJob {
         let first = &self.origin(self.first())?.volume;
         let choice = backup::choose_snapshot(&lists[0], &lists[1..], at.map(|at| at.0), now)
             .map_err(|error| no_backup(first, &error))?;
+        if at.is_none() && self.job.action != VolumeAction::Verify {
+            check_recovery(self.origin(self.first())?, &choice.snapshot)?;
+        }
+
         let mut chosen = vec![Some((choice.snapshot, choice.notes))];
         for ((member, list), same) in self.members.iter().zip(&lists).skip(1).zip(choice.others) {
             chosen.push(match same {
@@ -225,6 +229,25 @@ impl RunningJob {
             notes: notes.iter().flat_map(|note| ["; ", note]).collect(),
         })
     }
+}
+
+/// A cluster that was given a password doesn't take its own backup of a new volume for the lost
+/// cluster's. For example, the stack was deployed and backed up before the share was mounted.
+fn check_recovery(origin: &VolumeOrder, chosen: &BackupSnapshot) -> io::Result<()> {
+    let is_own = |keys: &BackupKeys| chosen.cluster.as_ref() == Some(&keys.cluster);
+    let keys = origin.backup_keys.as_ref().filter(|keys| keys.is_imported);
+    if !chosen.is_after_empty_start || !keys.is_some_and(is_own) {
+        return Ok(());
+    }
+
+    let name = &origin.volume.name;
+    let target = policy(&origin.volume)?.target;
+    let problem = format!(
+        "{target} only has this cluster's backups of {name}, which started empty: to find a lost \
+         cluster's, mount the share or correct the target and the stack's name, and restore with \
+         --new-repository; to restore backup {chosen} anyway, pass its time to --at"
+    );
+    Err(no_backup(&origin.volume, &problem))
 }
 
 /// The backup that the user wants may be at a target that the volume had before.

@@ -10,7 +10,6 @@ use http::Response;
 use manager::ClusterRequest;
 use manager::api::{JobRequest, cluster_record, find};
 use node::Node;
-use types::volume_policy::ON_OWN_FILE_SYSTEM;
 use types::{ErrorCode, Fault, NodeId, Permission, Volume, VolumeAction};
 
 fn message_response(message: Result<String, Fault>) -> ApiResult {
@@ -74,24 +73,10 @@ async fn run_job(
     let response = message_response(cluster.run_volume_job(volume, &job).await)?;
 
     let mut warnings = Vec::from_iter(cluster.view.data_missed_by(volume));
-    match job.action {
-        VolumeAction::Backup => warnings.extend(cluster.backup_warnings(volume)),
-        // In a recovery, this is the new cluster's own first backup, in a bare mount point.
-        VolumeAction::Restore { .. } if is_on_own_disk(volume) && !job.accepts_repository => {
-            warnings.push(format!(
-                "that backup was on the volume's own disk: if the target should be a network \
-                 share, an administrator must mount it and run `shoal volume restore \
-                 --new-repository {}`",
-                cluster.view.volume_argument(volume)
-            ));
-        }
-        _ => {}
+    if job.action == VolumeAction::Backup {
+        warnings.extend(cluster.backup_warnings(volume));
     }
     Ok(with_warnings(response, &warnings))
-}
-
-fn is_on_own_disk(volume: &Volume) -> bool {
-    volume.backups.warning.as_ref().is_some_and(|it| it.contains(ON_OWN_FILE_SYSTEM))
 }
 
 pub(super) fn with_warnings(response: Response<Body>, warnings: &[String]) -> Response<Body> {
