@@ -20,12 +20,16 @@ const STEP: &str = "cannot examine a host directory";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Tools that mount these are about the node that they run on, and have no data there.
 const DOCKER_DIRECTORIES: [&str; 3] = ["/var/lib/docker", "/var/lib/containerd", "/etc/docker"];
+/// A device is only mounted while a task runs, and the task doesn't start if it is missing.
+const DEVICE: DirectoryId =
+    DirectoryId { file_system_type: 0, file_system_id: 0, inode: 0, born_ns: 0 };
 
 pub(crate) async fn identify(
     inner: &Arc<Inner>,
     path: &str,
 ) -> Result<Option<DirectoryId>, RuntimeError> {
-    with_timeout(inner, path, None, identify_now).await
+    let of_device = is_device(inner, path).await?.then_some(DEVICE);
+    with_timeout(inner, path, of_device, identify_now).await
 }
 
 pub(crate) async fn examine(
@@ -37,6 +41,10 @@ pub(crate) async fn examine(
     let Some(container) = inner.container(id).filter(|it| it.started_at.get().is_some()) else {
         return Ok(DirectoryUse::Unchanged);
     };
+    if is_device(inner, path).await? {
+        return Ok(DirectoryUse::Written(DEVICE));
+    }
+
     // The start is recorded after the exec, by when the process may have written already.
     let since = Timestamp(container.record.created_at_ms);
     let examine = move |inner: &Inner, path: &Path| {
@@ -77,6 +85,17 @@ fn identify_now(inner: &Inner, path: &Path) -> io::Result<Option<DirectoryId>> {
     let is_reserved = resolved == Path::new("/")
         || reserved.any(|dir| path.starts_with(dir) || resolved.starts_with(dir));
     Ok((!is_reserved).then_some(id))
+}
+
+/// `true` if the path starts with a volume that was created for one of this node's block devices.
+async fn is_device(inner: &Arc<Inner>, path: &str) -> Result<bool, RuntimeError> {
+    let Some(name) = volume_in(path).map(|(name, _)| name.to_owned()) else { return Ok(false) };
+    let inner = Arc::clone(inner);
+    let volume = blocking(STEP, move || Ok(inner.volumes.find(&name)?)).await?;
+    Ok(volume.filter(|it| !it.is_from_plugin()).is_some_and(|it| {
+        it.options.get("device").is_some_and(|device| device.starts_with("/dev/"))
+            && DataName::behind_volume(&it.options, "").is_none()
+    }))
 }
 
 /// Returns the directory at the path of a binding, or `None` for a volume that binds none.

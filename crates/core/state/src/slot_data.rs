@@ -141,7 +141,12 @@ impl Snapshot {
     /// The anchor of the service's first replica, under its current spec.
     #[must_use]
     pub fn first_anchor(&self, service: &Service) -> Option<Anchor> {
-        self.anchor_for(service, &service.spec.task.container, Slot::Replica(1))
+        self.anchor_of_slot(service, 1)
+    }
+
+    #[must_use]
+    pub fn anchor_of_slot(&self, service: &Service, slot: u32) -> Option<Anchor> {
+        self.anchor_for(service, &service.spec.task.container, Slot::Replica(slot))
     }
 
     /// The anchors of all of the service's replicas, under its current spec.
@@ -149,9 +154,7 @@ impl Snapshot {
         let replicas = replica_count(service).unwrap_or_default();
         let slots = self.slot_records_of(&service.spec.name).map(|record| record.slot);
         let others = slots.filter(move |slot| (2..=replicas).contains(&u64::from(*slot)));
-        [1].into_iter().chain(others).filter_map(|slot| {
-            self.anchor_for(service, &service.spec.task.container, Slot::Replica(slot))
-        })
+        [1].into_iter().chain(others).filter_map(|slot| self.anchor_of_slot(service, slot))
     }
 
     /// Returns a service that finds the volume through a source such as `data-{{.Node.Hostname}}`.

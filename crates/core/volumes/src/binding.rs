@@ -130,21 +130,23 @@ impl<'a> Bindings<'a> {
     }
 
     /// `true` if the service mounts a share or a volume that opts out of being followed, and so
-    /// gets that name's volume on whichever node it runs.
+    /// gets that name's volume on whichever node it runs. If it has a plain volume on its own node,
+    /// another node's share doesn't count.
     fn stays_unfollowed(&self, (service, labels): &MountingService<'a>) -> bool {
         let input = self.input;
         let is_share = |node: Option<NodeId>| Some(input.local(self.name, node)?.is_external);
+        let has_plain_volume = || is_share(self.last_node(service)) == Some(false);
         let has_no_followers = |volume: &Volume| {
             let is_unreported = volume.primary.is_some_and(|node| {
                 input.view.node(node).is_some() && !input.facts.reports.contains_key(&node)
             });
-            is_share(volume.primary).unwrap_or(is_unreported && volume.services.is_empty())
+            let may_be_share =
+                is_share(volume.primary).unwrap_or(is_unreported && volume.services.is_empty());
+            may_be_share && !(input.view.supports(Feature::SlotData) && has_plain_volume())
                 || !volume.policy().follows
         };
-        let asks_to_follow = || {
-            labels.keys().any(|label| VolumePolicy::is_known_label(label))
-                && is_share(self.last_node(service)) == Some(false)
-        };
+        let asks_to_follow =
+            || labels.keys().any(|label| VolumePolicy::is_known_label(label)) && has_plain_volume();
         self.unfollowed_by(service).any(has_no_followers) && !asks_to_follow()
     }
 

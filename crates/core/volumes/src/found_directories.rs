@@ -1,55 +1,67 @@
-//! Brings a service to the files that are already in a host directory when it first mounts that.
+//! Brings a slot to the files that are already in a host directory when it first mounts that.
 //!
 //! For example, a Compose project has kept its database in `./pgdata` on the manager. The stack
 //! that replaces it starts there, and is refused if its constraints exclude that node. If every
 //! node that it may use has the same files at the path, it runs anywhere.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::path;
 use state::Snapshot;
 use types::labels::{FOLLOW_MOUNT_PREFIX, IMPORT, LEAVE_DATA};
-use types::slot_data::{Binding, Data, FoundDirectory, SlotData, WRITTEN_BINDINGS_MAX, volume_in};
+use types::slot_data::{Binding, Data, FoundDirectory, SlotData, volume_in};
 use types::writable_data::DataName;
-use types::{ErrorCode, Fault, Feature, Mount, NodeId, Service, ServiceMode, ServiceSpec};
+use types::{ErrorCode, Fault, Feature, Mount, NodeId, Service, ServiceMode, ServiceSpec, Slot};
 
 use crate::VolumeInput;
 use crate::records::allowed_nodes;
+
+/// Every node is asked about the paths of this many slots at most.
+const SLOTS_MAX: u64 = 1_024;
 
 /// For each node that has responded, the paths that have files.
 pub type FoundDirectories = BTreeMap<NodeId, BTreeMap<String, FoundDirectory>>;
 
 /// The paths in a new spec that the nodes have to be asked about, because no record or stored
-/// service says whose they are. A volume that some node has created with options may be a bind.
+/// service says whose they are. Each comes with the nodes that have created a volume of that name
+/// with options.
 #[must_use]
-pub fn unclaimed_directories(input: VolumeInput<'_>, spec: &ServiceSpec) -> Vec<String> {
+pub fn unclaimed_directories(
+    input: VolumeInput<'_>,
+    spec: &ServiceSpec,
+) -> BTreeMap<String, Vec<NodeId>> {
     let view = input.view;
-    let is_single = matches!(spec.mode, ServiceMode::Replicated(0 | 1));
     // An import takes a service as it runs in Swarm, and can't follow advice.
     let is_imported = spec.labels.contains_key(IMPORT);
-    if !is_single || is_imported || view.node_count() == 1 || !view.supports(Feature::SlotData) {
-        return Vec::new();
+    let paths = slots_with_data(spec).flat_map(|slot| own_paths(spec, slot));
+    let mut paths: BTreeMap<String, Vec<NodeId>> =
+        paths.map(|(path, _)| (path.clone(), nodes_with_options(input, &path).collect())).collect();
+    paths.retain(|path, nodes| volume_in(path).is_none() || !nodes.is_empty());
+    if paths.is_empty()
+        || is_imported
+        || view.node_count() == 1
+        || !view.supports(Feature::SlotData)
+    {
+        return BTreeMap::new();
     }
 
-    let known = view.service_by_name(&spec.name);
-    let is_claimed = |path: &String| {
-        let mut own = known.iter().flat_map(|it| possible_directories(&it.spec));
-        if own.any(|(own, _)| own == *path) {
-            return true;
-        }
+    let bound = view.slot_records().flat_map(SlotData::all);
+    let mut claimed = BTreeSet::from_iter(bound.map(|it| it.data.name().to_owned()));
+    if let Some(known) = view.service_by_name(&spec.name).map(|service| &service.spec) {
+        let own = slots_with_data(known).flat_map(|slot| own_paths(known, slot));
+        claimed.extend(own.map(|(path, _)| path));
+    }
+    let has_writer = |path: &String| {
         let name = match volume_in(path) {
             Some((name, subpath)) => DataName::of_volume(name, subpath),
             None => DataName::Directory(path.clone()),
         };
         let mut users = view.services_mounting(&name).into_iter().filter_map(|id| view.service(id));
         users.any(|service| service.spec.mount_writing_to(&name).is_some())
-            || view.slot_records().flat_map(SlotData::all).any(|it| it.data.name() == path)
     };
-    let paths = possible_directories(spec).map(|(path, _)| path);
-    let paths = paths.filter(|path| {
-        volume_in(path).is_none() || nodes_with_options(input, path).next().is_some()
-    });
-    paths.filter(|it| !spec.may_leave(it) && !is_claimed(it)).take(WRITTEN_BINDINGS_MAX).collect()
+    paths.retain(|path, _| !spec.may_leave(path) && !claimed.contains(path) && !has_writer(path));
+    paths
 }
 
 /// The nodes that have created the volume at the start of this path with options.
@@ -63,80 +75,137 @@ fn nodes_with_options(input: VolumeInput<'_>, path: &str) -> impl Iterator<Item 
 /// Counts a volume that was created with options as found, if no node has files in it yet. On any
 /// other node, the task would get a plain volume instead of the disk that was prepared for it.
 pub fn add_prepared_volumes(
-    input: VolumeInput<'_>,
-    paths: &[String],
+    unclaimed: &BTreeMap<String, Vec<NodeId>>,
     found: &mut FoundDirectories,
 ) {
-    for path in paths {
+    for (path, nodes) in unclaimed {
         if found.values().all(|own| !own.contains_key(path)) {
-            for node in nodes_with_options(input, path) {
+            for node in nodes {
                 let empty = FoundDirectory::Local { changed: 0, names: 0 };
-                found.entry(node).or_default().insert(path.clone(), empty);
+                found.entry(*node).or_default().insert(path.clone(), empty);
             }
         }
     }
 }
 
-fn possible_directories(spec: &ServiceSpec) -> impl Iterator<Item = (String, &Mount)> {
-    let container = &spec.task.container;
-    spec.followed_directories(container, 1).chain(spec.own_plain_volumes(container, 1, 1))
+fn replicas_of(spec: &ServiceSpec) -> u64 {
+    let ServiceMode::Replicated(replicas) = spec.mode else { return 0 };
+    replicas.max(1)
 }
 
-/// Returns the record that keeps the service's first task with the files. `view` has the service.
+/// The slots that may have data of their own, including those that autoscaling can add.
+fn slots_with_data(spec: &ServiceSpec) -> impl Iterator<Item = u32> {
+    let count = match replicas_of(spec) {
+        replicas @ 1.. if spec.has_data_named_after_slots() => {
+            spec.scale_policy().map_or(replicas, |policy| policy.max.max(replicas))
+        }
+        replicas => replicas.min(1),
+    };
+    (1..).take(count.min(SLOTS_MAX) as usize)
+}
+
+/// The host directories and plain volumes that no other slot of the service mounts.
+fn own_paths(spec: &ServiceSpec, slot: u32) -> impl Iterator<Item = (String, &Mount)> {
+    let container = &spec.task.container;
+    let replicas = replicas_of(spec).max(slot.into());
+    let volumes = spec.own_plain_volumes(container, slot, replicas);
+    spec.own_directories(container, slot, replicas).chain(volumes)
+}
+
+/// Returns the records that keep the service's tasks with the files. `view` has the service.
 ///
 /// # Errors
-/// When that task can't get the files of all of its directories.
+/// When a task can't get the files of all of its directories.
 pub fn bind_found_directories(
     view: &Snapshot,
     service: &Service,
     found: &FoundDirectories,
-) -> Result<Option<SlotData>, Fault> {
-    let spec = &service.spec;
+) -> Result<Vec<SlotData>, Fault> {
     let is_up = |id: &NodeId| view.node(*id).is_some_and(|node| node.is_peer());
-    let allowed = Vec::from_iter(allowed_nodes(view, service).filter(is_up));
-    let files_at = |node: &NodeId, path: &str| found.get(node)?.get(path);
-    let rank = |node: &NodeId| found.get(node).map(|it| (it.len(), it.values().max()));
-    // Data that the service already has takes precedence.
-    let mut volumes = spec.unslotted_volumes();
-    let primary = || volumes.find_map(|name| view.followed_volume(service.id, &name)?.primary);
-    let anchor = view.first_anchor(service).map(|anchor| anchor.node).or_else(primary);
-    let chosen = anchor.or_else(|| allowed.iter().copied().max_by_key(rank));
+    let allowed = allowed_nodes(view, service).filter(is_up).map(|node| (node, 0)).collect();
+    let mut search = Search { view, service, found, allowed };
+    slots_with_data(&service.spec).filter_map(|slot| search.bind(slot).transpose()).collect()
+}
 
-    let name = spec.name.clone();
-    let stored = view.slot_data(&name, 1).cloned();
-    let mut record = stored.unwrap_or(SlotData { service: name, slot: 1, ..SlotData::default() });
-    let bound_before = record.bindings.len();
-    for (path, mount) in possible_directories(spec) {
-        let target = path::clean(&mount.target);
-        let Some(owner) = found.keys().find(|node| files_at(node, &path).is_some()) else {
-            continue;
-        };
-        // A file server has on its own disk what the other nodes mount.
-        let is_share = found.keys().any(|it| files_at(it, &path) == Some(&FoundDirectory::Share));
-        if is_share || record.bindings.iter().any(|it| it.target == target) {
-            continue;
-        }
+struct Search<'a> {
+    view: &'a Snapshot,
+    service: &'a Service,
+    found: &'a FoundDirectories,
+    /// The nodes that the service may use, each with the number of slots that are bound to it here.
+    allowed: BTreeMap<NodeId, usize>,
+}
 
-        let Some(node) = chosen.filter(|node| files_at(node, &path).is_some()) else {
-            return Err(missed_directory(&spec.name, &path, &view.node_name(*owner)));
-        };
-        let names_at = |node: &NodeId| match files_at(node, &path)? {
-            FoundDirectory::Local { names, .. } => Some(names),
-            FoundDirectory::Share => None,
-        };
-        let differs =
-            |other: &&NodeId| names_at(other).is_some_and(|it| Some(it) != names_at(&node));
-        if let Some(other) = allowed.iter().find(differs).filter(|_| anchor.is_none()) {
-            let nodes = [node, *other].map(|it| view.node_name(it));
-            return Err(unclear_directory(&spec.name, &path, &target, &nodes));
-        }
-
-        if allowed.iter().any(|node| files_at(node, &path).is_none()) {
-            let data = Data::Directory { node, path, identity: None };
-            record.bindings.push(Binding { target, data });
-        }
+impl Search<'_> {
+    fn files_at(&self, node: NodeId, path: &str) -> Option<FoundDirectory> {
+        self.found.get(&node)?.get(path).copied()
     }
-    Ok((record.bindings.len() > bound_before).then_some(record))
+
+    /// The node with the data that the slot already has.
+    fn anchor(&self, slot: u32) -> Option<NodeId> {
+        let Self { view, service, .. } = *self;
+        let mut volumes = service.spec.followed_volumes(Slot::Replica(slot));
+        let primary =
+            || volumes.find_map(|(name, _)| view.followed_volume(service.id, &name)?.primary);
+        view.anchor_of_slot(service, slot).map(|anchor| anchor.node).or_else(primary)
+    }
+
+    /// Prefers the most directories, then the latest change, and then spreads the slots.
+    fn best_node(&self, slot: u32) -> Option<NodeId> {
+        let rank = |(node, slots): &(&NodeId, &usize)| {
+            let paths = own_paths(&self.service.spec, slot);
+            let files = Vec::from_iter(paths.filter_map(|(path, _)| self.files_at(**node, &path)));
+            (files.len(), files.into_iter().max(), Reverse(**slots))
+        };
+        self.allowed.iter().max_by_key(rank).map(|(node, _)| *node)
+    }
+
+    fn bind(&mut self, slot: u32) -> Result<Option<SlotData>, Fault> {
+        let view = self.view;
+        let spec = &self.service.spec;
+        let anchor = self.anchor(slot);
+        let chosen = anchor.or_else(|| self.best_node(slot));
+
+        let new = || SlotData { service: spec.name.clone(), slot, ..SlotData::default() };
+        let mut record = view.slot_data(&spec.name, slot).cloned().unwrap_or_else(new);
+        let bound_before = record.bindings.len();
+        for (path, mount) in own_paths(spec, slot) {
+            let target = path::clean(&mount.target);
+            let files_at = |node: &NodeId| self.files_at(*node, &path);
+            let Some(owner) = self.found.keys().find(|node| files_at(node).is_some()) else {
+                continue;
+            };
+            // A file server has on its own disk what the other nodes mount.
+            let is_share = self.found.keys().any(|it| files_at(it) == Some(FoundDirectory::Share));
+            if is_share || record.bindings.iter().any(|it| it.target == target) {
+                continue;
+            }
+
+            let Some(node) = chosen.filter(|node| files_at(node).is_some()) else {
+                return Err(missed_directory(&spec.name, &path, &view.node_name(*owner)));
+            };
+            let names_at = |node: &NodeId| match files_at(node)? {
+                FoundDirectory::Local { names, .. } => Some(names),
+                FoundDirectory::Share => None,
+            };
+            let differs =
+                |other: &&NodeId| names_at(other).is_some_and(|it| Some(it) != names_at(&node));
+            if let Some(other) = self.allowed.keys().find(differs).filter(|_| anchor.is_none()) {
+                let nodes = [node, *other].map(|it| view.node_name(it));
+                return Err(unclear_directory(&spec.name, &path, &target, &nodes));
+            }
+
+            if self.allowed.keys().any(|node| files_at(node).is_none()) {
+                let data = Data::Directory { node, path, identity: None };
+                record.bindings.push(Binding { target, data });
+            }
+        }
+
+        let is_bound = record.bindings.len() > bound_before;
+        if let Some(slots) = chosen.and_then(|node| self.allowed.get_mut(&node)) {
+            *slots += usize::from(is_bound);
+        }
+        Ok(is_bound.then_some(record))
+    }
 }
 
 fn missed_directory(service: &str, path: &str, node: &str) -> Fault {

@@ -27,7 +27,10 @@ fn gives_way(volume: &Volume) -> bool {
 /// `true` if the volume can't open on the node, because a namesake needs the directory there.
 pub(crate) fn is_occupied(input: VolumeInput<'_>, volume: &Volume, node: NodeId) -> bool {
     let mut namesakes = input.view.namesakes_of(volume);
-    namesakes.any(|other| !gives_way(other) && has_directory_on(input, other, node))
+    // A volume that a user has created with options may stand for a disk with other data.
+    let is_prepared = input.local(&volume.name, Some(node)).is_some_and(|it| it.is_external);
+    is_prepared && volume.primary != Some(node)
+        || namesakes.any(|other| !gives_way(other) && has_directory_on(input, other, node))
 }
 
 /// Removes the record whose node the volume takes over. The node retains that data, as it

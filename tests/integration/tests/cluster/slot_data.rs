@@ -166,6 +166,42 @@ fn a_directory_behind_a_volume_keeps_its_service() {
 }
 
 #[test]
+fn each_slot_goes_to_the_volume_that_was_prepared_for_it() {
+    let lab = lab();
+    let manager = lab.host(1);
+    let starts = |slot: usize| {
+        let file = lab.folder().join(format!("disk-{slot}/starts"));
+        fs::read_to_string(file).unwrap_or_default().lines().count()
+    };
+    for slot in 1..=3 {
+        let disk = lab.folder().join(format!("disk-{slot}"));
+        fs::create_dir(&disk).unwrap();
+        let options = format!("-o type=none -o o=bind -o device={}", disk.display());
+        run(lab.host(2), &format!("volume create {options} pg-{slot}"));
+    }
+    await_text(manager, "volume ls --cluster", "pg-3");
+
+    let options = "--name db --replicas 2 --mount source=pg-{{.Task.Slot}},target=/data";
+    let refused = create(manager, &format!("{options} --constraint node.hostname==h1"));
+    assert_fails(&refused, &["h2 has the volume pg-1"]);
+    create(manager, options).ok().unwrap();
+    run(manager, "service scale db=3");
+    run(manager, "service restart -q db");
+    assert_eq!([1, 2, 3].map(starts), [2, 2, 2]);
+    assert_eq!(run(manager, "volume ls -q"), "");
+
+    // The plain volume that a slot gets after leaving the prepared one is its data from then on.
+    let elsewhere = "--constraint-add node.hostname==h1";
+    let consent = "--label-add shoal.leave-data=pg-1,pg-2,pg-3";
+    run(manager, &format!("service update -q {elsewhere} {consent} db"));
+    run(manager, "service update -q --constraint-rm node.hostname==h1 db");
+    run(manager, "service update -q --label-rm shoal.leave-data db");
+    run(manager, "service restart -q db");
+    assert_eq!(running(manager, "db", "Node"), "h1\nh1\nh1");
+    assert_fails(&manager.attempt("volume move pg-2@h1 h2").unwrap(), &["with that name there"]);
+}
+
+#[test]
 fn volumes_stay_with_their_slots_through_drains_losses_and_removals() {
     let lab = lab();
     let manager = lab.host(1);

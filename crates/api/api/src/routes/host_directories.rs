@@ -7,8 +7,8 @@ use access::AccessTarget;
 use docker_api::{ApiRequest, ApiResult, percent_encode};
 use futures::StreamExt;
 use manager::ClusterRequest;
-use manager::api::FoundDirectories;
-use types::slot_data::{FoundDirectory, WRITTEN_BINDINGS_MAX};
+use manager::api::{FoundDirectories, add_prepared_volumes};
+use types::slot_data::{FoundDirectory, WRITTEN_BINDINGS_MAX, volume_in};
 use types::{Fault, Permission, ServiceSpec};
 
 use super::node_queries::ask_nodes;
@@ -18,20 +18,28 @@ pub(crate) async fn find(
     cluster: &ClusterRequest,
     spec: &ServiceSpec,
 ) -> Result<FoundDirectories, Fault> {
-    let paths = cluster.unclaimed_directories(spec);
+    let mut unclaimed = cluster.unclaimed_directories(spec);
     // Only an administrator may mount host directories, so anyone else's request is refused.
-    let is_allowed = access::authorize(&cluster.caller, Permission::Admin, AccessTarget::None);
-    if paths.is_empty() || is_allowed.is_err() {
-        return Ok(FoundDirectories::new());
+    if access::authorize(&cluster.caller, Permission::Admin, AccessTarget::None).is_err() {
+        unclaimed.retain(|path, _| volume_in(path).is_some());
     }
 
-    let list = percent_encode(&serde_json::json!(paths).to_string());
-    let query = format!("/shoal/node/directories?paths={list}");
-    let responses = ask_nodes::<BTreeMap<String, FoundDirectory>>(cluster, "", query)?;
-    let responses = responses.filter_map(|response| std::future::ready(response.ok()));
-    let mut found: FoundDirectories = responses.collect().await;
-    found.values_mut().for_each(|own| own.retain(|path, _| paths.contains(path)));
-    cluster.add_prepared_volumes(&paths, &mut found);
+    let ask = |paths: &[&String]| {
+        let list = percent_encode(&serde_json::json!(paths).to_string());
+        let query = format!("/shoal/node/directories?paths={list}");
+        ask_nodes::<BTreeMap<String, FoundDirectory>>(cluster, "", query)
+    };
+    let paths = Vec::from_iter(unclaimed.keys());
+    let queries = paths.chunks(WRITTEN_BINDINGS_MAX).map(ask).collect::<Result<Vec<_>, _>>()?;
+    let mut responses = futures::stream::select_all(queries);
+
+    let mut found = FoundDirectories::new();
+    while let Some(response) = responses.next().await {
+        let Ok((node, mut files)) = response else { continue };
+        files.retain(|path, _| unclaimed.contains_key(path));
+        found.entry(node).or_default().extend(files);
+    }
+    add_prepared_volumes(&unclaimed, &mut found);
     Ok(found)
 }
 

@@ -95,7 +95,7 @@ pub use state::{completed, task_counts};
 pub use tokens::TokenSpec;
 pub use unknown_tasks::fingerprint;
 
-pub use ::volumes::{FoundDirectories, JobRequest, ServiceEdit};
+pub use ::volumes::{FoundDirectories, JobRequest, ServiceEdit, add_prepared_volumes};
 
 /// The cluster API of one manager. Clones share their state.
 #[derive(Clone)]

@@ -34,8 +34,8 @@ impl ClusterRequest {
         let change = Change::CreateService { id: ServiceId(id), spec: Arc::clone(&spec) };
         // Errors about routes name other services, so permissions are checked first.
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        let binding = self.bind_found_directories(ServiceId(id), &change, found)?;
-        let changes = [change].into_iter().chain(binding).collect();
+        let bindings = self.bind_found_directories(ServiceId(id), &change, found)?;
+        let changes = [change].into_iter().chain(bindings).collect();
         let warnings = self.write_service(None, &spec, changes).await?;
         Ok((ServiceId(id), warnings))
     }
@@ -46,9 +46,9 @@ impl ClusterRequest {
         id: ServiceId,
         change: &Change,
         found: &FoundDirectories,
-    ) -> Result<Option<Change>, Fault> {
+    ) -> Result<Vec<Change>, Fault> {
         if found.values().all(BTreeMap::is_empty) {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         let mut trial = self.view.clone();
         let sets = vec![ChangeSet::one(ChangeAuthor::Api, change.clone())];
@@ -59,9 +59,9 @@ impl ClusterRequest {
         );
 
         // The real write reports why the service can't be created.
-        let Some(service) = trial.service(id) else { return Ok(None) };
-        let record = volumes::bind_found_directories(&trial, service, found)?;
-        Ok(record.map(|record| Change::SetRecord(Arc::new(Record::SlotData(record)))))
+        let Some(service) = trial.service(id) else { return Ok(Vec::new()) };
+        let records = volumes::bind_found_directories(&trial, service, found)?.into_iter();
+        Ok(records.map(|record| Change::SetRecord(Arc::new(Record::SlotData(record)))).collect())
     }
 
     /// Replaces a service's spec; `expect` is the version that the user has seen.
@@ -103,9 +103,9 @@ impl ClusterRequest {
         let spec = Arc::new(spec);
         let change = Change::UpdateService { id, expect, spec: Arc::clone(&spec) };
         access::authorize_changes(&self.view, &self.caller, std::slice::from_ref(&change))?;
-        let binding = self.bind_found_directories(id, &change, found)?;
+        let bindings = self.bind_found_directories(id, &change, found)?;
         // The record may lack what a running task has reported since. The update adds that again.
-        let changes = binding.into_iter().chain([change]).collect();
+        let changes = bindings.into_iter().chain([change]).collect();
         self.write_service(Some(id), &spec, changes).await.map(drop)
     }
 

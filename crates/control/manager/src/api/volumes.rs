@@ -191,17 +191,15 @@ fn shown(input: VolumeInput<'_>, volume: &Volume) -> ClusterVolume {
 }
 
 impl ClusterRequest {
-    /// The paths of a new spec that may already have files on some nodes.
+    /// See [`volumes::unclaimed_directories`].
     #[must_use]
-    pub fn unclaimed_directories(&self, spec: &types::ServiceSpec) -> Vec<String> {
+    pub fn unclaimed_directories(
+        &self,
+        spec: &types::ServiceSpec,
+    ) -> std::collections::BTreeMap<String, Vec<types::NodeId>> {
         self.api.with_volumes(|input| {
             volumes::unclaimed_directories(VolumeInput { view: &self.view, ..input }, spec)
         })
-    }
-
-    /// Adds the empty volumes that nodes have prepared for these paths.
-    pub fn add_prepared_volumes(&self, paths: &[String], found: &mut volumes::FoundDirectories) {
-        self.api.with_volumes(|input| volumes::add_prepared_volumes(input, paths, found));
     }
 
     /// The volumes of the stacks that the caller may view.

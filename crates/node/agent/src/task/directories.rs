@@ -54,7 +54,7 @@ impl<R: ContainerBackend, N: NodeNetworking, C: Clock> TaskLoop<R, N, C> {
                     Some(found) if found.matches(own) => continue,
                     Some(_) => "is not the directory that has the service's data",
                     None if volume_in(&path).is_some() => {
-                        "is missing, or no longer the volume that was created with o=bind"
+                        "is missing, or has lost the options of its `shoal volume create`"
                     }
                     None => "is missing, or no longer on a local disk",
                 },
