@@ -216,6 +216,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The API token {{ $labels.object }} expires soon or has just expired"
+      - alert: ShoalSignInFailing
+        expr: max by (job, object) (shoal_problem{kind="sign-in-failing"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The sign-in provider {{ $labels.object }} cannot be reached"
       - alert: ShoalExpiryOverdue
         expr: max by (job, object) (shoal_problem{kind="expiry-overdue"}) > 0
         for: 30s

@@ -8,6 +8,7 @@ on:
 
 permissions:
   contents: read
+  id-token: write
 
 concurrency:
   group: deploy-${{ github.ref }}
@@ -45,6 +46,7 @@ jobs:
       - name: Deploy
         env:
           SHOAL_HOST: ${{ vars.SHOAL_HOST }}
+          # Production has none, so `shoal` exchanges the job's ID token.
           SHOAL_TOKEN: ${{ secrets.SHOAL_TOKEN }}
           PULL_PASSWORD: ${{ secrets.PULL_PASSWORD }}
           DOMAIN: ${{ vars.DOMAIN }}

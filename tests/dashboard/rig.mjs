@@ -12,7 +12,7 @@ import { fileURLToPath } from 'node:url';
 export const root = fileURLToPath(new URL('../../', import.meta.url));
 export const sockets = JSON.parse(process.env.SOCKETS);
 export const PASSWORD = 'never-on-the-page';
-const require = createRequire(`${root}target/page/`);
+export const require = createRequire(`${root}target/page/`);
 const env = { ...process.env, PASSWORD, SHOAL_HOST: `unix://${sockets[0]}` };
 const PATIENCE_MS = 90_000;
 
@@ -78,7 +78,7 @@ export async function signIn(page, address, token) {
 /** The paths of all screens, with a service and a node. */
 export const screens = (service) => Object.entries({
   overview: '', node: `nodes/${shoal('node inspect -f {{.ID}} h3')}`,
-  tokens: 'admin/tokens', alerts: 'admin/alerts',
+  tokens: 'admin/tokens', sessions: 'admin/sessions', alerts: 'admin/alerts', audit: 'audit',
   ...Object.fromEntries(['services', 'logs', 'history', 'files'].map((tab) => [`stack-${tab}`, `stacks/${service.split('_')[0]}/${tab}`])),
   ...Object.fromEntries(['stacks', 'nodes', 'containers', 'images', 'networks', 'web', 'volumes', 'secrets', 'deploy'].map((name) => [name, name])),
   ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'versions', 'edit', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),

@@ -25,7 +25,6 @@ use types::{Caller, CallerTransport};
 use crate::caller::{UserCache, administrator};
 use crate::server::ApiServer;
 use crate::token_connection::TokenConnection;
-use crate::token_rejections::RejectionLog;
 use crate::{dashboard, token_auth};
 
 /// Callers at a time; more wait in the kernel's queue.
@@ -101,7 +100,6 @@ impl ApiServer {
     /// Serves the requests that the HTTP proxy forwards, until the future is dropped.
     pub async fn serve_tokens(self, listener: UnixListener, dashboard: Arc<DashboardHandler>) {
         self.set_dashboard(&dashboard);
-        let rejections = Arc::<RejectionLog>::default();
         let accept = |cx: &mut TaskContext<'_>| {
             listener.poll_accept(cx).map(|accepted| {
                 let (stream, _) = accepted?;
@@ -110,11 +108,10 @@ impl ApiServer {
         };
         let speak = |(connection, stream), place| {
             let server = self.clone();
-            let rejections = Arc::clone(&rejections);
             let stream = PermittedStream { stream, _place: (place, Arc::clone(&connection)) };
             let response = move |request| {
                 let connection = Arc::clone(&connection);
-                token_auth::handle(server.clone(), connection, Arc::clone(&rejections), request)
+                token_auth::handle(server.clone(), connection, request)
             };
             let span = tracing::info_span!("connection", via = CallerTransport::Token.name());
             let speaking = async move {
@@ -183,6 +180,9 @@ impl ApiServer {
                     match server {
                         Some(server) if dashboard::is_requested(&request) => {
                             dashboard::handle(server, request, true).await
+                        }
+                        Some(server) if request.uri().path() == manager::api::MIRROR_PATH => {
+                            crate::audit::serve_files(&server, request.uri().clone()).await
                         }
                         Some(server) => server.handle_forwarded(manager, request).await,
                         None => Response::default(),

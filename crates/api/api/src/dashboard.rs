@@ -11,12 +11,13 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use manager::ClusterApi;
 use manager::leader::ForwardOutcome;
 use tracing::Instrument as _;
+use types::audit::AuditRecord;
 use types::{Caller, ErrorCode, Fault};
 
 use crate::confined::ConfinedCli;
 use crate::server::{ApiServer, is_below};
-use crate::token_rejections::RejectionLog;
-use crate::{caller, forward, hsts, token_auth, token_connection};
+use crate::token_rejections::record_rejection;
+use crate::{audit, caller, forward, hsts, token_auth, token_connection};
 
 /// Both are longer than the dashboard's own limits, which have better messages.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(65);
@@ -47,11 +48,7 @@ fn turned_off() -> Fault {
 }
 
 /// Handles a browser's request, and logs sign-ins. A failed one counts as a rejected token.
-pub(crate) async fn handle_client(
-    server: ApiServer,
-    rejections: &RejectionLog,
-    request: Request<Body>,
-) -> Response<Body> {
+pub(crate) async fn handle_client(server: ApiServer, request: Request<Body>) -> Response<Body> {
     let is_sign_in =
         request.method() == Method::POST && request.headers().contains_key("shoal-key");
     let sign_in = is_sign_in.then(|| forward::clone_request(&request));
@@ -61,8 +58,13 @@ pub(crate) async fn handle_client(
         if let Some(caller) = response.extensions().get::<Caller>() {
             let client = caller::client_address(request.headers());
             tracing::info!(caller = caller.name, client, "signed in to the dashboard");
+            let [action, r#type] = ["sign in", "dashboard"].map(str::to_owned);
+            let caller = caller.name.clone();
+            let record = AuditRecord { caller, client, action, r#type, ..AuditRecord::default() };
+            audit::record_access(&server, record);
         } else if response.status() == StatusCode::UNAUTHORIZED {
-            rejections.record(&request, &Fault::new(ErrorCode::Unauthenticated, "sign-in failed"));
+            let fault = Fault::new(ErrorCode::Unauthenticated, "sign-in failed");
+            record_rejection(&server, &request, &fault);
         }
     }
 

@@ -17,9 +17,9 @@ use manager::{ClusterApi, Freshness, not_leader};
 use tokio::time::Instant;
 use tonic::codegen::Body as _;
 use types::limits::DEPLOY_ID_BYTES_MAX;
-use types::{ErrorCode, Fault, FaultCause};
+use types::{CallerTransport, ErrorCode, Fault, FaultCause};
 
-use crate::caller::caller_of;
+use crate::caller::{caller_of, client_address};
 use crate::router::RouteMatch;
 
 /// Marks the response of a manager that has not carried out a request because it doesn't lead.
@@ -67,6 +67,9 @@ pub(crate) async fn handle_locally(
         false => (cluster.snapshot(), Freshness::CURRENT),
     };
     let mut cluster_request = cluster.request(view, caller_of(request.extensions()));
+    if cluster_request.caller.via == CallerTransport::Token {
+        cluster_request.client = client_address(request.headers());
+    }
     cluster_request.deploy = deploy_of(request.headers())?;
     cluster_request.docker_deploy = docker_api::StackListing::start_of(request.headers());
     let none = || Fault::new(ErrorCode::NotFound, "page not found");

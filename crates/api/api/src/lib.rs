@@ -7,6 +7,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod attach;
+mod audit;
 mod caller;
 mod confined;
 mod connections;

@@ -32,6 +32,7 @@ pub(crate) use node::run_to_completion;
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {
     let table = operations_routes(recovery_routes(web_routes(csi_routes(RouteTable::default()))));
+    let table = team_routes(table);
     #[cfg(debug_assertions)]
     let table = table.on(GET, "/debug/settled", Leader, Admin, cluster::settled::wait);
     container_routes(cluster_routes(node_routes(plugin_routes(session_routes(table)))))
@@ -208,6 +209,26 @@ fn web_routes(table: RouteTable) -> RouteTable {
         .on(GET, "/shoal/tokens", Read, Admin, cluster::tokens::list)
         .on(POST, "/shoal/tokens/create", Write, Admin, cluster::tokens::create)
         .on(DELETE, "/shoal/tokens/{}", Write, Admin, cluster::tokens::remove)
+}
+
+fn team_routes(table: RouteTable) -> RouteTable {
+    use cluster::sign_in;
+
+    table
+        .on(GET, "/shoal/audit", Here, Deploy, crate::audit::list)
+        .on(GET, "/shoal/sign-in", Read, Open, sign_in::choices)
+        .on(POST, "/shoal/sign-in/begin", Leader, Open, sign_in::begin)
+        .on(GET, "/shoal/sign-in/callback/{}", Here, Open, sign_in::callback)
+        .on(POST, "/shoal/sign-in/finish", Leader, Open, sign_in::finish)
+        .on(POST, "/shoal/sign-out", Leader, View, sign_in::sign_out)
+        .on(GET, "/shoal/providers", Read, Admin, sign_in::providers)
+        .on(POST, "/shoal/providers/{}", Write, Admin, sign_in::set_provider)
+        .on(DELETE, "/shoal/providers/{}", Write, Admin, sign_in::remove_provider)
+        .on(GET, "/shoal/rules", Read, Admin, sign_in::rules)
+        .on(POST, "/shoal/rules/create", Write, Admin, sign_in::create_rule)
+        .on(DELETE, "/shoal/rules/{}", Write, Admin, sign_in::remove_rule)
+        .on(GET, "/shoal/sessions", Read, Admin, sign_in::sessions)
+        .on(DELETE, "/shoal/sessions/{}", Write, Admin, sign_in::end_sessions)
 }
 
 fn operations_routes(table: RouteTable) -> RouteTable {
@@ -403,7 +424,7 @@ mod tests {
             assert_eq!(handlers, expected, "{}", row.pattern);
             assert_eq!(
                 row.permission == Permission::Open,
-                row.pattern == "/_ping",
+                row.pattern == "/_ping" || row.pattern.starts_with(cluster::sign_in::ROOT),
                 "{}",
                 row.pattern
             );

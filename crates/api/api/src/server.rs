@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tracing::Instrument as _;
 use types::{Caller, ErrorCode, Fault, NodeId, Permission};
 
+use crate::audit::{Call, RefusalBudgets};
 use crate::router::{RouteMatch, RouteScope, RouteTable};
 use crate::routes::node::builds::Builds;
 use crate::routes::{exec, explain_local_network, table};
@@ -43,6 +44,7 @@ struct Shared {
     /// Managers may enter containers of this node.
     remote_exec: bool,
     numbers: Mutex<IdGenerator>,
+    refusals: RefusalBudgets,
     /// This is weak, because the dashboard's sessions refer to the server.
     dashboard: OnceLock<Weak<DashboardHandler>>,
 }
@@ -58,7 +60,7 @@ pub struct RemoteAccess {
 
 /// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RequestSource {
+pub(crate) enum RequestSource {
     /// A client of this node.
     Client,
     /// A manager that does not lead.
@@ -87,6 +89,7 @@ impl ApiServer {
             host_maintenance,
             remote_exec: remote.exec,
             numbers,
+            refusals: RefusalBudgets::default(),
             dashboard: OnceLock::new(),
         }))
     }
@@ -98,6 +101,10 @@ impl ApiServer {
 
     pub(crate) fn node(&self) -> &Arc<Node> {
         &self.0.node
+    }
+
+    pub(crate) fn refusals(&self) -> &RefusalBudgets {
+        &self.0.refusals
     }
 
     pub(crate) fn builds(&self) -> &Builds {
@@ -182,9 +189,8 @@ impl ApiServer {
         let responded = match strip_version(request.uri().path()).map(str::to_owned) {
             Ok(path) => {
                 let found = self.0.table.find(&method, &path);
-                let line = found
-                    .as_ref()
-                    .and_then(|found| AuditEntry::for_request(caller, found, request.headers()));
+                let call =
+                    found.as_ref().map(|it| Call::new(self, caller, from, it, request.headers()));
                 let handling = async {
                     supervision::faults::point(&path);
                     match from {
@@ -203,10 +209,15 @@ impl ApiServer {
                     tracing::error!(path, %panic, "a request failed");
                     Err(Fault::new(ErrorCode::Internal, panic.summary()))
                 });
-                if let Some(line) = line {
-                    line.log(&object, &responded);
+                if let Some(reported) =
+                    responded.as_ref().ok().and_then(|it| it.headers().get(OBJECT))
+                {
+                    object.set(&String::from_utf8_lossy(reported.as_bytes()));
                 }
-                responded
+                match call {
+                    Some(call) => call.conclude(object.0.get(), responded).await,
+                    None => responded,
+                }
             }
             Err(fault) => Err(fault),
         };
@@ -391,56 +402,6 @@ pub(crate) async fn cluster_of(node: &Node) -> Result<ClusterApi, Fault> {
             Err(dir.advice_for_unused_log().into_iter().fold(fault, Fault::hint))
         }
         other => Err(other.not_a_manager()),
-    }
-}
-
-/// The log line for a write.
-struct AuditEntry {
-    caller: String,
-    via: &'static str,
-    call: String,
-    object: String,
-    /// The address from which a token was used.
-    client: Option<String>,
-}
-
-impl AuditEntry {
-    /// Returns `None` for a read.
-    fn for_request(caller: &Caller, found: &RouteMatch<'_>, headers: &HeaderMap) -> Option<Self> {
-        let row = found.route;
-        // A terminal is resized with every move of its window's edge.
-        let writes = (row.method != Method::GET || row.pattern.ends_with("/attach/ws"))
-            && row.permission > Permission::View
-            && !row.pattern.ends_with("/resize");
-        writes.then(|| Self {
-            caller: caller.name.clone(),
-            via: caller.via.name(),
-            call: format!("{} {}", row.method, row.pattern),
-            object: found.parameter.clone(),
-            client: caller.token_name().map(|_| caller::client_address(headers)),
-        })
-    }
-
-    /// `name` is what this node's handler called the object. Without it, another node's name is
-    /// used.
-    fn log(self, name: &ObjectName, responded: &ApiResult) {
-        let Self { caller, via, call, object, client } = self;
-        if let Some(reported) =
-            responded.as_ref().ok().and_then(|answer| answer.headers().get(OBJECT))
-        {
-            name.set(&String::from_utf8_lossy(reported.as_bytes()));
-        }
-        let object = name.0.get().unwrap_or(&object);
-        match responded {
-            Ok(response) => {
-                let result = response.status().as_u16();
-                tracing::info!(caller, via, call, object, result, client, "write");
-            }
-            Err(fault) => {
-                let result = fault.to_string();
-                tracing::info!(caller, via, call, object, result, client, "write refused");
-            }
-        }
     }
 }
 

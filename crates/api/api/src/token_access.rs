@@ -46,7 +46,10 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/nodes"
         | "/nodes/{}"
         | "/shoal/web/ca"
+        | "/shoal/sign-out"
         | "/distribution/{}/json" => Rule::Public,
+        _ if route.permission == Permission::Open => Rule::Public,
+        "/shoal/audit" => Rule::InHandler,
         "/events"
         | "/shoal/usage"
         | "/shoal/web/stats"
@@ -272,7 +275,10 @@ mod tests {
     /// Every route that a caller other than an administrator may use, after the first of the
     /// callers below that may. `all` is a view token for all stacks.
     const ALLOWED: &str = "
-        nobody GET /_ping
+        nobody GET /_ping /shoal/sign-in /shoal/sign-in/callback/{}
+        nobody POST /shoal/sign-in/begin /shoal/sign-in/finish
+        view POST /shoal/sign-out
+        deploy GET /shoal/audit
         view GET /version /info /nodes /nodes/{} /shoal/web /shoal/web/ca
         view GET /services /services/{} /services/{}/logs /tasks /tasks/{} /tasks/{}/logs
         view GET /shoal/logs /shoal/explain/service/{} /shoal/explain/task/{} /shoal/explain/any/{}

@@ -8,9 +8,10 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use types::{Caller, CallerTransport, ErrorCode, Fault, Grants};
 
 use crate::dashboard;
-use crate::server::ApiServer;
+use crate::routes::cluster::sign_in;
+use crate::server::{ApiServer, is_below};
 use crate::token_connection::TokenConnection;
-use crate::token_rejections::RejectionLog;
+use crate::token_rejections::record_rejection;
 
 /// How long a follower may take to learn of a token that was just created.
 const REPLICATION_WAIT: Duration = Duration::from_millis(300);
@@ -18,13 +19,12 @@ const REPLICATION_WAIT: Duration = Duration::from_millis(300);
 pub(crate) async fn handle(
     server: ApiServer,
     connection: Arc<TokenConnection>,
-    rejections: Arc<RejectionLog>,
     mut request: Request<Body>,
 ) -> Response<Body> {
     // The token must not travel on to the leader or to a worker.
     let credentials = request.headers_mut().remove(header::AUTHORIZATION);
     if dashboard::is_requested(&request) {
-        return dashboard::handle_client(server, &rejections, request).await;
+        return dashboard::handle_client(server, request).await;
     }
 
     let path = strip_version(request.uri().path()).unwrap_or_default();
@@ -33,9 +33,11 @@ pub(crate) async fn handle(
         return crate::routes::node::system::api_versions();
     }
     // A token that revokes itself must still get the response.
-    let is_revocation = request.method() == Method::DELETE && path.starts_with("/shoal/tokens/");
+    let roots = ["/shoal/tokens", "/shoal/sessions", "/shoal/rules", "/shoal/providers"];
+    let is_revocation = path == "/shoal/sign-out"
+        || request.method() == Method::DELETE && roots.iter().any(|root| is_below(path, root));
     let caller = match bearer_token(credentials.as_ref()) {
-        _ if path == "/_ping" => Ok(anonymous()),
+        _ if path == "/_ping" || is_below(path, sign_in::ROOT) => Ok(anonymous()),
         Ok(token) if is_revocation => authenticate(&server, token).await,
         Ok(token) => authenticate(&server, token)
             .await
@@ -49,7 +51,7 @@ pub(crate) async fn handle(
             // Crawlers read every public name, and have no token.
             let is_attempt = credentials.is_some() || !request.method().is_safe();
             if is_attempt && fault.code == ErrorCode::Unauthenticated {
-                rejections.record(&request, &fault);
+                record_rejection(&server, &request, &fault);
             }
             return error_response(&fault, ErrorOrigin::Node);
         }

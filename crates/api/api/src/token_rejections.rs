@@ -7,35 +7,36 @@ use std::time::{Duration, Instant};
 
 use docker_api::Body;
 use http::Request;
-use parking_lot::Mutex;
+use types::audit::AuditRecord;
 use types::{CallerTransport, Fault};
 
 use crate::caller::client_address;
+use crate::server::ApiServer;
 
 const WINDOW: Duration = Duration::from_secs(60);
 const LINES_PER_WINDOW_MAX: usize = 100;
 const LINES_PER_CLIENT_MAX: usize = 20;
 const CALL_BYTES_MAX: usize = 200;
 
-#[derive(Default)]
-pub(crate) struct RejectionLog(Mutex<LineBudget>);
+pub(crate) fn record_rejection(server: &ApiServer, request: &Request<Body>, fault: &Fault) {
+    let client = client_address(request.headers());
+    let admitted = server.refusals().anonymous.lock().admit(&client, Instant::now());
+    let Some(skipped) = admitted else { return };
 
-impl RejectionLog {
-    pub(crate) fn record(&self, request: &Request<Body>, fault: &Fault) {
-        let client = client_address(request.headers());
-        let Some(skipped) = self.0.lock().admit(&client, Instant::now()) else { return };
+    // The query is left out, because it can contain secrets.
+    let mut call = format!("{} {}", request.method(), request.uri().path());
+    call.truncate(call.floor_char_boundary(CALL_BYTES_MAX));
+    let via = CallerTransport::Token.name();
+    let result = fault.to_string();
+    tracing::warn!(via, call, result, client, skipped, "token rejected");
 
-        // The query is left out, because it can contain secrets.
-        let mut call = format!("{} {}", request.method(), request.uri().path());
-        call.truncate(call.floor_char_boundary(CALL_BYTES_MAX));
-        let via = CallerTransport::Token.name();
-        let result = fault.to_string();
-        tracing::warn!(via, call, result, client, skipped, "token rejected");
-    }
+    let detail = fault.message.clone();
+    let record = AuditRecord { client, action: call, detail, ..AuditRecord::default() };
+    crate::audit::record_refusal(server, record, skipped);
 }
 
 #[derive(Default)]
-struct LineBudget {
+pub(crate) struct LineBudget {
     /// The time and client of each line in the last [`WINDOW`].
     recent: Vec<(Instant, String)>,
     skipped: u64,
@@ -43,7 +44,7 @@ struct LineBudget {
 
 impl LineBudget {
     /// If a line may be written, returns how many were skipped since the previous one.
-    fn admit(&mut self, client: &str, now: Instant) -> Option<u64> {
+    pub(crate) fn admit(&mut self, client: &str, now: Instant) -> Option<u64> {
         self.recent.retain(|(written, _)| now < *written + WINDOW);
         let own = self.recent.iter().filter(|(_, other)| other == client).count();
         if own >= LINES_PER_CLIENT_MAX || self.recent.len() >= LINES_PER_WINDOW_MAX {

@@ -3,8 +3,10 @@
 //! If the daemon stops responding, the command fails instead of hanging.
 
 mod host;
+mod job_token;
+pub(crate) mod session;
 
-pub(crate) use self::host::SshTarget;
+pub(crate) use self::host::{SshTarget, given_token};
 
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -21,7 +21,8 @@ const COMMANDS: &[(&str, &[Group])] = &[
                 "status explain ui stack service node web secret config volume help",
             ),
             ("Look inside a service or container", "logs exec cp port-forward top stats"),
-            ("Set up the cluster", "swarm network token alert plugin"),
+            ("Set up the cluster", "swarm network alert plugin"),
+            ("Access", "auth token audit"),
             ("This node", "daemon doctor info version events inspect system completion"),
             (
                 "Images",

@@ -1,8 +1,8 @@
-// Tokens and alerts, which only administrators manage.
+// Tokens, sessions and alerts, which only administrators manage.
 
 import { changeButton, creation, remove, simple } from './changes.js';
 import { h } from './dom.js';
-import { ago, count, localTimes, memory } from './format.js';
+import { ago, count, localTimes, memory, moment } from './format.js';
 import { OBJECT_NAME, choice, field, option, repeated } from './forms.js';
 import { load } from './store.js';
 import { table } from './table.js';
@@ -62,6 +62,15 @@ const TOKENS = [
   { head: 'Actions', class: 'number', cell: ({ Name }) => changeButton(remove('token', Name, 'Everyone who uses this token will lose access.'), 'quiet') },
 ];
 
+/** @type {Column<SignInSession>[]} */
+const SESSIONS = [
+  { head: 'Name', cell: ({ Name }) => Name },
+  { head: 'Rules', class: 'text', cell: ({ Rules }) => Rules.join(', ') },
+  { head: 'Expires', class: 'soft wide', cell: ({ Expires }) => moment(Expires) },
+  { head: 'Actions', class: 'number', cell: ({ Person }) =>
+    changeButton(simple('Sign out', Person, ['auth', 'session', 'end', Person], 'All of their sessions will end. They can sign in again while a rule admits them.', 'is signed out'), 'quiet') },
+];
+
 /** @param {Webhook} alert */
 function delivery({ Error, LastSentAgeMs }) {
   if (Error) return [tag('failed', 'bad'), ' ', Error];
@@ -80,15 +89,17 @@ const ALERTS = [
   ] },
 ];
 
-/** @type {(title: string, kind: string, columns: Column<any>[], empty: string) => Child} */
-const list = (title, kind, columns, empty) => panel(title, command([kind, 'ls']),
+/** @type {(title: string, kind: string, columns: Column<any>[], empty: string, parent?: string[]) => Child} */
+const list = (title, kind, columns, empty, parent = []) => panel(title, command([...parent, kind, 'ls']),
   loaded(load(`/shoal/${kind}s`), (/** @type {Named[]} */ all) => table(title, columns, all.map((one) => ({ ...one, ID: one.Name })), empty)));
 
 /** @param {Cluster} _ */
 export const admin = (_, tab = 'tokens') => [
   heading('Administration', 'Who can use the cluster, and who is notified of its problems.', changeButton(tab === 'alerts' ? createAlert() : createToken())),
-  tabBar('Administration', ['admin'], [['tokens', 'Tokens'], ['alerts', 'Alerts']], tab),
+  tabBar('Administration', ['admin'], [['tokens', 'Tokens'], ['sessions', 'Sessions'], ['alerts', 'Alerts']], tab),
   tab === 'alerts'
     ? list('Alerts', 'alert', ALERTS, 'No alerts. Create one to send problems to a chat or a webhook.')
+    : tab === 'sessions'
+    ? list('Sessions', 'session', SESSIONS, 'Nobody has signed in through a provider.', ['auth'])
     : list('Tokens', 'token', TOKENS, 'No tokens. Create one for each colleague and each pipeline.'),
 ];

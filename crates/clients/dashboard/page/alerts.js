@@ -11,7 +11,7 @@ const PAGE_SIZE = 5;
 const WARNINGS = new Set([
   'manager-behind',
   'update-rolled-back', 'disk-nearly-full', 'node-unhealthy', 'standby-stale', 'backup-overdue', 'backup-at-risk', 'tied-to-node', 'certificate-expiring', 'alert-undelivered',
-  'tag-check-failed', 'token-expiring', 'expiry-overdue', 'sync-failed', 'deploy-failed',
+  'tag-check-failed', 'token-expiring', 'sign-in-failing', 'expiry-overdue', 'sync-failed', 'deploy-failed',
   'unknown-tasks', 'import-unfinished', 'maintenance-unfinished', 'secret-unavailable', 'firewall-bypassed',
 ]);
 

@@ -10,7 +10,7 @@ import { overview } from './overview.js';
 import { isAdmin, mayDeploy, seesCluster } from './roles.js';
 import { search } from './search.js';
 import { serviceScreen } from './service.js';
-import { account, signInScreen } from './signin.js';
+import { account, finishSignIn, signInScreen } from './signin.js';
 import { invalidate, load, mount, redraw, staleAge } from './store.js';
 import { heading, lazy, prose, staleWarning, warning } from './widgets.js';
 
@@ -36,6 +36,7 @@ const SCREENS = [
   { id: 'volumes', label: 'Volumes', needs: seesCluster, view: deferred('volumes', () => import('./volumes.js')) },
   { id: 'secrets', label: 'Secrets', view: deferred('secrets', () => import('./resources.js')) },
   { id: 'configs', under: 'secrets', needs: mayDeploy, view: deferred('configScreen', () => import('./edit-config.js')) },
+  { id: 'audit', label: 'Audit', needs: mayDeploy, view: deferred('audit', () => import('./audit.js')) },
   { id: 'admin', label: 'Admin', needs: isAdmin, view: deferred('admin', () => import('./admin.js')) },
 ];
 const screenOf = (/** @type {string} */ section) => SCREENS.find(({ id }) => id === section);
@@ -121,6 +122,7 @@ function draw() {
 
 root.dataset.theme = localStorage.theme ?? '';
 await openSession();
+if (isShared) await finishSignIn();
 addEventListener('session', redraw);
 addEventListener('resize', redraw);
 document.addEventListener('visibilitychange', redraw);

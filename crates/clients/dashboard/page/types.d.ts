@@ -54,6 +54,9 @@ interface RollbackPreview {
   Version: number; To: number | null; HasFailed: boolean; Services: { Name: string; Changes: string[] }[]; Warnings: string[];
 }
 interface Token extends Named { Role: string; Stacks: string[]; Hosts: string[]; ExpiresAt: string; Quota?: { Tasks: number; MemoryBytes: number; CpuNanos: number } }
+interface SignInSession extends Named { Person: string; Rules: string[]; Expires: number }
+interface AuditRecord { ID: string; Time: number; Class: string; Caller: string; Client: string; Action: string; Type: string; Object: string; Detail: string }
+interface AuditTrail { Records: AuditRecord[]; HasMore: boolean; Warnings: string[] }
 interface Webhook extends Named { Format: string; Origin: string; LastSentAgeMs: number | null; Error: string }
 
 interface WebRequest { ID: string; Time: string; Method: string; Host: string; Path: string; Status: number; Service: string; Reason: string }

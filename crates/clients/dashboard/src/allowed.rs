@@ -15,6 +15,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("alert add _ --url -", &["--format _", "--after _", "--heartbeat _"]),
     ("alert rm _", &[]),
     ("alert test _", &[]),
+    ("auth session end _", &[]),
     ("config create _ -", &["--label _"]),
     ("config rm _", &[]),
     ("config update _ -", &["--if-version _"]),
@@ -89,7 +90,7 @@ pub(crate) fn read(segments: &[&str]) -> Option<Read> {
     match segments {
         ["events"] | ["shoal", "logs"] => Some(Read::Stream),
         ["shoal", "overview" | "usage" | "explain", ..]
-        | ["shoal", "alerts" | "stacks" | "tokens" | "volumes" | "web"]
+        | ["shoal", "alerts" | "audit" | "sessions" | "stacks" | "tokens" | "volumes" | "web"]
         | ["shoal", "nodes", _, "paths"]
         | ["shoal", "services", _, "history"]
         | ["shoal", "stacks", _, "history" | "rollback" | "source"]

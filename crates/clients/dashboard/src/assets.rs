@@ -18,9 +18,9 @@ const FILES: &[(&str, &str)] = embedded!(
 
 /// Modules that the browser only loads when a screen needs them.
 const DEFERRED: &[(&str, &str)] = embedded!(
-    "admin.js" "deploy.js" "diff.js" "drafts.js" "edit-config.js" "edit-service.js" "edit-stack.js"
-    "editor.js" "history.js" "host.js" "indent.js" "ownership.js" "resources.js" "shell.js"
-    "stack.js" "volumes.js" "web.js"
+    "admin.js" "audit.js" "deploy.js" "diff.js" "drafts.js" "edit-config.js" "edit-service.js"
+    "edit-stack.js" "editor.js" "history.js" "host.js" "indent.js" "ownership.js" "resources.js"
+    "shell.js" "stack.js" "volumes.js" "web.js"
 );
 
 static ASSET_DIR: LazyLock<String> = LazyLock::new(|| {

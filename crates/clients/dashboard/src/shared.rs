@@ -149,7 +149,8 @@ fn describe(session: &Session, caller: &Caller, headers: &HeaderMap) -> Response
         "title": name,
         "prefix": format!("shoal -H tcp://{name}{port}"),
         "shared": true,
-        "name": caller.token_name(),
+        // Each of a person's sessions has its own suffix.
+        "name": caller.token_name().and_then(|name| name.split('#').next()),
         "role": role.name(),
         "stacks": stacks.limit(),
         "viewed": caller.grants.scope(types::Permission::View).limit(),
@@ -157,7 +158,7 @@ fn describe(session: &Session, caller: &Caller, headers: &HeaderMap) -> Response
 }
 
 fn signed_out() -> Fault {
-    Fault::new(ErrorCode::Unauthenticated, "you are signed out: sign in with a token")
+    Fault::new(ErrorCode::Unauthenticated, "you are signed out: sign in again")
 }
 
 /// Deletes the cookie, so that the browser stays signed out if that manager comes back.

@@ -10,6 +10,7 @@ mod network;
 mod records;
 mod recovery;
 mod rollout;
+mod sign_in;
 mod snapshot;
 mod stacks;
 
@@ -107,6 +108,7 @@ pub fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
             .collect(),
         caller: proposal.caller.clone(),
         deploy: proposal.deploy.clone(),
+        client: proposal.client.clone(),
     };
     message.encode_to_vec()
 }
@@ -132,7 +134,8 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, StorageFormatError> {
         change_sets.push(ChangeSet::one(ChangeAuthor::Cluster, change));
     }
     let time = Timestamp(message.time);
-    Ok(Proposal { time, change_sets, caller: message.caller, deploy: message.deploy })
+    let form::Proposal { caller, deploy, client, .. } = message;
+    Ok(Proposal { time, change_sets, caller, deploy, client })
 }
 
 fn pack_tasks(ids: impl Iterator<Item = TaskId>) -> Bytes {

@@ -29,6 +29,7 @@ pub struct StateMachine {
 pub struct Reply {
     applied: AppliedProposal,
     caller: String,
+    pub audit: Vec<types::audit::AuditRecord>,
     events: Arc<[StateEvent]>,
     state: Snapshot,
 }
@@ -42,11 +43,14 @@ impl Machine for StateMachine {
             |error: wire::StorageFormatError| ApplyHalt { reason: base::chain(&error).to_string() };
         let proposal = wire::decode_proposal(payload).map_err(halt)?;
         let mut events = Vec::new();
+        let before = (!proposal.caller.is_empty()).then(|| self.state.clone());
         let results = self.state.apply_proposal(index, &proposal, &mut events);
+        let audit = before.map(|before| self.state.audit_records(&before, &proposal, &results));
         let applied = AppliedProposal { index, results };
         Ok(Reply {
             applied,
             caller: proposal.caller,
+            audit: audit.unwrap_or_default(),
             events: events.into(),
             state: self.state.clone(),
         })

@@ -233,7 +233,7 @@ impl<'a> Deployer<'a> {
             return Err(format!("cannot use {kind} {name}: its name must start with {stack}_"));
         }
         let is_known = |other: &str| {
-            let granted = self.view.tokens().flat_map(|token| token.grants.iter());
+            let granted = self.view.all_grants().flat_map(types::Grants::iter);
             granted.filter_map(|(_, stacks)| stacks.limit()).any(|stacks| covers(stacks, other))
                 || self.view.services_of_stack(other).next().is_some()
                 || kind == "volume" && self.view.has_left_volumes(other)

@@ -10,6 +10,7 @@ mod exclusions;
 mod expiry;
 mod file_users;
 mod references;
+mod sign_in;
 
 use types::stack::covers;
 use types::{Caller, ErrorCode, Fault, Labels, Permission, labels};
@@ -22,6 +23,7 @@ pub use crate::exclusions::excluded_setting;
 pub use crate::expiry::{begin_removal, is_volume_mounted, leftovers};
 pub use crate::file_users::{FileUser, FileUsers};
 pub use crate::references::{follower_using, stored_value_reader};
+pub use crate::sign_in::{check_claims, matching_rules, person_name};
 
 /// The object that a request acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

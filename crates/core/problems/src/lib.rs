@@ -87,6 +87,7 @@ pub enum ProblemKind {
     CertificateFailed,
     TagCheckFailed,
     TokenExpiring,
+    SignInFailing,
     ExpiryOverdue,
     SyncFailed,
     DeployFailed,
@@ -97,7 +98,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::NoLeader,
         Self::Rehearsal,
         Self::ReplacementDelayed,
@@ -133,6 +134,7 @@ impl ProblemKind {
         Self::CertificateFailed,
         Self::TagCheckFailed,
         Self::TokenExpiring,
+        Self::SignInFailing,
         Self::ExpiryOverdue,
         Self::SyncFailed,
         Self::DeployFailed,
@@ -181,6 +183,7 @@ impl ProblemKind {
             Self::CertificateFailed => "certificate-failed",
             Self::TagCheckFailed => "tag-check-failed",
             Self::TokenExpiring => "token-expiring",
+            Self::SignInFailing => "sign-in-failing",
             Self::ExpiryOverdue => "expiry-overdue",
             Self::SyncFailed => "sync-failed",
             Self::DeployFailed => "deploy-failed",
@@ -332,6 +335,8 @@ pub struct LiveFacts {
     pub certificate_lifetime: Option<Millis>,
     /// Why the external CA has just failed to sign.
     pub signing_failure: Option<String>,
+    /// Why the leader can't get the keys of a sign-in provider, by its name.
+    pub provider_failures: BTreeMap<String, String>,
     pub floating_outages: BTreeMap<IpAddr, FloatingOutage>,
     /// It is derived from the state if it is needed and missing.
     pub web_plan: Option<web::WebPlan>,
@@ -360,7 +365,8 @@ pub fn find_problems(view: &Snapshot, facts: &LiveFacts, now: Timestamp) -> Vec<
     add("certificate-problems", &|found| found.extend(certificates::find(view, facts)));
     add("secret-problems", &|found| found.extend(secret_drivers::missing_plugins(view)));
     add("token-problems", &|found| {
-        found.extend(view.tokens().filter_map(|token| tokens::expiry(token, now)))
+        found.extend(view.created_tokens().filter_map(|token| tokens::expiry(token, now)));
+        found.extend(facts.provider_failures.iter().map(tokens::failing_provider));
     });
     add("stack-problems", &|found| {
         found.extend(view.stacks().filter_map(|stack| stacks::overdue(view, stack, now)));

@@ -97,6 +97,7 @@ impl ProblemKind {
             | Self::SecretUnavailable
             | Self::StandbyStale
             | Self::TagCheckFailed
+            | Self::SignInFailing
             | Self::AlertUndelivered => Remedy::Outside,
         }
     }

@@ -1,4 +1,4 @@
-//! Warns about API tokens that are about to expire.
+//! Warns about API tokens that are about to expire, and about providers that are down.
 
 use base::{Millis, Timestamp};
 use types::ApiToken;
@@ -27,5 +27,16 @@ pub(crate) fn expiry(token: &ApiToken, now: Timestamp) -> Option<Problem> {
             format!("replace it with `shoal token create`, then run {remove}"),
         )
         .cleared_by(remove),
+    )
+}
+
+pub(crate) fn failing_provider((name, error): (&String, &String)) -> Problem {
+    Problem::new(
+        ProblemKind::SignInFailing,
+        Subject::named("provider", name),
+        format!("sign-ins through provider {name} may fail: {error}"),
+        "check the provider, and that the managers can reach it; open sessions, tokens and the \
+         socket still work"
+            .to_owned(),
     )
 }

@@ -414,6 +414,8 @@ pub struct Proposal {
     pub caller: String,
     /// Shared by the requests of one `stack deploy`. Needs format level 4.
     pub deploy: String,
+    /// The address from which the caller has used a token. Needs format level 8.
+    pub client: String,
 }
 
 impl Proposal {

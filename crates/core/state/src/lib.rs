@@ -6,6 +6,7 @@
 
 mod alerts;
 mod apply;
+mod audit;
 mod awaited_data;
 mod census;
 mod change;
@@ -46,6 +47,7 @@ mod roles;
 mod secret_drivers;
 mod service_table;
 mod set_aside_reasons;
+mod sign_in;
 mod sleep;
 mod slot_data;
 mod snapshot;

@@ -26,11 +26,17 @@ impl Snapshot {
         self.records.get(&(kind, name.to_owned())).map(Arc::as_ref)
     }
 
+    /// Includes those of sessions.
     pub fn tokens(&self) -> impl Iterator<Item = &ApiToken> {
         self.records_of(RecordKind::Token).filter_map(|record| match record {
             Record::Token(token) => Some(token),
             _ => None,
         })
+    }
+
+    /// The tokens from `token create`.
+    pub fn created_tokens(&self) -> impl Iterator<Item = &ApiToken> {
+        self.tokens().filter(|token| token.session.is_none())
     }
 
     #[must_use]
@@ -143,7 +149,13 @@ impl Snapshot {
                 let hint = format!("to replace it, first run `shoal token rm {name}`");
                 return Err(ApplyError::Invalid(fault.hint(hint)));
             }
-            Record::Token(_) if self.tokens().count() >= limits::TOKENS_MAX => {
+            Record::Token(token @ ApiToken { session: Some(session), .. }) => {
+                self.check_session(token, session)?;
+            }
+            Record::Provider(provider) => self.check_provider(provider)?,
+            Record::SignInRule(rule) => self.check_sign_in_rule(rule)?,
+            Record::SpentIdToken(token) => self.check_unspent(token)?,
+            Record::Token(_) if self.created_tokens().count() >= limits::TOKENS_MAX => {
                 return Err(ApplyError::Full { what: "tokens", max: limits::TOKENS_MAX });
             }
             Record::BackupTarget(target)
@@ -177,6 +189,11 @@ impl Snapshot {
         if let Some(Record::Stack(stack)) = removed.as_deref() {
             self.records.remove(&(RecordKind::DeployRun, stack.name.clone()));
             self.forget_removed_services(stack.known_services());
+        }
+        match removed.as_deref() {
+            Some(Record::Provider(provider)) => self.remove_rules_of(&provider.name, events),
+            Some(Record::SignInRule(rule)) => self.end_sessions_of(&rule.name),
+            _ => {}
         }
         events.extend(removed.map(|_| StateEvent::Records));
     }

@@ -31,7 +31,7 @@ pub enum Feature {
     BackupRecords,
     /// A published port has a list of sources, or else respects the host's firewall.
     PortAccess,
-    /// A token has several grants, and a stack can use a named backup target.
+    /// Several grants, named backup targets, sign-ins, and the client's address in a proposal.
     TeamAccess,
 }
 

@@ -90,6 +90,25 @@ impl Grants {
     }
 }
 
+/// As the option `--grant` takes them, such as `deploy:shop,blog view`.
+impl std::fmt::Display for Grants {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let grant = |(role, stacks): (Permission, &StackScope)| match stacks.limit() {
+            Some(names) => format!("{}:{}", role.name(), Vec::from_iter(names.clone()).join(",")),
+            None => role.name().to_owned(),
+        };
+        f.write_str(&Vec::from_iter(self.iter().map(grant)).join(" "))
+    }
+}
+
+/// The union. The admin role includes all others.
+impl<'a> std::iter::Sum<&'a Self> for Grants {
+    fn sum<I: Iterator<Item = &'a Self>>(all: I) -> Self {
+        let union = Self::from_iter(all.flat_map(|grants| grants.0.clone()));
+        if union.scope(Permission::Admin) == StackScope::All { Self::admin() } else { union }
+    }
+}
+
 impl FromIterator<(Permission, StackScope)> for Grants {
     fn from_iter<T: IntoIterator<Item = (Permission, StackScope)>>(grants: T) -> Self {
         let mut all = BTreeMap::<Permission, StackScope>::new();

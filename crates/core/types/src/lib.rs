@@ -5,6 +5,7 @@
 //! no further validation.
 
 mod alert;
+pub mod audit;
 pub mod backup_target;
 mod bind_source;
 mod caller;
@@ -68,6 +69,7 @@ mod secret_or_config;
 mod security_options;
 mod service;
 mod shared_image;
+pub mod sign_in;
 mod signal;
 pub mod site;
 mod size;

@@ -100,6 +100,12 @@ pub const DEPLOY_ID_BYTES_MAX: usize = 64;
 /// The owner of each floating IP broadcasts one frame a second.
 pub const FLOATING_IPS_MAX: usize = 16;
 pub const TOKENS_MAX: usize = 1_000;
+pub const PROVIDERS_MAX: usize = 20;
+pub const SIGN_IN_RULES_MAX: usize = 1_000;
+pub const SESSIONS_MAX: usize = 5_000;
+/// A further sign-in of that person or repository ends the oldest.
+pub const SESSIONS_PER_PERSON_MAX: usize = 200;
+pub const SPENT_ID_TOKENS_MAX: usize = 20_000;
 pub const BACKUP_TARGETS_MAX: usize = 100;
 /// The most routes in a cluster. Every node that serves the web is sent all of them.
 pub const WEB_ROUTES_MAX: usize = 20_000;

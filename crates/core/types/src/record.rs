@@ -1,5 +1,5 @@
-//! Small named records in the cluster's state: API tokens, the proxy's certificates and accounts,
-//! stacks, cluster volumes, the data of slots, and the progress of services that follow a tag.
+//! Small named records in the cluster's state: API tokens and sign-ins, the proxy's certificates
+//! and accounts, stacks, cluster volumes, the data of slots, and the progress of followed tags.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ use crate::backup_target::NamedBackupTarget;
 use crate::csi::CsiVolume;
 use crate::git_follow::GitFollow;
 use crate::port_access::Exemption;
+use crate::sign_in::{Provider, Session, SignInRule, SpentIdToken};
 use crate::slot_data::SlotData;
 use crate::stack::{DeployRun, RemovedStack, StackQuota, StackRecord};
 use crate::{Grants, RedactedString, ServiceId};
@@ -28,6 +29,9 @@ pub enum Record {
     DeployRun(Box<DeployRun>),
     Exemption(Exemption),
     BackupTarget(NamedBackupTarget),
+    Provider(Provider),
+    SignInRule(SignInRule),
+    SpentIdToken(SpentIdToken),
 }
 
 /// The numbers are stored.
@@ -46,10 +50,13 @@ pub enum RecordKind {
     DeployRun = 11,
     Exemption = 12,
     BackupTarget = 13,
+    Provider = 14,
+    SignInRule = 15,
+    SpentIdToken = 16,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 16] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -63,6 +70,9 @@ impl RecordKind {
         Self::DeployRun,
         Self::Exemption,
         Self::BackupTarget,
+        Self::Provider,
+        Self::SignInRule,
+        Self::SpentIdToken,
     ];
 }
 
@@ -84,6 +94,9 @@ impl Record {
             Self::DeployRun(run) => (RecordKind::DeployRun, run.stack.clone()),
             Self::Exemption(exemption) => (RecordKind::Exemption, exemption.key()),
             Self::BackupTarget(target) => (RecordKind::BackupTarget, target.name.clone()),
+            Self::Provider(provider) => (RecordKind::Provider, provider.name.clone()),
+            Self::SignInRule(rule) => (RecordKind::SignInRule, rule.name.clone()),
+            Self::SpentIdToken(token) => (RecordKind::SpentIdToken, token.digest.clone()),
             Self::SlotData(it) => (RecordKind::SlotData, SlotData::key_of(&it.service, it.slot)),
         }
     }
@@ -102,6 +115,7 @@ pub struct ApiToken {
     pub created: Timestamp,
     pub created_by: String,
     pub expires: Timestamp,
+    pub session: Option<Session>,
 }
 
 /// The certificate that the proxy serves for a name, and the progress of the next one.

@@ -48,20 +48,39 @@ pub fn unclaimed_directories(
 
     let bound = view.slot_records().flat_map(SlotData::all);
     let mut claimed = BTreeSet::from_iter(bound.map(|it| it.data.name().to_owned()));
-    if let Some(known) = view.service_by_name(&spec.name).map(|service| &service.spec) {
-        let own = slots_with_data(known).flat_map(|slot| own_paths(known, slot));
-        claimed.extend(own.map(|(path, _)| path));
+    if let Some(known) = view.service_by_name(&spec.name) {
+        let started = started_slots(view, known);
+        let is_settled =
+            |slot: &u32| started.contains(slot) || spec.mode == ServiceMode::Replicated(0);
+        let own = slots_with_data(&known.spec).filter(is_settled);
+        claimed.extend(own.flat_map(|slot| own_paths(&known.spec, slot)).map(|(path, _)| path));
     }
+    // A service that shrinks keeps one of the tasks that it has.
     let has_writer = |path: &String| {
         let name = match volume_in(path) {
             Some((name, subpath)) => DataName::of_volume(name, subpath),
             None => DataName::Directory(path.clone()),
         };
         let mut users = view.services_mounting(&name).into_iter().filter_map(|id| view.service(id));
-        users.any(|service| service.spec.mount_writing_to(&name).is_some())
+        users.any(|service| {
+            service.spec.mount_writing_to(&name).is_some()
+                && (service.spec.name != spec.name
+                    || replicas_of(spec) < replicas_of(&service.spec))
+        })
     };
     paths.retain(|path, _| !spec.may_leave(path) && !claimed.contains(path) && !has_writer(path));
     paths
+}
+
+/// Until a slot has started, its files may still be put in place, so each update looks again. For
+/// example, a user deploys with no replicas, restores a database, and scales up.
+fn started_slots(view: &Snapshot, service: &Service) -> BTreeSet<u32> {
+    let tasks = view.tasks_of_service(service.id);
+    let started =
+        tasks.filter(|it| it.status.ran_since.0 > 0 || it.node.is_some() && it.is_active());
+    // The replica that is left after scaling down may have any number.
+    let is_single = replicas_of(&service.spec) == 1 && !service.spec.has_data_named_after_slots();
+    started.map(|task| if is_single { 1 } else { task.slot.number() }).collect()
 }
 
 /// The nodes that have created the volume at the start of this path with options.
@@ -124,7 +143,12 @@ pub fn bind_found_directories(
     let is_up = |id: &NodeId| view.node(*id).is_some_and(|node| node.is_peer());
     let allowed = allowed_nodes(view, service).filter(is_up).map(|node| (node, 0)).collect();
     let mut search = Search { view, service, found, allowed };
-    slots_with_data(&service.spec).filter_map(|slot| search.bind(slot).transpose()).collect()
+    let records = slots_with_data(&service.spec).filter_map(|slot| {
+        // A slot that only autoscaling would add must not block the update of the others.
+        let is_wanted = u64::from(slot) <= replicas_of(&service.spec);
+        search.bind(slot).transpose().filter(|record| is_wanted || record.is_ok())
+    });
+    records.collect()
 }
 
 struct Search<'a> {
@@ -181,7 +205,13 @@ impl Search<'_> {
             }
 
             let Some(node) = chosen.filter(|node| files_at(node).is_some()) else {
-                return Err(missed_directory(&spec.name, &path, &view.node_name(*owner)));
+                let state = if view.node(*owner).is_some_and(|it| it.is_peer()) {
+                    ""
+                } else {
+                    ", which is down,"
+                };
+                let owner = view.node_name(*owner);
+                return Err(missed_directory(&spec.name, &path, &owner, state));
             };
             let names_at = |node: &NodeId| match files_at(node)? {
                 FoundDirectory::Local { names, .. } => Some(names),
@@ -208,10 +238,11 @@ impl Search<'_> {
     }
 }
 
-fn missed_directory(service: &str, path: &str, node: &str) -> Fault {
+fn missed_directory(service: &str, path: &str, node: &str, state: &str) -> Fault {
     let what = if volume_in(path).is_some() { "the volume" } else { "files in" };
     let message = format!(
-        "service {service} would start on an empty directory, although {node} has {what} {path}"
+        "service {service} would start on an empty directory, although {node}{state} has {what} \
+         {path}"
     );
     let hint = format!(
         "to keep the data, let it run on {node} or copy the directory first; to go on without it, \

@@ -10,9 +10,9 @@ use types::{ErrorCode, Fault, Permission, ServiceId, ServiceSpec};
 use crate::catalog::{Catalog, Unresolved};
 use crate::plan::{Owner, has_labels};
 
-/// The names and patterns of the stacks that a token or a Git repository has the deploy role for.
+/// The names and patterns of the stacks that a token, rule or Git repository may deploy.
 pub(crate) fn delegated_stacks(view: &Snapshot) -> BTreeSet<String> {
-    let grants = view.tokens().flat_map(|token| token.grants.iter());
+    let grants = view.all_grants().flat_map(types::Grants::iter);
     let grants = grants.filter(|(role, _)| *role == Permission::Deploy);
     let followed = view.git_follows().filter(|it| !it.settings.is_admin).map(|it| &it.name);
     grants.flat_map(|(_, stacks)| stacks.names()).chain(followed).cloned().collect()

@@ -120,8 +120,9 @@ impl Basis {
         let mut records = self.definitions.changed_records(now);
         *self.rules != Rules::of(view)
             || files.any(|it| it.kind == SecretOrConfigKind::Config && Some(&it.spec.name) == file)
-            || records.any(|it| matches!(it, Record::Token(_) | Record::GitFollow(_)))
-                && *self.delegated_stacks != delegated_stacks(view)
+            || records.any(|it| {
+                matches!(it, Record::Token(_) | Record::SignInRule(_) | Record::GitFollow(_))
+            }) && *self.delegated_stacks != delegated_stacks(view)
     }
 }
 

@@ -296,6 +296,7 @@ impl Membership {
         ManagerOptions {
             data_dir: self.options.data_dir.clone(),
             raft_dir: self.dir.raft(),
+            audit_dir: self.dir.audit(),
             keys: self.dir.keys(),
             raft_timing: self.options.raft_timing,
             node: NodeId(tls.identity().node),

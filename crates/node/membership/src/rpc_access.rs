@@ -216,6 +216,7 @@ impl TestManager {
             plugins: Default::default(),
             data_dir: directory.path().to_owned(),
             raft_dir: dir.raft(),
+            audit_dir: dir.audit(),
             keys: dir.keys(),
             raft_timing: store::RaftTiming::LAN,
             node: plan.node,

@@ -149,6 +149,10 @@ impl SwarmDir {
         self.path.join("raft")
     }
 
+    pub(crate) fn audit(&self) -> PathBuf {
+        self.path.join("audit")
+    }
+
     pub(crate) fn raft_files(&self) -> RaftFiles {
         RaftFiles { dir: self.raft(), keys: self.keys() }
     }

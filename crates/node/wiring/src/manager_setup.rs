@@ -14,6 +14,7 @@ use clock::SystemClock;
 use futures::Stream;
 use futures::future::BoxFuture;
 use interfaces::AnyClock;
+use manager::api::AuditTrail;
 use manager::{
     CertificateApi, ClusterApi, Dispatcher, ForwardedHandler, LogBroker, ManagerServices,
     ManagerTiming, SetAsideObjects,
@@ -51,6 +52,7 @@ pub struct ManagerOptions {
     pub data_dir: PathBuf,
     /// The directory of the Raft log.
     pub raft_dir: PathBuf,
+    pub audit_dir: PathBuf,
     pub keys: ManagerKeys,
     pub raft_timing: store::RaftTiming,
     pub node: NodeId,
@@ -83,14 +85,15 @@ impl RunningManager {
             .await
             .with_context(|| format!("--listen-addr {}: cannot listen", parts.listen))?;
         let key = data_key(&parts)?;
-        let replicated = open_store(&parts, key.clone()).await?;
+        let mut ids = parts.ids.clone();
+        let mut source = || IdGenerator::new(ids.generate().as_u128());
+        let audit = AuditTrail::new(parts.audit_dir.clone(), source());
+        let replicated = open_store(&parts, key.clone(), audit.clone()).await?;
         let replicated = replicated.with_guard(Arc::new(SetAsideObjects::default()));
         let store = replicated.erased();
         let clock = AnyClock::new(SystemClock::new());
         let (stop, stopped) = watch::channel(false);
         let timing = ManagerTiming::default();
-        let mut ids = parts.ids.clone();
-        let mut source = || IdGenerator::new(ids.generate().as_u128());
         let (dispatcher, handle) =
             Dispatcher::with_plugins(store.clone(), clock.clone(), timing, parts.plugins.clone());
         let broker = LogBroker::default();
@@ -101,6 +104,7 @@ impl RunningManager {
             handle.clone(),
             broker.clone(),
             parts.conditions.subscribe(),
+            audit,
         )?;
         let certificates = CertificateApi::new(
             store.clone(),
@@ -140,8 +144,7 @@ impl RunningManager {
         tasks.spawn("manager-conditions", conditions);
         let stalls = stalls::run(replicated.clone(), cluster.clone());
         tasks.spawn("store-stalls", run_until_stopped(stopped.clone(), stalls));
-        tasks.spawn("cluster-events", cluster.events().clone().run(store.clone(), stopped.clone()));
-        tasks.spawn("alerts", run_until_stopped(stopped.clone(), cluster.clone().run_alerts()));
+        run_api_loops(&mut tasks, &cluster, store, &stopped);
         open_port(&mut tasks, listener, &parts.tls, managers, replicated.raft().divert(), stopped)?;
         Ok(Self { cluster, store: replicated, keys: parts.keys, data_key: key, stop, tasks })
     }
@@ -183,6 +186,8 @@ impl RunningManager {
         self.heal_data_key();
         self.store.raft().heal().await;
         self.store.raft().shutdown().await;
+        // The log has any change that this misses.
+        let _ = tokio::time::timeout(STOP_TIMEOUT, self.cluster.flush_audit_trail()).await;
         // On a slow disk, those two steps can take many seconds.
         self.heal_data_key();
     }
@@ -273,6 +278,22 @@ async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future
     }
 }
 
+fn run_api_loops(
+    tasks: &mut TaskGroup,
+    cluster: &ClusterApi,
+    store: interfaces::AnyStore,
+    stopped: &watch::Receiver<bool>,
+) {
+    tasks.spawn("cluster-events", cluster.events().clone().run(store, stopped.clone()));
+    for (name, work) in [
+        ("alerts", cluster.clone().run_alerts()),
+        ("sign-in", cluster.clone().run_sign_in()),
+        ("audit-trail", cluster.clone().run_audit_trail()),
+    ] {
+        tasks.spawn(name, run_until_stopped(stopped.clone(), work));
+    }
+}
+
 pub(crate) fn store_options<M: Machine>(
     parts: &ManagerOptions,
     key: DataKey,
@@ -340,9 +361,19 @@ fn data_key(parts: &ManagerOptions) -> Result<DataKey> {
     })
 }
 
-async fn open_store(parts: &ManagerOptions, key: DataKey) -> Result<ReplicatedStore> {
-    let store =
-        ReplicatedStore::open(|machine, on_apply| store_options(parts, key, machine, on_apply))
-            .await;
-    store.context("cannot open the Raft store")
+async fn open_store(
+    parts: &ManagerOptions,
+    key: DataKey,
+    audit: AuditTrail,
+) -> Result<ReplicatedStore> {
+    let store = ReplicatedStore::open(|machine, mut publish| {
+        let on_apply: OnApply<store::Reply> = Box::new(move |event| {
+            if let store::ApplyEvent::Entry { reply, .. } = &event {
+                reply.audit.iter().cloned().for_each(|record| audit.add(record));
+            }
+            publish(event);
+        });
+        store_options(parts, key, machine, on_apply)
+    });
+    store.await.context("cannot open the Raft store")
 }

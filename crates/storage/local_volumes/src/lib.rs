@@ -5,6 +5,7 @@
 //! that a volume is not in use before it is removed or replaced. [`PluginVolumes`] does the same
 //! for the volumes that plugins provide.
 
+pub mod device_view;
 pub mod host_directory;
 mod identity;
 mod mount;

@@ -66,7 +66,7 @@ fn documented_route(section: &str) -> Option<String> {
     Some(format!("`{}` ({summary})", segments.join("/")))
 }
 
-const TOKENS: [&str; 3] = ["view", "deploy", "admin"];
+const TOKENS: [&str; 4] = ["open", "view", "deploy", "admin"];
 const ROUTE_TABLE: &str = "crates/api/api/src/routes.rs";
 const REFERENCE: &str = "docs/reference/api";
 

@@ -11,7 +11,17 @@ use serde_json::Value as Json;
 /// `SHOAL_PAGE` names another of the scripts that `tests/dashboard/run` lists.
 #[test]
 fn chromium_drives_the_dashboard() {
-    run_script(&std::env::var("SHOAL_PAGE").unwrap_or_else(|_| "short".to_owned()));
+    run_script(&std::env::var("SHOAL_PAGE").unwrap_or_else(|_| "short".to_owned()), 2);
+}
+
+#[test]
+fn people_sign_in_through_a_real_provider() {
+    run_script("sign-in", 0);
+}
+
+#[test]
+fn jobs_exchange_their_id_tokens() {
+    run_script("pipelines", 0);
 }
 
 #[test]
@@ -20,10 +30,10 @@ fn each_role_works_through_the_shared_dashboard() {
         return testkit::skip("it deploys many times in a browser: set SHOAL_LONG_TESTS=1");
     }
 
-    run_script("team");
+    run_script("team", 2);
 }
 
-fn run_script(script: &str) {
+fn run_script(script: &str, workers: usize) {
     if Command::new("chromium").arg("--version").output().is_err() {
         return testkit::skip("chromium is not installed");
     }
@@ -33,7 +43,7 @@ fn run_script(script: &str) {
         Some(77) => return testkit::skip("Node.js 26 is not installed"),
         code => assert_eq!(code, Some(0)),
     }
-    let lab = joined(1, 2).unwrap();
+    let lab = joined(1, workers).unwrap();
     let sockets: Json =
         lab.hosts().iter().map(|host| host.socket().display().to_string()).collect();
     // In the host's namespace the browser reaches nothing but this cluster.

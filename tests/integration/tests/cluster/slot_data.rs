@@ -202,6 +202,38 @@ fn each_slot_goes_to_the_volume_that_was_prepared_for_it() {
 }
 
 #[test]
+fn a_service_finds_a_device_that_is_prepared_before_its_first_start_and_takes_no_other() {
+    let lab = lab();
+    let manager = lab.host(1);
+    let shell = |script: &str| {
+        let script = format!("cd {} && {script}", lab.folder().display());
+        manager.inside("sh", &["-c", &script]).unwrap().ok().unwrap()
+    };
+    shell("mkdir files && echo seed >files/starts && truncate -s 16M fresh seeded other");
+    shell("mkfs.ext4 -q fresh && mkfs.ext4 -q -d files seeded && mkfs.ext4 -q other");
+    shell("for it in fresh seeded other; do ln -s $(losetup -f --show $it) $it.dev; done");
+
+    create(manager, "--name db --replicas 0 --mount source=disk,target=/data").ok().unwrap();
+    for (host, disk) in [(2, "fresh"), (1, "seeded")] {
+        let device = format!("{}/{disk}.dev", lab.folder().display());
+        run(lab.host(host), &format!("volume create -o type=ext4 -o device={device} disk"));
+    }
+    await_text(manager, "volume ls --cluster", "h2");
+    let excluded = "service update -d --replicas 1 --constraint-add node.hostname==h2 db";
+    assert_fails(&manager.attempt(excluded).unwrap(), &["h1 has the volume disk"]);
+    run(manager, "service scale db=1");
+    run(manager, "service restart -q db");
+    assert_eq!(running(manager, "db", "Node"), "h1");
+
+    run(manager, "service scale db=0");
+    shell("mv other.dev seeded.dev");
+    run(manager, "service scale -d db=1");
+    await_text(manager, "service ps --no-trunc db", "shoal service accept-data db disk");
+    run(manager, "service rm db");
+    shell("for it in fresh seeded other; do losetup -d $(losetup -nO NAME -j $it); done");
+}
+
+#[test]
 fn volumes_stay_with_their_slots_through_drains_losses_and_removals() {
     let lab = lab();
     let manager = lab.host(1);

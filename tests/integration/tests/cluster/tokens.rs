@@ -1,5 +1,6 @@
 //! Tests API tokens through the proxy, with Docker's CLI and Shoal's.
 
+mod audit;
 mod teams;
 
 use std::path::PathBuf;

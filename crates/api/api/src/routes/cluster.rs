@@ -29,6 +29,7 @@ pub(crate) mod services;
 pub(crate) mod settings;
 #[cfg(debug_assertions)]
 pub(crate) mod settled;
+pub(crate) mod sign_in;
 pub(crate) mod sites;
 pub(crate) mod stack_health;
 pub(crate) mod stacks;

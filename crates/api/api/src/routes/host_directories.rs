@@ -13,10 +13,11 @@ use types::{Fault, Permission, ServiceSpec};
 
 use super::node_queries::ask_nodes;
 
-/// A node that doesn't respond is left out, as is one of release 0.5.
+/// A node that doesn't respond is left out, with a warning. So is one of release 0.5.
 pub(crate) async fn find(
     cluster: &ClusterRequest,
     spec: &ServiceSpec,
+    warnings: &mut Vec<String>,
 ) -> Result<FoundDirectories, Fault> {
     let mut unclaimed = cluster.unclaimed_directories(spec);
     // Only an administrator may mount host directories, so anyone else's request is refused.
@@ -34,12 +35,22 @@ pub(crate) async fn find(
     let mut responses = futures::stream::select_all(queries);
 
     let mut found = FoundDirectories::new();
+    let mut failure = None;
     while let Some(response) = responses.next().await {
-        let Ok((node, mut files)) = response else { continue };
-        files.retain(|path, _| unclaimed.contains_key(path));
-        found.entry(node).or_default().extend(files);
+        match response {
+            Ok((node, mut files)) => {
+                files.retain(|path, _| unclaimed.contains_key(path));
+                found.entry(node).or_default().extend(files);
+            }
+            Err(error) => failure = Some(error),
+        }
     }
     add_prepared_volumes(&unclaimed, &mut found);
+
+    warnings.extend(failure.zip(paths.first()).map(|(error, path)| {
+        let name = &spec.name;
+        format!("service {name} may miss files in {path}, as a node can't be checked ({error})")
+    }));
     Ok(found)
 }
 

@@ -136,6 +136,11 @@ pub(crate) enum Command {
     /// Manage tokens for the API
     #[command(subcommand)]
     Token(crate::commands::token::Command),
+    /// Sign in to a cluster, and manage who can
+    #[command(subcommand)]
+    Auth(crate::commands::auth::Command),
+    /// Show who has changed what, entered a container or been refused
+    Audit(crate::commands::audit::Audit),
     /// Stream events from this node and, on a manager, from the cluster
     Events(events::Events),
     /// Log in to a registry

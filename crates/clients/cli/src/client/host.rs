@@ -16,7 +16,8 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
-use super::{CONNECT_TIMEOUT, PING_INTERVAL, lost, request};
+use super::job_token::Job;
+use super::{CONNECT_TIMEOUT, PING_INTERVAL, lost, request, session};
 use crate::error::CliError;
 
 /// Where a daemon is, as `-H` says.
@@ -31,6 +32,8 @@ pub(crate) enum Host {
     Tcp {
         host: String,
         port: u16,
+        /// It uses neither.
+        is_anonymous: bool,
     },
 }
 
@@ -58,15 +61,51 @@ impl Host {
     }
 
     pub(crate) fn uses_token(&self) -> bool {
-        matches!(self, Self::Tcp { .. }) && token().is_some()
+        let has_session = || session::has_saved(self) || self.job().is_some();
+        matches!(self, Self::Tcp { .. }) && (given_token().is_some() || has_session())
+    }
+
+    /// The same host, for the routes that sign a caller in.
+    pub(crate) fn anonymous(&self) -> Result<Self, CliError> {
+        let Self::Tcp { host, port, .. } = self.clone() else {
+            let error = CliError::usage("--host", "signing in needs the host name of the API");
+            return Err(error.hint("set SHOAL_HOST, for example to tcp://shoal.example.com:443"));
+        };
+        Ok(Self::Tcp { host, port, is_anonymous: true })
+    }
+
+    /// The audience of a job's ID token.
+    pub(super) fn origin(&self) -> String {
+        match self {
+            Self::Tcp { host, .. } if host.contains(':') => format!("https://[{host}]"),
+            Self::Tcp { host, .. } => format!("https://{}", host.to_ascii_lowercase()),
+            Self::Unix(_) | Self::Ssh { .. } => String::new(),
+        }
+    }
+
+    /// A client certificate takes precedence over the job's ID token.
+    pub(super) fn job(&self) -> Option<Job> {
+        Job::detect().filter(|_| !cert_dir().join("cert.pem").exists())
+    }
+
+    /// `$SHOAL_TOKEN` comes first, then the job's ID token, and then a saved session.
+    pub(crate) async fn token(&self) -> Result<Option<String>, CliError> {
+        match (self, given_token()) {
+            (Self::Tcp { is_anonymous: false, .. }, None) => session::token(self).await,
+            (Self::Tcp { is_anonymous: false, .. }, given) => Ok(given),
+            _ => Ok(None),
+        }
     }
 
     pub(crate) async fn open(&self) -> Result<HttpConnection, CliError> {
         let opened = match self {
             Self::Unix(path) => HttpConnection::open(connect_unix(path).await?).await,
             Self::Ssh { target, port } => HttpConnection::open(start_ssh(target, *port)?).await,
-            Self::Tcp { host, port } => {
-                let headers = token_headers(host)?;
+            Self::Tcp { host, port, is_anonymous } => {
+                let headers = match self.token().await? {
+                    None if !is_anonymous => http::HeaderMap::new(),
+                    token => proxy_headers(host, token)?,
+                };
                 let stream = connect_tcp(host, *port, !headers.is_empty()).await?;
                 HttpConnection::open(stream).await.map(|it| it.with_headers(headers))
             }
@@ -108,7 +147,7 @@ fn parse_tcp(rest: &str) -> Result<Host, String> {
     if host.is_empty() || !host.chars().all(plain) {
         return Err("the hostname is missing or invalid".into());
     }
-    Ok(Host::Tcp { host: host.to_owned(), port })
+    Ok(Host::Tcp { host: host.to_owned(), port, is_anonymous: false })
 }
 
 fn parse_ssh(rest: &str) -> Result<Host, String> {
@@ -143,21 +182,22 @@ fn cert_dir() -> PathBuf {
     given("DOCKER_CERT_PATH").map_or_else(home, PathBuf::from)
 }
 
-fn token() -> Option<String> {
+pub(crate) fn given_token() -> Option<String> {
     std::env::var("SHOAL_TOKEN").ok().filter(|token| !token.is_empty())
 }
 
-/// Returns the headers that carry `$SHOAL_TOKEN` through the proxy, or none if it isn't set.
-fn token_headers(host: &str) -> Result<http::HeaderMap, CliError> {
-    let Some(token) = token() else {
-        return Ok(http::HeaderMap::new());
-    };
+/// Returns the headers that take a request through the proxy.
+fn proxy_headers(host: &str, token: Option<String>) -> Result<http::HeaderMap, CliError> {
     let invalid = |_| CliError::usage("SHOAL_TOKEN", "contains an invalid character");
-    let mut bearer =
-        http::HeaderValue::try_from(format!("Bearer {}", token.trim())).map_err(invalid)?;
-    bearer.set_sensitive(true);
     let host = http::HeaderValue::try_from(host).map_err(invalid)?;
-    Ok([(http::header::AUTHORIZATION, bearer), (http::header::HOST, host)].into_iter().collect())
+    let mut headers = http::HeaderMap::from_iter([(http::header::HOST, host)]);
+    if let Some(token) = token {
+        let mut bearer =
+            http::HeaderValue::try_from(format!("Bearer {}", token.trim())).map_err(invalid)?;
+        bearer.set_sensitive(true);
+        headers.insert(http::header::AUTHORIZATION, bearer);
+    }
+    Ok(headers)
 }
 
 /// The file with the CAs that a client with a token trusts.
@@ -187,8 +227,8 @@ async fn connect_tcp(
         CliError::failed(base::chain(&error).to_string()).hint(match has_token {
             true => TRUST_HINT,
             false => {
-                "SHOAL_TOKEN is not set: set it to a token, or set DOCKER_CERT_PATH to the \
-                 directory that contains ca.pem, cert.pem and key.pem"
+                "SHOAL_TOKEN is not set: set it to a token, run `shoal auth login`, or set \
+                 DOCKER_CERT_PATH to the directory that contains ca.pem, cert.pem and key.pem"
             }
         })
     })?;
@@ -324,8 +364,8 @@ mod tests {
             ("unix:///run/shoal/shoal.sock", Host::Unix("/run/shoal/shoal.sock".into())),
             ("ssh://root@a.b:22", Host::Ssh { target: "root@a.b".into(), port: Some(22) }),
             ("ssh://a/", Host::Ssh { target: "a".into(), port: None }),
-            ("tcp://a.b:99", Host::Tcp { host: "a.b".into(), port: 99 }),
-            ("tcp://[::1]", Host::Tcp { host: "::1".into(), port: 2_376 }),
+            ("tcp://a.b:99", Host::Tcp { host: "a.b".into(), port: 99, is_anonymous: false }),
+            ("tcp://[::1]", Host::Tcp { host: "::1".into(), port: 2_376, is_anonymous: false }),
         ] {
             assert_eq!(Host::parse(text).unwrap(), host, "{text}");
         }

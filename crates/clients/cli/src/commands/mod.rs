@@ -4,6 +4,8 @@
 //! When a command is given several names, it tries them all and prints the errors at the end.
 
 pub(crate) mod alert;
+pub(crate) mod audit;
+pub(crate) mod auth;
 mod batch;
 pub(crate) mod build;
 pub(crate) mod builder;
@@ -108,6 +110,8 @@ pub(crate) async fn run(
         Command::Plugin(command) => plugin::run(&mut connect().await?, command).await,
         Command::Alert(command) => alert::run(&mut connect().await?, command).await,
         Command::Web(command) => web::run(&mut connect().await?, command).await,
+        Command::Auth(command) => auth::run(host, command).await,
+        Command::Audit(args) => audit::run(&mut connect().await?, &args).await,
         Command::Token(command) => token::run(&mut connect().await?, command).await,
         Command::Events(args) | Command::System(System::Events(args)) => {
             events::run(&mut connect().await?, &args).await

@@ -114,7 +114,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     }
 }
 
-fn parse_grant(text: &str) -> Result<Grant, String> {
+pub(super) fn parse_grant(text: &str) -> Result<Grant, String> {
     let (role, stacks) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
     if !ROLES.contains(&role) {
         return Err("start with view, deploy or admin, as in deploy:staging".to_owned());

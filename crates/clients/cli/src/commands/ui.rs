@@ -78,7 +78,7 @@ async fn manager_and_caller(host: &Host) -> Result<(String, serde_json::Value), 
     Ok((name, serde_json::json!(overview.caller)))
 }
 
-async fn open_browser(link: &str) {
+pub(super) async fn open_browser(link: &str) {
     let chosen = std::env::var("BROWSER").ok().filter(|name| !name.is_empty());
     let default = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let program = chosen.as_deref().unwrap_or(default);

@@ -102,6 +102,12 @@ async fn for_taken_name(host: &Host, line: &CommandLine) -> Option<String> {
 
 fn for_token(error: &CliError, host: &Host) -> Option<String> {
     let hint = match error.code.filter(|_| host.uses_token())? {
+        ErrorCode::Unauthenticated if crate::client::given_token().is_none() => {
+            "if your session has ended, run `shoal auth login`, or start the job again"
+        }
+        ErrorCode::PermissionDenied if crate::client::given_token().is_none() => {
+            "an administrator can see your grants with `shoal auth session ls`"
+        }
         ErrorCode::Unauthenticated => {
             "check SHOAL_TOKEN, or get a new token by running `shoal token create` on a manager"
         }

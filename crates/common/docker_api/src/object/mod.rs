@@ -28,6 +28,7 @@ mod resource;
 mod secret_or_config;
 mod service;
 mod shared_image;
+mod sign_in;
 mod stack;
 pub mod stats;
 mod swarm;
@@ -84,6 +85,10 @@ pub use service::{
     with_defaults,
 };
 pub use shared_image::SharedImageSummary;
+pub use sign_in::{
+    AuditResponse, CreatedSession, ProviderObject, SessionSummary, SignInPage, SignInProof,
+    SignInRuleObject, SignInStart,
+};
 pub use stack::{
     DeployedSpecs, ServiceChanges, Stack, StackAction, StackCheck, StackDeployRequest, StackFiles,
     StackHealth, StackHistoryEntry, StackRollbackPreview, StackStatus, StoredInputs,

@@ -16,6 +16,9 @@ pub struct Proposal {
     /// Shared by the requests of one `stack deploy`. Needs format level 4.
     #[prost(string, tag = "7")]
     pub deploy: ::prost::alloc::string::String,
+    /// The address from which the caller has used a token. Needs format level 8.
+    #[prost(string, tag = "8")]
+    pub client: ::prost::alloc::string::String,
 }
 /// Its changes are applied atomically.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -873,7 +876,7 @@ pub struct AlertRecord {
 pub struct NamedRecord {
     #[prost(
         oneof = "named_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 40"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40"
     )]
     pub record: ::core::option::Option<named_record::Record>,
 }
@@ -910,9 +913,63 @@ pub mod named_record {
         /// needs format level 8
         #[prost(message, tag = "12")]
         BackupTarget(super::BackupTargetRecord),
+        /// needs format level 8
+        #[prost(message, tag = "13")]
+        Provider(super::ProviderRecord),
+        /// needs format level 8
+        #[prost(message, tag = "14")]
+        SignInRule(super::SignInRuleRecord),
+        /// needs format level 8
+        #[prost(message, tag = "15")]
+        SpentIdToken(super::SpentIdTokenRecord),
         #[prost(message, tag = "40")]
         CsiVolume(super::super::super::v1::CsiVolume),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProviderRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub issuer: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub client_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub client_secret: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "6")]
+    pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "7")]
+    pub session_lifetime_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SignInRuleRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub provider: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub claims: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(message, repeated, tag = "4")]
+    pub grants: ::prost::alloc::vec::Vec<GrantRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SessionRecord {
+    #[prost(string, tag = "1")]
+    pub person: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpentIdTokenRecord {
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub expires: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupTargetRecord {
@@ -977,6 +1034,9 @@ pub struct TokenRecord {
     /// needs format level 8
     #[prost(message, repeated, tag = "13")]
     pub lower_grants: ::prost::alloc::vec::Vec<GrantRecord>,
+    /// needs format level 8
+    #[prost(message, optional, tag = "14")]
+    pub session: ::core::option::Option<SessionRecord>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateRecord {

@@ -3,12 +3,14 @@
 use base::Timestamp;
 use bytes::Bytes;
 use types::backup_target::NamedBackupTarget;
+use types::sign_in::{Session, SpentIdToken};
 use types::stack::{RemovedStack, StackQuota};
 use types::{
-    AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Permission, Record,
-    RecordKey, RecordKind, RedactedString, StackScope, WebCa, WebCertificate,
+    AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Record, RecordKey,
+    RecordKind, RedactedString, WebCa, WebCertificate,
 };
 
+use super::sign_in::{self, grant_to_wire, grants_from_wire};
 use super::{git_follows, stacks, stored_fault};
 use crate::store_v1::named_record::Record as Form;
 use crate::{id, id_bytes, store_v1 as form};
@@ -24,6 +26,11 @@ impl From<&Record> for form::NamedRecord {
             Record::BackupTarget(NamedBackupTarget { name, location, secret, stacks }) => {
                 let stacks = stacks.into_iter().collect();
                 Form::BackupTarget(form::BackupTargetRecord { name, location, secret, stacks })
+            }
+            Record::Provider(provider) => Form::Provider(sign_in::provider_to_wire(provider)),
+            Record::SignInRule(rule) => Form::SignInRule(sign_in::rule_to_wire(rule)),
+            Record::SpentIdToken(SpentIdToken { digest, expires }) => {
+                Form::SpentIdToken(form::SpentIdTokenRecord { digest, expires: expires.0 })
             }
             Record::DeployRun(run) => Form::DeployRun(stacks::run_to_wire(*run)),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
@@ -60,6 +67,11 @@ impl TryFrom<form::NamedRecord> for Record {
                 let stacks = stacks.into_iter().collect();
                 Self::BackupTarget(NamedBackupTarget { name, location, secret, stacks })
             }
+            Form::Provider(provider) => Self::Provider(sign_in::provider_from_wire(provider)?),
+            Form::SignInRule(rule) => Self::SignInRule(sign_in::rule_from_wire(rule)?),
+            Form::SpentIdToken(form::SpentIdTokenRecord { digest, expires }) => {
+                Self::SpentIdToken(SpentIdToken { digest, expires: Timestamp(expires) })
+            }
             Form::DeployRun(run) => Self::DeployRun(Box::new(stacks::run_from_wire(run)?)),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
             Form::RemovedStack(it) => {
@@ -89,17 +101,18 @@ pub(super) fn key_from_wire(key: form::RemoveRecord) -> Result<RecordKey, Fault>
 }
 
 fn token_to_wire(token: ApiToken) -> form::TokenRecord {
-    let grant = |(role, stacks): (Permission, &StackScope)| form::GrantRecord {
-        role: role.name().to_owned(),
-        stacks: stacks.names().cloned().collect(),
+    let form::GrantRecord { role, stacks } = grant_to_wire(token.grants.highest());
+    let session = |Session { person, rules }| form::SessionRecord {
+        person,
+        rules: rules.into_iter().collect(),
     };
-    let form::GrantRecord { role, stacks } = grant(token.grants.highest());
     form::TokenRecord {
         name: token.name,
         digest: Bytes::copy_from_slice(&token.digest),
         role,
         stacks,
-        lower_grants: token.grants.iter().skip(1).map(grant).collect(),
+        lower_grants: token.grants.iter().skip(1).map(grant_to_wire).collect(),
+        session: token.session.map(session),
         hosts: token.hosts.into_iter().collect(),
         created: token.created.0,
         created_by: token.created_by,
@@ -112,16 +125,16 @@ fn token_to_wire(token: ApiToken) -> form::TokenRecord {
 }
 
 fn token_from_wire(token: form::TokenRecord) -> Result<ApiToken, Fault> {
-    let grant = |form::GrantRecord { role, stacks }| {
-        let role = Permission::named(&role).ok_or_else(|| stored_fault("has an unknown role"))?;
-        Ok((role, StackScope::from_list(stacks)))
-    };
     let highest = form::GrantRecord { role: token.role, stacks: token.stacks };
-    let grants = [highest].into_iter().chain(token.lower_grants).map(grant);
+    let session = |form::SessionRecord { person, rules }| Session {
+        person,
+        rules: rules.into_iter().collect(),
+    };
     Ok(ApiToken {
         name: token.name,
         digest: token.digest[..].try_into().map_err(|_| stored_fault("has an invalid digest"))?,
-        grants: grants.collect::<Result<_, Fault>>()?,
+        grants: grants_from_wire([highest].into_iter().chain(token.lower_grants))?,
+        session: token.session.map(session),
         hosts: token.hosts.into_iter().collect(),
         created: Timestamp(token.created),
         created_by: token.created_by,

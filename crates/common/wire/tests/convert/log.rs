@@ -338,6 +338,7 @@ pub(super) fn record_changes() -> Vec<Change> {
         created: Timestamp(1),
         created_by: "ann".into(),
         expires: Timestamp(2),
+        session: None,
     };
     let current = types::IssuedPair {
         issuer: "cluster".into(),

@@ -34,6 +34,39 @@ fn a_recorded_token_still_requires_a_user_namespace() {
 }
 
 #[test]
+fn recorded_sign_ins_are_read_whole() {
+    use types::sign_in::{Provider, ProviderKind, Session, SignInRule, SpentIdToken};
+
+    let Change::SetRecord(first) = &log::record_changes()[0] else { panic!("it has no record") };
+    let Record::Token(mut token) = Record::clone(first) else { panic!("it has no token") };
+    token.session = Some(Session { person: "corp/ann".into(), rules: ["dev".into()].into() });
+    let provider = Provider {
+        name: "corp".into(),
+        kind: ProviderKind::Gitlab,
+        issuer: "https://id.test".into(),
+        client_id: "id".into(),
+        client_secret: RedactedString("secret".into()),
+        scopes: ["groups".into()].into(),
+        session_lifetime: base::Millis(3),
+    };
+    let rule = SignInRule {
+        name: "dev".into(),
+        provider: "corp".into(),
+        claims: [("groups".into(), "dev".into())].into(),
+        grants: token.grants.clone(),
+    };
+    let spent = SpentIdToken { digest: "d".into(), expires: Timestamp(4) };
+
+    let records = [
+        Record::Provider(provider),
+        Record::SignInRule(rule),
+        Record::SpentIdToken(spent),
+        Record::Token(token),
+    ];
+    check_recording("level-8/sign-ins", records.map(|it| Change::SetRecord(it.into())).to_vec());
+}
+
+#[test]
 fn a_recorded_stack_keeps_its_history_and_inputs() {
     let service = DeployedService {
         name: "shop_web".into(),

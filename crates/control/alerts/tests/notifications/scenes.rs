@@ -210,6 +210,8 @@ pub(crate) fn scene(kind: ProblemKind) -> Scene {
         ProblemKind::TokenExpiring => {
             with_token(now - Millis::from_secs(3_600), now + Millis::from_secs(600))
         }
+        ProblemKind::SignInFailing => healthy()
+            .knowing(|facts| facts.provider_failures.extend([("corp".into(), "timed out".into())])),
         ProblemKind::ExpiryOverdue => expired_stack(),
         ProblemKind::SyncFailed => failed_sync(),
         ProblemKind::DeployFailed => stopped_deploy(),
@@ -265,6 +267,7 @@ pub(crate) fn with_token(created: Timestamp, expires: Timestamp) -> Scene {
         created,
         created_by: "root".into(),
         expires,
+        session: None,
     });
     healthy().with(ChangeAuthor::Cluster, Change::SetRecord(Arc::new(token)))
 }

@@ -4,6 +4,7 @@
 
 mod accept_data;
 mod alerts;
+mod audit_trail;
 mod backup_targets;
 mod cluster_backup;
 pub mod containers;
@@ -44,6 +45,8 @@ mod release_rollback;
 mod secrets_and_configs;
 mod services;
 mod settings;
+mod sign_in;
+mod sign_in_settings;
 mod stack_expiry;
 mod stack_history;
 mod stack_rollback;
@@ -75,8 +78,10 @@ use crate::leader::{LeaderClient, not_leader};
 
 pub use self::problems::{RecoveryAdvice, add_volume_facts};
 pub use ::alerts::{DeliveryStatus, url_origin};
+pub use ::audit::AuditTrail;
 pub use ::problems::{Finding, Problem, ProblemKind, Topic, running_work, runs_pre_deploy};
 pub use accept_data::AcceptedData;
+pub use audit_trail::MIRROR_PATH;
 pub use cluster::{sole_images, sole_volumes};
 pub use deploys::{NewDeploy, PostedDeploy};
 pub use dispatch::LiveLoad;
@@ -90,6 +95,7 @@ pub use networks::{NetworkPeer, data_path_address, with_prefix};
 pub use nodes::NodeFacts;
 pub use orchestrator::writer_warnings;
 pub use settings::{JoinTokens, cluster_record, new_unlock_key, replace_join_tokens};
+pub use sign_in::callback_url;
 pub use stack_rollback::{StackRollback, StackRollbackRequest};
 pub use state::{completed, task_counts};
 pub use tokens::TokenSpec;
@@ -119,6 +125,9 @@ pub struct ClusterApi {
     host_locks: Arc<host_claims::HostLocks>,
     deploy_waits: Arc<deploy_results::DeployWaits>,
     signer: Arc<CertificateSigner>,
+    openid: Arc<openid::OpenIdClient>,
+    audit: AuditTrail,
+    mirroring: Arc<audit_trail::Mirroring>,
 }
 
 /// One API request, with its caller and the snapshot it is answered from.
@@ -127,6 +136,8 @@ pub struct ClusterRequest {
     /// The state that the request is answered from.
     pub view: Snapshot,
     pub caller: Caller,
+    /// The address from which the caller has used a token.
+    pub client: String,
     /// The client's ID for the deploy that this request belongs to, if any.
     pub deploy: String,
     /// If the request is part of a `docker stack deploy`, the index at which that began.
@@ -161,6 +172,7 @@ impl ClusterApi {
         dispatcher: DispatcherHandle,
         broker: LogBroker,
         conditions: watch::Receiver<Vec<NodeCondition>>,
+        audit: AuditTrail,
     ) -> Result<Self, pki::TlsError> {
         let signer = Arc::new(CertificateSigner::new(Some(Arc::clone(&tls))));
         let leader = LeaderClient::new(store.clone(), &tls)?;
@@ -186,6 +198,9 @@ impl ClusterApi {
             deploy_waits: Arc::default(),
             deliveries,
             signer,
+            openid: Arc::default(),
+            audit,
+            mirroring: Arc::default(),
         })
     }
 
@@ -293,6 +308,7 @@ impl ClusterApi {
             api: self.clone(),
             view,
             caller,
+            client: String::new(),
             deploy: String::new(),
             docker_deploy: None,
             dry_state: None,
@@ -318,7 +334,8 @@ impl ClusterRequest {
     /// Starts another request of the same caller and deploy.
     #[must_use]
     pub fn continued_on(&self, view: Snapshot) -> Self {
-        Self { deploy: self.deploy.clone(), ..self.api.request(view, self.caller.clone()) }
+        let request = self.api.request(view, self.caller.clone());
+        Self { client: self.client.clone(), deploy: self.deploy.clone(), ..request }
     }
 
     /// Proposes a user's change and waits until it is applied.
@@ -333,6 +350,9 @@ impl ClusterRequest {
         let mut proposal = Proposal::new(self.api.clock.now(), Vec::new());
         proposal.caller.clone_from(&self.caller.name);
         proposal.deploy.clone_from(&self.deploy);
+        if self.view.supports(types::Feature::TeamAccess) {
+            proposal.client.clone_from(&self.client);
+        }
         let change_set = ChangeSet { author: ChangeAuthor::Api, changes };
         match &self.dry_state {
             Some(state) => {

@@ -149,6 +149,7 @@ impl ClusterApi {
             facts.stalled_leader = self.own_node(view).filter(|_| *self.is_store_stalled.borrow());
             facts.overdue_nodes = self.dispatcher.overdue_nodes.borrow().clone();
             facts.unknown_tasks = self.running_unknown_tasks(view);
+            facts.provider_failures = self.provider_failures(view);
             facts.floating_outages = self.floating_outages();
             self.dispatcher.with_volumes(view, &self.clock, |it| add_volume_facts(it, &mut facts));
         }

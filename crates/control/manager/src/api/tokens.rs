@@ -29,8 +29,7 @@ pub struct TokenSpec {
 impl TokenSpec {
     fn validate(&self) -> Result<(), Fault> {
         check_name("name", &self.name)?;
-        let mut limits = self.grants.iter().filter_map(|(_, stacks)| stacks.limit());
-        limits.try_for_each(|stacks| check_patterns("--stack", stacks))?;
+        check_stacks("--stack", &self.grants)?;
 
         let (role, stacks) = self.grants.highest();
         let (field, message) = match role {
@@ -62,6 +61,19 @@ impl TokenSpec {
     }
 }
 
+pub(super) fn check_stacks(field: &str, grants: &Grants) -> Result<(), Fault> {
+    let mut limits = grants.iter().filter_map(|(_, stacks)| stacks.limit());
+    limits.try_for_each(|stacks| check_patterns(field, stacks))
+}
+
+/// Returns a new token, and its digest.
+pub(super) fn generate() -> Result<(String, [u8; 32]), Fault> {
+    let secret = pki::web::generate_token()
+        .map_err(|_| Fault::new(ErrorCode::Internal, "cannot generate a random token"))?;
+    let digest = Sha256::digest(&secret).into();
+    Ok((secret, digest))
+}
+
 impl ClusterRequest {
     /// Returns the new token. Only its digest is stored.
     pub async fn create_token(&self, spec: TokenSpec) -> Result<String, Fault> {
@@ -73,18 +85,18 @@ impl ClusterRequest {
 
         let host =
             |name: &String| types::web::parse_host(name).map_err(|it| Fault::invalid("--http", it));
-        let secret = pki::web::generate_token()
-            .map_err(|_| Fault::new(ErrorCode::Internal, "cannot generate a random token"))?;
+        let (secret, digest) = generate()?;
         let now = self.api.now();
         let token = ApiToken {
             name: spec.name,
-            digest: Sha256::digest(&secret).into(),
+            digest,
             grants: spec.grants,
             hosts: spec.hosts.iter().map(host).collect::<Result<_, _>>()?,
             quota: spec.quota,
             created: now,
             created_by: self.caller.name.clone(),
             expires: now + spec.lifetime,
+            session: None,
         };
         self.write(vec![Change::SetRecord(Arc::new(Record::Token(token)))]).await?;
         Ok(secret)

@@ -231,6 +231,10 @@ labels! {
     /// The cluster's name in chat notifications
     CLUSTER_NAME = "shoal.cluster-name",
         cluster("--cluster-name", Text).see("../how-to/set-up-alerts.md#add-an-alert");
+    /// How long the managers keep the audit trail
+    AUDIT_RETENTION = "shoal.audit-retention",
+        cluster("--audit-retention", Timed(|text| crate::audit::parse_retention(text).map(drop)))
+            .see("audit.md#retention");
     /// The host name under which the managers serve the API to callers with a token
     API_NAME = "shoal.api-name",
         cluster("--api-name", Parsed(settings::check_api_name)).off_removes()

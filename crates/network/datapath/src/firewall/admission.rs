@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use linux_net::netns::enter;
@@ -31,6 +32,9 @@ use crate::state::DataPathState;
 pub(crate) struct FirewallCopy {
     /// The nftables tables, and the generation at which they were read.
     tables: (u32, Vec<Arc<Ruleset>>),
+    legacy: Vec<Arc<Ruleset>>,
+    /// Until then, only a transaction of nftables makes the rules be read again.
+    paused_until: Option<Instant>,
     /// `None` if the host has no input chain.
     pub(super) view: Option<Arc<FirewallView>>,
     is_known: bool,
@@ -100,19 +104,36 @@ impl DataPathState {
         }
     }
 
-    fn try_read_firewall(&mut self) -> io::Result<NamespaceChanges> {
+    fn read_tables(&mut self) -> io::Result<Vec<Arc<Ruleset>>> {
+        let copy = &mut self.firewall;
+        let is_due = copy.paused_until.is_none_or(|end| end <= Instant::now());
         if let Some(socket) = self.host.filter() {
-            refresh_tables(socket, &self.names.table, &mut self.firewall.tables)?;
+            let is_outdated = is_due && copy.tables.1.iter().any(|table| table.is_volatile);
+            refresh_tables(socket, &self.names.table, &mut copy.tables, is_outdated)?;
         }
-        let legacy = enter(&self.namespace, || {
-            Family::ALL.into_iter().map(LegacyTable::read).collect::<io::Result<Vec<_>>>()
-        })?;
-        let mut tables = self.firewall.tables.1.clone();
-        for mut table in legacy.iter().flatten().map(LegacyTable::to_ruleset) {
-            self.host.filter().map_or(Ok(()), |socket| table.read_ip_sets(socket))?;
-            tables.push(Arc::new(table));
+        if is_due {
+            let legacy = enter(&self.namespace, || {
+                Family::ALL.into_iter().map(LegacyTable::read).collect::<io::Result<Vec<_>>>()
+            })?;
+            let read = |mut table: Ruleset| {
+                self.host.filter().map_or(Ok(()), |socket| table.read_ip_sets(socket))?;
+                Ok(Arc::new(table))
+            };
+            let legacy = legacy.iter().flatten().map(LegacyTable::to_ruleset);
+            copy.legacy = legacy.map(read).collect::<io::Result<_>>()?;
         }
 
+        let tables = [&copy.tables.1[..], &copy.legacy].concat();
+        if is_due {
+            let ranges: usize = tables.iter().filter(|it| it.is_volatile).map(|it| it.size()).sum();
+            let pause = Duration::from_secs((ranges / RANGES_PER_SECOND) as u64);
+            copy.paused_until = Some(Instant::now() + pause);
+        }
+        Ok(tables)
+    }
+
+    fn try_read_firewall(&mut self) -> io::Result<NamespaceChanges> {
+        let tables = self.read_tables()?;
         let mut chains = tables.iter().flat_map(|table| &table.base_chains);
         let now = match chains.any(|chain| chain.hook == hook::INPUT) {
             true => Some((tables, self.doors()?)),
@@ -159,8 +180,8 @@ fn refresh_tables(
     socket: &mut NftSocket,
     own_comment: &str,
     known: &mut (u32, Vec<Arc<Ruleset>>),
+    mut is_outdated: bool,
 ) -> io::Result<()> {
-    let mut is_outdated = known.1.iter().any(|table| table.is_volatile);
     for _ in 0..READ_ATTEMPTS {
         let generation = socket.generation()?;
         if !std::mem::take(&mut is_outdated) && generation == known.0 {
@@ -297,6 +318,8 @@ pub(super) fn is_most(sources: &AddressSet, address: IpAddr) -> bool {
 
 const LOOPBACK: &str = "lo";
 const READ_ATTEMPTS: usize = 4;
+/// Strangers decide how often a list of bans changes, so a long one is read less often.
+const RANGES_PER_SECOND: usize = 2_000;
 const MARTIANS: [&str; 6] =
     ["0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/3", "::/127", "fe80::/10", "ff00::/8"];
 /// No host has these (RFC 7600, RFC 6666).

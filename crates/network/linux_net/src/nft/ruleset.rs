@@ -11,11 +11,11 @@ use netplan::AddressSet;
 
 use super::V6_ONLY;
 use super::evaluate::{
-    Request, SetContents, Verdict, evaluate_request, expressions, ip_set_index, ip_set_key,
-    name_in, number, read_verdict,
+    IP_SET_PREFIX, Request, SetContents, Verdict, evaluate_request, expressions, ip_set_index,
+    ip_set_key, name_in, number, read_verdict,
 };
 use super::expression::Family;
-use super::foreign::ChainName;
+use super::foreign::{ChainName, RANGES_MAX};
 use super::table::{BaseChain, NftSocket};
 use crate::netlink::attribute;
 
@@ -117,6 +117,12 @@ impl Ruleset {
         self.chains.insert(name.to_owned(), rules.map(parse).collect());
     }
 
+    /// The number of ranges in its sets.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.sets.values().map(|set| set.as_ref().map_or(RANGES_MAX, |it| it.elements.len())).sum()
+    }
+
     #[must_use]
     pub fn has_rules_in(&self, chain: &str) -> bool {
         self.chains.get(chain).is_some_and(|rules| !rules.is_empty())
@@ -177,8 +183,9 @@ impl Ruleset {
             let ports = bytes.as_chunks().0.iter().copied().map(read);
             all.extend(ports.flat_map(|port| [port, port.saturating_add(1)]));
         };
-        let members = self.sets.values().flatten().flat_map(|set| &set.elements);
-        // A key of four bytes is an address, of which a list of bans has thousands.
+        // An IP set only has addresses, and so has a set with keys of four bytes.
+        let sets = self.sets.iter().filter(|(name, _)| !name.starts_with(IP_SET_PREFIX));
+        let members = sets.flat_map(|(_, set)| set).flat_map(|set| &set.elements);
         for member in members.filter(|member| member.first.len() != 4) {
             add(&member.first, u16::from_be_bytes);
             add(&member.last, u16::from_be_bytes);

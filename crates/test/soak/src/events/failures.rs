@@ -72,7 +72,13 @@ fn standby_loses_power(world: &World) -> Result<()> {
 fn leader_loses_power(world: &World) -> Result<()> {
     let leader = world.leader()?;
     world.place_database(|node| node != leader)?;
-    lose(leader)
+    let name = format!("audited-{}", world.random_below(1 << 32));
+    world.run(&format!("token create {name} --role view"))?;
+    lose(leader)?;
+
+    let actions = world.query(&format!("audit --object {name} --format {{{{.Action}}}}"))?;
+    crate::checks::expect_effect(actions.trim() == "create", "the audit trail lacks a change")?;
+    world.run(&format!("token rm {name}")).map(drop)
 }
 
 fn all_lose_power(world: &World) -> Result<()> {

@@ -18,6 +18,7 @@ use maintenance::{
 };
 use manager::{ClusterApi, ClusterRequest};
 use serde_json::{Value as Json, json};
+use types::audit::{AuditClass, AuditRecord};
 use types::{ErrorCode, Fault, NodeId};
 
 use super::node_disks::{redirect, send_to_node};
@@ -49,6 +50,7 @@ pub(crate) async fn handle(cluster: ClusterRequest, mut request: ApiRequest) -> 
         }
         RunRequest::Begin { job, last, holder } => {
             check_identifier("holder", &holder)?;
+            let action = job.kind().to_owned();
             let (run, plan) = decide_plan(&facts, &hosts, job, last, holder)?;
             if let Some(upload) = plan.uploads.first() {
                 let message = format!("node {} has not received its package", upload.node_name);
@@ -56,6 +58,14 @@ pub(crate) async fn handle(cluster: ClusterRequest, mut request: ApiRequest) -> 
                     .hint("run the command again"));
             }
             api.store_maintenance(&facts.view, Some(&run)).await?;
+            api.record(AuditRecord {
+                class: AuditClass::Access,
+                caller: cluster.caller.name.clone(),
+                client: cluster.client.clone(),
+                action,
+                r#type: "cluster".to_owned(),
+                ..AuditRecord::default()
+            });
         }
         RunRequest::Step { holder, parallel } => {
             let run = Run::held_by(&facts.view, &holder)?;

@@ -138,7 +138,7 @@ pub(crate) async fn store(
     writers.extend(cluster.check_service_data(&spec).await?);
     writers.extend(crate::routes::port_access::check(cluster, None, &spec).await?);
 
-    let found = crate::routes::host_directories::find(cluster, &spec).await?;
+    let found = crate::routes::host_directories::find(cluster, &spec, &mut writers).await?;
     let (id, routes) = cluster.create_service_near(spec.clone(), &found).await?;
     let notes = adapted.into_iter().chain(source).chain(routes).chain(writers);
     Ok((id, warnings(&spec, notes.chain(monitor_warning(&spec, None)).collect())))
@@ -210,7 +210,7 @@ pub(crate) async fn replace(
         let name = &spec.name;
         warnings.push(format!("{name} runs on a schedule: to run it now, use `shoal service run`"));
     }
-    let found = crate::routes::host_directories::find(cluster, &spec).await?;
+    let found = crate::routes::host_directories::find(cluster, &spec, &mut warnings).await?;
     cluster.update_service_near(service.id, expect, spec, &found).await?;
     Ok(warnings)
 }

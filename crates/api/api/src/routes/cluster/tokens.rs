@@ -5,27 +5,40 @@ use docker_api::object::{CreatedToken, Grant, TokenRequest, TokenSummary};
 use docker_api::{ApiRequest, ApiResult};
 use manager::ClusterRequest;
 use manager::api::TokenSpec;
-use types::{ApiToken, Fault, Permission, StackScope};
+use types::{ApiToken, Fault, Grants, Permission, StackScope};
 
 use crate::server::set_object_name;
 
-pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    let grant = |(role, stacks): (Permission, &StackScope)| Grant {
-        role: role.name().to_owned(),
-        stacks: stacks.names().cloned().collect(),
+fn shown_grant((role, stacks): (Permission, &StackScope)) -> Grant {
+    Grant { role: role.name().to_owned(), stacks: stacks.names().cloned().collect() }
+}
+
+pub(super) fn shown_grants(grants: &Grants) -> Vec<Grant> {
+    grants.iter().map(shown_grant).collect()
+}
+
+pub(super) fn read_grants(grants: Vec<Grant>) -> Result<Grants, Fault> {
+    let grant = |Grant { role, stacks }| {
+        let role = Permission::named(&role).filter(|role| *role > Permission::Open);
+        let role = role.ok_or_else(|| Fault::invalid("Role", "use view, deploy or admin"))?;
+        Ok((role, StackScope::from_list(stacks)))
     };
+    grants.into_iter().map(grant).collect()
+}
+
+pub(crate) async fn list(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
     let summary = |token: &ApiToken| TokenSummary {
         name: token.name.clone(),
-        role: grant(token.grants.highest()).role,
-        stacks: grant(token.grants.highest()).stacks,
-        grants: token.grants.iter().map(grant).collect(),
+        role: shown_grant(token.grants.highest()).role,
+        stacks: shown_grant(token.grants.highest()).stacks,
+        grants: shown_grants(&token.grants),
         hosts: token.hosts.iter().cloned().collect(),
         quota: token.quota,
         created_by: token.created_by.clone(),
         created_at: token.created,
         expires_at: token.expires,
     };
-    Ok(docker_api::json(&cluster.view.tokens().map(summary).collect::<Vec<_>>()))
+    Ok(docker_api::json(&cluster.view.created_tokens().map(summary).collect::<Vec<_>>()))
 }
 
 pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> ApiResult {
@@ -36,12 +49,7 @@ pub(crate) async fn create(cluster: ClusterRequest, mut request: ApiRequest) -> 
         grants.push(Grant { role, stacks });
     }
 
-    let grant = |Grant { role, stacks }| {
-        let role = Permission::named(&role).filter(|role| *role > Permission::Open);
-        let role = role.ok_or_else(|| Fault::invalid("Role", "use view, deploy or admin"))?;
-        Ok((role, StackScope::from_list(stacks)))
-    };
-    let grants = grants.into_iter().map(grant).collect::<Result<_, Fault>>()?;
+    let grants = read_grants(grants)?;
     let spec = TokenSpec { name, grants, hosts, lifetime: Millis(lifetime_ms), quota };
     let token = cluster.create_token(spec).await?;
     Ok(docker_api::created(&CreatedToken { token }))

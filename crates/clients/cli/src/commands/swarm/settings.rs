@@ -50,6 +50,9 @@ pub(crate) struct Settings {
     /// Name of the cluster in chat notifications; use "" to remove it
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster_name: Option<String>,
+    /// How long the managers keep the audit trail [default: 90d]
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) audit_retention: Option<String>,
     /// Host name under which the managers serve the API to callers with a token; use "" to turn
     /// this off
     #[arg(long, value_name = "NAME")]
@@ -130,9 +133,10 @@ impl Settings {
     }
 
     /// The options whose value is stored in a label of the cluster.
-    fn label_options(&self) -> [(&'static str, Option<&String>); 11] {
+    fn label_options(&self) -> [(&'static str, Option<&String>); 12] {
         [
             (types::labels::CLUSTER_NAME, self.cluster_name.as_ref()),
+            (types::labels::AUDIT_RETENTION, self.audit_retention.as_ref()),
             (types::web::API_NAME, self.api_name.as_ref()),
             (types::web::DASHBOARD, self.dashboard.as_ref()),
             (types::web::TRAEFIK_LABELS, self.traefik_labels.as_ref()),

@@ -32,6 +32,7 @@ fn with_token(pattern: &str, quota: StackQuota) -> Snapshot {
         created: view.time(),
         created_by: String::new(),
         expires: view.time(),
+        session: None,
     };
     write(&mut view, vec![Change::SetRecord(Arc::new(Record::Token(token)))]).unwrap();
     view

@@ -98,9 +98,12 @@ pub(in crate::nft) fn ip_set_index(data: &[u8]) -> Option<u16> {
     read_u16(info, 0).filter(|_| info.get(3).is_some_and(|flags| flags & FIRST_IS_SOURCE != 0))
 }
 
-/// The name for a [`SetReader`]. No set of nftables can have it.
+/// No name of a set of nftables starts with this.
+pub(in crate::nft) const IP_SET_PREFIX: char = '\0';
+
+/// The name for a [`SetReader`].
 pub(in crate::nft) fn ip_set_key(index: u16) -> String {
-    format!("\0{index}")
+    format!("{IP_SET_PREFIX}{index}")
 }
 
 pub(super) fn verdict_of_target(name: &[u8]) -> Verdict {

@@ -106,7 +106,10 @@ pub(in crate::world) fn new_api(
 ) -> anyhow::Result<ClusterApi> {
     let tls = identity(&mut ids)?;
     let conditions = watch::channel(Vec::new()).1;
-    Ok(ClusterApi::new((store, clock), ids, tls, dispatcher, LogBroker::default(), conditions)?)
+    // Nothing flushes this trail, so it never creates its directory.
+    let audit = manager::api::AuditTrail::new("/nonexistent/audit".into(), ids.clone());
+    let broker = LogBroker::default();
+    Ok(ClusterApi::new((store, clock), ids, tls, dispatcher, broker, conditions, audit)?)
 }
 
 /// The API only needs it to reach another leader, which it never does here.
