@@ -1,7 +1,7 @@
 //! Logs each write, and adds to the audit trail what no entry of the Raft log shows: refusals, and
 //! requests that enter a container, read a stored value or change only this node.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use base::Timestamp;
 use docker_api::{ApiRequest, ApiResult, Body, ErrorOrigin, Query, error_response};
@@ -22,11 +22,30 @@ use crate::token_rejections::LineBudget;
 const TAIL_DEFAULT: usize = 1_000;
 const TAIL_MAX: usize = 100_000;
 
-/// Strangers can't use up the share of callers with a token.
+/// The dashboard repeats its reads, so each is recorded once in this time.
+const READ_WINDOW: Duration = Duration::from_secs(60);
+const READS_REMEMBERED_MAX: usize = 1_000;
+/// The CLI tries these during a deploy or a removal, and does without them if it is refused.
+const PROBES: [&str; 3] = ["/images/{}/json", "/shoal/images/{}/json", "/shoal/overview/volumes"];
+
+/// Strangers can't use up the share of refusals that callers with a token have.
 #[derive(Default)]
-pub(crate) struct RefusalBudgets {
+pub(crate) struct AuditBudgets {
+    recent_reads: Mutex<Vec<(Instant, AuditRecord)>>,
     pub(crate) anonymous: Mutex<LineBudget>,
     known: Mutex<LineBudget>,
+}
+
+impl AuditBudgets {
+    fn is_repeated(&self, read: &AuditRecord) -> bool {
+        let mut recent = self.recent_reads.lock();
+        recent.retain(|(at, _)| at.elapsed() < READ_WINDOW);
+        let is_repeated = recent.iter().any(|(_, other)| other == read);
+        if !is_repeated && recent.len() < READS_REMEMBERED_MAX {
+            recent.push((Instant::now(), read.clone()));
+        }
+        is_repeated
+    }
 }
 
 /// A request that has matched a route.
@@ -103,7 +122,10 @@ impl<'a> Call<'a> {
         if let Some(action) = self.action.take() {
             let record = self.record(action.to_owned(), object);
             let detail = format!("{} {outcome}", record.detail).trim().to_owned();
-            record_access(self.server, AuditRecord { detail, ..record });
+            let record = AuditRecord { detail, ..record };
+            if !action.starts_with("read") || !self.server.audit_budgets().is_repeated(&record) {
+                record_access(self.server, record);
+            }
         }
     }
 
@@ -129,11 +151,14 @@ impl<'a> Call<'a> {
     }
 
     fn refused(&self, object: &str, fault: &Fault) {
+        if PROBES.contains(&self.route.pattern) {
+            return;
+        }
         let server = self.server;
         let record = self.record(self.call(), object);
         let (budget, key) = match self.caller.token_name() {
-            Some(_) => (&server.refusals().known, &record.caller),
-            None => (&server.refusals().anonymous, &record.client),
+            Some(_) => (&server.audit_budgets().known, &record.caller),
+            None => (&server.audit_budgets().anonymous, &record.client),
         };
         if let Some(skipped) = budget.lock().admit(key, Instant::now()) {
             record_refusal(
@@ -178,7 +203,8 @@ fn recorded_action(route: &Route) -> Option<&'static str> {
         ("GET", "/containers/{}/export") => Some("export"),
         ("GET", "/containers/{}/attach/ws") => Some("attach"),
         ("GET", "/shoal/stacks/{}/inputs") => Some("read values"),
-        ("GET", "/swarm") => Some("read join tokens"),
+        ("GET", "/shoal/stacks/{}/source") => Some("read files"),
+        ("GET", "/swarm") => Some("read settings and join tokens"),
         ("GET", "/swarm/unlockkey") => Some("read unlock key"),
         ("GET", "/shoal/backup-key") => Some("read"),
         ("POST", "/shoal/swarm/backup") => Some("back up"),

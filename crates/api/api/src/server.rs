@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tracing::Instrument as _;
 use types::{Caller, ErrorCode, Fault, NodeId, Permission};
 
-use crate::audit::{Call, RefusalBudgets};
+use crate::audit::{AuditBudgets, Call};
 use crate::router::{RouteMatch, RouteScope, RouteTable};
 use crate::routes::node::builds::Builds;
 use crate::routes::{exec, explain_local_network, table};
@@ -44,7 +44,7 @@ struct Shared {
     /// Managers may enter containers of this node.
     remote_exec: bool,
     numbers: Mutex<IdGenerator>,
-    refusals: RefusalBudgets,
+    audit_budgets: AuditBudgets,
     /// This is weak, because the dashboard's sessions refer to the server.
     dashboard: OnceLock<Weak<DashboardHandler>>,
 }
@@ -89,7 +89,7 @@ impl ApiServer {
             host_maintenance,
             remote_exec: remote.exec,
             numbers,
-            refusals: RefusalBudgets::default(),
+            audit_budgets: AuditBudgets::default(),
             dashboard: OnceLock::new(),
         }))
     }
@@ -103,8 +103,8 @@ impl ApiServer {
         &self.0.node
     }
 
-    pub(crate) fn refusals(&self) -> &RefusalBudgets {
-        &self.0.refusals
+    pub(crate) fn audit_budgets(&self) -> &AuditBudgets {
+        &self.0.audit_budgets
     }
 
     pub(crate) fn builds(&self) -> &Builds {

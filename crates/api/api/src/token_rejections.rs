@@ -20,7 +20,7 @@ const CALL_BYTES_MAX: usize = 200;
 
 pub(crate) fn record_rejection(server: &ApiServer, request: &Request<Body>, fault: &Fault) {
     let client = client_address(request.headers());
-    let admitted = server.refusals().anonymous.lock().admit(&client, Instant::now());
+    let admitted = server.audit_budgets().anonymous.lock().admit(&client, Instant::now());
     let Some(skipped) = admitted else { return };
 
     // The query is left out, because it can contain secrets.

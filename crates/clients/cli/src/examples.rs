@@ -121,6 +121,15 @@ const EXAMPLES: &[(&str, &[&str])] = &[
             "shoal alert add monitor --heartbeat 1m --url https://monitor.example.com/ping/SECRET",
         ],
     ),
+    (
+        "shoal auth provider set",
+        &["shoal auth provider set corp --issuer https://id.example.com --client-id shoal"],
+    ),
+    (
+        "shoal auth rule create",
+        &["shoal auth rule create dev --provider corp --claim groups=dev --grant deploy:staging"],
+    ),
+    ("shoal audit", &["shoal audit --since 24h --stack shop", "shoal audit --format json"]),
     ("shoal token create", &["shoal token create ci-shop --role deploy --stack shop"]),
     ("shoal web renew", &["shoal web renew shop.example.com"]),
     ("shoal web logs", &["shoal web logs -f shop.example.com", "shoal web logs --errors web"]),

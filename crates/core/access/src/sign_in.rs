@@ -137,7 +137,7 @@ mod tests {
             client_id: String::new(),
             client_secret: Default::default(),
             scopes: Default::default(),
-            session_lifetime: base::Millis::ZERO,
+            session_lifetime: Default::default(),
         };
         for (claims, refusal) in [
             ("repository_id=1 ref=refs/tags/v1 environment=prod", ""),

@@ -193,10 +193,15 @@ impl Step<'_> {
                 Some(AuditRecord { detail, ..about("set", "provider", &provider.name) })
             }
             Record::SignInRule(rule) => {
-                let detail = rule.grants.to_string();
+                let claims = rule.claims.iter().map(|(name, value)| format!(" {name}={value}"));
+                let detail =
+                    format!("{} for {}{}", rule.grants, rule.provider, String::from_iter(claims));
                 Some(AuditRecord { detail, ..about("create", "rule", &rule.name) })
             }
-            Record::BackupTarget(target) => Some(about("set", "target", &target.name)),
+            Record::BackupTarget(target) => {
+                let detail = Vec::from_iter(target.stacks.clone()).join(",");
+                Some(AuditRecord { detail, ..about("set", "target", &target.name) })
+            }
             Record::GitFollow(follow) => {
                 let old = self.before.git_follows().find(|it| it.name == follow.name);
                 let is_sync = old.is_some_and(|old| old.settings == follow.settings);
@@ -241,11 +246,14 @@ impl Step<'_> {
 }
 
 fn about_token(action: &str, session_action: &str, token: &ApiToken) -> AuditRecord {
-    let record = match &token.session {
-        Some(session) => about(session_action, "session", &session.person),
-        None => about(action, "token", &token.name),
-    };
-    AuditRecord { detail: token.grants.to_string(), ..record }
+    let grants = &token.grants;
+    match &token.session {
+        Some(session) => {
+            let detail = format!("{grants} by {}", Vec::from_iter(session.rules.clone()).join(","));
+            AuditRecord { detail, ..about(session_action, "session", &session.person) }
+        }
+        None => AuditRecord { detail: grants.to_string(), ..about(action, "token", &token.name) },
+    }
 }
 
 /// Only the names, because a value may be confidential.

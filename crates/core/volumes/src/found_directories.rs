@@ -50,8 +50,7 @@ pub fn unclaimed_directories(
     let mut claimed = BTreeSet::from_iter(bound.map(|it| it.data.name().to_owned()));
     if let Some(known) = view.service_by_name(&spec.name) {
         let started = started_slots(view, known);
-        let is_settled =
-            |slot: &u32| started.contains(slot) || spec.mode == ServiceMode::Replicated(0);
+        let is_settled = |slot: &u32| started.contains(slot) || is_dormant(spec);
         let own = slots_with_data(&known.spec).filter(is_settled);
         claimed.extend(own.flat_map(|slot| own_paths(&known.spec, slot)).map(|(path, _)| path));
     }
@@ -63,13 +62,21 @@ pub fn unclaimed_directories(
         };
         let mut users = view.services_mounting(&name).into_iter().filter_map(|id| view.service(id));
         users.any(|service| {
-            service.spec.mount_writing_to(&name).is_some()
-                && (service.spec.name != spec.name
-                    || replicas_of(spec) < replicas_of(&service.spec))
+            let stays = match service.spec.name == spec.name {
+                true => replicas_of(spec) < replicas_of(&service.spec),
+                false => !is_dormant(&service.spec),
+            };
+            stays && service.spec.mount_writing_to(&name).is_some()
         })
     };
     paths.retain(|path, _| !spec.may_leave(path) && !claimed.contains(path) && !has_writer(path));
+    // Any of several empty volumes may get the data before the service is scaled up.
+    paths.values_mut().filter(|_| is_dormant(spec)).for_each(Vec::clear);
     paths
+}
+
+fn is_dormant(spec: &ServiceSpec) -> bool {
+    spec.mode == ServiceMode::Replicated(0) && spec.scale_policy().is_none()
 }
 
 /// Until a slot has started, its files may still be put in place, so each update looks again. For

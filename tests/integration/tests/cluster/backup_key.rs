@@ -93,9 +93,11 @@ fn a_backup_to_a_share_that_was_mounted_late_does_not_hide_the_lost_clusters() {
         eventually("the backup", LONG, || new.run(&line).map(|_| true)).unwrap();
     };
     back_up("");
+    run(new, "volume restore data");
     fs::rename(&share, lab.folder().join("mount-point")).unwrap();
     fs::rename(&unmounted, &share).unwrap();
     back_up("--new-repository");
+    back_up("");
     let report = eventually("the restore", LONG, || new.run("volume restore data").map(Some));
     assert!(report.unwrap().contains("made by another cluster"));
     assert_eq!(fs::read_to_string(rows(new)).unwrap(), "committed");

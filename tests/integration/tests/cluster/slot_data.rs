@@ -213,12 +213,14 @@ fn a_service_finds_a_device_that_is_prepared_before_its_first_start_and_takes_no
     shell("mkfs.ext4 -q fresh && mkfs.ext4 -q -d files seeded && mkfs.ext4 -q other");
     shell("for it in fresh seeded other; do ln -s $(losetup -f --show $it) $it.dev; done");
 
-    create(manager, "--name db --replicas 0 --mount source=disk,target=/data").ok().unwrap();
-    for (host, disk) in [(2, "fresh"), (1, "seeded")] {
+    let prepare = |host: usize, disk: &str| {
         let device = format!("{}/{disk}.dev", lab.folder().display());
         run(lab.host(host), &format!("volume create -o type=ext4 -o device={device} disk"));
-    }
-    await_text(manager, "volume ls --cluster", "h2");
+        await_text(manager, "volume ls --cluster", &format!("h{host}"));
+    };
+    prepare(2, "fresh");
+    create(manager, "--name db --replicas 0 --mount source=disk,target=/data").ok().unwrap();
+    prepare(1, "seeded");
     let excluded = "service update -d --replicas 1 --constraint-add node.hostname==h2 db";
     assert_fails(&manager.attempt(excluded).unwrap(), &["h1 has the volume disk"]);
     run(manager, "service scale db=1");

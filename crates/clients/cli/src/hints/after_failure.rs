@@ -102,6 +102,7 @@ async fn for_taken_name(host: &Host, line: &CommandLine) -> Option<String> {
 
 fn for_token(error: &CliError, host: &Host) -> Option<String> {
     let hint = match error.code.filter(|_| host.uses_token())? {
+        ErrorCode::Unauthenticated if error.message.contains("ID token") => return None,
         ErrorCode::Unauthenticated if crate::client::given_token().is_none() => {
             "if your session has ended, run `shoal auth login`, or start the job again"
         }

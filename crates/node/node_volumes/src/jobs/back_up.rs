@@ -104,7 +104,9 @@ impl RunningJob {
         let is_new_target = state.repository.as_ref().map(|it| &*it.id) != repository.id();
         let is_first = state.data_created.is_none() || is_new && is_new_target;
         let may_be_restored = self.job.is_scheduled && is_new;
-        let was_restored = local.mark.as_ref().is_some_and(|mark| mark.job.is_some());
+        // A restore from that mount point has only brought the empty volume back.
+        let was_restored = local.mark.as_ref().is_some_and(|mark| mark.job.is_some())
+            && !(is_new_target && state.repository.is_some());
         if was_restored || !(is_first || may_be_restored) {
             return Ok(false);
         }

@@ -30,6 +30,7 @@ fn a_team_sees_its_own_records_and_none_has_a_value() {
         team.shoal(deploy).ok().unwrap();
     }
     assert!(team.shoal("exec shop_web /whoami hunter4").err.contains("usage"));
+    team.shoal("exec shop_web PASSWORD=hunter5").failure().unwrap();
     write("cap_add: [NET_ADMIN]");
     assert_denied(team.shoal(deploy), "Permission denied");
     assert_denied(team.shoal("token ls"), "Permission denied");
@@ -50,11 +51,11 @@ fn a_team_sees_its_own_records_and_none_has_a_value() {
         "token:team|refused GET /shoal/tokens|",
         "root|remove|secret|key||",
         "root|update|service|shop_web|shop|scaling from 1 to 2",
-        "root|read join tokens|",
+        "root|read settings and join tokens|",
     ] {
         assert!(all.contains(expected), "{expected} is not in:\n{all}");
     }
-    assert!(!all.contains("hunter"), "{all}");
+    assert!(!all.contains("hunter") && all.matches("|refused ").count() == 2, "{all}");
     assert_eq!(all, trail(lab.host(2), ""));
     assert_eq!(trail(admin, "--caller root --object shop_web").lines().count(), 1);
     assert_eq!(trail(admin, "--until 1h"), "");

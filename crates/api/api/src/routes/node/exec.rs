@@ -57,7 +57,8 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> ApiResul
     refuse_paused(&facts, "exec")?;
     let action = action("exec_create", &wanted.cmd);
     DetachKeys::parse(&wanted.detach_keys)?;
-    let program = wanted.cmd.first().map(String::as_str).unwrap_or_default();
+    // A command that was quoted by mistake has its arguments and variables in the first word.
+    let program = wanted.cmd.first().and_then(|it| it.split([' ', '=']).next()).unwrap_or_default();
     set_object_name(&request, &format!("{}: {program}", facts.name));
     if !wanted.user.is_empty() {
         node.runtime.check_user(&facts.id, &wanted.user).await.or_fault(FaultStyle::Bare)?;
