@@ -176,7 +176,7 @@ fn a_ban_in_an_ip_set_applies() {
             ("add hosts 192.0.2.7", true),
             ("add hosts 192.0.2.100", false),
             ("flush hosts", true),
-            ("add nets 192.0.0.0/16", false),
+            ("add nets 192.0.2.64/26", false),
             ("add nets 192.0.2.96/29 nomatch", true),
         ] {
             ipset(change);
