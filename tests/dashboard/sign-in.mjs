@@ -2,7 +2,6 @@
 
 import assert from 'node:assert/strict';
 import { generateKeyPairSync } from 'node:crypto';
-import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { ADMIN, API, auditLines, change, fails, run, serveApi, succeeds } from './remote.mjs';
@@ -40,8 +39,11 @@ async function atProvider(page, person, open) {
 
 async function withCli(page, person) {
   const login = run({}, 'auth login --no-browser');
-  const [prompt] = await once(login.child.stderr, 'data');
-  const url = new URL(/http\S+/.exec(prompt)[0]);
+  let prompt = '';
+  login.child.stderr.on('data', (piece) => { prompt += piece; });
+  const link = () => /(http\S+)\s/.exec(prompt)?.[1];
+  await until('the link to open', link);
+  const url = new URL(link());
 
   const port = url.searchParams.get('state').split('~')[1];
   assert.match(await (await fetch(`http://127.0.0.1:${port}/?state=forged&code=x`)).text(), /not the sign-in/);

@@ -95,7 +95,9 @@ def etcd(example: Example) -> None:
 
 def ci_previews(example: Example) -> None:
     output = example.run(example.readme("Prepare the cluster"))
-    production, preview = re.findall(r"(?m)^\S{30,}$", output)
+    # The README's rule for production needs GitHub.
+    output += "\n" + example.run("shoal token create production --grant deploy:shop")
+    preview, production = re.findall(r"(?m)^\S{30,}$", output)
     example.run(
         "echo 127.0.0.1 shoal.example.com >>/etc/hosts && cp /mnt/ca/root.pem /srv/ca.pem && "
         f"export PATH=$PATH:{paths.DOCKER.parent} REGISTRY_USER=ci PUSH_PASSWORD=a PULL_PASSWORD=b "

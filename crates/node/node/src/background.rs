@@ -134,6 +134,7 @@ async fn run_leader_work(node: Arc<Node>) {
                 cluster.remove_abandoned_commands(),
                 cluster.remove_expired_stacks(),
                 cluster.conclude_deploys(),
+                cluster.follow_providers(),
                 cluster.follow_load(),
                 cluster.follow_tags(node.runtime.images().registry()),
             );

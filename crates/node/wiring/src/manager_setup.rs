@@ -285,13 +285,9 @@ fn run_api_loops(
     stopped: &watch::Receiver<bool>,
 ) {
     tasks.spawn("cluster-events", cluster.events().clone().run(store, stopped.clone()));
-    for (name, work) in [
-        ("alerts", cluster.clone().run_alerts()),
-        ("sign-in", cluster.clone().run_sign_in()),
-        ("audit-trail", cluster.clone().run_audit_trail()),
-    ] {
-        tasks.spawn(name, run_until_stopped(stopped.clone(), work));
-    }
+    tasks.spawn("alerts", run_until_stopped(stopped.clone(), cluster.clone().run_alerts()));
+    let audit_trail = cluster.clone().run_audit_trail();
+    tasks.spawn("audit-trail", run_until_stopped(stopped.clone(), audit_trail));
 }
 
 pub(crate) fn store_options<M: Machine>(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Millis;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use state::{Change, ChangeAuthor, Snapshot, StateEvent, StoredObject};
 use types::sign_in::{Provider, ProviderKind, SignInRule};
 use types::stack::check_name;
@@ -128,11 +128,10 @@ pub(super) fn precondition(message: &str) -> Fault {
 
 impl ClusterApi {
     /// While this manager leads, it follows the providers' keys and removes expired sessions.
-    pub fn run_sign_in(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let lead = || self.while_leading(|| self.watch_providers());
-            self.restarts("sign-in", StoredObject::Cluster).run(lead).await;
-        })
+    /// Returns when the store has stopped.
+    pub async fn follow_providers(&self) {
+        let restarts = || self.restarts("sign-in", StoredObject::Cluster);
+        self.while_leading(|| restarts().run(|| self.watch_providers())).await;
     }
 
     async fn watch_providers(&self) {
