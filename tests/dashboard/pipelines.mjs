@@ -69,11 +69,12 @@ key = newKey('ec');
 await succeeds(gitlab(), 'service ls');
 await fails(gitlab({}, withdrawn), 'service ls', /isn't signed by a key/);
 
-await succeeds(ADMIN, `auth provider set gitlab --type gitlab --issuer ${ORIGIN}/gitlab --session-lifetime 1s`);
+await succeeds(ADMIN, `auth provider set gitlab --type gitlab --issuer ${ORIGIN}/gitlab --session-lifetime 5s`);
 const short = gitlab();
 await succeeds(short, 'auth token');
-await sleep(1000);
+await sleep(5000);
 await fails(short, 'service ls', /expired|not valid/);
+await fails(short, 'auth token', /expired|not valid/);
 
 await succeeds(ADMIN, 'auth provider rm github');
 await fails(github, 'service ls', /not valid/);

@@ -213,7 +213,7 @@ fn check_service_or_task(cluster: &ClusterRequest, name: &str) -> Result<(), Fau
 
 pub(crate) fn check_task(cluster: &ClusterRequest, task: &Task) -> Result<(), Fault> {
     let stack = cluster.view.service(task.service).and_then(|service| service.spec.stack());
-    check_stack(&cluster.caller, &find::task_name(&cluster.view, task), stack)
+    check_stack(&cluster.caller, "that task", stack)
 }
 
 pub(crate) fn check_stack(caller: &Caller, name: &str, stack: Option<&str>) -> Result<(), Fault> {

@@ -59,19 +59,24 @@ pub(crate) async fn examine(
 }
 
 impl ContainerRuntime {
-    /// Returns `None` unless the path has files that could become a slot's data, or is a share.
+    /// Returns `None` for an empty directory that could become a slot's data.
     pub async fn find_files(&self, path: &str) -> Result<Option<FoundDirectory>, RuntimeError> {
         let look = |inner: &Inner, place: &Place| {
             let path = place.path.as_path();
-            if !host_directory::has_files(path)? && !inner.has_container_data_for(path) {
-                return Ok(None);
+            let metadata = path.metadata()?;
+            if !metadata.is_dir() {
+                return Ok(Some(FoundDirectory::NoData));
             }
-            if host_directory::identify(path)?.is_none() {
+            let has_files = host_directory::has_files(path)? || inner.has_container_data_for(path);
+            if has_files && host_directory::identify(path)?.is_none() {
                 return Ok(Some(FoundDirectory::Share));
             }
-            let changed = path.metadata()?.mtime();
+            if identify_now(inner, place)?.is_none() {
+                return Ok(Some(FoundDirectory::NoData));
+            }
+
             let names = host_directory::checksum_of_names(path)?;
-            Ok(identify_now(inner, place)?.map(|_| FoundDirectory::Local { changed, names }))
+            Ok(has_files.then_some(FoundDirectory::Local { changed: metadata.mtime(), names }))
         };
         with_timeout(&self.inner, path, None, look).await
     }

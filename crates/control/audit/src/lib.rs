@@ -80,10 +80,10 @@ impl AuditTrail {
         self.0.has_records.notified().await;
     }
 
-    /// How many records have found the queue full.
+    /// How many records have found the queue full since the last call.
     #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.0.queue.lock().dropped
+    pub fn take_dropped(&self) -> u64 {
+        std::mem::take(&mut self.0.queue.lock().dropped)
     }
 
     /// Writes the queued records to the disk. After an error they are still queued.

@@ -79,10 +79,11 @@ pub fn authorize(
         AccessTarget::One { name, stack } if allows(caller, Permission::View, stack) => {
             format!("has view permission for {name}, but this requires {needed}")
         }
-        AccessTarget::One { name, stack: Some(stack) } => {
-            format!("has no permission for {name} in stack {stack}")
+        AccessTarget::One { name, stack } if stack == Some(name) => {
+            format!("has no permission for stack {name}")
         }
-        AccessTarget::One { name, stack: None } => {
+        // A caller could otherwise list the other stacks, by trying the prefixes of IDs.
+        AccessTarget::One { name, .. } => {
             format!("has no permission for {name}, which is not in any of its stacks")
         }
     };
@@ -113,7 +114,9 @@ mod tests {
         open asks for view: ann has open permission, but this requires view
         deploy in shop,blog asks for deploy on web of shop: yes
         deploy in shop,blog asks for view on web of blog: yes
-        deploy in shop asks for deploy on web of bank: ann has no permission for web in stack bank
+        deploy in shop asks for deploy on web of bank: ann has no permission for web, which is not \
+            in any of its stacks
+        deploy in shop asks for deploy on bank of bank: ann has no permission for stack bank
         deploy in shop asks for view on web: ann has no permission for web, which is not in any of \
             its stacks
         deploy in shop asks for view: yes
@@ -124,7 +127,7 @@ mod tests {
         deploy in test and view in shop asks for deploy on web of shop: ann has view permission \
             for web, but this requires deploy
         deploy in test and view in shop asks for view on web of bank: ann has no permission for \
-            web in stack bank
+            web, which is not in any of its stacks
         deploy in test and view asks for view on web: yes
         deploy in test and view asks for deploy: ann may only change objects in its own stacks
         deploy in test and deploy in shop asks for deploy on web of test: yes

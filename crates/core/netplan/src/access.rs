@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use types::port_access::Audience;
+use types::web::private_networks;
 use types::{PortBinding, PortProtocol};
 
 use crate::element_keys::{ElementBytes, KeyBuilder};
@@ -18,7 +19,7 @@ use crate::mesh::is_all_addresses;
 use crate::planner::{NamespaceChanges, NetworkPlanner};
 use crate::publications::{Publication, serves_family};
 use crate::set;
-use crate::sources::{AddressSet, Sources};
+use crate::sources::{AddressSet, Sources, address_range};
 use crate::state::{ElementValue, Elements, StateChanges};
 
 /// The host's own firewall, as it was at one moment.
@@ -41,15 +42,31 @@ pub struct Entrance {
     pub sources: Arc<AddressSet>,
 }
 
+impl Entrance {
+    fn within(&self, subnets: &[IpNet]) -> Self {
+        let own = subnets.iter().filter(|it| it.addr().is_ipv4() == self.address.is_ipv4());
+        let own: AddressSet = own.copied().map(address_range).collect();
+        Self { sources: Arc::new(&*self.sources & &own), ..*self }
+    }
+}
+
 #[derive(Clone)]
 enum Restriction {
     None,
+    /// Its list admits every source.
+    Anyone,
     List(Arc<[IpNet]>),
     Firewall(Arc<[Entrance]>),
 }
 
 /// An address, a protocol and a port.
 type Endpoint = (IpAddr, PortProtocol, u16);
+
+/// The ports that have or had a list, each with the sources that the firewall has admitted since.
+///
+/// The firewall only decides about new connections. So when it takes a port over, these sources
+/// stand in for the list, and the other clients lose the connections that the list had let in.
+pub(crate) type FormerLists = BTreeMap<Endpoint, AddressSet>;
 
 /// The contents of the sets, before the lists have their numbers.
 #[derive(Default)]
@@ -67,6 +84,14 @@ impl NetworkPlanner {
         self.replan_ports()
     }
 
+    pub fn set_attached_networks(&mut self, subnets: &[IpNet]) -> NamespaceChanges {
+        if self.attached_networks == subnets {
+            return NamespaceChanges::new();
+        }
+        self.attached_networks = subnets.to_vec();
+        self.replan_ports()
+    }
+
     /// Call this once the aliases are assigned, and before any port is opened.
     pub(crate) fn restrict_ports(&mut self, changes: &mut StateChanges) {
         let mut plan = AccessPlan::default();
@@ -80,17 +105,35 @@ impl NetworkPlanner {
             let number = self.source_lists.number_of(sources, wanted, changes);
             ElementValue::Bytes(KeyBuilder::new().number(number).finish())
         };
+        let mut former = std::mem::take(&mut self.former_lists);
         for (endpoint, restriction) in restrictions {
-            let (names, value) = match restriction {
-                Restriction::None => continue,
-                Restriction::List(subnets) => (LISTED, list(Sources::Subnets(subnets))),
-                Restriction::Firewall(_) => (WALLED, ElementValue::Member),
+            let mut add = |names: [&'static str; 2], value: ElementValue| {
+                let elements = sets.entry(pick(names, endpoint.0)).or_default();
+                elements.insert(key(endpoint).finish(), value);
             };
-            sets.entry(pick(names, endpoint.0)).or_default().insert(key(endpoint).finish(), value);
+            let admitted = match restriction {
+                Restriction::None => None,
+                Restriction::Anyone => Some(AddressSet::new()),
+                Restriction::List(subnets) => {
+                    add(LISTED, list(Sources::Subnets(subnets)));
+                    Some(AddressSet::new())
+                }
+                Restriction::Firewall(entrances) => {
+                    add(WALLED, ElementValue::Member);
+                    former.remove(&endpoint).map(|mut all| {
+                        let own = entrances
+                            .iter()
+                            .filter(|it| it.address.is_ipv4() == endpoint.0.is_ipv4());
+                        all.extend(own.flat_map(|it| it.sources.iter().cloned()));
+                        add(LISTED, list(Sources::of_family(endpoint.0, Arc::new(all.clone()))));
+                        all
+                    })
+                }
+            };
+            self.former_lists.extend(admitted.map(|all| (endpoint, all)));
         }
         for ((endpoint, link), sources) in entrances {
-            let sources =
-                if endpoint.0.is_ipv4() { Sources::V4(sources) } else { Sources::V6(sources) };
+            let sources = Sources::of_family(endpoint.0, sources);
             let elements = sets.entry(pick(OPENINGS, endpoint.0)).or_default();
             elements.insert(key(endpoint).number(link).finish(), list(sources));
         }
@@ -112,7 +155,7 @@ impl NetworkPlanner {
 
         let restriction = self.restriction_of(port);
         if bindings[0].address.is_none() && !self.unavailable.contains(&bindings[0]) {
-            plan.close_families(port, matches!(restriction, Restriction::List(_)));
+            plan.close_families(port, port.audience().is_restricted());
         }
 
         let Publication { protocol, published, target, .. } = *port;
@@ -142,16 +185,26 @@ impl NetworkPlanner {
     }
 
     fn restriction_of(&self, port: &Publication<'_>) -> Restriction {
-        let restriction = match port.audience() {
-            Audience::Firewall => {
-                let ask = |firewall: &Arc<dyn HostFirewall>| {
-                    firewall.entrances(port.protocol, port.published, port.forwarded_port())
-                };
-                self.firewall.as_ref().and_then(ask).map(Restriction::Firewall)
-            }
-            audience => audience.restriction().cloned().map(Restriction::List),
+        let entrances = || {
+            self.firewall.as_ref()?.entrances(port.protocol, port.published, port.forwarded_port())
         };
-        restriction.unwrap_or(Restriction::None)
+        match port.audience() {
+            Audience::Exempt => Restriction::None,
+            Audience::Firewall => entrances().map_or(Restriction::None, Restriction::Firewall),
+            Audience::Private => {
+                let private = private_networks().chain(self.attached_networks.iter().copied());
+                let private: Arc<[IpNet]> = private.collect();
+                match entrances() {
+                    Some(all) => {
+                        Restriction::Firewall(all.iter().map(|it| it.within(&private)).collect())
+                    }
+                    None => Restriction::List(private),
+                }
+            }
+            listed @ Audience::Listed(_) => {
+                listed.restriction().cloned().map_or(Restriction::Anyone, Restriction::List)
+            }
+        }
     }
 
     /// Returns the addresses that the host forwards the port to.

@@ -200,6 +200,8 @@ pub struct NetworkPlanner {
     pub(crate) yielded: YieldedPorts,
     pub(crate) unavailable: BTreeSet<PortBinding>,
     pub(crate) firewall: Option<Arc<dyn HostFirewall>>,
+    pub(crate) attached_networks: Vec<ipnet::IpNet>,
+    pub(crate) former_lists: crate::access::FormerLists,
     pub(crate) source_lists: SourceLists,
     /// Local networks, by bridge name.
     pub(crate) bridges: BTreeMap<String, BridgePolicy>,
@@ -235,6 +237,8 @@ impl NetworkPlanner {
             yielded: YieldedPorts::new(),
             unavailable: BTreeSet::new(),
             firewall: None,
+            attached_networks: Vec::new(),
+            former_lists: BTreeMap::new(),
             source_lists: SourceLists::default(),
             bridges: BTreeMap::new(),
             suspected: BTreeSet::new(),

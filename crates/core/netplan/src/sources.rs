@@ -93,6 +93,10 @@ impl SourceLists {
 }
 
 impl Sources {
+    pub(crate) fn of_family(address: IpAddr, all: Arc<AddressSet>) -> Self {
+        if address.is_ipv4() { Self::V4(all) } else { Self::V6(all) }
+    }
+
     fn elements(&self, number: u32) -> Vec<Element> {
         match self {
             Self::Subnets(subnets) => {

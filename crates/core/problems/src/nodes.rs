@@ -308,6 +308,11 @@ fn condition(view: &Snapshot, node: &Node, condition: &NodeCondition) -> Option<
             "turn the copy off, or run `shoal swarm leave --force` on it".to_owned(),
         ),
         ConditionCode::SnapshotFailed => (ProblemKind::BackupFailed, "check its disk".into()),
+        ConditionCode::AuditFailed => (
+            ProblemKind::NodeUnhealthy,
+            "check its disk, and don't restart its daemon, which has the latest records in memory"
+                .into(),
+        ),
         ConditionCode::LoopFailing => (
             ProblemKind::SetAside,
             "this is a bug in Shoal: report it with that node's daemon log".to_owned(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use types::labels::{IMPORT, IMPORT_PORTS};
 use types::port_access::{Exemption, PortAccess, PortClaim, PortKey};
 use types::replay::Gate;
-use types::web::is_private_site;
+use types::web::{RouteAction, is_private_site};
 use types::{
     Feature, PortSpec, Record, RecordKind, Service, ServiceHistory, ServiceId, ServiceSpec,
     ServiceVersion,
@@ -63,7 +63,27 @@ impl Snapshot {
         ];
         let at = times.into_iter().flatten().max().unwrap_or_default();
         let claim = PortClaim { at, waits: spec.labels.contains_key(IMPORT) };
-        PortAccess { claim, ..PortAccess::new(rules) }
+        let mut access = PortAccess { claim, ..PortAccess::new(rules) };
+        let private = self.ports_of_private_sites(spec, ports);
+        access.make_private(&private.map(PortSpec::key).collect());
+        access
+    }
+
+    /// A port is as private as the sites that lead to the same container port. For example,
+    /// `8080:80` beside `wiki.internal` is private, unless `wiki.example.com` leads there too.
+    pub fn ports_of_private_sites<'a>(
+        &self,
+        spec: &ServiceSpec,
+        ports: impl IntoIterator<Item = &'a PortSpec>,
+    ) -> impl Iterator<Item = &'a PortSpec> {
+        let dialect = self.label_dialect();
+        let web = spec.uses_proxy(dialect).then(|| spec.web(dialect).unwrap_or_default());
+        let routes = web.unwrap_or_default().routes;
+        ports.into_iter().filter(move |port| {
+            let sites = routes.iter().filter(|it| it.action == RouteAction::Forward(port.target));
+            let is_private = sites.map(|route| self.is_site_private(&route.host)).min();
+            port.can_bypass_site() && is_private == Some(true)
+        })
     }
 
     /// `true` if the port ignores the hosts' firewalls, even without a list.

@@ -291,10 +291,12 @@ pub enum ConditionCode {
     PortClosed = 25,
     /// A port that is exempt from its firewall admits clients whom that would drop.
     FirewallBypassed = 26,
+    /// A manager that can't write its audit trail.
+    AuditFailed = 27,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -321,6 +323,7 @@ impl ConditionCode {
         Self::SnapshotFailed,
         Self::PortClosed,
         Self::FirewallBypassed,
+        Self::AuditFailed,
     ];
 
     #[must_use]

@@ -40,6 +40,8 @@ pub enum Audience {
     Listed(Arc<[IpNet]>),
     /// The sources that the host's firewall admits.
     Firewall,
+    /// Those of them that are on private or attached networks, like the clients of its site.
+    Private,
     /// Anyone, because the port was published before Shoal respected firewalls.
     Exempt,
 }
@@ -128,6 +130,13 @@ impl PortSpec {
     pub fn host_address(&self) -> Option<IpAddr> {
         address_of_host(&self.host)
     }
+
+    /// `true` if anybody could use it instead of a site that leads to the same container port.
+    #[must_use]
+    pub fn can_bypass_site(&self) -> bool {
+        self.protocol == PortProtocol::Tcp
+            && (self.host.is_empty() || self.host_address().is_some_and(|it| it.is_unspecified()))
+    }
 }
 
 /// Parses the place that a port is published on, unless that is an interface or empty.
@@ -152,6 +161,17 @@ impl Audience {
         let Self::Listed(sources) = self else { return None };
         (!EVERY_ADDRESS.iter().all(|all| sources.contains(all))).then_some(sources)
     }
+
+    /// `true` if it shuts someone out on a host without a firewall.
+    #[must_use]
+    pub fn is_restricted(&self) -> bool {
+        *self == Self::Private || self.restriction().is_some()
+    }
+
+    #[must_use]
+    pub const fn follows_firewall(&self) -> bool {
+        matches!(self, Self::Firewall | Self::Private)
+    }
 }
 
 impl PortAccess {
@@ -172,6 +192,15 @@ impl PortAccess {
             PortRule { ports, audience }
         };
         Self { rules: groups.into_iter().map(rule).collect(), claim: PortClaim::default() }
+    }
+
+    /// Keeps these ports to private networks, unless they have a list or are exempt.
+    pub fn make_private(&mut self, keys: &BTreeSet<PortKey>) {
+        let open = self.rules.iter_mut().filter(|rule| rule.audience == Audience::Firewall);
+        let ports = open.flat_map(|rule| rule.ports.extract_if(.., |key| keys.contains(key)));
+        let ports = ports.collect();
+        self.rules.push(PortRule { ports, audience: Audience::Private });
+        self.rules.retain(|rule| !rule.ports.is_empty());
     }
 
     /// Returns the audience of a port that has been given the number `published`.

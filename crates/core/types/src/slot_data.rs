@@ -81,10 +81,14 @@ pub struct DirectoryId {
     pub born_ns: u64,
 }
 
-/// A host directory that has files, although no task has written to it.
+/// What a node has at a host path that no task has written to, unless it is an empty directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FoundDirectory {
-    /// It isn't on a known local file system.
+    /// The node hasn't responded.
+    Unknown,
+    /// It can't become a slot's data, as a socket or one of Shoal's own directories can't.
+    NoData,
+    /// It has files, but isn't on a known local file system.
     Share,
     #[serde(rename_all = "PascalCase")]
     Local {

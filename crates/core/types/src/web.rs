@@ -21,7 +21,7 @@ pub use self::labels::items;
 pub use self::matcher::{Matcher, compile_pattern};
 pub use self::middleware::{
     ATTACHED_NETWORKS, BasicAuth, Compression, CookieAttributes, Cors, ForwardAuth, IpStrategy,
-    Middleware, RegexRedirect, RequestSource,
+    Middleware, RegexRedirect, RequestSource, private_networks,
 };
 pub use self::migration::{
     CertificateOutlook, ImportOutcome, ImportedName, RouterOutlook, WebPreview,

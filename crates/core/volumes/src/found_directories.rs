@@ -114,6 +114,28 @@ pub fn add_prepared_volumes(
     }
 }
 
+/// Marks the directories that only a node which hasn't responded can have files in, and leaves out
+/// the paths that hold no data. For example, `./pgdata` is unknown on a node that is down if it is
+/// empty on the others, but `/var/run/docker.sock` isn't.
+pub fn add_silent_nodes(
+    spec: &ServiceSpec,
+    unclaimed: &BTreeMap<String, Vec<NodeId>>,
+    silent: &BTreeSet<NodeId>,
+    found: &mut FoundDirectories,
+) {
+    let directories = unclaimed.keys().filter(|it| volume_in(it).is_none() && !is_dormant(spec));
+    for path in directories {
+        if found.values().all(|own| !own.contains_key(path)) {
+            for node in silent {
+                found.entry(*node).or_default().insert(path.clone(), FoundDirectory::Unknown);
+            }
+        }
+    }
+    for own in found.values_mut() {
+        own.retain(|_, files| *files != FoundDirectory::NoData);
+    }
+}
+
 fn replicas_of(spec: &ServiceSpec) -> u64 {
     let ServiceMode::Replicated(replicas) = spec.mode else { return 0 };
     replicas.max(1)
@@ -202,9 +224,14 @@ impl Search<'_> {
         for (path, mount) in own_paths(spec, slot) {
             let target = path::clean(&mount.target);
             let files_at = |node: &NodeId| self.files_at(*node, &path);
-            let Some(owner) = self.found.keys().find(|node| files_at(node).is_some()) else {
-                continue;
-            };
+            let is_silent = |node: &NodeId| files_at(node) == Some(FoundDirectory::Unknown);
+            if anchor.is_none()
+                && let Some(node) = allowed_nodes(view, self.service).find(is_silent)
+            {
+                return Err(unchecked_directory(&spec.name, &path, &view.node_name(node)));
+            }
+            let has_files = |node: &&NodeId| files_at(node).is_some() && !is_silent(node);
+            let Some(owner) = self.found.keys().find(has_files) else { continue };
             // A file server has on its own disk what the other nodes mount.
             let is_share = self.found.keys().any(|it| files_at(it) == Some(FoundDirectory::Share));
             if is_share || record.bindings.iter().any(|it| it.target == target) {
@@ -222,7 +249,7 @@ impl Search<'_> {
             };
             let names_at = |node: &NodeId| match files_at(node)? {
                 FoundDirectory::Local { names, .. } => Some(names),
-                FoundDirectory::Share => None,
+                FoundDirectory::Share | FoundDirectory::NoData | FoundDirectory::Unknown => None,
             };
             let differs =
                 |other: &&NodeId| names_at(other).is_some_and(|it| Some(it) != names_at(&node));
@@ -254,6 +281,18 @@ fn missed_directory(service: &str, path: &str, node: &str, state: &str) -> Fault
     let hint = format!(
         "to keep the data, let it run on {node} or copy the directory first; to go on without it, \
          add the service label {LEAVE_DATA}={path} (under deploy.labels in a stack file)"
+    );
+    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+}
+
+fn unchecked_directory(service: &str, path: &str, node: &str) -> Fault {
+    let message = format!(
+        "service {service} would start on an empty directory, and {node} can't be asked whether it \
+         has files in {path}"
+    );
+    let hint = format!(
+        "try again when {node} is back; if it has no such data, constrain the service to other \
+         nodes, or add the service label {LEAVE_DATA}={path} (under deploy.labels in a stack file)"
     );
     Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
 }

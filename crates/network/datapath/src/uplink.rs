@@ -62,6 +62,8 @@ impl DataPathState {
 
         let subnets = BTreeSet::from_iter(all.iter().map(|(_, net)| net.trunc()));
         self.host_info.attached_networks = subnets.into_iter().collect();
+        let changes = self.planner.set_attached_networks(&self.host_info.attached_networks);
+        self.apply_changes(changes, &BTreeSet::new())?;
         let floating = self.host.route.floating_addresses()?.into_iter().map(|(_, it)| it);
         let changes = self.planner.set_floating_addresses(floating.collect());
         self.apply_changes(changes, &BTreeSet::new())?;

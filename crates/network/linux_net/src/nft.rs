@@ -6,6 +6,8 @@ pub mod evaluate;
 pub mod expression;
 pub mod foreign;
 mod ip_set;
+mod module_lists;
+mod recent;
 pub mod ruleset;
 pub mod table;
 pub mod trace;

@@ -140,7 +140,13 @@ impl RunningManager {
         let data_dir = parts.data_dir.clone();
         let reported = parts.conditions.clone();
         follow_settings(&mut tasks, &replicated, &parts.keys, &key, &reported, timing, &stopped);
-        let conditions = conditions::run(replicated.clone(), data_dir, reported, stopped.clone());
+        let conditions = conditions::run(
+            replicated.clone(),
+            cluster.audit_failure(),
+            data_dir,
+            reported,
+            stopped.clone(),
+        );
         tasks.spawn("manager-conditions", conditions);
         let stalls = stalls::run(replicated.clone(), cluster.clone());
         tasks.spawn("store-stalls", run_until_stopped(stopped.clone(), stalls));

@@ -3,6 +3,7 @@
 //! A target must return whatever bytes it is given, so a panic is a bug in the code that it calls.
 //! `tests/corpus.rs` runs the targets on mutated seeds, and `fuzz/` runs them under a fuzzer.
 
+mod access_rules;
 mod ca;
 mod encrypted;
 mod seeds;

@@ -109,6 +109,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "checksum_list" => texts(&CHECKSUM_LISTS),
         "encrypted_file" => crate::encrypted::SEEDS.map(<[u8]>::to_vec).to_vec(),
         "supplied_ca" => vec![crate::ca::seed()],
+        "access_rules" => texts(&crate::access_rules::SEEDS),
         "cdi_file" => texts(&CDI_FILES),
         "plugin_config" => texts(&[PLUGIN_CONFIG]),
         "plugin_documents" => texts(&PLUGIN_DOCUMENTS),

@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 46] = [
+pub const TARGETS: [Target; 47] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -68,6 +68,7 @@ pub const TARGETS: [Target; 46] = [
     Target { name: "checksum_list", run: checksum_list },
     Target { name: "encrypted_file", run: crate::encrypted::decrypt },
     Target { name: "supplied_ca", run: crate::ca::supplied },
+    Target { name: "access_rules", run: crate::access_rules::run },
 ];
 
 /// The target of that name.

@@ -314,7 +314,13 @@ fn a_new_service_starts_where_its_directory_already_has_files() {
     assert_fails(&refused, &["h2 has files in"]);
     run(manager, "service rm late");
 
-    create(manager, &options).ok().unwrap();
+    worker.kill().unwrap();
+    assert_fails(&create(manager, &options), &["h2 can't be asked", "shoal.leave-data"]);
+    let file = format!("--mount type=bind,source={}/.gitkeep,target=/file", data.display());
+    create(manager, &format!("-d --name file {file}")).ok().unwrap();
+    worker.start().unwrap();
+
+    eventually("the worker", LONG, || Ok(create(manager, &options).code == 0)).unwrap();
     assert_eq!(running(manager, "db", "Node"), "h2");
     assert!(!data.join("starts").exists());
 }

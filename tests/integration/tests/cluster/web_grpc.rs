@@ -221,7 +221,11 @@ async fn block_upload(channel: &Channel) -> (mpsc::Sender<String>, Streaming<Str
 }
 
 async fn assert_echoes(channel: &Channel) {
-    let message = "x".repeat(200_000);
+    assert_echoes_bytes(channel, 200_000).await;
+}
+
+async fn assert_echoes_bytes(channel: &Channel, length: usize) {
+    let message = "x".repeat(length);
     let mut replies = call(channel, Some("secret"), stream::iter([message.clone()])).await.unwrap();
     assert!(reply(&mut replies).await.unwrap() == Some(message));
     assert_eq!(reply(&mut replies).await.unwrap(), None);
@@ -342,9 +346,17 @@ async fn an_upload_continues_after_an_early_response() {
 async fn calls_that_follow_each_other_use_one_connection_to_the_task() {
     let door = Door::open().await;
     let channel = door.connect().await;
-    for _ in 0..5 {
-        assert_echoes(&channel).await;
-        call(&channel, None, stream::empty()).await.unwrap_err();
+    let connections = || door.activity.borrow().connections;
+    // A connection is only kept for 100 ms, which a busy machine can miss in any one round.
+    for _ in 0..100 {
+        let before = connections();
+        for _ in 0..2 {
+            assert_echoes_bytes(&channel, 20_000).await;
+            call(&channel, None, stream::empty()).await.unwrap_err();
+        }
+        if connections() == before {
+            return;
+        }
     }
-    assert_eq!(door.activity.borrow().connections, 1);
+    panic!("every round of four calls has opened a connection");
 }

@@ -1,19 +1,23 @@
 //! Finds the nodes on which a service's new host directories already have files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use access::AccessTarget;
 use docker_api::{ApiRequest, ApiResult, percent_encode};
 use futures::StreamExt;
 use manager::ClusterRequest;
-use manager::api::{FoundDirectories, add_prepared_volumes};
+use manager::api::{FoundDirectories, add_prepared_volumes, add_silent_nodes};
 use types::slot_data::{FoundDirectory, WRITTEN_BINDINGS_MAX, volume_in};
 use types::{Fault, Permission, ServiceSpec};
 
-use super::node_queries::ask_nodes;
+use super::node_queries::{QueryFailure, ask_nodes_within};
 
-/// A node that doesn't respond is left out, with a warning. So is one of release 0.5.
+/// A busy node must not count as silent, because that can refuse the service.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A node of release 0.5 is left out, with a warning.
 pub(crate) async fn find(
     cluster: &ClusterRequest,
     spec: &ServiceSpec,
@@ -28,13 +32,14 @@ pub(crate) async fn find(
     let ask = |paths: &[&String]| {
         let list = percent_encode(&serde_json::json!(paths).to_string());
         let query = format!("/shoal/node/directories?paths={list}");
-        ask_nodes::<BTreeMap<String, FoundDirectory>>(cluster, "", query)
+        ask_nodes_within::<BTreeMap<String, FoundDirectory>>(cluster, "", query, PATIENCE)
     };
     let paths = Vec::from_iter(unclaimed.keys());
     let queries = paths.chunks(WRITTEN_BINDINGS_MAX).map(ask).collect::<Result<Vec<_>, _>>()?;
     let mut responses = futures::stream::select_all(queries);
 
     let mut found = FoundDirectories::new();
+    let mut silent = BTreeSet::new();
     let mut failure = None;
     while let Some(response) = responses.next().await {
         match response {
@@ -42,9 +47,14 @@ pub(crate) async fn find(
                 files.retain(|path, _| unclaimed.contains_key(path));
                 found.entry(node).or_default().extend(files);
             }
-            Err(error) => failure = Some(error),
+            Err(error) => {
+                let is_older = matches!(error.failure, QueryFailure::OlderRelease);
+                silent.extend((!is_older).then_some(error.node));
+                failure = Some(error);
+            }
         }
     }
+    add_silent_nodes(spec, &unclaimed, &silent, &mut found);
     add_prepared_volumes(&unclaimed, &mut found);
 
     warnings.extend(failure.zip(paths.first()).map(|(error, path)| {
@@ -63,7 +73,7 @@ pub(crate) async fn with_files(node: Arc<node::Node>, request: ApiRequest) -> Ap
 
     let mut found = BTreeMap::new();
     for path in paths {
-        // Most paths are missing on some nodes, or are single files.
+        // Most paths are missing on some nodes.
         let files = node.runtime.find_files(&path).await.ok().flatten();
         found.extend(files.map(|files| (path, files)));
     }

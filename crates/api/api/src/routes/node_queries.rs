@@ -25,6 +25,7 @@ use crate::server::ApiServer;
 #[derive(Debug, thiserror::Error)]
 #[error("{name}: {failure}")]
 pub(crate) struct NodeQueryError {
+    pub(crate) node: NodeId,
     name: String,
     pub(crate) failure: QueryFailure,
 }
@@ -155,8 +156,8 @@ pub(crate) fn ask_each_node<T: DeserializeOwned>(
         async move {
             match timeout_at(end.min(Instant::now() + node_timeout), ask(&api, node, &path)).await {
                 Ok(Ok(response)) => Ok((node, response)),
-                Ok(Err(failure)) => Err(NodeQueryError { name, failure }),
-                Err(_) => Err(NodeQueryError { name, failure: QueryFailure::TimedOut }),
+                Ok(Err(failure)) => Err(NodeQueryError { node, name, failure }),
+                Err(_) => Err(NodeQueryError { node, name, failure: QueryFailure::TimedOut }),
             }
         }
     });

@@ -9,11 +9,10 @@ use manager::ClusterRequest;
 use node_network::FirewallQuery;
 use state::Snapshot;
 use types::labels::{HTTP_CLIENTS, IMPORT_PORTS, PORT_ALLOW};
-use types::port_access::{self, ANYONE, is_list_label};
-use types::web::RouteAction;
+use types::port_access::{self, ANYONE, Audience, is_list_label};
 use types::{
-    Constraint, ErrorCode, Fault, Feature, NetworkId, Node, NodeId, PortProtocol, PortSpec,
-    PublishMode, Service, ServiceSpec,
+    Constraint, ErrorCode, Fault, Feature, NetworkId, Node, NodeId, PortSpec, PublishMode, Service,
+    ServiceSpec,
 };
 
 use super::node_queries::ask_nodes;
@@ -63,7 +62,13 @@ pub(crate) async fn check(
     let unlisted = unlisted.filter(|_| !is_imported && !is_on_host_network(spec));
     let unlisted = Vec::from_iter(unlisted.filter(is_unlisted));
     check_own_site(view, spec, &unlisted)?;
-    warnings.extend(private_site_warning(view, spec, &unlisted));
+    let private = view.ports_of_private_sites(spec, unlisted.iter().copied()).next();
+    warnings.extend(private.map(|port| {
+        format!(
+            "like its site, {} is open only to private networks: for other clients, set {PORT_ALLOW}",
+            port.key()
+        )
+    }));
     if let Some(old) = old.filter(|old| old.spec.labels != spec.labels) {
         // A port that is already open stays so when its site gets a login.
         let open = Vec::from_iter(spec.ports().iter().filter(|port| spec.list_of(port).is_none()));
@@ -131,7 +136,7 @@ fn check_own_site(view: &Snapshot, spec: &ServiceSpec, ports: &[&PortSpec]) -> R
     let web = spec.web(dialect).unwrap_or_default();
     let needs_certificate = spec.labels.contains_key(HTTP_CLIENTS);
     let bypass = ports.iter().find(|port| {
-        is_tcp_on_all_addresses(port)
+        port.can_bypass_site()
             && (web.guards_port(port.target)
                 || needs_certificate && web.target_ports().contains(&port.target))
     });
@@ -148,31 +153,6 @@ fn check_own_site(view: &Snapshot, spec: &ServiceSpec, ports: &[&PortSpec]) -> R
          the service label {PORT_ALLOW}"
     );
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
-}
-
-fn is_tcp_on_all_addresses(port: &PortSpec) -> bool {
-    port.protocol == PortProtocol::Tcp
-        && (port.host.is_empty() || port.host_address().is_some_and(|it| it.is_unspecified()))
-}
-
-/// A private name only restricts the requests for that name, which its user may not expect.
-fn private_site_warning(
-    view: &Snapshot,
-    spec: &ServiceSpec,
-    ports: &[&PortSpec],
-) -> Option<String> {
-    let ports = ports.iter().filter(|port| is_tcp_on_all_addresses(port));
-    let routes = spec.web(view.label_dialect()).unwrap_or_default().routes;
-    let mut private = routes.iter().filter(|route| view.is_site_private(&route.host));
-    private.find_map(|route| {
-        let port = ports.clone().find(|port| route.action == RouteAction::Forward(port.target))?;
-        Some(format!(
-            "{} is served only to private networks, but {} is open to every source that the \
-             firewall allows: to limit it, set {PORT_ALLOW}",
-            route.host,
-            port.key()
-        ))
-    })
 }
 
 /// Fails if a port would be closed on every node, and warns if it would be closed on some.
@@ -245,9 +225,14 @@ pub(crate) async fn closed_ports(node: Arc<node::Node>, request: ApiRequest) -> 
     Ok(docker_api::json(&node.network.closed_ports(ports).await?))
 }
 
-/// Describes the lists of a service's published ports, by their numbers.
-pub(crate) fn summaries(service: &Service) -> BTreeMap<u16, String> {
-    let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let summary = |port: &PortSpec| Some(port_access::summarize(service.spec.list_of(port)?));
-    ports.filter_map(|port| Some((port.published, summary(port)?))).collect()
+/// Describes who may connect to a service's restricted ports, by their numbers.
+pub(crate) fn summaries(view: &Snapshot, service: &Service) -> BTreeMap<u16, String> {
+    let ports = service.endpoint.as_ref().map_or(&[][..], |endpoint| &endpoint.ports);
+    let access = view.port_access(service, ports);
+    let summary =
+        |port: &PortSpec| match access.audience(port.protocol, port.published, port.target) {
+            Audience::Private => Some("private networks".to_owned()),
+            _ => service.spec.list_of(port).map(port_access::summarize),
+        };
+    ports.iter().filter_map(|port| Some((port.published, summary(port)?))).collect()
 }

@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
-use super::job_token::Job;
+use super::job_token::{Job, variable};
 use super::{CONNECT_TIMEOUT, PING_INTERVAL, lost, request, session};
 use crate::error::CliError;
 
@@ -183,7 +183,7 @@ fn cert_dir() -> PathBuf {
 }
 
 pub(crate) fn given_token() -> Option<String> {
-    std::env::var("SHOAL_TOKEN").ok().filter(|token| !token.is_empty())
+    variable("SHOAL_TOKEN")
 }
 
 /// Returns the headers that take a request through the proxy.

@@ -35,7 +35,12 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
         Command::Login(args) => login::run(host, &args).await,
         Command::Logout if !host.uses_token() || given_token().is_some() => Err(signed_out()),
         Command::Logout => logout(host).await,
-        Command::Token => print_line(host.token().await?.ok_or_else(signed_out)?),
+        Command::Token => {
+            let token = host.token().await?.ok_or_else(signed_out)?;
+            // The session may have been ended.
+            connect(host).await?.execute(Method::GET, "/version").await?;
+            print_line(token)
+        }
         Command::Provider(it) => settings::on_providers(&mut connect(host).await?, it).await,
         Command::Rule(it) => settings::on_rules(&mut connect(host).await?, it).await,
         Command::Session(it) => settings::on_sessions(&mut connect(host).await?, it).await,

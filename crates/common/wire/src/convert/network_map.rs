@@ -127,9 +127,9 @@ impl From<&ServicePart> for v1::ServicePart {
         let withheld = |port: &PortPart| {
             let form = v1::PortPart::from(port);
             let audience = service.access.audience(port.protocol, port.published, port.target);
-            match audience.restriction() {
-                Some(_) => v1::PortPart { published: 0, listed: form.published, ..form },
-                None => form,
+            match audience.is_restricted() {
+                true => v1::PortPart { published: 0, listed: form.published, ..form },
+                false => form,
             }
         };
         Self {

@@ -9,6 +9,7 @@ use crate::v1;
 const LISTED: u32 = 0;
 const FIREWALL: u32 = 1;
 const EXEMPT: u32 = 2;
+const PRIVATE: u32 = 3;
 
 /// Returns `None` for the access that 0.5 implies by sending none.
 #[must_use]
@@ -34,6 +35,7 @@ fn rule_to_wire(rule: &PortRule) -> v1::PortRule {
     let (audience, sources) = match &rule.audience {
         Audience::Listed(sources) => (LISTED, sources.iter().map(ToString::to_string).collect()),
         Audience::Firewall => (FIREWALL, Vec::new()),
+        Audience::Private => (PRIVATE, Vec::new()),
         Audience::Exempt => (EXEMPT, Vec::new()),
     };
     v1::PortRule { ports: rule.ports.iter().map(Into::into).collect(), audience, sources }
@@ -46,6 +48,7 @@ fn rule(form: v1::PortRule) -> Result<PortRule, Fault> {
     };
     let audience = match form.audience {
         FIREWALL => Audience::Firewall,
+        PRIVATE => Audience::Private,
         EXEMPT => Audience::Exempt,
         _ => Audience::Listed(form.sources.iter().map(source).collect::<Result<_, _>>()?),
     };

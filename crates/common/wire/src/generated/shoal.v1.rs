@@ -1101,7 +1101,7 @@ pub struct PortAccess {
 pub struct PortRule {
     #[prost(message, repeated, tag = "1")]
     pub ports: ::prost::alloc::vec::Vec<PortKey>,
-    /// 0 the sources, 1 as the host's firewall says, 2 exempt from that
+    /// 0 the sources, 1 as the host's firewall says, 2 exempt from that, 3 like 1 but only private ones
     #[prost(uint32, tag = "2")]
     pub audience: u32,
     /// CIDR
@@ -2507,6 +2507,8 @@ pub enum ConditionCode {
     PortClosed = 25,
     /// needs format level 8
     FirewallBypassed = 26,
+    /// needs format level 8
+    AuditFailed = 27,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2542,6 +2544,7 @@ impl ConditionCode {
             Self::SnapshotFailed => "CONDITION_CODE_SNAPSHOT_FAILED",
             Self::PortClosed => "CONDITION_CODE_PORT_CLOSED",
             Self::FirewallBypassed => "CONDITION_CODE_FIREWALL_BYPASSED",
+            Self::AuditFailed => "CONDITION_CODE_AUDIT_FAILED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2574,6 +2577,7 @@ impl ConditionCode {
             "CONDITION_CODE_SNAPSHOT_FAILED" => Some(Self::SnapshotFailed),
             "CONDITION_CODE_PORT_CLOSED" => Some(Self::PortClosed),
             "CONDITION_CODE_FIREWALL_BYPASSED" => Some(Self::FirewallBypassed),
+            "CONDITION_CODE_AUDIT_FAILED" => Some(Self::AuditFailed),
             _ => None,
         }
     }

@@ -16,9 +16,9 @@ use docker_api::{ApiResult, Body, Query};
 use futures::future::{BoxFuture, join_all};
 use http::{Request, Response, StatusCode};
 use state::StoredObject;
-use tokio::sync::{Mutex, Notify, Semaphore};
+use tokio::sync::{Mutex, Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
-use types::audit::{AuditFilter, AuditRecord, RETENTION_DEFAULT};
+use types::audit::{AuditClass, AuditFilter, AuditRecord, RETENTION_DEFAULT};
 use types::{Caller, ErrorCode, Fault, Permission};
 
 use super::ClusterApi;
@@ -48,12 +48,20 @@ pub(super) struct Mirroring {
     disk_calls: Arc<Semaphore>,
     /// One reader at a time scans the files.
     reader: Arc<Mutex<()>>,
+    /// Why the last write has failed.
+    failure: watch::Sender<Option<String>>,
 }
 
 impl Default for Mirroring {
     fn default() -> Self {
         let disk_calls = Arc::new(Semaphore::new(DISK_CALLS_MAX));
-        Self { is_due: Notify::new(), has_news: false.into(), disk_calls, reader: Arc::default() }
+        Self {
+            is_due: Notify::new(),
+            has_news: false.into(),
+            disk_calls,
+            reader: Arc::default(),
+            failure: watch::Sender::default(),
+        }
     }
 }
 
@@ -79,12 +87,32 @@ impl ClusterApi {
         self.on_disk(AuditTrail::flush).await
     }
 
+    /// Says why this manager can't write its trail, for as long as that lasts.
+    #[must_use]
+    pub fn audit_failure(&self) -> watch::Receiver<Option<String>> {
+        self.mirroring.failure.subscribe()
+    }
+
     async fn keep_writing(&self) {
         loop {
             self.audit.wait_for_records().await;
             while let Err(fault) = self.flush_audit_trail().await {
                 tracing::warn!(%fault, "cannot write the audit trail");
+                self.mirroring.failure.send_replace(Some(fault.message));
                 sleep(FLUSH_RETRY).await;
+            }
+            self.mirroring.failure.send_if_modified(|failure| failure.take().is_some());
+
+            if let count @ 1.. = self.audit.take_dropped() {
+                self.record(AuditRecord {
+                    class: AuditClass::Access,
+                    action: "lose".to_owned(),
+                    r#type: "audit".to_owned(),
+                    detail: format!(
+                        "{count} earlier records, which a manager couldn't write in time"
+                    ),
+                    ..AuditRecord::default()
+                });
             }
             sleep(FLUSH_PAUSE).await;
         }
@@ -242,9 +270,6 @@ impl ClusterApi {
         let mut warnings = self.mirror_all(READER_PATIENCE).await;
         if let Err(fault) = self.flush_audit_trail().await {
             warnings.push(format!("this manager's latest records are missing: {fault}"));
-        }
-        if let dropped @ 1.. = self.audit.dropped() {
-            warnings.push(format!("this manager's disk was too slow for {dropped} records"));
         }
 
         filter.since = filter.since.max(self.now() - self.audit_retention());

@@ -101,7 +101,9 @@ pub use state::{completed, task_counts};
 pub use tokens::TokenSpec;
 pub use unknown_tasks::fingerprint;
 
-pub use ::volumes::{FoundDirectories, JobRequest, ServiceEdit, add_prepared_volumes};
+pub use ::volumes::{
+    FoundDirectories, JobRequest, ServiceEdit, add_prepared_volumes, add_silent_nodes,
+};
 
 /// The cluster API of one manager. Clones share their state.
 #[derive(Clone)]

@@ -99,7 +99,9 @@ impl Dispatcher {
             ConditionCode::DiskFailing | ConditionCode::OtherMachine => {
                 self.view.supports(Feature::DiskChecks)
             }
-            ConditionCode::SnapshotFailed => self.view.supports(Feature::BackupRecords),
+            ConditionCode::SnapshotFailed | ConditionCode::AuditFailed => {
+                self.view.supports(Feature::BackupRecords)
+            }
             ConditionCode::PortClosed | ConditionCode::FirewallBypassed => {
                 self.view.supports(Feature::PortAccess)
             }

@@ -202,8 +202,7 @@ fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
     let access = dispatch::host_port_access(view, task).unwrap_or_default();
     let enforces = view.node_of(task).is_some_and(|it| it.supports(types::Feature::PortAccess));
     let may_publish = |port: &&PortSpec| {
-        enforces
-            || access.audience(port.protocol, port.published, port.target).restriction().is_none()
+        enforces || !access.audience(port.protocol, port.published, port.target).is_restricted()
     };
     Some(AssignedNetwork {
         network: given.map(Into::into),

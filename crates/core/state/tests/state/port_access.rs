@@ -47,4 +47,7 @@ fn an_exemption_belongs_to_the_name_and_port_that_were_published_at_the_upgrade(
 
     recreate(&mut view, "other", &[8080, 9090], "old.internal");
     assert_eq!(audiences(&view), [Audience::Firewall, Audience::Firewall]);
+
+    recreate(&mut view, "db", &[8080, 9090], "new.internal");
+    assert_eq!(audiences(&view), [Audience::Exempt, Audience::Private]);
 }

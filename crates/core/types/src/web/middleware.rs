@@ -194,12 +194,15 @@ const PRIVATE_NETWORKS: [&str; 9] = [
     "fe80::/10",
 ];
 
+pub fn private_networks() -> impl Iterator<Item = IpNet> {
+    PRIVATE_NETWORKS.into_iter().flat_map(str::parse)
+}
+
 impl Middleware {
     /// Admits the clients on private and directly attached networks.
     #[must_use]
     pub fn private_clients() -> Self {
-        let private = PRIVATE_NETWORKS.into_iter().flat_map(str::parse);
-        let ranges = private.chain([ATTACHED_NETWORKS]).collect();
+        let ranges = private_networks().chain([ATTACHED_NETWORKS]).collect();
         Self::AllowList { ranges, strategy: IpStrategy::Client, status: 403 }
     }
 

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -109,14 +110,22 @@ impl DataPathState {
         let is_due = copy.paused_until.is_none_or(|end| end <= Instant::now());
         if let Some(socket) = self.host.filter() {
             let is_outdated = is_due && copy.tables.1.iter().any(|table| table.is_volatile);
-            refresh_tables(socket, &self.names.table, &mut copy.tables, is_outdated)?;
+            refresh_tables(
+                socket,
+                &self.namespace,
+                &self.names.table,
+                &mut copy.tables,
+                is_outdated,
+            )?;
         }
         if is_due {
             let legacy = enter(&self.namespace, || {
                 Family::ALL.into_iter().map(LegacyTable::read).collect::<io::Result<Vec<_>>>()
             })?;
             let read = |mut table: Ruleset| {
-                self.host.filter().map_or(Ok(()), |socket| table.read_ip_sets(socket))?;
+                if let Some(socket) = self.host.filter() {
+                    table.read_module_lists(socket, &self.namespace)?;
+                }
                 Ok(Arc::new(table))
             };
             let legacy = legacy.iter().flatten().map(LegacyTable::to_ruleset);
@@ -178,6 +187,7 @@ impl DataPathState {
 /// Rules from before and after a transaction could add up to more than either admits.
 fn refresh_tables(
     socket: &mut NftSocket,
+    namespace: &OwnedFd,
     own_comment: &str,
     known: &mut (u32, Vec<Arc<Ruleset>>),
     mut is_outdated: bool,
@@ -188,7 +198,8 @@ fn refresh_tables(
             break;
         }
         let tables = tables_of(&socket.base_chains()?).into_iter();
-        let tables = tables.map(|table| Ruleset::read(socket, table, own_comment).map(Arc::new));
+        let tables =
+            tables.map(|table| Ruleset::read(socket, namespace, table, own_comment).map(Arc::new));
         *known = (generation, tables.collect::<io::Result<_>>()?);
     }
     Ok(())

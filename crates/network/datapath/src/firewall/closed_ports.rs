@@ -72,10 +72,11 @@ impl DataPathState {
 
     /// Describes the ports that the firewall closes to everybody.
     pub(crate) fn closed_ports(&self) -> Option<String> {
-        let mut all = self.reaches(&Audience::Firewall).filter_map(|(port, reach)| match reach {
-            Reach::Nobody(door) => Some((port, door)),
-            Reach::Most | Reach::Some => None,
-        });
+        let mut all =
+            self.reaches(Audience::follows_firewall).filter_map(|(port, reach)| match reach {
+                Reach::Nobody(door) => Some((port, door)),
+                Reach::Most | Reach::Some => None,
+            });
         let (port, door) = all.next()?;
         let view = self.firewall.view.as_ref()?;
         let fix = view.way_to_open(door, port.protocol, port.published);
@@ -92,14 +93,18 @@ impl DataPathState {
 
     /// Describes the exempt ports that the firewall would restrict.
     pub(crate) fn bypassing_ports(&self) -> Option<String> {
-        let mut all = self.reaches(&Audience::Exempt).filter(|(_, it)| !matches!(it, Reach::Most));
+        let exempt = self.reaches(|audience| *audience == Audience::Exempt);
+        let mut all = exempt.filter(|(_, it)| !matches!(it, Reach::Most));
         let ports = describe(&all.next()?.0, all.count());
         Some(format!("anyone can bypass the firewall on {ports}, as before the upgrade or import"))
     }
 
-    fn reaches(&self, audience: &Audience) -> impl Iterator<Item = (Publication<'_>, Reach<'_>)> {
+    fn reaches(
+        &self,
+        is_wanted: fn(&Audience) -> bool,
+    ) -> impl Iterator<Item = (Publication<'_>, Reach<'_>)> {
         self.firewall.view.iter().flat_map(move |view| {
-            let all = self.planner.publications().filter(move |port| port.audience() == audience);
+            let all = self.planner.publications().filter(move |port| is_wanted(port.audience()));
             all.map(|port| {
                 let ports = [port.published, port.forwarded_port()];
                 (port, view.reach(&self.planner, port.protocol, ports, port.host))

@@ -3,7 +3,9 @@
 use std::io::{ErrorKind, Write};
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
+use linux_net::netns::enter;
 use types::port_access::{PortAccess, PortKey};
 use types::{ConditionCode, NetworkId, PortProtocol};
 
@@ -91,6 +93,56 @@ fn a_list_admits_its_sources_and_cuts_off_one_that_is_removed() {
 }
 
 #[test]
+fn a_port_that_loses_its_list_keeps_only_the_connections_that_the_firewall_admits() {
+    let wall = "table inet wall {
+        chain input { type filter hook input priority 0; ip saddr 192.0.2.100 tcp dport 8080 drop; }
+    }";
+    in_lab(2, async move |lab| {
+        let _web = published(lab).await;
+        nft(&lab.hosts[0], wall);
+        set_list(lab, Some("anyone")).await;
+        let open = |to: IpAddr| connect(&lab.client, (to, 8080)).unwrap().0;
+        let [mut banned, mut admitted] = [host_v4(11), host_v6(11)].map(open);
+
+        set_list(lab, None).await;
+        let echo = writeln!(banned, "cut").and_then(|()| line(&mut banned));
+        assert_eq!(echo.unwrap_err().kind(), ErrorKind::ConnectionReset);
+        writeln!(admitted, "still open").unwrap();
+        assert_eq!(line(&mut admitted).unwrap(), "still open");
+        assert_reach(lab, [false, true, true, true], "new connections");
+    });
+}
+
+#[test]
+fn a_private_port_admits_only_near_clients_and_follows_the_firewall() {
+    let wall = "table inet wall {
+        chain input { type filter hook input priority 0; ip6 saddr fd12::100 tcp dport 8080 drop; }
+    }";
+    in_lab(2, async move |lab| {
+        let _web = published(lab).await;
+        // The client's requests over IPv4 now come from a public network.
+        run_in(&lab.client, "ip address add 198.51.100.7/32 dev lo");
+        let route = run_in(&lab.client, "ip route show 192.0.2.0/24");
+        let link = route.split(' ').nth(2).unwrap();
+        run_in(&lab.client, &format!("ip route add 192.0.2.11 dev {link} src 198.51.100.7"));
+        run_in(&lab.hosts[0].namespace, "ip route add 198.51.100.7 via 192.0.2.100");
+        set_list(lab, None).await;
+        assert_reach(lab, [true; 4], "public");
+
+        let access = &mut lab.network_map.services[0].access;
+        access.make_private(&[PortKey::new(PortProtocol::Tcp, 8080, 80)].into());
+        lab.update_all().await;
+        assert_reach(lab, [false, true, true, true], "private");
+
+        nft(&lab.hosts[0], wall);
+        lab.hosts[0].path.repair().await.unwrap();
+        assert_reach(lab, [false, true, false, true], "with a firewall");
+        run_in(&lab.client, "ip route del 192.0.2.11");
+        assert_reach(lab, [true, true, false, true], "attached");
+    });
+}
+
+#[test]
 fn a_port_gets_the_sources_that_the_firewall_accepts() {
     let all = [true; 4];
     let tcp = [true, false, true, false];
@@ -150,26 +202,33 @@ fn a_ban_in_a_set_applies_until_it_expires() {
             add element inet wall banned { 192.0.2.100 timeout 1s }";
         nft(host, short);
         host.path.repair().await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
         host.path.repair().await.unwrap();
         assert_reach(lab, [true; 4], "expired");
     });
 }
 
 #[test]
-fn a_ban_in_an_ip_set_applies() {
-    // `iptables -A INPUT -m set --match-set all src -j DROP`, as recorded from iptables 1.8.9.
-    const BAN: &str = include_str!("firewalls/ipset-ban");
+fn a_ban_in_an_ip_set_or_a_recent_list_applies() {
+    // As recorded from iptables 1.8.9, with `-A INPUT -j DROP` and each of these:
+    //   -m set --match-set all src,dst
+    //   -m recent --update --seconds 3600 --name long
+    //   -m recent --rcheck --seconds 1 --name short
+    //   -m recent --update --seconds 30 --hitcount 6 --name limit
+    const BAN: &str = include_str!("firewalls/module-bans");
     in_lab(2, async move |lab| {
         let _web = published(lab).await;
         set_list(lab, None).await;
         let host = &lab.hosts[0];
         let ipset = |line: &str| run_in(&host.namespace, &format!("ipset {line}"));
-        for set in ["all list:set", "hosts hash:ip timeout 3600", "nets hash:net"] {
+        for set in
+            ["all list:set", "hosts hash:ip timeout 3600", "nets hash:net", "ports hash:ip,port"]
+        {
             ipset(&format!("create {set}"));
         }
         ipset("add all hosts");
         ipset("add all nets");
+        ipset("add all ports");
         let _wall = load(&host.namespace, BAN);
 
         for (change, is_open) in [
@@ -178,10 +237,24 @@ fn a_ban_in_an_ip_set_applies() {
             ("flush hosts", true),
             ("add nets 192.0.2.64/26", false),
             ("add nets 192.0.2.96/29 nomatch", true),
+            ("add ports 192.0.2.100,tcp:22", true),
         ] {
             ipset(change);
             host.path.repair().await.unwrap();
             assert_reach(lab, [is_open, is_open, true, true], change);
+        }
+        ipset("add ports 192.0.2.100,udp:8080");
+        host.path.repair().await.unwrap();
+        assert_reach(lab, [true, false, true, true], "one port");
+        ipset("flush ports");
+
+        for (list, is_open) in [("short", true), ("limit", true), ("long", false)] {
+            let path = format!("/proc/thread-self/net/xt_recent/{list}");
+            enter(&host.namespace, || std::fs::write(path, "+192.0.2.100")).unwrap();
+            // The clock of the lists may differ from the host's by a moment.
+            tokio::time::sleep(Duration::from_secs(if list == "short" { 3 } else { 0 })).await;
+            host.path.repair().await.unwrap();
+            assert_reach(lab, [is_open, is_open, true, true], list);
         }
     });
 }

@@ -126,9 +126,14 @@ fn start(host: &Host, tunnel: &UserSpaceTunnel, key: &PrivateKey) -> TunnelEngin
     let name = tunnel.device.clone();
     let address = tunnel.address;
     let namespace = namespace_of(&tunnel.netns);
-    let tun =
-        enter(&namespace, move || Tun::open(&name, DeviceLifetime::Persistent, Offload::Tunnel))
-            .unwrap();
+    // As in netd, the device is up before the first handshake, after which the peer may send.
+    let open = || {
+        let tun = Tun::open(&name, DeviceLifetime::Persistent, Offload::Tunnel)?;
+        tun.set_mtu(tunnel.mtu)?;
+        tun.set_up()?;
+        Ok(tun)
+    };
+    let tun = enter(&namespace, open).unwrap();
     let v6 = host.address.is_ipv6();
     let any: SocketAddr = if v6 { "[::]:0" } else { "0.0.0.0:0" }.parse().unwrap();
     let at = SocketAddr::new(any.ip(), tunnel.port);

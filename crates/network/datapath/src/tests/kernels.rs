@@ -329,8 +329,7 @@ fn the_kernel_and_user_space_encrypt_to_each_other_and_change_keys_under_load() 
         let before = flow.received();
         eventually("packets come with the new keys", || flow.received() > before + 20).await;
         let (sent, received) = flow.finish();
-        println!("{sent} sent, {} lost", sent - received);
-        assert_eq!(sent, received);
+        assert_eq!(sent, received, "{:?}", lab.hosts[1].path.observe_encryption());
         assert_silence(&ear, 1);
     });
 }

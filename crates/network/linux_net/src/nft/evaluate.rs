@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use netplan::AddressSet;
 
-pub(super) use self::modules::{IP_SET_PREFIX, ip_set_index, ip_set_key};
 use self::values::{Byte, Condition};
 use super::expression::{
     ACCEPT, CONNTRACK_CALLED_PORT, ConntrackKey, DROP, FIB_ADDRESS_TYPE, FIB_DESTINATION, Family,

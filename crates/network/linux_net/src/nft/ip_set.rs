@@ -6,53 +6,46 @@ use std::io;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netplan::{AddressSet, address_range};
+use netplan::address_range;
 
-use super::evaluate::{Member, SetContents, Verdict, name_in, number};
+use super::evaluate::{name_in, number};
 use super::expression::Family;
-use super::foreign::RANGES_MAX;
+use super::module_lists::Entries;
 use super::table::NftSocket;
 use crate::netlink::{BYTE_ORDER, Message, attribute, attributes};
 
 impl NftSocket {
-    /// Returns the set's addresses of one family, or `None` if it is too large, or if its keys are
-    /// more than an address.
-    pub(super) fn ip_set(&mut self, index: u16, family: Family) -> io::Result<Option<SetContents>> {
+    /// Returns the set's entries of one family, or `None` if its keys are more than an address and
+    /// a port.
+    pub(super) fn ip_set(&mut self, index: u16, family: Family) -> io::Result<Option<Entries>> {
         let query = message(GET_BY_INDEX).bytes(INDEX | BYTE_ORDER, &index.to_be_bytes());
         let response = self.raw().query(query)?;
         let name = name_in(response.get(4..).unwrap_or_default(), SET_NAME);
-        let addresses = self.addresses_in(&String::from_utf8_lossy(name), family)?;
-
-        let key = |address: &u128| address.to_be_bytes()[16 - family.bytes() as usize..].to_vec();
-        Ok(addresses.filter(|all| all.len() <= RANGES_MAX).map(|all| {
-            let members = all.iter().map(|range| Member {
-                first: key(range.start()),
-                last: key(range.end()),
-                verdict: Verdict::None,
-            });
-            SetContents { is_concatenated: false, elements: members.collect() }
-        }))
+        self.entries_in(&String::from_utf8_lossy(name), family)
     }
 
-    fn addresses_in(&mut self, name: &str, family: Family) -> io::Result<Option<AddressSet>> {
+    fn entries_in(&mut self, name: &str, family: Family) -> io::Result<Option<Entries>> {
         let responses = self.raw().dump(message(LIST).text(SET_NAME, name))?;
         let parts = Vec::from_iter(responses.iter().filter_map(|response| response.get(4..)));
         let Some(head) = parts.first() else { return Ok(None) };
         let lists = parts.iter().filter_map(|part| attribute(part, ENTRIES));
         let entries = lists.flat_map(attributes).map(|(_, entry)| entry);
 
-        let mut all = AddressSet::new();
+        let mut all = Entries::new();
         match name_in(head, TYPE_NAME) {
-            b"hash:ip" | b"hash:net" | b"bitmap:ip" => {
+            b"hash:ip" | b"hash:net" | b"bitmap:ip" | b"hash:ip,port" | b"hash:net,port" => {
                 let prefix = attribute(head, HEADER).and_then(|it| attribute(it, NETMASK));
-                let mut entries = Vec::from_iter(entries.filter_map(|it| parse_entry(it, prefix)));
-                entries.retain(|(subnet, _)| Family::of(subnet.addr()) == family);
+                let parse =
+                    |entry: &[u8]| Some((parse_entry(entry, prefix)?, parse_service(entry)));
+                let mut entries = Vec::from_iter(entries.filter_map(parse));
+                entries.retain(|((subnet, _), _)| Family::of(subnet.addr()) == family);
                 // The most specific entry decides.
-                entries.sort_by_key(|(subnet, _)| subnet.prefix_len());
-                for (subnet, is_exception) in entries {
+                entries.sort_by_key(|((subnet, _), _)| subnet.prefix_len());
+                for ((subnet, is_exception), service) in entries {
+                    let addresses = all.entry(service).or_default();
                     match is_exception {
-                        true => all.remove(address_range(subnet)),
-                        false => all.insert(address_range(subnet)),
+                        true => addresses.remove(address_range(subnet)),
+                        false => addresses.insert(address_range(subnet)),
                     }
                 }
             }
@@ -60,7 +53,10 @@ impl NftSocket {
             b"list:set" => {
                 for entry in entries {
                     let name = String::from_utf8_lossy(name_in(entry, MEMBER_NAME));
-                    all.extend(self.addresses_in(&name, family)?.unwrap_or_default());
+                    for (service, addresses) in self.entries_in(&name, family)?.unwrap_or_default()
+                    {
+                        all.entry(service).or_default().extend(addresses);
+                    }
                 }
             }
             _ => return Ok(None),
@@ -83,6 +79,11 @@ fn parse_entry(entry: &[u8], set_prefix: Option<&[u8]>) -> Option<(IpNet, bool)>
     Some((subnet, number(entry, ENTRY_FLAGS).unwrap_or_default() & NO_MATCH != 0))
 }
 
+fn parse_service(entry: &[u8]) -> Option<(u8, u16)> {
+    let port = u16::from_be_bytes(*attribute(entry, PORT)?.first_chunk()?);
+    Some((*attribute(entry, PORT_PROTOCOL)?.first()?, port))
+}
+
 fn message(command: u16) -> Message {
     Message::new(SUBSYSTEM << 8 | command, 0, &[0; 4]).bytes(PROTOCOL, &[PROTOCOL_VERSION])
 }
@@ -101,6 +102,8 @@ const INDEX: u16 = 11;
 
 const ADDRESS: u16 = 1;
 const PREFIX: u16 = 3;
+const PORT: u16 = 4;
+const PORT_PROTOCOL: u16 = 7;
 const ENTRY_FLAGS: u16 = 8;
 const MEMBER_NAME: u16 = 18;
 const NETMASK: u16 = 20;

@@ -5,17 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use netplan::AddressSet;
 
 use super::V6_ONLY;
 use super::evaluate::{
-    IP_SET_PREFIX, Request, SetContents, Verdict, evaluate_request, expressions, ip_set_index,
-    ip_set_key, name_in, number, read_verdict,
+    Request, SetContents, Verdict, evaluate_request, expressions, name_in, number, read_verdict,
 };
 use super::expression::Family;
 use super::foreign::{ChainName, RANGES_MAX};
+use super::module_lists::{KEY_PREFIX, ListLookup};
 use super::table::{BaseChain, NftSocket};
 use crate::netlink::attribute;
 
@@ -45,7 +46,12 @@ pub struct Passage {
 
 impl Ruleset {
     /// Reads what the base chains of one table lead to, except for the rules with this comment.
-    pub fn read(socket: &mut NftSocket, table: Vec<BaseChain>, comment: &str) -> io::Result<Self> {
+    pub fn read(
+        socket: &mut NftSocket,
+        namespace: &OwnedFd,
+        table: Vec<BaseChain>,
+        comment: &str,
+    ) -> io::Result<Self> {
         let mut pending = Vec::from_iter(table.iter().map(BaseChain::chain_name));
         let mut this = Self { base_chains: table, ..Self::default() };
         while let Some(chain) = pending.pop() {
@@ -71,18 +77,23 @@ impl Ruleset {
                 }
             }
         }
-        this.read_ip_sets(socket)?;
+        this.read_module_lists(socket, namespace)?;
         Ok(this)
     }
 
-    /// Reads the IP sets that the rules of iptables look up.
-    pub fn read_ip_sets(&mut self, socket: &mut NftSocket) -> io::Result<()> {
+    /// Reads the IP sets and `recent` lists that the rules of iptables look up.
+    pub fn read_module_lists(
+        &mut self,
+        socket: &mut NftSocket,
+        namespace: &OwnedFd,
+    ) -> io::Result<()> {
         let is_v6 = self.base_chains.iter().any(|chain| chain.family == V6_ONLY);
         let family = if is_v6 { Family::V6 } else { Family::V4 };
         let matches = self.chains.values().flatten().flatten().filter(|(name, _)| name == b"match");
-        for index in BTreeSet::from_iter(matches.filter_map(|(_, data)| ip_set_index(data))) {
-            let set = or_vanished(socket.ip_set(index, family))?;
-            self.sets.insert(ip_set_key(index), set.map(Arc::new));
+        let lookups = matches.filter_map(|(_, data)| ListLookup::parse(data));
+        for list in BTreeSet::from_iter(lookups.map(|lookup| lookup.list)) {
+            let set = or_vanished(list.read(socket, namespace, family))?;
+            self.sets.insert(list.key(), set.map(Arc::new));
             self.is_volatile = true;
         }
         Ok(())
@@ -183,12 +194,14 @@ impl Ruleset {
             let ports = bytes.as_chunks().0.iter().copied().map(read);
             all.extend(ports.flat_map(|port| [port, port.saturating_add(1)]));
         };
-        // An IP set only has addresses, and so has a set with keys of four bytes.
-        let sets = self.sets.iter().filter(|(name, _)| !name.starts_with(IP_SET_PREFIX));
-        let members = sets.flat_map(|(_, set)| set).flat_map(|set| &set.elements);
-        for member in members.filter(|member| member.first.len() != 4) {
-            add(&member.first, u16::from_be_bytes);
-            add(&member.last, u16::from_be_bytes);
+        for (name, set) in &self.sets {
+            // A key of four bytes is an address, and a module's key ends with its port.
+            let members = set.iter().flat_map(|set| &set.elements);
+            for member in members.filter(|member| member.first.len() != 4) {
+                let start = if name.starts_with(KEY_PREFIX) { member.first.len() - 2 } else { 0 };
+                add(&member.first[start..], u16::from_be_bytes);
+                add(&member.last[start..], u16::from_be_bytes);
+            }
         }
 
         let mut has_mask = false;

@@ -1,7 +1,7 @@
 //! Checks the published ports of a standalone container before it is created.
 
 use datapath::{FirewallQuery, LocalContainer};
-use types::port_access::{Audience, PortKey, or_give_it_a_list};
+use types::port_access::{PortKey, or_give_it_a_list};
 use types::{ErrorCode, Fault, NetworkDriver};
 
 use super::NetworkAttacher;
@@ -58,7 +58,7 @@ impl NetworkAttacher {
         let ports = self.network.ports_to_publish(wanted, &container, &[]);
 
         let follows_firewall = |port: &&PortRequest| {
-            *wanted.access.audience(port.protocol, port.first, port.target) == Audience::Firewall
+            wanted.access.audience(port.protocol, port.first, port.target).follows_firewall()
         };
         let query = |port: &PortRequest| FirewallQuery {
             port: PortKey::new(port.protocol, port.first, port.target),

@@ -1,4 +1,5 @@
-//! Reports a manager's full disk, halted store or outdated unlock key as node conditions.
+//! Reports a manager's full disk, halted store, unwritten audit trail or outdated unlock key as
+//! node conditions.
 //!
 //! The messages go through the Raft log, so they contain nothing that changes from moment to
 //! moment.
@@ -14,11 +15,12 @@ use node_network::set_conditions;
 
 /// Conditions that this module reports.
 const MANAGER_CONDITIONS: &[ConditionCode] =
-    &[ConditionCode::DiskFull, ConditionCode::StoreStopped];
+    &[ConditionCode::DiskFull, ConditionCode::StoreStopped, ConditionCode::AuditFailed];
 
 /// Keeps the manager's conditions up to date, and clears them when it stops.
 pub(super) async fn run(
     store: ReplicatedStore,
+    mut audit_failure: watch::Receiver<Option<String>>,
     data_dir: PathBuf,
     reported: watch::Sender<Vec<NodeCondition>>,
     mut stopped: watch::Receiver<bool>,
@@ -27,13 +29,16 @@ pub(super) async fn run(
     let mut halted = store.raft().halted();
     loop {
         let reason = halted.borrow_and_update().clone();
-        let found = current_conditions(&space.borrow_and_update(), reason.as_ref(), &data_dir);
+        let mut found = current_conditions(&space.borrow_and_update(), reason.as_ref(), &data_dir);
+        let audit = audit_failure.borrow_and_update().clone();
+        found.extend(audit.map(|message| NodeCondition::new(ConditionCode::AuditFailed, message)));
         reported.send_if_modified(|known| set_conditions(known, MANAGER_CONDITIONS, found));
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stop| *stop) => break,
             Ok(()) = space.changed() => {}
             Ok(()) = halted.changed() => {}
+            Ok(()) = audit_failure.changed() => {}
             else => break,
         }
     }

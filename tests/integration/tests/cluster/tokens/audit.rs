@@ -63,6 +63,17 @@ fn a_team_sees_its_own_records_and_none_has_a_value() {
     assert_eq!(own.trim(), trail(admin, "--stack shop"));
     let clients = run(admin, "audit --caller team --format {{.Client}}");
     assert!(clients.lines().all(|it| it == lab.client().address()), "{clients}");
+
+    let [dir, away] = ["audit", "away"].map(|it| lab.host(2).data_dir().join("swarm").join(it));
+    fs::rename(&dir, &away).unwrap();
+    fs::write(&dir, "").unwrap();
+    run(admin, "service scale -d shop_web=1");
+    let is_reported =
+        || admin.attempt("status").map(|it| it.out.contains("h2: cannot use the audit"));
+    eventually("the failure", LONG, is_reported).unwrap();
+    fs::remove_file(&dir).unwrap();
+    eventually("its end", LONG, || Ok(!is_reported()?)).unwrap();
+    assert!(trail(lab.host(2), "--object shop_web").contains("scaling from 2 to 1"));
 }
 
 #[test]

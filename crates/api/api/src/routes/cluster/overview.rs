@@ -138,7 +138,7 @@ fn service(
         has_failed_run: view.count_tasks(service.id, TaskClass::Failed) > 0,
         reasons,
         ports: ports.map(|port| port.published.into()).filter(|port| *port > 0).collect(),
-        port_lists: crate::routes::port_access::summaries(service),
+        port_lists: crate::routes::port_access::summaries(view, service),
         volumes: volume_names(view, service),
         files: files.map(|file| file.id.to_string()).collect(),
     }

@@ -104,7 +104,8 @@ fn port_rules(family: Family) -> [Rule; 2] {
         .set_meta(Meta::Priority, 0);
     let walled = endpoint(Rule::for_family(family).state(NEW))
         .in_set(for_family(family, set::ACL_WALLED4, set::ACL_WALLED6), 0);
-    [listed.goto(RESTRICTED), walled.goto(WALLED)]
+    // A port that has lost its list is in both sets.
+    [walled.goto(WALLED), listed.goto(RESTRICTED)]
 }
 
 fn opening_rule(family: Family) -> Rule {

@@ -6,6 +6,7 @@ use super::values::{self, Byte, Condition};
 use super::{Evaluator, PacketDetail, SetReader, Verdict, name_in, number};
 use crate::netlink::attribute;
 use crate::nft::expression::{NEW, TCP_SYN};
+use crate::nft::module_lists::{ListLookup, service_key};
 
 impl Evaluator<'_> {
     pub(super) fn legacy_match(&mut self, data: &[u8], sets: SetReader<'_>) {
@@ -29,9 +30,9 @@ impl Evaluator<'_> {
             (b"mark" | b"connmark", 1) if is_request => {
                 info.get(8).map(|inverted| (read_u32(info, 0) == Some(0)) == (*inverted == 0))
             }
-            // `--set` only records the source. The other commands depend on earlier packets.
-            (b"recent", _) if is_request => (info.get(8..10) == Some(&[2, 0])).then_some(true),
-            (b"set", 1..) if is_request => return self.decide(self.in_ip_set(data, sets)),
+            // `--set` only records the source.
+            (b"recent", _) if is_request && info.get(8..10) == Some(&[2, 0]) => Some(true),
+            (b"recent" | b"set", _) if is_request => return self.decide(self.in_list(data, sets)),
             _ => None,
         };
         self.note(PacketDetail::More);
@@ -62,16 +63,14 @@ impl Evaluator<'_> {
         is_known.then_some(has_flags && has_port)
     }
 
-    /// Evaluates an `xt_set_info`. A set that can't be read counts as empty.
-    fn in_ip_set(&self, data: &[u8], sets: SetReader<'_>) -> Condition {
-        const INVERTED: u8 = 1;
-        let Some(flags) = attribute(data, 3).and_then(|info| info.get(3)) else {
-            return Condition::Unknown;
-        };
+    /// Looks the source up in a module's list. One that can't be read counts as empty.
+    fn in_list(&self, data: &[u8], sets: SetReader<'_>) -> Condition {
+        let Some(lookup) = ListLookup::parse(data) else { return Condition::Unknown };
         let family = self.packet.family;
-        let set = ip_set_index(data).and_then(|index| sets(&ip_set_key(index)));
-        let (found, _) = set.unwrap_or_default().find(&Byte::source(family), family);
-        if flags & INVERTED == 0 { found } else { !found }
+        let service = self.packet.service.filter(|_| lookup.has_port).unwrap_or_default();
+        let key = [Byte::source(family), Byte::known(&service_key(service))].concat();
+        let (found, _) = sets(&lookup.list.key()).unwrap_or_default().find(&key, family);
+        if lookup.is_inverted { !found } else { found }
     }
 
     /// Evaluates an `xt_iprange_mtinfo` that only has a range of sources.
@@ -88,22 +87,6 @@ impl Evaluator<'_> {
             _ => Condition::Unknown,
         }
     }
-}
-
-/// The index of the IP set in which a match looks up the source address.
-pub(in crate::nft) fn ip_set_index(data: &[u8]) -> Option<u16> {
-    const FIRST_IS_SOURCE: u8 = 2;
-    let is_set = name_in(data, 1) == b"set" && number(data, 2) > Some(0);
-    let info = attribute(data, 3).filter(|_| is_set)?;
-    read_u16(info, 0).filter(|_| info.get(3).is_some_and(|flags| flags & FIRST_IS_SOURCE != 0))
-}
-
-/// No name of a set of nftables starts with this.
-pub(in crate::nft) const IP_SET_PREFIX: char = '\0';
-
-/// The name for a [`SetReader`].
-pub(in crate::nft) fn ip_set_key(index: u16) -> String {
-    format!("{IP_SET_PREFIX}{index}")
 }
 
 pub(super) fn verdict_of_target(name: &[u8]) -> Verdict {
