@@ -59,10 +59,13 @@ pub(crate) async fn examine(
 }
 
 impl ContainerRuntime {
-    /// Returns `None` for an empty directory that could become a slot's data.
+    /// Returns `None` for a missing or empty directory that could become a slot's data.
     pub async fn find_files(&self, path: &str) -> Result<Option<FoundDirectory>, RuntimeError> {
         let look = |inner: &Inner, place: &Place| {
             let path = place.path.as_path();
+            if !path.try_exists()? {
+                return Ok(None);
+            }
             let metadata = path.metadata()?;
             if !metadata.is_dir() {
                 return Ok(Some(FoundDirectory::NoData));

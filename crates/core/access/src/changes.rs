@@ -152,7 +152,8 @@ impl<'a> Deployer<'a> {
 
             Change::CreateNetwork { spec, .. } => {
                 self.check_new("network", &spec.name, &spec.labels)?;
-                of_network(spec).map_or(Ok(()), |setting| Err(format!("cannot use {setting}")))
+                of_network(spec).map_or(Ok(()), |setting| Err(format!("cannot use {setting}")))?;
+                self.check_free_subnets(spec)
             }
             Change::RemoveNetwork(id) => {
                 let spec = &self.view.network(*id).ok_or("cannot remove this network")?.spec;
@@ -201,7 +202,7 @@ impl<'a> Deployer<'a> {
         Err(format!("cannot renew {name}, which doesn't belong to its stacks alone"))
     }
 
-    fn owns(&self, labels: &Labels) -> bool {
+    pub(crate) fn owns(&self, labels: &Labels) -> bool {
         labels.get(labels::STACK).is_some_and(|stack| covers(self.stacks, stack))
     }
 
@@ -312,6 +313,7 @@ impl<'a> Deployer<'a> {
 
         let old = id.and_then(|id| self.view.service(id)).map(|service| &*service.spec);
         check_port_access(old, spec)?;
+        self.check_free_ports(id, spec)?;
         crate::backups::check_commands(old, spec)?;
         // An administrator may have given the service the routes that it has. One in Traefik's
         // labels doesn't count as served while those are off.

@@ -10,6 +10,7 @@ mod exclusions;
 mod expiry;
 mod file_users;
 mod references;
+mod rivals;
 mod sign_in;
 
 use types::stack::covers;

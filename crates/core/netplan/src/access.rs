@@ -57,12 +57,14 @@ enum Restriction {
     Anyone,
     List(Arc<[IpNet]>),
     Firewall(Arc<[Entrance]>),
+    /// The entrances only have the private sources.
+    Private(Arc<[Entrance]>),
 }
 
 /// An address, a protocol and a port.
 type Endpoint = (IpAddr, PortProtocol, u16);
 
-/// The ports that have or had a list, each with the sources that the firewall has admitted since.
+/// The ports that are private or have had a list, with the sources that the firewall has admitted.
 ///
 /// The firewall only decides about new connections. So when it takes a port over, these sources
 /// stand in for the list, and the other clients lose the connections that the list had let in.
@@ -111,6 +113,9 @@ impl NetworkPlanner {
                 let elements = sets.entry(pick(names, endpoint.0)).or_default();
                 elements.insert(key(endpoint).finish(), value);
             };
+            if matches!(restriction, Restriction::Private(_)) {
+                former.entry(endpoint).or_default();
+            }
             let admitted = match restriction {
                 Restriction::None => None,
                 Restriction::Anyone => Some(AddressSet::new()),
@@ -118,7 +123,7 @@ impl NetworkPlanner {
                     add(LISTED, list(Sources::Subnets(subnets)));
                     Some(AddressSet::new())
                 }
-                Restriction::Firewall(entrances) => {
+                Restriction::Firewall(entrances) | Restriction::Private(entrances) => {
                     add(WALLED, ElementValue::Member);
                     former.remove(&endpoint).map(|mut all| {
                         let own = entrances
@@ -170,7 +175,10 @@ impl NetworkPlanner {
             known.or_insert_with(|| restriction.clone());
         }
 
-        let Restriction::Firewall(entrances) = restriction else { return };
+        let (Restriction::Firewall(entrances) | Restriction::Private(entrances)) = restriction
+        else {
+            return;
+        };
         let is_bound =
             |address| bindings.iter().any(|it| it.address.is_none_or(|it| it == address));
         for entrance in entrances.iter().filter(|it| !it.sources.is_empty() && is_bound(it.address))
@@ -196,7 +204,7 @@ impl NetworkPlanner {
                 let private: Arc<[IpNet]> = private.collect();
                 match entrances() {
                     Some(all) => {
-                        Restriction::Firewall(all.iter().map(|it| it.within(&private)).collect())
+                        Restriction::Private(all.iter().map(|it| it.within(&private)).collect())
                     }
                     None => Restriction::List(private),
                 }

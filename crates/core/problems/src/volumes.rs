@@ -3,7 +3,7 @@
 use base::{Millis, Timestamp};
 use state::{Snapshot, StoredObject};
 use types::volume_policy::ON_OWN_FILE_SYSTEM;
-use types::{FailoverRisk, NodeId, Schedule, Volume, WriteLoss};
+use types::{BackupKeyState, FailoverRisk, NodeId, Schedule, Volume, WriteLoss};
 
 use crate::remedy::Command;
 use crate::{LiveFacts, Problem, ProblemKind, Subject};
@@ -120,10 +120,16 @@ fn backup_on_own_disk(view: &Snapshot, volume: &Volume) -> Option<Problem> {
         volume.name,
         view.node_name(volume.primary?)
     );
+    let options = format!("--new-repository {}", view.volume_argument(volume));
+    let restore = match view.cluster()?.backup_key_state {
+        BackupKeyState::Imported => format!(
+            "get the lost cluster's data with `shoal volume restore {options}` if you haven't yet, "
+        ),
+        _ => String::new(),
+    };
     let hint = format!(
-        "mount a share on {target} or switch to S3, and run `shoal volume backup \
-         --new-repository {}`",
-        view.volume_argument(volume)
+        "mount a share on {target} or switch to S3, {restore}and run `shoal volume backup \
+         {options}`"
     );
     Some(Problem::new(ProblemKind::BackupAtRisk, Subject::volume(volume), message, hint))
 }

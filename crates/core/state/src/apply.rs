@@ -12,6 +12,7 @@ mod hold_steps;
 mod inherited_data;
 pub(crate) mod network;
 mod plugins;
+mod port_conflicts;
 mod recovery;
 mod rollback;
 mod scale;

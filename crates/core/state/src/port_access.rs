@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::labels::{IMPORT, IMPORT_PORTS};
-use types::port_access::{Exemption, PortAccess, PortClaim, PortKey};
+use types::port_access::{Audience, Exemption, PortAccess, PortClaim, PortKey};
 use types::replay::Gate;
 use types::web::{RouteAction, is_private_site};
 use types::{
@@ -26,7 +26,8 @@ fn is_claim(history: &ServiceHistory, version: &ServiceVersion) -> bool {
 impl Snapshot {
     /// Returns the access to these ports of the service.
     ///
-    /// A port that the spec no longer has may still lead to old tasks, and keeps its last list.
+    /// A port that the spec no longer has may still lead to old tasks, and keeps its last list and
+    /// its last sites.
     #[must_use]
     pub fn port_access(&self, service: &Service, ports: &[PortSpec]) -> PortAccess {
         let spec = &service.spec;
@@ -64,26 +65,35 @@ impl Snapshot {
         let at = times.into_iter().flatten().max().unwrap_or_default();
         let claim = PortClaim { at, waits: spec.labels.contains_key(IMPORT) };
         let mut access = PortAccess { claim, ..PortAccess::new(rules) };
-        let private = self.ports_of_private_sites(spec, ports);
-        access.make_private(&private.map(PortSpec::key).collect());
+        let serving = self.serving_spec(service);
+        let open = ports.iter().filter(|port| {
+            *access.audience(port.protocol, port.published, port.target) == Audience::Firewall
+        });
+        let private = open.filter(|port| {
+            let mut specs = history.versions.iter().rev().map(|version| &version.spec);
+            let has_target = |it: &PortSpec| it.target == port.target;
+            let own = specs.find(|spec| spec.ports().iter().any(has_target)).unwrap_or(spec);
+            self.is_beside_private_site(own, port)
+                || !Arc::ptr_eq(own, &serving) && self.is_beside_private_site(&serving, port)
+        });
+        let private = private.map(PortSpec::key).collect();
+        access.make_private(&private);
         access
     }
 
     /// A port is as private as the sites that lead to the same container port. For example,
     /// `8080:80` beside `wiki.internal` is private, unless `wiki.example.com` leads there too.
-    pub fn ports_of_private_sites<'a>(
-        &self,
-        spec: &ServiceSpec,
-        ports: impl IntoIterator<Item = &'a PortSpec>,
-    ) -> impl Iterator<Item = &'a PortSpec> {
+    #[must_use]
+    pub fn is_beside_private_site(&self, spec: &ServiceSpec, port: &PortSpec) -> bool {
         let dialect = self.label_dialect();
-        let web = spec.uses_proxy(dialect).then(|| spec.web(dialect).unwrap_or_default());
-        let routes = web.unwrap_or_default().routes;
-        ports.into_iter().filter(move |port| {
-            let sites = routes.iter().filter(|it| it.action == RouteAction::Forward(port.target));
-            let is_private = sites.map(|route| self.is_site_private(&route.host)).min();
-            port.can_bypass_site() && is_private == Some(true)
-        })
+        if !port.can_bypass_site() || !spec.uses_proxy(dialect) {
+            return false;
+        }
+
+        let web = spec.web(dialect).unwrap_or_default();
+        let routes = web.routes.iter().chain(&web.hostless);
+        let sites = routes.filter(|route| route.action == RouteAction::Forward(port.target));
+        sites.map(|route| self.is_site_private(&route.host)).min() == Some(true)
     }
 
     /// `true` if the port ignores the hosts' firewalls, even without a list.

@@ -20,6 +20,8 @@ use crate::{Fault, Labels, PortProtocol, PortRange, PortSpec, ServiceSpec};
 
 /// The list that admits every source.
 pub const ANYONE: &str = "anyone";
+/// How [`Audience::Private`] is shown.
+pub const PRIVATE_SOURCES: &str = "private networks";
 const EVERY_ADDRESS: [IpNet; 2] = [
     IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0)),
     IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 0)),

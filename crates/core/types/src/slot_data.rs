@@ -84,7 +84,7 @@ pub struct DirectoryId {
 /// What a node has at a host path that no task has written to, unless it is an empty directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FoundDirectory {
-    /// The node hasn't responded.
+    /// The node hasn't responded, or can't read the path.
     Unknown,
     /// It can't become a slot's data, as a socket or one of Shoal's own directories can't.
     NoData,

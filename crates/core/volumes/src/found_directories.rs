@@ -105,34 +105,40 @@ pub fn add_prepared_volumes(
     found: &mut FoundDirectories,
 ) {
     for (path, nodes) in unclaimed {
-        if found.values().all(|own| !own.contains_key(path)) {
-            for node in nodes {
-                let empty = FoundDirectory::Local { changed: 0, names: 0 };
-                found.entry(*node).or_default().insert(path.clone(), empty);
-            }
+        let files_at = |node: &NodeId| found.get(node)?.get(path).copied();
+        if found.keys().filter_map(files_at).any(|files| files != FoundDirectory::Unknown) {
+            continue;
+        }
+
+        // A silent node may have the data, so its volume only counts as empty if there is no other.
+        let responding = Vec::from_iter(nodes.iter().copied().filter(|it| files_at(it).is_none()));
+        for node in if responding.is_empty() { nodes } else { &responding } {
+            let empty = FoundDirectory::Local { changed: 0, names: 0 };
+            found.entry(*node).or_default().insert(path.clone(), empty);
         }
     }
 }
 
-/// Marks the directories that only a node which hasn't responded can have files in, and leaves out
-/// the paths that hold no data. For example, `./pgdata` is unknown on a node that is down if it is
-/// empty on the others, but `/var/run/docker.sock` isn't.
-pub fn add_silent_nodes(
-    spec: &ServiceSpec,
-    unclaimed: &BTreeMap<String, Vec<NodeId>>,
-    silent: &BTreeSet<NodeId>,
-    found: &mut FoundDirectories,
-) {
-    let directories = unclaimed.keys().filter(|it| volume_in(it).is_none() && !is_dormant(spec));
-    for path in directories {
-        if found.values().all(|own| !own.contains_key(path)) {
-            for node in silent {
-                found.entry(*node).or_default().insert(path.clone(), FoundDirectory::Unknown);
-            }
-        }
-    }
+/// Leaves out the paths that hold no data. An unknown one only matters if no node has anything
+/// there, and the new spec may start a slot on it. For example, `./pgdata` matters on a node that
+/// is down if it is empty on the others, but `/var/run/docker.sock` doesn't.
+pub fn drop_irrelevant_paths(view: &Snapshot, spec: &ServiceSpec, found: &mut FoundDirectories) {
+    let starts_nothing_new = |old: &ServiceSpec| {
+        old.mode == spec.mode
+            && old.task.placement == spec.task.placement
+            && old.task.container.mounts == spec.task.container.mounts
+    };
+    let is_unrelated = is_dormant(spec)
+        || view.service_by_name(&spec.name).is_some_and(|known| starts_nothing_new(&known.spec));
+    let known = found.values().flatten().filter(|(_, files)| **files != FoundDirectory::Unknown);
+    let known = BTreeSet::from_iter(known.map(|(path, _)| path.clone()));
+
     for own in found.values_mut() {
-        own.retain(|_, files| *files != FoundDirectory::NoData);
+        own.retain(|path, files| match files {
+            FoundDirectory::Unknown => !is_unrelated && !known.contains(path),
+            FoundDirectory::NoData => false,
+            FoundDirectory::Share | FoundDirectory::Local { .. } => true,
+        });
     }
 }
 
@@ -190,7 +196,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     fn files_at(&self, node: NodeId, path: &str) -> Option<FoundDirectory> {
-        self.found.get(&node)?.get(path).copied()
+        self.found.get(&node)?.get(path).copied().filter(|it| *it != FoundDirectory::Unknown)
     }
 
     /// The node with the data that the slot already has.
@@ -224,14 +230,21 @@ impl Search<'_> {
         for (path, mount) in own_paths(spec, slot) {
             let target = path::clean(&mount.target);
             let files_at = |node: &NodeId| self.files_at(*node, &path);
-            let is_silent = |node: &NodeId| files_at(node) == Some(FoundDirectory::Unknown);
-            if anchor.is_none()
-                && let Some(node) = allowed_nodes(view, self.service).find(is_silent)
-            {
+            let is_silent = |node: &NodeId| {
+                self.found.get(node).and_then(|own| own.get(&path))
+                    == Some(&FoundDirectory::Unknown)
+            };
+            // If no node matches the constraints yet, any of them may later.
+            let mut usable = Vec::from_iter(allowed_nodes(view, self.service));
+            if usable.is_empty() {
+                usable.extend(self.found.keys());
+            }
+            if let Some(node) = usable.into_iter().find(is_silent).filter(|_| anchor.is_none()) {
                 return Err(unchecked_directory(&spec.name, &path, &view.node_name(node)));
             }
-            let has_files = |node: &&NodeId| files_at(node).is_some() && !is_silent(node);
-            let Some(owner) = self.found.keys().find(has_files) else { continue };
+            let Some(owner) = self.found.keys().find(|node| files_at(node).is_some()) else {
+                continue;
+            };
             // A file server has on its own disk what the other nodes mount.
             let is_share = self.found.keys().any(|it| files_at(it) == Some(FoundDirectory::Share));
             if is_share || record.bindings.iter().any(|it| it.target == target) {
@@ -239,13 +252,7 @@ impl Search<'_> {
             }
 
             let Some(node) = chosen.filter(|node| files_at(node).is_some()) else {
-                let state = if view.node(*owner).is_some_and(|it| it.is_peer()) {
-                    ""
-                } else {
-                    ", which is down,"
-                };
-                let owner = view.node_name(*owner);
-                return Err(missed_directory(&spec.name, &path, &owner, state));
+                return Err(missed_directory(view, &spec.name, &path, *owner));
             };
             let names_at = |node: &NodeId| match files_at(node)? {
                 FoundDirectory::Local { names, .. } => Some(names),
@@ -272,15 +279,23 @@ impl Search<'_> {
     }
 }
 
-fn missed_directory(service: &str, path: &str, node: &str, state: &str) -> Fault {
-    let what = if volume_in(path).is_some() { "the volume" } else { "files in" };
+fn missed_directory(view: &Snapshot, service: &str, path: &str, owner: NodeId) -> Fault {
+    let node = view.node_name(owner);
+    let is_volume = volume_in(path).is_some();
+    let (state, way) = match view.node(owner).is_some_and(|it| it.is_peer()) {
+        false => (", which is down,", format!("try again when {node} is back")),
+        true if is_volume => ("", format!("let it run on {node}")),
+        true => ("", format!("let it run on {node} or copy the directory first")),
+    };
+
+    let what = if is_volume { "the volume" } else { "files in" };
     let message = format!(
         "service {service} would start on an empty directory, although {node}{state} has {what} \
          {path}"
     );
     let hint = format!(
-        "to keep the data, let it run on {node} or copy the directory first; to go on without it, \
-         add the service label {LEAVE_DATA}={path} (under deploy.labels in a stack file)"
+        "to keep the data, {way}; to go on without it, add the service label {LEAVE_DATA}={path} \
+         (under deploy.labels in a stack file)"
     );
     Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
 }

@@ -38,7 +38,7 @@ pub use backup_key::check_new_backup;
 pub use condition::condition;
 pub use edits::{ServiceEdit, check_edit};
 pub use found_directories::{
-    FoundDirectories, add_prepared_volumes, add_silent_nodes, bind_found_directories,
+    FoundDirectories, add_prepared_volumes, bind_found_directories, drop_irrelevant_paths,
     unclaimed_directories,
 };
 pub use group::{can_have_standby, group_of};

@@ -60,9 +60,7 @@ impl DataPathState {
         self.host_info.uplink = find_uplink(&links, &routes, &self.names.gateway);
         self.host_info.routed_sources = self.find_routed_sources(&all, &routes)?;
 
-        let subnets = BTreeSet::from_iter(all.iter().map(|(_, net)| net.trunc()));
-        self.host_info.attached_networks = subnets.into_iter().collect();
-        let changes = self.planner.set_attached_networks(&self.host_info.attached_networks);
+        let changes = self.set_attached_networks(&all);
         self.apply_changes(changes, &BTreeSet::new())?;
         let floating = self.host.route.floating_addresses()?.into_iter().map(|(_, it)| it);
         let changes = self.planner.set_floating_addresses(floating.collect());
@@ -94,7 +92,18 @@ impl DataPathState {
         let addresses = self.host.route.addresses()?;
         let routes = [self.host.route.routes(V4)?, self.host.route.routes(V6)?].concat();
         self.host_info.routed_sources = self.find_routed_sources(&addresses, &routes)?;
+        // The first table is written whole, so it needs no list of changes.
+        self.set_attached_networks(&addresses);
         Ok(())
+    }
+
+    fn set_attached_networks(
+        &mut self,
+        addresses: &[(u32, IpNet)],
+    ) -> BTreeMap<netplan::NamespaceId, netplan::StateChanges> {
+        let subnets = BTreeSet::from_iter(addresses.iter().map(|(_, net)| net.trunc()));
+        self.host_info.attached_networks = subnets.into_iter().collect();
+        self.planner.set_attached_networks(&self.host_info.attached_networks)
     }
 
     /// A source rule would otherwise send the host's own calls to published ports to the uplink.

@@ -137,16 +137,11 @@ impl RunningManager {
         );
         tasks.spawn("raft-members", members);
         tasks.spawn("dispatcher", dispatcher.run(stopped.clone()));
-        let data_dir = parts.data_dir.clone();
         let reported = parts.conditions.clone();
         follow_settings(&mut tasks, &replicated, &parts.keys, &key, &reported, timing, &stopped);
-        let conditions = conditions::run(
-            replicated.clone(),
-            cluster.audit_failure(),
-            data_dir,
-            reported,
-            stopped.clone(),
-        );
+        let audit = cluster.audit_failure();
+        let conditions =
+            conditions::run(replicated.clone(), audit, parts.data_dir, reported, stopped.clone());
         tasks.spawn("manager-conditions", conditions);
         let stalls = stalls::run(replicated.clone(), cluster.clone());
         tasks.spawn("store-stalls", run_until_stopped(stopped.clone(), stalls));

@@ -116,7 +116,20 @@ fn a_private_site_is_served_to_private_and_attached_networks_and_no_port_bypasse
     wait_for_status(&lab, host, from_afar, "200");
 
     let warning = host.attempt("service update -d --publish-add 8081:80 wiki").unwrap().err;
-    assert!(warning.contains("but port 8081/tcp is open"), "{warning}");
+    assert!(warning.contains("8081/tcp is open only to private networks"), "{warning}");
+    let url = format!("http://{}:8081/", host.address());
+    let reaches = |source: &str| {
+        let args = ["-sS", "--noproxy", "*", "-m", "1", "--interface", source, &url];
+        lab.client().inside("curl", &args).map(|output| output.code == 0)
+    };
+    ip(lab.client(), "address add 198.51.100.5/32 dev eth0");
+    ip(host, "route add 198.51.100.5/32 dev eth0");
+    eventually("the port", LONG, || reaches("203.0.113.5")).unwrap();
+    assert!(!reaches("198.51.100.5").unwrap());
+    assert!(host.run("service ls").unwrap().contains("*:8081->80/tcp from private networks"));
+    let public = "--label-add shoal.http=192.0.2.9:80 --label-add shoal.http-allow=10.0.0.0/8";
+    let refusal = host.attempt(&format!("service update -d {public} wiki")).unwrap();
+    assert!(refusal.failure().unwrap().contains("would bypass"));
     host.run("service update -d --publish-rm 80 wiki").unwrap();
 
     host.run("service update -d --label-add shoal.http-allow=10.0.0.0/8 wiki").unwrap();

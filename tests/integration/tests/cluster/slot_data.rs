@@ -202,6 +202,28 @@ fn each_slot_goes_to_the_volume_that_was_prepared_for_it() {
 }
 
 #[test]
+fn a_volume_that_is_prepared_on_every_node_waits_for_one_that_is_down() {
+    let lab = lab();
+    let manager = lab.host(1);
+    for number in [1, 2] {
+        let disk = lab.folder().join(format!("disk-{number}"));
+        fs::create_dir(&disk).unwrap();
+        let options = format!("-o type=none -o o=bind -o device={}", disk.display());
+        run(lab.host(number), &format!("volume create {options} pg"));
+    }
+    fs::write(lab.folder().join("disk-2/starts"), "earlier\n").unwrap();
+    let is_listed = || Ok(run(manager, "volume ls --cluster").matches("pg ").count() == 2);
+    eventually("both volumes", LONG, is_listed).unwrap();
+
+    lab.host(2).stop().unwrap();
+    let options = "--name db --mount source=pg,target=/data";
+    assert_fails(&create(manager, options), &["h2 can't be asked"]);
+    lab.host(2).start().unwrap();
+    eventually("the node", LONG, || Ok(create(manager, options).code == 0)).unwrap();
+    assert_eq!(running(manager, "db", "Node"), "h2");
+}
+
+#[test]
 fn a_service_finds_a_device_that_is_prepared_before_its_first_start_and_takes_no_other() {
     let lab = lab();
     let manager = lab.host(1);
@@ -296,11 +318,18 @@ fn a_new_service_starts_where_its_directory_already_has_files() {
     // Only the worker has the files at that path.
     let script = format!(r#"mount --bind {} {} && exec "$@""#, own.display(), data.display());
     worker.stop().unwrap();
+    let options = format!("--name db --mount type=bind,source={},target=/data", data.display());
+    assert_fails(&create(manager, &options), &["h2 can't be asked", "shoal.leave-data"]);
+    let nowhere = create(manager, &format!("-d {options} --constraint node.labels.db==1"));
+    assert_fails(&nowhere, &["h2 can't be asked"]);
+    let file = format!("--mount type=bind,source={}/.gitkeep,target=/file", data.display());
+    create(manager, &format!("-d --name file {file}")).ok().unwrap();
+    run(manager, "service rm file");
+
     worker.set_wrapper_command(&["unshare", "-m", "sh", "-c", &script, "sh"]);
     worker.start().unwrap();
     create_on_worker(manager, "--name busy --mount type=tmpfs,target=/data");
 
-    let options = format!("--name db --mount type=bind,source={},target=/data", data.display());
     let refused = create(manager, &format!("{options} --constraint node.role==manager"));
     assert_fails(&refused, &["h2 has files in", "shoal.leave-data"]);
     fs::write(data.join("README"), "").unwrap();
@@ -314,13 +343,7 @@ fn a_new_service_starts_where_its_directory_already_has_files() {
     assert_fails(&refused, &["h2 has files in"]);
     run(manager, "service rm late");
 
-    worker.kill().unwrap();
-    assert_fails(&create(manager, &options), &["h2 can't be asked", "shoal.leave-data"]);
-    let file = format!("--mount type=bind,source={}/.gitkeep,target=/file", data.display());
-    create(manager, &format!("-d --name file {file}")).ok().unwrap();
-    worker.start().unwrap();
-
-    eventually("the worker", LONG, || Ok(create(manager, &options).code == 0)).unwrap();
+    create(manager, &options).ok().unwrap();
     assert_eq!(running(manager, "db", "Node"), "h2");
     assert!(!data.join("starts").exists());
 }

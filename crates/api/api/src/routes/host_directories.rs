@@ -1,6 +1,6 @@
 //! Finds the nodes on which a service's new host directories already have files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use access::AccessTarget;
 use docker_api::{ApiRequest, ApiResult, percent_encode};
 use futures::StreamExt;
 use manager::ClusterRequest;
-use manager::api::{FoundDirectories, add_prepared_volumes, add_silent_nodes};
+use manager::api::{FoundDirectories, add_prepared_volumes, drop_irrelevant_paths};
 use types::slot_data::{FoundDirectory, WRITTEN_BINDINGS_MAX, volume_in};
 use types::{Fault, Permission, ServiceSpec};
 
@@ -39,7 +39,6 @@ pub(crate) async fn find(
     let mut responses = futures::stream::select_all(queries);
 
     let mut found = FoundDirectories::new();
-    let mut silent = BTreeSet::new();
     let mut failure = None;
     while let Some(response) = responses.next().await {
         match response {
@@ -48,16 +47,21 @@ pub(crate) async fn find(
                 found.entry(node).or_default().extend(files);
             }
             Err(error) => {
-                let is_older = matches!(error.failure, QueryFailure::OlderRelease);
-                silent.extend((!is_older).then_some(error.node));
+                if !matches!(error.failure, QueryFailure::OlderRelease) {
+                    let all = unclaimed.keys().map(|path| (path.clone(), FoundDirectory::Unknown));
+                    found.entry(error.node).or_default().extend(all);
+                }
                 failure = Some(error);
             }
         }
     }
-    add_silent_nodes(spec, &unclaimed, &silent, &mut found);
+    let is_no_data =
+        |path: &str| found.values().any(|own| own.get(path) == Some(&FoundDirectory::NoData));
+    let doubtful = paths.into_iter().find(|path| !is_no_data(path));
+    drop_irrelevant_paths(&cluster.view, spec, &mut found);
     add_prepared_volumes(&unclaimed, &mut found);
 
-    warnings.extend(failure.zip(paths.first()).map(|(error, path)| {
+    warnings.extend(failure.zip(doubtful).map(|(error, path)| {
         let name = &spec.name;
         format!("service {name} may miss files in {path}, as a node can't be checked ({error})")
     }));
@@ -73,8 +77,7 @@ pub(crate) async fn with_files(node: Arc<node::Node>, request: ApiRequest) -> Ap
 
     let mut found = BTreeMap::new();
     for path in paths {
-        // Most paths are missing on some nodes.
-        let files = node.runtime.find_files(&path).await.ok().flatten();
+        let files = node.runtime.find_files(&path).await.unwrap_or(Some(FoundDirectory::Unknown));
         found.extend(files.map(|files| (path, files)));
     }
     Ok(docker_api::json(&found))

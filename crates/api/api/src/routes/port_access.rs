@@ -9,7 +9,7 @@ use manager::ClusterRequest;
 use node_network::FirewallQuery;
 use state::Snapshot;
 use types::labels::{HTTP_CLIENTS, IMPORT_PORTS, PORT_ALLOW};
-use types::port_access::{self, ANYONE, Audience, is_list_label};
+use types::port_access::{self, ANYONE, Audience, PRIVATE_SOURCES, is_list_label};
 use types::{
     Constraint, ErrorCode, Fault, Feature, NetworkId, Node, NodeId, PortSpec, PublishMode, Service,
     ServiceSpec,
@@ -61,13 +61,18 @@ pub(crate) async fn check(
     let unlisted = spec.ports().iter().filter(|port| is_new(port) || had_list(port));
     let unlisted = unlisted.filter(|_| !is_imported && !is_on_host_network(spec));
     let unlisted = Vec::from_iter(unlisted.filter(is_unlisted));
-    check_own_site(view, spec, &unlisted)?;
-    let private = view.ports_of_private_sites(spec, unlisted.iter().copied()).next();
-    warnings.extend(private.map(|port| {
-        format!(
-            "like its site, {} is open only to private networks: for other clients, set {PORT_ALLOW}",
-            port.key()
-        )
+    let following = spec.ports().iter().filter(is_unlisted).filter(|_| !is_on_host_network(spec));
+    let following = Vec::from_iter(following.take(PORTS_ASKED_MAX));
+    // A port that stops being private is new to everybody else.
+    let is_opened = |port: &&PortSpec| {
+        old.is_some_and(|old| view.is_beside_private_site(&old.spec, port))
+            && !view.is_beside_private_site(spec, port)
+    };
+    let opened = unlisted.iter().copied().chain(following.iter().copied().filter(is_opened));
+    check_own_site(view, spec, &Vec::from_iter(opened))?;
+    warnings.extend(following.into_iter().find_map(|port| {
+        let old = old.filter(|_| !is_new(&port) && !had_list(&port));
+        privacy_warning(view, old, spec, port)
     }));
     if let Some(old) = old.filter(|old| old.spec.labels != spec.labels) {
         // A port that is already open stays so when its site gets a login.
@@ -155,6 +160,24 @@ fn check_own_site(view: &Snapshot, spec: &ServiceSpec, ports: &[&PortSpec]) -> R
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
 }
 
+/// Says so if the service's sites change who can connect to a port that has no list.
+fn privacy_warning(
+    view: &Snapshot,
+    old: Option<&Service>,
+    spec: &ServiceSpec,
+    port: &PortSpec,
+) -> Option<String> {
+    let was_private = old.is_some_and(|old| view.is_beside_private_site(&old.spec, port));
+    let audience = match (was_private, view.is_beside_private_site(spec, port)) {
+        (false, true) => "only to private networks, like its site",
+        (true, false) => {
+            "to every source that the firewall allows, as its site isn't private any more"
+        }
+        _ => return None,
+    };
+    Some(format!("{} is open {audience}: to change that, set {PORT_ALLOW}", port.key()))
+}
+
 /// Fails if a port would be closed on every node, and warns if it would be closed on some.
 async fn check_firewalls(
     cluster: &ClusterRequest,
@@ -227,12 +250,23 @@ pub(crate) async fn closed_ports(node: Arc<node::Node>, request: ApiRequest) -> 
 
 /// Describes who may connect to a service's restricted ports, by their numbers.
 pub(crate) fn summaries(view: &Snapshot, service: &Service) -> BTreeMap<u16, String> {
+    let private =
+        private_ports(view, service).into_iter().map(|it| (it, PRIVATE_SOURCES.to_owned()));
+    let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let summary = |port: &PortSpec| Some(port_access::summarize(service.spec.list_of(port)?));
+    ports.filter_map(|port| Some((port.published, summary(port)?))).chain(private).collect()
+}
+
+/// The published TCP ports that admit only private networks.
+pub(crate) fn private_ports(view: &Snapshot, service: &Service) -> Vec<u16> {
     let ports = service.endpoint.as_ref().map_or(&[][..], |endpoint| &endpoint.ports);
+    if ports.is_empty() || !service.spec.uses_proxy(view.label_dialect()) {
+        return Vec::new();
+    }
+
     let access = view.port_access(service, ports);
-    let summary =
-        |port: &PortSpec| match access.audience(port.protocol, port.published, port.target) {
-            Audience::Private => Some("private networks".to_owned()),
-            _ => service.spec.list_of(port).map(port_access::summarize),
-        };
-    ports.iter().filter_map(|port| Some((port.published, summary(port)?))).collect()
+    let is_private = |it: &&PortSpec| {
+        *access.audience(it.protocol, it.published, it.target) == Audience::Private
+    };
+    ports.iter().filter(is_private).map(|port| port.published).collect()
 }

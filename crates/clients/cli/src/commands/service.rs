@@ -205,12 +205,14 @@ const SERVICES: ListLayout = ListLayout {
 struct ServiceRow {
     service: Service,
     status: ServiceStatus,
+    private_ports: Vec<u16>,
 }
 
 impl ServiceRow {
     fn new(shown: object::Service) -> Result<Self, CliError> {
         let status = shown.service_status.unwrap_or_default();
-        Ok(Self { service: records::service(shown)?, status })
+        let private_ports = shown.private_ports.clone();
+        Ok(Self { private_ports, service: records::service(shown)?, status })
     }
 
     fn row(&self, in_full: bool) -> Row {
@@ -225,7 +227,7 @@ impl ServiceRow {
             "Mode": spec.mode.name().replace('-', " "),
             "Replicas": self.replicas(),
             "Image": if in_full { image.clone() } else { without_digest(image) },
-            "Ports": published_ports(&self.service),
+            "Ports": published_ports(&self.service, &self.private_ports),
             "Reason": reasons.join("; "),
             "RunningTasks": self.status.running_tasks,
             "DesiredTasks": self.status.desired_tasks,
@@ -386,7 +388,8 @@ async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
             let attached = service.spec.task.networks.iter();
             let shown = |target: &String| names.get(target).unwrap_or(target).clone();
             let networks: Vec<String> = attached.map(|item| shown(&item.target)).collect();
-            print(&pretty::service(&records::service(service)?, &networks))?;
+            let private_ports = service.private_ports.clone();
+            print(&pretty::service(&records::service(service)?, &networks, &private_ports))?;
         }
         return failures.finish();
     }

@@ -1,17 +1,28 @@
 //! Formats published ports for lists, as Docker does.
 
-use types::port_access::summarize;
-use types::{HostPort, PortSpec, Service, Task};
+use types::port_access::{PRIVATE_SOURCES, summarize};
+use types::{HostPort, PortProtocol, PortSpec, Service, Task};
+
+/// Who may connect, unless only the firewall decides. `private` has the service's private ports.
+pub(super) fn allowed_sources<'a>(
+    service: &'a Service,
+    private: &[u16],
+    port: &PortSpec,
+) -> Option<&'a str> {
+    let is_private = port.protocol == PortProtocol::Tcp && private.contains(&port.published);
+    service.spec.list_of(port).or(is_private.then_some(PRIVATE_SOURCES))
+}
 
 /// Ports of the mesh as a list shows them, by protocol and number, neighbours as a range:
 /// `*:8080-8081->80-81/tcp, *:53->53/udp from 10.0.0.0/8`.
-pub(crate) fn published_ports(service: &Service) -> String {
+pub(crate) fn published_ports(service: &Service, private: &[u16]) -> String {
+    let sources = |port: &PortSpec| allowed_sources(service, private, port);
     let given = service.endpoint.iter().flat_map(|endpoint| endpoint.mesh_ports());
     let mut ports: Vec<&PortSpec> = given.collect();
     ports.sort_by_key(|port| (port.protocol.name(), &port.host, port.published, port.target));
     let continues = |a: &&PortSpec, b: &&PortSpec| {
         (a.protocol, &a.host) == (b.protocol, &b.host)
-            && service.spec.list_of(a) == service.spec.list_of(b)
+            && sources(a) == sources(b)
             && a.published.checked_add(1) == Some(b.published)
             && a.target.checked_add(1) == Some(b.target)
     };
@@ -25,7 +36,7 @@ pub(crate) fn published_ports(service: &Service) -> String {
         };
         let published = range(first.published, last.published);
         let target = range(first.target, last.target);
-        let from = service.spec.list_of(first).map(|list| format!(" from {}", summarize(list)));
+        let from = sources(first).map(|list| format!(" from {}", summarize(list)));
         let from = from.unwrap_or_default();
         format!("{host}:{published}->{target}/{}{from}", first.protocol.name())
     };
@@ -72,9 +83,9 @@ mod tests {
         let endpoint = Some(Arc::new(ServiceEndpoint { vips: Vec::new(), ports }));
         let view = testkit::fixture("service web replicas=1").view;
         let service = Service { endpoint, ..Service::clone(view.services().next().unwrap()) };
-        let expected = "*:8080-8081->80-81/tcp, *:8082->90/tcp, 192.0.2.1:8083->91/tcp, \
-                        *:53->53/udp";
-        assert_eq!(published_ports(&service), expected);
+        let expected = "*:8080-8081->80-81/tcp, *:8082->90/tcp from private networks, \
+                        192.0.2.1:8083->91/tcp, *:53->53/udp";
+        assert_eq!(published_ports(&service, &[53, 8082]), expected);
     }
 
     #[test]

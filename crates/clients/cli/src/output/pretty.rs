@@ -4,6 +4,7 @@ use docker_api::object::{Node, PeerKeys};
 use types::{Labels, Resources, RestartCondition, Service, ServiceMode, TaskSpec, UpdateConfig};
 
 use super::human;
+use super::ports::allowed_sources;
 
 /// Lines of `label<tabs>value`.
 #[derive(Default)]
@@ -92,7 +93,7 @@ fn encryption(page: &mut Page, output: Option<&PeerKeys>) {
 }
 
 /// A service on these networks.
-pub(crate) fn service(service: &Service, networks: &[String]) -> String {
+pub(crate) fn service(service: &Service, networks: &[String], private_ports: &[u16]) -> String {
     let spec = &service.spec;
     let task = &service.spec.task;
     let mut page = Page::default();
@@ -137,13 +138,13 @@ pub(crate) fn service(service: &Service, networks: &[String]) -> String {
         page.line(format!("Networks: {} ", networks.join(" ")));
     }
     page.line(format!("Endpoint Mode:\t{}", spec.endpoint_mode().name()));
-    ports(&mut page, service);
+    ports(&mut page, service, private_ports);
     page.line("");
     page.0
 }
 
 /// The allocated ports, or the requested ones before allocation.
-fn ports(page: &mut Page, service: &Service) {
+fn ports(page: &mut Page, service: &Service, private: &[u16]) {
     let given = service.endpoint.as_ref().map(|given| given.ports.as_slice());
     let ports = given.unwrap_or(service.spec.ports());
     if ports.is_empty() {
@@ -156,7 +157,10 @@ fn ports(page: &mut Page, service: &Service) {
         page.line(format!("  TargetPort = {}", port.target));
         page.line(format!("  PublishMode = {}", port.mode.name()));
         page.filled("  HostAddress = ", &port.host);
-        page.filled("  AllowedSources = ", service.spec.list_of(port).unwrap_or_default());
+        page.filled(
+            "  AllowedSources = ",
+            allowed_sources(service, private, port).unwrap_or_default(),
+        );
         page.filled("  Name = ", &port.name);
     }
 }
@@ -325,7 +329,7 @@ mod tests {
     #[test]
     fn networks_and_ports_are_laid_out_as_dockers() {
         let mut service = sample();
-        let text = super::service(&service, &[]);
+        let text = super::service(&service, &[], &[]);
         assert!(text.ends_with("\nEndpoint Mode:\tvip\n\n"), "{text}");
         let port = |published, mode, host: &str| PortSpec {
             name: String::new(),
@@ -338,7 +342,7 @@ mod tests {
         let ports =
             vec![port(8_080, PublishMode::Ingress, ""), port(8_081, PublishMode::Host, "10.0.0.1")];
         service.endpoint = Some(Arc::new(ServiceEndpoint { ports, ..ServiceEndpoint::default() }));
-        let text = super::service(&service, &["back".into(), "front".into()]);
+        let text = super::service(&service, &["back".into(), "front".into()], &[]);
         let expected = "Networks: back front \nEndpoint Mode:\tvip\nPorts:\n \
                         PublishedPort = 8080\n  Protocol = tcp\n  TargetPort = 80\n  \
                         PublishMode = ingress\n PublishedPort = 8081\n  Protocol = tcp\n  \

@@ -47,6 +47,9 @@ pub struct Service {
     /// The bind sources that were missing where a stack's service first ran, and were created.
     #[serde(skip_serializing_if = "is_default")]
     pub created_bind_sources: Vec<String>,
+    /// The published TCP ports that admit only private networks, like the service's sites.
+    #[serde(skip_serializing_if = "is_default")]
+    pub private_ports: Vec<u16>,
     #[serde(skip_serializing_if = "is_default")]
     pub delivery: Delivery,
 }

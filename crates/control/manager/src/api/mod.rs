@@ -102,7 +102,7 @@ pub use tokens::TokenSpec;
 pub use unknown_tasks::fingerprint;
 
 pub use ::volumes::{
-    FoundDirectories, JobRequest, ServiceEdit, add_prepared_volumes, add_silent_nodes,
+    FoundDirectories, JobRequest, ServiceEdit, add_prepared_volumes, drop_irrelevant_paths,
 };
 
 /// The cluster API of one manager. Clones share their state.

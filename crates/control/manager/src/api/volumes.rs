@@ -455,6 +455,12 @@ impl ClusterRequest {
                 Err(JobRefusal::Impossible(reason)) => {
                     return Err(refusal(format!("{name}: {reason}")));
                 }
+                Err(JobRefusal::NotReady) if volume.primary.is_none() => {
+                    let hint = "start its service, which creates it on a node, and try again";
+                    return Err(
+                        refusal(format!("{name} is not ready for this operation")).hint(hint)
+                    );
+                }
                 Err(JobRefusal::Busy | JobRefusal::NotReady) => {
                     let hint = self.explain_volumes(|item| item.id == volume.id).join("\n");
                     return Err(

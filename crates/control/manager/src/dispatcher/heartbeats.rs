@@ -99,9 +99,8 @@ impl Dispatcher {
             ConditionCode::DiskFailing | ConditionCode::OtherMachine => {
                 self.view.supports(Feature::DiskChecks)
             }
-            ConditionCode::SnapshotFailed | ConditionCode::AuditFailed => {
-                self.view.supports(Feature::BackupRecords)
-            }
+            ConditionCode::SnapshotFailed => self.view.supports(Feature::BackupRecords),
+            ConditionCode::AuditFailed => self.view.supports(Feature::TeamAccess),
             ConditionCode::PortClosed | ConditionCode::FirewallBypassed => {
                 self.view.supports(Feature::PortAccess)
             }

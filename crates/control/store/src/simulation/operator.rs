@@ -62,7 +62,8 @@ pub(super) async fn recover_cluster(shared: &SharedWorld, help: Help) -> bool {
         if let Some(leader) = now.leader {
             remove_lost_nodes(shared, leader).await;
         }
-        if since.elapsed() < PATIENCE {
+        // A removal waits for seconds if the leader has just lost its quorum.
+        if since.elapsed() < PATIENCE || Situation::of(&shared.lock()) != now {
             continue;
         }
 

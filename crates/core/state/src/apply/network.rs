@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use types::replay::Gate;
 use types::{
-    Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, PortSpec, PublishMode, Service,
+    Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, PortSpec, Service,
     ServiceEndpoint, ServiceId, ServiceSpec, Subnet, Task, TaskId, TaskNetwork, TaskState,
     TaskStatus, limits, nets_overlap,
 };
@@ -124,6 +124,19 @@ impl Snapshot {
             }
         }
         Ok(())
+    }
+
+    /// The networks that keep a new one from getting this subnet.
+    pub fn subnet_rivals(
+        &self,
+        spec: &NetworkSpec,
+        wanted: IpNet,
+    ) -> impl Iterator<Item = &Network> {
+        let near = self.networks_near([wanted]).into_iter().filter_map(|id| self.network(id));
+        near.map(|network| &**network).filter(move |network| {
+            !may_overlap(spec, &network.spec)
+                && nets_of(network).any(|net| nets_overlap(net, wanted))
+        })
     }
 
     /// Includes every network that overlaps one of these subnets.
@@ -519,36 +532,7 @@ impl Snapshot {
         }
     }
 
-    /// A mesh port excludes every other use of that port. Host-mode ports may be shared, on
-    /// different nodes.
-    fn check_port(&self, id: ServiceId, port: &PortSpec) -> Result<(), ApplyError> {
-        if port.published == 0 {
-            return Ok(());
-        }
-        let mut asking = self.services_requesting_port(port.protocol, port.published);
-        let clash = |mode| mode == PublishMode::Ingress || port.mode == PublishMode::Ingress;
-        let requested = asking.find(|(mode, other)| *other != id && clash(*mode));
-        let given = || {
-            let owner = self.mesh_port(port.protocol, port.published)?;
-            let service = self.services.get(&owner).filter(|_| owner != id)?;
-            // A port that the spec no longer asks for is on its way to be free.
-            let dynamic = service.spec.mesh_ports().any(|requested| requested.published == 0);
-            dynamic.then_some((PublishMode::Ingress, owner))
-        };
-        let Some((mode, other)) = requested.or_else(given) else { return Ok(()) };
-        let how = match mode {
-            PublishMode::Ingress => "as an ingress port",
-            PublishMode::Host => "as a host-published port",
-        };
-        let number = port.published;
-        let title = self.service_label(other);
-        let message = format!("port '{number}' is already in use by service {title} {how}");
-        let hint = "publish another port, or free this one with `shoal service update \
-                    --publish-rm TARGET_PORT SERVICE`";
-        Err(conflict_with_hint("--publish", message, hint))
-    }
-
-    fn service_label(&self, id: ServiceId) -> String {
+    pub(super) fn service_label(&self, id: ServiceId) -> String {
         self.services
             .get(&id)
             .map_or_else(|| id.to_string(), |service| format!("'{}' ({id})", service.spec.name))

@@ -105,6 +105,11 @@ impl DataPathState {
         let is_single = |address: Ipv6Addr| !address.is_loopback() && !address.is_unspecified();
         let lists = plan.access.rules.iter().filter_map(|rule| rule.audience.restriction());
         let needs_v6 = plan.host_ports.iter().any(|port| port.host.parse().is_ok_and(is_single))
+            || plan
+                .access
+                .rules
+                .iter()
+                .any(|rule| rule.audience == types::port_access::Audience::Private)
             || lists.flat_map(|list| list.iter()).any(|subnet| subnet.addr().is_ipv6());
         let suitable = plan.links.iter().filter(|end| {
             let is_open_bridge = self.local.of_link(end).is_some_and(|network| {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use integration::steps::cli::run;
 use integration::{IMAGE, LONG, Lab, eventually, serve_s3};
 
 use super::{Remote, assert_denied, lab_with_client, serve_api};
@@ -56,6 +57,29 @@ fn a_token_changes_one_stack_and_only_views_another() {
     let anonymous = ["-sk", "--noproxy", "*", &format!("https://{address}/version")];
     let version = lab.client().inside("curl", &anonymous).unwrap().out;
     assert!(version.contains("ApiVersion") && !version.contains("Kernel"), "{version}");
+}
+
+#[test]
+fn a_conflict_or_a_shared_network_names_nothing_of_another_stack() {
+    let lab = lab_with_client(1, 0);
+    let admin = lab.host(1);
+    let team = Remote::new(&lab, serve_api(&lab), "team --grant deploy:shop");
+    let [own, other] =
+        ["shop", "zebra"].map(|it| format!("--label com.docker.stack.namespace={it}"));
+    run(admin, "network create -d overlay --label shoal.shared-with=shop,zebra both");
+    run(admin, &format!("network create -d overlay {other} --subnet 10.77.0.0/24 zebra_net"));
+    run(
+        admin,
+        &format!("service create -d {other} --name zebra_db --network both -p 9100:80 {IMAGE}"),
+    );
+
+    let port =
+        format!("service create -d --no-resolve-image {own} --name shop_db -p 9100:80 {IMAGE}");
+    assert_denied(team.shoal(&port), "cannot publish port 9100/tcp");
+    let subnet = format!("network create -d overlay {own} --subnet 10.77.0.0/25 shop_net");
+    assert_denied(team.shoal(&subnet), "cannot use subnet 10.77.0.0/25");
+    assert!(run(admin, "network inspect -v both").contains("zebra_db"));
+    assert!(!team.shoal("network inspect -v both").ok().unwrap().contains("zebra_db"));
 }
 
 #[test]

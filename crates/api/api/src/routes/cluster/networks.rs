@@ -61,6 +61,11 @@ pub(crate) async fn get(cluster: ClusterRequest, request: ApiRequest) -> ApiResu
     shown.status = Some(object::Network::status_of(&network.subnets, &held));
     if request.query.strict_flag("verbose")? {
         shown.services = services(&cluster.view, network);
+        // Other stacks may share the network.
+        shown.services.retain(|name, _| {
+            let stack = cluster.view.service_by_name(name).and_then(|it| it.spec.stack());
+            access::allows(&cluster.caller, types::Permission::View, stack)
+        });
     }
     Ok(docker_api::json(&shown))
 }

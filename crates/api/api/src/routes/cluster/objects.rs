@@ -43,6 +43,7 @@ pub(super) fn service(
         revision: service.revision,
         job_status: job_status(service),
         delivery: super::delivery::status(view, service),
+        private_ports: crate::routes::port_access::private_ports(view, service),
         created_bind_sources: service
             .bind_sources
             .iter()
