@@ -42,6 +42,14 @@ type Change = ChangeMembers<u64, Peer>;
 type WriteError = RaftError<Types, ClientWriteError<Types>>;
 
 impl<M: Machine> RaftStore<M> {
+    /// `true` if there may be managers that it doesn't know and that never call it. Nobody asks a
+    /// learner for its vote, or a manager that has been removed since its disk image was taken.
+    #[must_use]
+    pub fn may_miss_managers(&self) -> bool {
+        let core = self.core();
+        self.members().len() == 1 || !core.raft.voter_ids().any(|id| id == core.raft_id)
+    }
+
     /// The members as this manager knows them.
     #[must_use]
     pub fn members(&self) -> Vec<MemberStatus> {

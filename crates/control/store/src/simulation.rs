@@ -140,6 +140,11 @@ fn the_invariants_hold() {
 }
 
 #[test]
+fn a_learner_that_is_forced_finds_a_later_one_that_it_does_not_know() {
+    simulate(912_622).unwrap();
+}
+
+#[test]
 fn a_seed_replays_exactly() {
     let mut traces = Vec::new();
     for seed in chosen_seeds().unwrap_or(0..3) {

@@ -32,11 +32,10 @@ impl Member {
         addresses
     }
 
-    /// A manager that remembers no others may come from an old disk image. If it has been removed
-    /// since, nobody calls it, but its oldest workers are likely to have become the managers.
+    /// If this manager's state is outdated, its oldest workers are likely to have become managers.
     pub(super) fn possible_managers(&self) -> Vec<String> {
         let store = self.manager.as_ref().map(|manager| manager.store().raft());
-        let Some(store) = store.filter(|store| store.members().len() == 1) else {
+        let Some(store) = store.filter(|store| store.may_miss_managers()) else {
             return Vec::new();
         };
 

@@ -40,7 +40,9 @@ use crate::files::VerifiedFiles;
 use crate::raft_types::{Leader, LogId, Peer};
 use crate::recover::{Recovered, recover_on};
 use crate::transport::{Acceptor, Dialer, Listener, Rpcs};
-use crate::{DamageKind, OpenError, OwnEntries, StoreOptions, codec, convert, seed, tasks};
+use crate::{
+    DamageKind, OpenError, OwnEntries, StoreOptions, applied_index, codec, convert, seed, tasks,
+};
 
 impl Oracle {
     /// After a majority has lost data, its leader may truncate what a manager had confirmed.
@@ -351,7 +353,8 @@ pub(super) fn check_deletion(world: &World, number: usize, state: &Chain) {
     let mut others = world.hosts.iter().enumerate().filter(|(other, _)| *other != number);
 
     // As in `check_running`, the entries of a reverted majority can have the IDs of the lost ones.
-    let applied = world.hosts[number].memory.progress.applied;
+    let own = &world.hosts[number];
+    let applied = own.memory.progress.applied.or_else(|| applied_index::read(&*own.raft_dir()));
     let has_same_ids = |store: &Store| {
         world.oracle.has_lost_majority
             && applied.is_some_and(|id| store.core().history.lock().contains(&id))

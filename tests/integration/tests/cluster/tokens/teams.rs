@@ -61,7 +61,7 @@ fn a_token_changes_one_stack_and_only_views_another() {
 
 #[test]
 fn a_conflict_or_a_shared_network_names_nothing_of_another_stack() {
-    let lab = lab_with_client(1, 0);
+    let lab = lab_with_client(2, 0);
     let admin = lab.host(1);
     let team = Remote::new(&lab, serve_api(&lab), "team --grant deploy:shop");
     let [own, other] =

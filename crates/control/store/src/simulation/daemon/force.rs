@@ -69,7 +69,7 @@ impl Daemon {
         let mut workers = Vec::new();
         if let Some(store) = self.store() {
             store.wait_for_strangers().await;
-            if store.members().len() == 1 {
+            if store.may_miss_managers() {
                 let view = store.view().cluster;
                 workers.extend(view.nodes().map(|node| host_of(node.id).to_string()));
             }
