@@ -406,6 +406,7 @@ impl Snapshot {
         self.remove_external_endpoints_of(stamp, id, events);
         self.reindex_keys(Some(&node), None);
         self.remember_removed_node(&node, stamp.time);
+        self.remove_record(&(types::RecordKind::UnusedVolumes, id.to_string()), events);
         let past: Vec<NodeId> = self
             .removed
             .iter()

@@ -226,6 +226,7 @@ impl Step<'_> {
             | Record::RemovedStack(_)
             | Record::DeployRun(_)
             | Record::Exemption(_)
+            | Record::UnusedVolumes(_)
             | Record::SpentIdToken(_) => None,
         }
     }

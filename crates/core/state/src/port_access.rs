@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use types::labels::{IMPORT, IMPORT_PORTS};
+use types::labels::{IMPORT, IMPORT_PORTS, PORT_ALLOW};
 use types::port_access::{Audience, Exemption, PortAccess, PortClaim, PortKey};
 use types::replay::Gate;
 use types::web::{RouteAction, is_private_site};
@@ -94,6 +94,27 @@ impl Snapshot {
         let routes = web.routes.iter().chain(&web.hostless);
         let sites = routes.filter(|route| route.action == RouteAction::Forward(port.target));
         sites.map(|route| self.is_site_private(&route.host)).min() == Some(true)
+    }
+
+    /// Says so if the service's sites change who can connect to a port that has no list.
+    #[must_use]
+    pub fn privacy_warning(&self, old: Option<&ServiceSpec>, new: &ServiceSpec) -> Option<String> {
+        let has_no_list = |port: &&PortSpec| {
+            new.list_of(port).is_none() && !self.is_port_exempt(&new.name, port.key())
+        };
+        new.ports().iter().filter(has_no_list).find_map(|port| {
+            let had_port = |old: &&ServiceSpec| {
+                old.list_of(port).is_none() && old.ports().iter().any(|it| it.key() == port.key())
+            };
+            let old = old.filter(had_port);
+            let was_private = old.is_some_and(|old| self.is_beside_private_site(old, port));
+            let audience = match (was_private, self.is_beside_private_site(new, port)) {
+                (false, true) => "only to private networks, like its site",
+                (true, false) => "to every source that the firewall allows, without a private site",
+                _ => return None,
+            };
+            Some(format!("{} is open {audience}: to change that, set {PORT_ALLOW}", port.key()))
+        })
     }
 
     /// `true` if the port ignores the hosts' firewalls, even without a list.

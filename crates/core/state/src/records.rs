@@ -100,6 +100,14 @@ impl Snapshot {
         Some(tag)
     }
 
+    #[must_use]
+    pub fn unused_volumes(&self, node: types::NodeId) -> &[types::LocalVolume] {
+        match self.record(RecordKind::UnusedVolumes, &node.to_string()) {
+            Some(Record::UnusedVolumes(list)) => &list.volumes,
+            _ => &[],
+        }
+    }
+
     /// Which labels of a service are read as routes.
     #[must_use]
     pub fn label_dialect(&self) -> LabelDialect {
@@ -152,6 +160,7 @@ impl Snapshot {
             Record::Token(token @ ApiToken { session: Some(session), .. }) => {
                 self.check_session(token, session)?;
             }
+            Record::UnusedVolumes(list) if self.node(list.node).is_none() => return Ok(()),
             Record::Provider(provider) => self.check_provider(provider)?,
             Record::SignInRule(rule) => self.check_sign_in_rule(rule)?,
             Record::SpentIdToken(token) => self.check_unspent(token)?,

@@ -10,7 +10,7 @@ use crate::csi::CsiVolume;
 use crate::git_follow::GitFollow;
 use crate::port_access::Exemption;
 use crate::sign_in::{Provider, Session, SignInRule, SpentIdToken};
-use crate::slot_data::SlotData;
+use crate::slot_data::{SlotData, UnusedVolumes};
 use crate::stack::{DeployRun, RemovedStack, StackQuota, StackRecord};
 use crate::{Grants, RedactedString, ServiceId};
 
@@ -32,6 +32,7 @@ pub enum Record {
     Provider(Provider),
     SignInRule(SignInRule),
     SpentIdToken(SpentIdToken),
+    UnusedVolumes(UnusedVolumes),
 }
 
 /// The numbers are stored.
@@ -53,10 +54,11 @@ pub enum RecordKind {
     Provider = 14,
     SignInRule = 15,
     SpentIdToken = 16,
+    UnusedVolumes = 17,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -73,6 +75,7 @@ impl RecordKind {
         Self::Provider,
         Self::SignInRule,
         Self::SpentIdToken,
+        Self::UnusedVolumes,
     ];
 }
 
@@ -97,6 +100,7 @@ impl Record {
             Self::Provider(provider) => (RecordKind::Provider, provider.name.clone()),
             Self::SignInRule(rule) => (RecordKind::SignInRule, rule.name.clone()),
             Self::SpentIdToken(token) => (RecordKind::SpentIdToken, token.digest.clone()),
+            Self::UnusedVolumes(it) => (RecordKind::UnusedVolumes, it.node.to_string()),
             Self::SlotData(it) => (RecordKind::SlotData, SlotData::key_of(&it.service, it.slot)),
         }
     }

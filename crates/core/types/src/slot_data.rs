@@ -81,6 +81,23 @@ pub struct DirectoryId {
     pub born_ns: u64,
 }
 
+/// A node's volumes that have data or options, but no record of their own. It is stored from format
+/// level 8 on, so that a new leader knows them while the node is down.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnusedVolumes {
+    pub node: NodeId,
+    /// Each has only its name and `is_external`.
+    pub volumes: Vec<crate::LocalVolume>,
+}
+
+impl crate::LocalVolume {
+    /// The form in which [`UnusedVolumes`] has a volume.
+    #[must_use]
+    pub fn unused(name: String, is_external: bool) -> Self {
+        Self { name, is_external, ..Self::default() }
+    }
+}
+
 /// What a node has at a host path that no task has written to, unless it is an empty directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FoundDirectory {

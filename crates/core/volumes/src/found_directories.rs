@@ -92,7 +92,7 @@ fn started_slots(view: &Snapshot, service: &Service) -> BTreeSet<u32> {
 
 /// The nodes that have created the volume at the start of this path with options.
 fn nodes_with_options(input: VolumeInput<'_>, path: &str) -> impl Iterator<Item = NodeId> {
-    input.facts.reports.keys().copied().filter(move |node| {
+    input.view.nodes().map(|node| node.id).filter(move |node| {
         let local = volume_in(path).and_then(|(name, _)| input.local(name, Some(*node)));
         local.is_some_and(|it| it.is_external)
     })
@@ -119,9 +119,9 @@ pub fn add_prepared_volumes(
     }
 }
 
-/// Leaves out the paths that hold no data. An unknown one only matters if no node has anything
-/// there, and the new spec may start a slot on it. For example, `./pgdata` matters on a node that
-/// is down if it is empty on the others, but `/var/run/docker.sock` doesn't.
+/// Leaves out the paths that hold no data. An unknown one only matters if it may be a local
+/// directory, and the new spec may start a slot on it. For example, `./pgdata` matters on a node
+/// that is down, but `/var/run/docker.sock` and a share don't.
 pub fn drop_irrelevant_paths(view: &Snapshot, spec: &ServiceSpec, found: &mut FoundDirectories) {
     let starts_nothing_new = |old: &ServiceSpec| {
         old.mode == spec.mode
@@ -130,7 +130,9 @@ pub fn drop_irrelevant_paths(view: &Snapshot, spec: &ServiceSpec, found: &mut Fo
     };
     let is_unrelated = is_dormant(spec)
         || view.service_by_name(&spec.name).is_some_and(|known| starts_nothing_new(&known.spec));
-    let known = found.values().flatten().filter(|(_, files)| **files != FoundDirectory::Unknown);
+    let is_unbound =
+        |files: &FoundDirectory| matches!(files, FoundDirectory::NoData | FoundDirectory::Share);
+    let known = found.values().flatten().filter(|(_, files)| is_unbound(files));
     let known = BTreeSet::from_iter(known.map(|(path, _)| path.clone()));
 
     for own in found.values_mut() {
@@ -302,7 +304,7 @@ fn missed_directory(view: &Snapshot, service: &str, path: &str, owner: NodeId) -
 
 fn unchecked_directory(service: &str, path: &str, node: &str) -> Fault {
     let message = format!(
-        "service {service} would start on an empty directory, and {node} can't be asked whether it \
+        "service {service} may start without its data, because {node} can't be asked whether it \
          has files in {path}"
     );
     let hint = format!(

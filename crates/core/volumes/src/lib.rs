@@ -27,6 +27,7 @@ mod standby;
 mod status;
 mod successor;
 mod timers;
+mod unused;
 
 use std::collections::BTreeMap;
 
@@ -47,6 +48,7 @@ pub use listed::{ListedVolume, check_removal, listed, new_record};
 pub use reports::{CONFIRMATION_MAX, NodeVolumeReport, VolumeReports};
 pub use risks::failover_risks;
 pub use status::{check_start, check_target, explain, start_warnings, status};
+pub use unused::remember_unused_volumes;
 
 /// Everything that a decision reads.
 #[derive(Clone, Copy)]

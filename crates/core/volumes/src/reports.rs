@@ -97,10 +97,13 @@ impl<'a> VolumeInput<'a> {
         self.facts.reports.get(&node).filter(|report| report.is_current)
     }
 
-    /// The node's volume of that name, as it was last reported.
+    /// The node's volume of that name, as it was last reported to this leader or an earlier one.
     #[must_use]
     pub fn local(self, name: &str, node: Option<NodeId>) -> Option<&'a LocalVolume> {
-        self.facts.reports.get(&node?)?.volumes.named(name)
+        match self.facts.reports.get(&node?) {
+            Some(report) => report.volumes.named(name),
+            None => self.view.unused_volumes(node?).iter().find(|local| local.name == name),
+        }
     }
 
     #[must_use]

@@ -130,6 +130,11 @@ fn a_private_site_is_served_to_private_and_attached_networks_and_no_port_bypasse
     let public = "--label-add shoal.http=192.0.2.9:80 --label-add shoal.http-allow=10.0.0.0/8";
     let refusal = host.attempt(&format!("service update -d {public} wiki")).unwrap();
     assert!(refusal.failure().unwrap().contains("would bypass"));
+    host.run("service update -d --label-rm shoal.http wiki").unwrap();
+    for audience in ["only to private networks", "to every source", "only to private networks"] {
+        let warning = host.attempt("service rollback -d wiki").unwrap().err;
+        assert!(warning.contains(&format!("8081/tcp is open {audience}")), "{warning}");
+    }
     host.run("service update -d --publish-rm 80 wiki").unwrap();
 
     host.run("service update -d --label-add shoal.http-allow=10.0.0.0/8 wiki").unwrap();

@@ -202,7 +202,7 @@ fn each_slot_goes_to_the_volume_that_was_prepared_for_it() {
 }
 
 #[test]
-fn a_volume_that_is_prepared_on_every_node_waits_for_one_that_is_down() {
+fn a_new_leader_knows_the_unused_volumes_of_a_node_that_is_down() {
     let lab = lab();
     let manager = lab.host(1);
     for number in [1, 2] {
@@ -212,10 +212,18 @@ fn a_volume_that_is_prepared_on_every_node_waits_for_one_that_is_down() {
         run(lab.host(number), &format!("volume create {options} pg"));
     }
     fs::write(lab.folder().join("disk-2/starts"), "earlier\n").unwrap();
-    let is_listed = || Ok(run(manager, "volume ls --cluster").matches("pg ").count() == 2);
-    eventually("both volumes", LONG, is_listed).unwrap();
+    let fill =
+        ["run", "--rm", "-v", "plain:/data", MACHINE_MOUNT, MACHINE_IMAGE, "/bin/bash", "-c"];
+    let fill = [&fill[..], &["printf %0777d 0 >/data/rows"]].concat();
+    lab.host(2).shoal(&fill).unwrap().ok().unwrap();
+    await_text(manager, "volume ls --cluster", "777B");
 
     lab.host(2).stop().unwrap();
+    manager.stop().unwrap();
+    manager.start().unwrap();
+    await_text(manager, "volume ls --cluster", "pg");
+    let plain = "-d --name kv --mount source=plain,target=/data --constraint node.hostname==h1";
+    assert_fails(&create(manager, plain), &["h2 has an unused volume plain"]);
     let options = "--name db --mount source=pg,target=/data";
     assert_fails(&create(manager, options), &["h2 can't be asked"]);
     lab.host(2).start().unwrap();

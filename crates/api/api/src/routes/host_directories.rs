@@ -48,7 +48,10 @@ pub(crate) async fn find(
             }
             Err(error) => {
                 if !matches!(error.failure, QueryFailure::OlderRelease) {
-                    let all = unclaimed.keys().map(|path| (path.clone(), FoundDirectory::Unknown));
+                    let all = unclaimed.iter().filter(|(path, prepared_on)| {
+                        volume_in(path).is_none() || prepared_on.contains(&error.node)
+                    });
+                    let all = all.map(|(path, _)| (path.clone(), FoundDirectory::Unknown));
                     found.entry(error.node).or_default().extend(all);
                 }
                 failure = Some(error);

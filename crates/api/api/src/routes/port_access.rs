@@ -62,18 +62,14 @@ pub(crate) async fn check(
     let unlisted = unlisted.filter(|_| !is_imported && !is_on_host_network(spec));
     let unlisted = Vec::from_iter(unlisted.filter(is_unlisted));
     let following = spec.ports().iter().filter(is_unlisted).filter(|_| !is_on_host_network(spec));
-    let following = Vec::from_iter(following.take(PORTS_ASKED_MAX));
     // A port that stops being private is new to everybody else.
     let is_opened = |port: &&PortSpec| {
         old.is_some_and(|old| view.is_beside_private_site(&old.spec, port))
             && !view.is_beside_private_site(spec, port)
     };
-    let opened = unlisted.iter().copied().chain(following.iter().copied().filter(is_opened));
+    let opened = unlisted.iter().copied().chain(following.filter(is_opened));
     check_own_site(view, spec, &Vec::from_iter(opened))?;
-    warnings.extend(following.into_iter().find_map(|port| {
-        let old = old.filter(|_| !is_new(&port) && !had_list(&port));
-        privacy_warning(view, old, spec, port)
-    }));
+    warnings.extend(view.privacy_warning(old.map(|old| &*old.spec), spec));
     if let Some(old) = old.filter(|old| old.spec.labels != spec.labels) {
         // A port that is already open stays so when its site gets a login.
         let open = Vec::from_iter(spec.ports().iter().filter(|port| spec.list_of(port).is_none()));
@@ -158,24 +154,6 @@ fn check_own_site(view: &Snapshot, spec: &ServiceSpec, ports: &[&PortSpec]) -> R
          the service label {PORT_ALLOW}"
     );
     Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint))
-}
-
-/// Says so if the service's sites change who can connect to a port that has no list.
-fn privacy_warning(
-    view: &Snapshot,
-    old: Option<&Service>,
-    spec: &ServiceSpec,
-    port: &PortSpec,
-) -> Option<String> {
-    let was_private = old.is_some_and(|old| view.is_beside_private_site(&old.spec, port));
-    let audience = match (was_private, view.is_beside_private_site(spec, port)) {
-        (false, true) => "only to private networks, like its site",
-        (true, false) => {
-            "to every source that the firewall allows, as its site isn't private any more"
-        }
-        _ => return None,
-    };
-    Some(format!("{} is open {audience}: to change that, set {PORT_ALLOW}", port.key()))
 }
 
 /// Fails if a port would be closed on every node, and warns if it would be closed on some.

@@ -876,7 +876,7 @@ pub struct AlertRecord {
 pub struct NamedRecord {
     #[prost(
         oneof = "named_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40"
     )]
     pub record: ::core::option::Option<named_record::Record>,
 }
@@ -922,9 +922,26 @@ pub mod named_record {
         /// needs format level 8
         #[prost(message, tag = "15")]
         SpentIdToken(super::SpentIdTokenRecord),
+        /// needs format level 8
+        #[prost(message, tag = "16")]
+        UnusedVolumes(super::UnusedVolumesRecord),
         #[prost(message, tag = "40")]
         CsiVolume(super::super::super::v1::CsiVolume),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UnusedVolumesRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<UnusedVolume>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnusedVolume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub external: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProviderRecord {

@@ -2,8 +2,10 @@
 
 use base::Timestamp;
 use bytes::Bytes;
+use types::LocalVolume;
 use types::backup_target::NamedBackupTarget;
 use types::sign_in::{Session, SpentIdToken};
+use types::slot_data::UnusedVolumes;
 use types::stack::{RemovedStack, StackQuota};
 use types::{
     AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Record, RecordKey,
@@ -31,6 +33,14 @@ impl From<&Record> for form::NamedRecord {
             Record::SignInRule(rule) => Form::SignInRule(sign_in::rule_to_wire(rule)),
             Record::SpentIdToken(SpentIdToken { digest, expires }) => {
                 Form::SpentIdToken(form::SpentIdTokenRecord { digest, expires: expires.0 })
+            }
+            Record::UnusedVolumes(UnusedVolumes { node, volumes }) => {
+                let volume = |it: LocalVolume| form::UnusedVolume {
+                    name: it.name,
+                    external: it.is_external,
+                };
+                let volumes = volumes.into_iter().map(volume).collect();
+                Form::UnusedVolumes(form::UnusedVolumesRecord { node: id_bytes(node.0), volumes })
             }
             Record::DeployRun(run) => Form::DeployRun(stacks::run_to_wire(*run)),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
@@ -71,6 +81,14 @@ impl TryFrom<form::NamedRecord> for Record {
             Form::SignInRule(rule) => Self::SignInRule(sign_in::rule_from_wire(rule)?),
             Form::SpentIdToken(form::SpentIdTokenRecord { digest, expires }) => {
                 Self::SpentIdToken(SpentIdToken { digest, expires: Timestamp(expires) })
+            }
+            Form::UnusedVolumes(form::UnusedVolumesRecord { node, volumes }) => {
+                let volume = |it: form::UnusedVolume| LocalVolume::unused(it.name, it.external);
+                let volumes = volumes.into_iter().map(volume).collect();
+                Self::UnusedVolumes(UnusedVolumes {
+                    node: id(&node, "unused_volumes.node")?,
+                    volumes,
+                })
             }
             Form::DeployRun(run) => Self::DeployRun(Box::new(stacks::run_from_wire(run)?)),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),

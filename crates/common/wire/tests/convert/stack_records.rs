@@ -67,6 +67,21 @@ fn recorded_sign_ins_are_read_whole() {
 }
 
 #[test]
+fn a_recorded_list_of_unused_volumes_keeps_their_kinds() {
+    let volume =
+        |(name, is_external): (&str, bool)| types::LocalVolume::unused(name.into(), is_external);
+    let volumes = [("disk", true), ("pg", false)].map(volume).to_vec();
+    let list = types::slot_data::UnusedVolumes {
+        node: types::NodeId(base::Id::from_u128(7).unwrap()),
+        volumes,
+    };
+    check_recording(
+        "level-8/unused-volumes",
+        vec![Change::SetRecord(Record::UnusedVolumes(list).into())],
+    );
+}
+
+#[test]
 fn a_recorded_stack_keeps_its_history_and_inputs() {
     let service = DeployedService {
         name: "shop_web".into(),

@@ -56,7 +56,8 @@ impl ClusterRequest {
     pub fn rollback_warnings(&self, service: &Service, target: RollbackTarget) -> Vec<String> {
         let Ok((spec, _)) = self.view.resolve_rollback(service, target) else { return Vec::new() };
         let taken = self.taken_route_warning(Some(service.id), &spec);
-        rollout::rollback_warning(service, &spec).into_iter().chain(taken).collect()
+        let privacy = self.view.privacy_warning(Some(&service.spec), &spec);
+        rollout::rollback_warning(service, &spec).into_iter().chain(taken).chain(privacy).collect()
     }
 
     pub(super) fn taken_route_warning(

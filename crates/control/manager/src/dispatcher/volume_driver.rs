@@ -50,7 +50,11 @@ impl VolumeDriver {
     }
 
     pub(super) fn decide(&mut self, input: VolumeInput<'_>) -> VolumeDecision {
-        let decide = || volumes::decide(input, &mut self.timers);
+        let decide = || {
+            let mut all = volumes::decide(input, &mut self.timers);
+            all.extend(volumes::remember_unused_volumes(input));
+            all
+        };
         let change_sets = input.view.isolate("volumes", StoredObject::Cluster, decide);
 
         let is_in_use = has_volumes(input);

@@ -94,7 +94,9 @@ impl Dispatcher {
                 let is_promise_over = item.primary_silence >= Some(LEASE_PROMISE);
                 (item.generation, item.state, item.outcome.clone(), is_promise_over)
             });
-            (states.collect::<Vec<_>>(), volumes.local.len())
+            let local =
+                volumes.local.iter().map(|it| (it.name.clone(), it.is_empty, it.is_external));
+            (states.collect::<Vec<_>>(), local.collect::<Vec<_>>())
         };
         let before = self
             .handle
