@@ -110,11 +110,11 @@ pub fn add_prepared_volumes(
             continue;
         }
 
-        // A silent node may have the data, so its volume only counts as empty if there is no other.
-        let responding = Vec::from_iter(nodes.iter().copied().filter(|it| files_at(it).is_none()));
-        for node in if responding.is_empty() { nodes } else { &responding } {
+        // A silent node may have the data, so its volume only counts as empty if it is the only one.
+        let is_empty = |node: &NodeId| nodes.len() == 1 || files_at(node).is_none();
+        for node in Vec::from_iter(nodes.iter().copied().filter(is_empty)) {
             let empty = FoundDirectory::Local { changed: 0, names: 0 };
-            found.entry(*node).or_default().insert(path.clone(), empty);
+            found.entry(node).or_default().insert(path.clone(), empty);
         }
     }
 }
@@ -325,4 +325,23 @@ fn unclear_directory(service: &str, path: &str, target: &str, nodes: &[String; 2
          label {FOLLOW_MOUNT_PREFIX}{target}=off (under deploy.labels in a stack file)"
     );
     Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prepared_volume_of_a_silent_node_stays_unknown_if_another_node_has_one() {
+        let ids = [1, 2].map(|number| NodeId(base::Id::from_u128(number).unwrap()));
+        let after = |prepared: &[NodeId], silent: &[NodeId]| {
+            let unknown = |id: &NodeId| (*id, [("pg".to_owned(), FoundDirectory::Unknown)].into());
+            let mut found: FoundDirectories = silent.iter().map(unknown).collect();
+            add_prepared_volumes(&[("pg".to_owned(), prepared.to_vec())].into(), &mut found);
+            Vec::from_iter(found.values().map(|own| own["pg"] == FoundDirectory::Unknown))
+        };
+        assert_eq!(after(&ids[..1], &ids[..1]), [false]);
+        assert_eq!(after(&ids, &ids[..1]), [true, false]);
+        assert_eq!(after(&ids, &ids), [true, true]);
+    }
 }
