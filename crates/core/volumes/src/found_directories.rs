@@ -110,7 +110,7 @@ pub fn add_prepared_volumes(
             continue;
         }
 
-        // A silent node may have the data, so its volume only counts as empty if it is the only one.
+        // A silent node may have the data, so its volume only counts as empty if it has no rival.
         let is_empty = |node: &NodeId| nodes.len() == 1 || files_at(node).is_none();
         for node in Vec::from_iter(nodes.iter().copied().filter(is_empty)) {
             let empty = FoundDirectory::Local { changed: 0, names: 0 };
