@@ -20,6 +20,7 @@ use nix::sys::socket::{
 };
 use nix::sys::time::TimeVal;
 use tunnel::PrivateKey;
+use types::port_access::{PortAccess, PortKey};
 use types::{
     EncryptionBackend, NetworkKey, NetworkMapUpdate, PeerEncryption, PeerPart, PortPart,
     PortProtocol, PublishMode,
@@ -141,6 +142,12 @@ fn sctp_comes_through_every_node_to_a_published_port_with_the_clients_address() 
         let answer = ask_sctp(&namespace_of(&near.netns), (on_wire(12)[0], 8080)).unwrap();
         assert!(answer.starts_with("web "), "{answer}");
         assert!(request(&lab.client, (on_wire(11)[0], 8080)).is_err(), "TCP is not published");
+
+        let list = (PortKey::new(PortProtocol::Sctp, 8080, 80), Some("fd12::100"), false);
+        lab.network_map.services[0].access = PortAccess::new([list].into_iter());
+        lab.update_all().await;
+        let reached = on_wire(11).map(|to| ask_sctp(&lab.client, (to, 8080)).is_ok());
+        assert_eq!(reached, [false, true], "only the listed source is admitted");
     });
 }
 
