@@ -4,7 +4,7 @@
 //! the client has called. That is the same for all of the host's addresses, present and future. A
 //! restriction is added before its port opens, and removed after that has closed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -40,13 +40,27 @@ pub struct Entrance {
     pub link: u32,
     pub address: IpAddr,
     pub sources: Arc<AddressSet>,
+    pub bans: Arc<[Ban]>,
 }
+
+/// Keeps some of an entrance's sources out, by tests that only the kernel can decide.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ban {
+    /// Encoded nftables expressions. It applies to a packet that matches any of these lists.
+    pub alternatives: Vec<Vec<u8>>,
+    pub reads_mark: bool,
+    pub spared: AddressSet,
+}
+
+/// The bans of the published ports, with the address and the protocol that the client calls. The key
+/// also has the port and the link.
+pub type PortBans = BTreeMap<ElementBytes, (IpAddr, PortProtocol, Arc<[Ban]>)>;
 
 impl Entrance {
     fn within(&self, subnets: &[IpNet]) -> Self {
         let own = subnets.iter().filter(|it| it.addr().is_ipv4() == self.address.is_ipv4());
         let own: AddressSet = own.copied().map(address_range).collect();
-        Self { sources: Arc::new(&*self.sources & &own), ..*self }
+        Self { sources: Arc::new(&*self.sources & &own), ..self.clone() }
     }
 }
 
@@ -76,7 +90,7 @@ struct AccessPlan {
     /// By the address that the host forwards to.
     restrictions: BTreeMap<Endpoint, Restriction>,
     /// By the address that the client calls, and the link.
-    entrances: BTreeMap<(Endpoint, u32), Arc<AddressSet>>,
+    entrances: BTreeMap<(Endpoint, u32), Entrance>,
     sets: BTreeMap<&'static str, Elements>,
 }
 
@@ -92,6 +106,26 @@ impl NetworkPlanner {
         }
         self.attached_networks = subnets.to_vec();
         self.replan_ports()
+    }
+
+    /// Takes the keys that an earlier daemon has left in the sets of ports with lists.
+    pub fn inherit_lists(&mut self, keys: BTreeSet<ElementBytes>) -> NamespaceChanges {
+        self.inherited_lists = keys;
+        self.replan_ports()
+    }
+
+    #[must_use]
+    pub const fn bans(&self) -> &PortBans {
+        &self.bans
+    }
+
+    /// Returns who may call a port that follows the firewall, or `None` if that drops nobody.
+    #[must_use]
+    pub fn entrances_of(&self, port: &Publication<'_>) -> Option<Arc<[Entrance]>> {
+        match self.restriction_of(port) {
+            Restriction::Firewall(entrances) | Restriction::Private(entrances) => Some(entrances),
+            Restriction::None | Restriction::Anyone | Restriction::List(_) => None,
+        }
     }
 
     /// Call this once the aliases are assigned, and before any port is opened.
@@ -113,7 +147,8 @@ impl NetworkPlanner {
                 let elements = sets.entry(pick(names, endpoint.0)).or_default();
                 elements.insert(key(endpoint).finish(), value);
             };
-            if matches!(restriction, Restriction::Private(_)) {
+            let had_list = self.inherited_lists.remove(&key(endpoint).finish());
+            if had_list || matches!(restriction, Restriction::Private(_)) {
                 former.entry(endpoint).or_default();
             }
             let admitted = match restriction {
@@ -137,10 +172,13 @@ impl NetworkPlanner {
             };
             self.former_lists.extend(admitted.map(|all| (endpoint, all)));
         }
-        for ((endpoint, link), sources) in entrances {
-            let sources = Sources::of_family(endpoint.0, sources);
-            let elements = sets.entry(pick(OPENINGS, endpoint.0)).or_default();
-            elements.insert(key(endpoint).number(link).finish(), list(sources));
+        self.bans.clear();
+        for ((endpoint, link), Entrance { sources, bans, .. }) in entrances {
+            let (address, protocol, _) = endpoint;
+            let key = key(endpoint).number(link).finish();
+            let elements = sets.entry(pick(OPENINGS, address)).or_default();
+            elements.insert(key, list(Sources::of_family(address, sources)));
+            self.bans.extend((!bans.is_empty()).then_some((key, (address, protocol, bans))));
         }
 
         for set in
@@ -183,11 +221,11 @@ impl NetworkPlanner {
             |address| bindings.iter().any(|it| it.address.is_none_or(|it| it == address));
         for entrance in entrances.iter().filter(|it| !it.sources.is_empty() && is_bound(it.address))
         {
-            let Entrance { link, address, sources } = entrance;
-            plan.entrances.insert(((*address, protocol, published), *link), Arc::clone(sources));
+            let Entrance { link, address, .. } = entrance;
+            plan.entrances.insert(((*address, protocol, published), *link), entrance.clone());
             for own in direct.iter().filter(|own| own.is_ipv4() == address.is_ipv4()) {
                 let known = plan.entrances.entry(((*own, protocol, target), *link));
-                known.or_insert_with(|| Arc::clone(sources));
+                known.or_insert_with(|| entrance.clone());
             }
         }
     }

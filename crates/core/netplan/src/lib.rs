@@ -31,7 +31,7 @@ mod suspicion;
 mod tunnel;
 mod update;
 
-pub use access::{Entrance, HostFirewall};
+pub use access::{Ban, Entrance, HostFirewall, PortBans};
 pub use balance::{CLASSES, SlotChange, class_of, rearrange};
 pub use element_keys::ElementBytes;
 pub use ipv4_only::ipv4_route;
@@ -49,7 +49,7 @@ pub use planner::{
     PluginLink,
 };
 pub use publications::{PortOwner, Publication, YieldedPorts, serves_family};
-pub use sources::{AddressSet, PREFIX_STEP, address_range};
+pub use sources::{AddressSet, PREFIX_STEP, address_range, without};
 pub use state::{
     DesiredState, ElementEdit, ElementValue, Elements, LinkName, MacAddress, RouteKey, RouteTarget,
     StateChanges, SurplusPolicy,

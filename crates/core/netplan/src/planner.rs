@@ -202,6 +202,9 @@ pub struct NetworkPlanner {
     pub(crate) firewall: Option<Arc<dyn HostFirewall>>,
     pub(crate) attached_networks: Vec<ipnet::IpNet>,
     pub(crate) former_lists: crate::access::FormerLists,
+    /// The keys of the ports that had a list when the last daemon stopped.
+    pub(crate) inherited_lists: BTreeSet<crate::ElementBytes>,
+    pub(crate) bans: crate::PortBans,
     pub(crate) source_lists: SourceLists,
     /// Local networks, by bridge name.
     pub(crate) bridges: BTreeMap<String, BridgePolicy>,
@@ -239,6 +242,8 @@ impl NetworkPlanner {
             firewall: None,
             attached_networks: Vec::new(),
             former_lists: BTreeMap::new(),
+            inherited_lists: BTreeSet::new(),
+            bans: BTreeMap::new(),
             source_lists: SourceLists::default(),
             bridges: BTreeMap::new(),
             suspected: BTreeSet::new(),

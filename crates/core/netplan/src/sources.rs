@@ -30,6 +30,12 @@ pub fn address_range(subnet: IpNet) -> RangeInclusive<u128> {
     number(subnet.network())..=number(subnet.broadcast())
 }
 
+#[must_use]
+pub fn without(mut all: AddressSet, some: &AddressSet) -> AddressSet {
+    some.iter().for_each(|range| all.remove(range.clone()));
+    all
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Sources {
     Subnets(Arc<[IpNet]>),

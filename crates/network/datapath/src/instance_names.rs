@@ -22,6 +22,7 @@ pub(crate) struct InstanceNames {
     pub(crate) alias: String,
     pub(crate) table: String,
     pub(crate) guard_table: String,
+    pub(crate) bans_table: String,
     /// The link group that is used to delete many links in one step.
     pub(crate) group: u32,
     hash: u64,
@@ -43,6 +44,7 @@ impl InstanceNames {
             alias: format!("shoal/{instance}"),
             table: format!("shoal-{instance}"),
             guard_table: format!("shoal-{instance}_guard"),
+            bans_table: format!("shoal-{instance}_bans"),
             // Group 0 is the default for every link.
             group: hash as u32 | 1 << 31,
             hash,

@@ -25,6 +25,7 @@ use crate::DataPathOptions;
 use crate::audit::AuditSchedule;
 use crate::drain::TrackedAddresses;
 use crate::firewall::admission::FirewallCopy;
+use crate::firewall::bans::{HostPlan, InstalledBans};
 use crate::firewall::egress;
 use crate::firewall::firewalld::Firewalld;
 use crate::firewall::forwarding::Forwarding;
@@ -78,6 +79,7 @@ pub(crate) struct DataPathState {
     pub(crate) forwarding: Forwarding,
     pub(crate) firewalld: Firewalld,
     pub(crate) firewall: FirewallCopy,
+    pub(crate) bans: InstalledBans,
     pub(crate) host_programs: HostPrograms,
     pub(crate) proxy_ports: Vec<u16>,
     peers: Peers,
@@ -162,6 +164,7 @@ impl DataPathState {
             forwarding,
             firewalld: Firewalld::open(run_dir),
             firewall: FirewallCopy::default(),
+            bans: InstalledBans::default(),
             host_programs: HostPrograms::open(options.data_dir.join("yielded-ports.json")),
             proxy_ports: Vec::new(),
             peers: Peers { all: AllPeers::new(), changed: false, token: first_token() },
@@ -187,10 +190,25 @@ impl DataPathState {
         for set in [set::VNIS, set::SEALED, set::GUARDED] {
             self.has_inherited_map |= !self.host.elements_of(set)?.is_empty();
         }
+        self.inherit_lists()?;
         self.refresh_host_info()?;
         self.open_firewalls()?;
         self.refill_pool(Vec::new());
         Ok(())
+    }
+
+    /// A port that has lost its list may still have idle connections from the removed sources.
+    fn inherit_lists(&mut self) -> io::Result<()> {
+        let mut keys = BTreeSet::new();
+        for set in [set::ACL_PORTS4, set::ACL_PORTS6] {
+            keys.extend(self.host.elements_of(set)?.into_keys());
+        }
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let changes = self.planner.inherit_lists(keys);
+        let whole = changes.keys().copied().collect();
+        self.apply_changes(changes, &whole)
     }
 
     /// Loads the containers that an earlier daemon connected.
@@ -335,7 +353,9 @@ impl DataPathState {
         whole: &BTreeSet<NamespaceId>,
     ) -> io::Result<()> {
         let mut result = Ok(());
-        let scopes: BTreeSet<NamespaceId> = changes.keys().chain(whole).copied().collect();
+        let mut whole = whole.clone();
+        whole.extend((self.add_bans() == HostPlan::Replanned).then_some(NamespaceId::Host));
+        let scopes: BTreeSet<NamespaceId> = changes.keys().chain(&whole).copied().collect();
         for scope in scopes {
             if self.planner.desired(scope).is_none() {
                 continue;
@@ -365,7 +385,7 @@ impl DataPathState {
                 result = settled;
             }
         }
-        result
+        result.and_then(|()| self.remove_stale_bans())
     }
 
     pub(crate) fn handle(&mut self, scope: NamespaceId) -> Option<&mut NamespaceHandle> {
@@ -379,14 +399,17 @@ impl DataPathState {
     pub(crate) fn repair_scope(&mut self, scope: NamespaceId) -> io::Result<usize> {
         self.ensure(scope)?;
         // A firewall's reload may have removed the table, which must come back with the new rules.
-        if scope == NamespaceId::Host && !self.read_firewall().is_empty() {
-            self.host.invalidate();
+        if scope == NamespaceId::Host {
+            if !self.read_firewall().is_empty() {
+                self.host.invalidate();
+            }
+            self.check_bans()?;
+            self.add_bans();
         }
 
         let known = match scope {
             NamespaceId::Tunnel => self.has_full_map && self.has_keys(),
-            // A node outside a cluster never gets a map.
-            NamespaceId::Host if !self.has_inherited_map && self.local.is_loaded() => true,
+            NamespaceId::Host => self.knows_host_ports(),
             _ => self.has_full_map,
         };
         let surplus = if known { SurplusPolicy::Remove } else { SurplusPolicy::Keep };
@@ -399,8 +422,15 @@ impl DataPathState {
         if scope == NamespaceId::Host {
             self.enable_forwarding()?;
             self.pin_routes_to_mesh()?;
+            self.remove_stale_bans()?;
         }
         Ok(differing)
+    }
+
+    /// `true` once the plan has everything that an earlier daemon has left on the host.
+    pub(crate) fn knows_host_ports(&self) -> bool {
+        // A node outside a cluster never gets a map.
+        self.has_full_map || !self.has_inherited_map && self.local.is_loaded()
     }
 
     /// Describes how the kernel differs from the desired state of one network.
@@ -519,6 +549,7 @@ impl DataPathState {
         for table in [&self.names.table, &self.names.guard_table] {
             self.host.remove_table(linux_net::nft::INET, table)?;
         }
+        self.install_bans(netplan::PortBans::new())?;
         self.remove_firewall_rules()?;
         if let Some(link) = self.host_link()? {
             self.host.route.delete_links(&[link.index], self.names.group)?;

@@ -2,7 +2,8 @@
 //!
 //! A published port is forwarded, so the chains that protect the host's own ports never see its
 //! packets. It gets the sources that those chains would accept, and those that a forward rule
-//! accepts. For example, `ufw allow from 10.0.0.0/8 to any port 5432` admits that subnet.
+//! accepts. For example, `ufw allow from 10.0.0.0/8 to any port 5432` admits that subnet. The
+//! kernel applies the bans that can't be worked out here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,12 +14,14 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use linux_net::netns::enter;
-use linux_net::nft::evaluate::{Link, Packet, Request};
+use linux_net::nft::evaluate::{Link, Packet, Request, Residue};
 use linux_net::nft::expression::{Family, NEW};
-use linux_net::nft::ruleset::Ruleset;
+use linux_net::nft::ruleset::{Fork, Ruleset};
 use linux_net::nft::table::{BaseChain, NftSocket};
 use linux_net::nft::{INET, hook};
-use netplan::{AddressSet, Entrance, HostFirewall, NamespaceId, StateChanges, address_range};
+use netplan::{
+    AddressSet, Ban, Entrance, HostFirewall, NamespaceId, StateChanges, address_range, without,
+};
 use parking_lot::Mutex;
 use types::PortProtocol;
 
@@ -58,8 +61,26 @@ pub(super) struct FirewallView {
     tables: Vec<Arc<Ruleset>>,
     pub(super) doors: Vec<Door>,
     boundaries: BTreeSet<u16>,
+    copies: BanCopies,
     /// By protocol, and the boundaries below the called and the forwarded port.
     known: Mutex<BTreeMap<(PortProtocol, u16, u16), Entrances>>,
+}
+
+/// Whether the kernel takes copies of the bans in these rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BanCopies {
+    Accepted,
+    Refused,
+}
+
+/// What the input chains do with a request.
+pub(super) struct InputPassage<'a> {
+    /// The sources that pass all of them, unless a fork applies.
+    pub(super) sources: AddressSet,
+    /// The last chain that has dropped any.
+    pub(super) closer: Option<Closer<'a>>,
+    /// These have no undecided sources.
+    forks: Vec<Fork>,
 }
 
 /// An input chain that keeps some sources out.
@@ -154,9 +175,22 @@ impl DataPathState {
             return Ok(BTreeMap::new());
         }
 
-        self.firewall.view = now.map(|(tables, doors)| Arc::new(FirewallView::new(tables, doors)));
+        let view = now.map(|(tables, doors)| FirewallView::new(tables, doors, BanCopies::Accepted));
+        Ok(self.set_view(view))
+    }
+
+    /// Plans without copies of bans, until the rules change.
+    pub(super) fn close_banned_ports(&mut self) {
+        let view = self.firewall.view.as_ref().map(|view| {
+            FirewallView::new(view.tables.clone(), view.doors.clone(), BanCopies::Refused)
+        });
+        self.set_view(view);
+    }
+
+    fn set_view(&mut self, view: Option<FirewallView>) -> NamespaceChanges {
+        self.firewall.view = view.map(Arc::new);
         let view = self.firewall.view.clone();
-        Ok(self.planner.set_firewall(view.map(|view| view as Arc<dyn HostFirewall>)))
+        self.planner.set_firewall(view.map(|view| view as Arc<dyn HostFirewall>))
     }
 
     /// Linux takes a packet for any of its addresses on any link.
@@ -215,44 +249,80 @@ impl HostFirewall for FirewallView {
 }
 
 impl FirewallView {
-    fn new(tables: Vec<Arc<Ruleset>>, doors: Vec<Door>) -> Self {
+    fn new(tables: Vec<Arc<Ruleset>>, doors: Vec<Door>, copies: BanCopies) -> Self {
         let mut boundaries = BTreeSet::new();
         tables.iter().for_each(|table| table.port_boundaries(&mut boundaries));
-        Self { tables, doors, boundaries, known: Mutex::default() }
+        Self { tables, doors, boundaries, copies, known: Mutex::default() }
     }
 
     /// Returns one entrance for each door. A port is only unrestricted if it would also be open on
     /// a link and an address that the host may get later.
     fn find_entrances(&self, protocol: PortProtocol, port: u16, forwarded: u16) -> Entrances {
-        let entrance = |door: &Door| {
-            let (mut sources, _) = self.through_input(door, protocol, port);
-            if sources != all_sources(door.address) {
-                sources.extend(self.through_forward(door, protocol, port, forwarded));
-            }
-            Entrance { link: door.link.index, address: door.address, sources: Arc::new(sources) }
-        };
+        let entrance = |door: &Door| self.entrance(door, protocol, port, forwarded).0;
         let future = |address: IpAddr| {
             entrance(&Door { link: Link { name: "?".into(), index: 0 }, address, is_front: false })
         };
 
         let all: Arc<[Entrance]> = self.doors.iter().map(entrance).collect();
-        let is_open = |it: &Entrance| *it.sources == all_sources(it.address);
+        let is_open = |it: &Entrance| *it.sources == all_sources(it.address) && it.bans.is_empty();
         let is_unrestricted =
             all.iter().all(is_open) && OTHER_ADDRESSES.map(future).iter().all(is_open);
         (!is_unrestricted).then_some(all)
     }
 
-    /// Returns the sources that pass all input chains, and the last chain that has dropped any.
+    /// Also returns the chain of a ban that can't be copied. Such a ban keeps out every source that
+    /// it may apply to.
+    pub(super) fn entrance(
+        &self,
+        door: &Door,
+        protocol: PortProtocol,
+        port: u16,
+        forwarded: u16,
+    ) -> (Entrance, Option<String>) {
+        let InputPassage { mut sources, forks, .. } = self.through_input(door, protocol, port);
+        let accepted = match sources == all_sources(door.address) && forks.is_empty() {
+            true => AddressSet::new(),
+            false => self.through_forward(door, protocol, port, forwarded),
+        };
+        sources.extend(accepted.iter().cloned());
+
+        let mut bans = Vec::new();
+        let mut opaque_chain = None;
+        for Fork { residue: Residue { alternatives, reads_mark }, chain, dropped, .. } in forks {
+            let banned = without(&dropped & &sources, &accepted);
+            if banned.is_empty() {
+                continue;
+            }
+
+            let everyone = address_range(IpNet::new_assert(door.address, 0));
+            let spared: AddressSet =
+                banned.gaps(&everyone).filter(|it| sources.overlaps(it)).collect();
+            let fits = self.copies == BanCopies::Accepted && spared.len() <= SPARED_RANGES_MAX;
+            match alternatives.filter(|_| fits) {
+                Some(alternatives) => bans.push(Ban { alternatives, reads_mark, spared }),
+                None => {
+                    sources = without(sources, &banned);
+                    opaque_chain = Some(chain);
+                }
+            }
+        }
+
+        let (link, address) = (door.link.index, door.address);
+        (Entrance { link, address, sources: Arc::new(sources), bans: bans.into() }, opaque_chain)
+    }
+
     pub(super) fn through_input(
         &self,
         door: &Door,
         protocol: PortProtocol,
         port: u16,
-    ) -> (AddressSet, Option<Closer<'_>>) {
+    ) -> InputPassage<'_> {
         let request =
             Request { destination: Some(door.address), ..door.request(protocol, port, port) };
         let mut sources = all_sources(door.address);
         let mut closer = None;
+        let mut forks = Vec::new();
+        let mut sets_mark = false;
         for (table, chain) in self.chains(hook::INPUT, door) {
             let mut passage = table.pass(&chain.name, &request, sources.clone());
             if !chain.drops {
@@ -262,8 +332,20 @@ impl FirewallView {
                 closer = Some(Closer { table, chain, dropped_in: passage.dropped_in });
             }
             sources = passage.accepted;
+
+            for fork in &mut passage.forks {
+                let undecided = std::mem::take(&mut fork.undecided);
+                fork.dropped.extend(undecided.into_iter().filter(|_| chain.drops));
+            }
+            forks.extend(passage.forks);
+            sets_mark |= passage.sets_mark;
         }
-        (sources, closer)
+
+        // A forwarded packet never gets the mark that an input chain sets.
+        for fork in forks.iter_mut().filter(|fork| sets_mark && fork.residue.reads_mark) {
+            fork.residue = Residue::OPAQUE;
+        }
+        InputPassage { sources, closer, forks }
     }
 
     /// A rule that accepts any port from nearly everybody, as firewalld's `ct status dnat accept`
@@ -328,6 +410,8 @@ pub(super) fn is_most(sources: &AddressSet, address: IpAddr) -> bool {
 }
 
 const LOOPBACK: &str = "lo";
+/// Each takes a rule.
+const SPARED_RANGES_MAX: usize = 1_024;
 const READ_ATTEMPTS: usize = 4;
 /// Strangers decide how often a list of bans changes, so a long one is read less often.
 const RANGES_PER_SECOND: usize = 2_000;

@@ -1,9 +1,10 @@
 //! Reports the published ports that the host's firewall closes, and those that bypass it.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use linux_net::nft::INET;
-use netplan::{HostFirewall, NetworkPlanner, Publication, serves_family};
+use netplan::{Entrance, HostFirewall, NetworkPlanner, Publication, serves_family};
 use serde::{Deserialize, Serialize};
 use types::PortProtocol;
 use types::port_access::{Audience, PortKey};
@@ -55,8 +56,8 @@ impl DataPathState {
         let view = self.firewall.view.as_ref()?;
         let PortKey { protocol, published, .. } = query.port;
         let closed_door = |port: u16| {
-            let ports = [port, query.target.unwrap_or(port)];
-            match view.reach(&self.planner, protocol, ports, &query.host) {
+            let entrances = view.entrances(protocol, port, query.target.unwrap_or(port));
+            match view.reach(&self.planner, entrances, (protocol, port), &query.host) {
                 Reach::Nobody(door) => Some(door),
                 Reach::Most | Reach::Some => None,
             }
@@ -106,8 +107,12 @@ impl DataPathState {
         self.firewall.view.iter().flat_map(move |view| {
             let all = self.planner.publications().filter(move |port| is_wanted(port.audience()));
             all.map(|port| {
-                let ports = [port.published, port.forwarded_port()];
-                (port, view.reach(&self.planner, port.protocol, ports, port.host))
+                let Publication { protocol, published, host, .. } = port;
+                let entrances = match port.audience().follows_firewall() {
+                    true => self.planner.entrances_of(&port),
+                    false => view.entrances(protocol, published, port.forwarded_port()),
+                };
+                (port, view.reach(&self.planner, entrances, (protocol, published), host))
             })
         })
     }
@@ -122,11 +127,11 @@ impl FirewallView {
     fn reach(
         &self,
         planner: &NetworkPlanner,
-        protocol: PortProtocol,
-        [port, forwarded]: [u16; 2],
+        entrances: Option<Arc<[Entrance]>>,
+        (protocol, port): (PortProtocol, u16),
         host: &str,
     ) -> Reach<'_> {
-        let Some(entrances) = self.entrances(protocol, port, forwarded) else { return Reach::Most };
+        let Some(entrances) = entrances else { return Reach::Most };
         let bindings = planner.requested_bindings(protocol, port, host);
         let is_bound = |address: IpAddr| {
             serves_family(host, address)
@@ -156,11 +161,15 @@ impl FirewallView {
     }
 
     fn way_to_open(&self, door: &Door, protocol: PortProtocol, port: u16) -> String {
+        if let (_, Some(chain)) = self.entrance(door, protocol, port, port) {
+            return format!("move the ban that Shoal can't apply from chain {chain} to prerouting");
+        }
+
         // These front ends add their rules behind an explicit drop, where they have no effect.
         let is_explicit = |name: &&String| {
             name.ends_with("-user-input") || name.ends_with("_deny") || name.ends_with("_pre")
         };
-        match self.through_input(door, protocol, port).1 {
+        match self.through_input(door, protocol, port).closer {
             Some(ref closer) if let Some(name) = closer.dropped_in.as_ref().filter(is_explicit) => {
                 format!("remove the rule that denies it (chain {name}), and allow it")
             }

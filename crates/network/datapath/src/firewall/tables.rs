@@ -4,6 +4,7 @@
 //! stay the same.
 
 mod access;
+pub(crate) mod bans;
 mod bridge;
 pub(crate) mod flows;
 pub(crate) mod forwarding;

@@ -209,6 +209,72 @@ fn a_ban_in_a_set_applies_until_it_expires() {
 }
 
 #[test]
+fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
+    const OWN: &str = "ether saddr 02:00:00:00:01:00";
+    let [all, none] = [[true; 4], [false; 4]];
+    let udp = [false, true, false, true];
+    let ipv6 = [false, false, true, true];
+    // The rules of the input chain, of the chain `more`, and of the prerouting chain.
+    let cases = [
+        (format!("{OWN} counter drop"), "", "", none),
+        ("ether saddr 02:00:00:00:01:07 drop".into(), "", "", all),
+        (
+            "ether saddr { 02:00:00:00:01:00, 02:00:00:00:01:07 } tcp dport 8080 drop".into(),
+            "",
+            "",
+            udp,
+        ),
+        ("ether saddr != { 02:00:00:00:01:00, 02:00:00:00:01:07 } drop".into(), "", "", all),
+        ("ether saddr != { 02:00:00:00:01:06, 02:00:00:00:01:07 } drop".into(), "", "", none),
+        ("ether saddr vmap { 02:00:00:00:01:00 : jump more }".into(), "ip ttl > 0 drop", "", ipv6),
+        (format!("ip6 saddr fd12::100 accept; {OWN} jump more"), "log; reject", "", ipv6),
+        ("jump more; drop".into(), "tcp sport > 0 return; accept", "", udp),
+        ("jump more; drop".into(), "tcp sport 0 return; accept", "", all),
+        (format!("{OWN} limit rate 9/second drop"), "", "", all),
+        ("meta mark 0x70 drop".into(), "", "ip saddr 192.0.2.100 meta mark set 0x70", ipv6),
+    ];
+    in_lab(2, async move |lab| {
+        let _web = published(lab).await;
+        set_list(lab, None).await;
+        let route = run_in(&lab.client, "ip route show 192.0.2.0/24");
+        let link = route.split(' ').nth(2).unwrap();
+        run_in(&lab.client, &format!("ip link set {link} address 02:00:00:00:01:00"));
+        let load = async |lab: &Lab, input: &str, more: &str, early: &str| {
+            let wall = format!(
+                "flush ruleset
+                table inet wall {{
+                    chain more {{ {more}\n }}
+                    chain early {{ type filter hook prerouting priority 0; {early}\n }}
+                    chain input {{
+                        type filter hook input priority 0; meta l4proto ipv6-icmp accept; {input}
+                    }}
+                }}"
+            );
+            nft(&lab.hosts[0], &wall);
+            lab.hosts[0].path.repair().await.unwrap();
+            condition(&lab.hosts[0], ConditionCode::PortClosed).await
+        };
+        for (input, more, early, expected) in cases {
+            let input = format!("iifname eth0 th dport != 8080 accept; {input}");
+            assert_eq!(load(lab, &input, more, early).await, "", "{input}");
+            assert_reach(lab, expected, &input);
+            run_in(&lab.hosts[0].namespace, "nft list ruleset");
+        }
+
+        let marking =
+            "th dport 8080 ether saddr 02:00:00:00:01:07 meta mark set 7; meta mark 7 drop";
+        let problem = load(lab, marking, "", "").await;
+        assert!(problem.contains("the ban that Shoal can't apply from chain input"), "{problem}");
+        assert_reach(lab, none, "a ban that can't be copied");
+
+        load(lab, &format!("th dport 8080 {OWN} drop"), "", "").await;
+        set_list(lab, Some("anyone")).await;
+        assert_reach(lab, all, "with a list");
+        assert!(!run_in(&lab.hosts[0].namespace, "nft list tables").contains("_bans"));
+    });
+}
+
+#[test]
 fn a_ban_in_an_ip_set_or_a_recent_list_applies() {
     // As recorded from iptables 1.8.9, with `-A INPUT -j DROP` and each of these:
     //   -m set --match-set all src,dst
@@ -247,6 +313,16 @@ fn a_ban_in_an_ip_set_or_a_recent_list_applies() {
         host.path.repair().await.unwrap();
         assert_reach(lab, [true, false, true, true], "one port");
         ipset("flush ports");
+
+        // Shoal doesn't read this kind of set, so the kernel looks the source up.
+        ipset("create links hash:net,iface");
+        ipset("add all links");
+        for (source, is_open) in [("192.0.2.7", true), ("192.0.2.100", false)] {
+            ipset(&format!("add hosts {source}"));
+            host.path.repair().await.unwrap();
+            assert_reach(lab, [is_open, is_open, true, true], source);
+        }
+        ipset("flush hosts");
 
         for (list, is_open) in [("short", true), ("limit", true), ("long", false)] {
             let path = format!("/proc/thread-self/net/xt_recent/{list}");

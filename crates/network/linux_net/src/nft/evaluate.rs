@@ -2,15 +2,19 @@
 //!
 //! Nothing unknown is ever assumed to match. A rule that depends on an unknown property may or may
 //! not apply. For a [`Request`], the source address is a variable, and the result says for which
-//! sources the rule matches.
+//! sources the rule matches, and what is left for the kernel to decide.
 
 mod modules;
+mod residue;
 mod values;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use netplan::AddressSet;
 
+use self::residue::Expression;
+pub use self::residue::Residue;
 use self::values::{Byte, Condition};
 use super::expression::{
     ACCEPT, CONNTRACK_CALLED_PORT, ConntrackKey, DROP, FIB_ADDRESS_TYPE, FIB_DESTINATION, Family,
@@ -33,10 +37,19 @@ pub struct Request {
 /// What a rule does with a [`Request`].
 #[derive(Debug, Default)]
 pub struct RequestMatch {
-    /// The verdicts, each with the sources that it is certain for.
-    pub verdicts: Vec<(AddressSet, Verdict)>,
+    pub branches: Vec<Branch>,
     /// The rule only applies up to some rate.
     pub is_limited: bool,
+    /// It may change the packet's or the connection's mark.
+    pub sets_mark: bool,
+}
+
+#[derive(Debug)]
+pub struct Branch {
+    pub sources: AddressSet,
+    pub verdict: Verdict,
+    /// `None` if the verdict is certain for the sources.
+    pub residue: Option<Residue>,
 }
 
 /// Reads a set by its name, and returns `None` for an unreadable one.
@@ -119,17 +132,18 @@ pub fn evaluate(list: &[u8], packet: &Packet, sets: SetReader<'_>) -> (RuleMatch
     (machine.matched, machine.verdict)
 }
 
-/// Evaluates a rule for all sources at once. A set that can't be read counts as empty, so it
-/// neither admits nor bans anybody.
+/// Evaluates a rule for all sources at once. Only a request to the host itself gets uncertain
+/// branches, because the kernel applies the forward chains anyway.
 pub fn evaluate_request<'a>(
     expressions: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-    request: &Request,
+    request: &'a Request,
     sets: SetReader<'_>,
 ) -> RequestMatch {
     let mut machine = Evaluator::new(&request.packet, Some(request));
     for (name, data) in expressions {
         machine.step(name, data, sets);
-        if !matches!(machine.matched, RuleMatch::Yes(_)) {
+        let is_uncertain = machine.matched == RuleMatch::Maybe;
+        if machine.matched == RuleMatch::No || is_uncertain && !machine.is_for_host() {
             return RequestMatch::default();
         }
         if machine.verdict != Verdict::None {
@@ -137,13 +151,18 @@ pub fn evaluate_request<'a>(
         }
     }
 
-    let Evaluator { sources, verdict, mut branches, is_limited, .. } = machine;
+    let Evaluator { matched, sources, verdict, residue, mut branches, .. } = machine;
     let all = sources.unwrap_or_else(values::all_sources);
     if branches.is_empty() {
-        branches.push((all.clone(), verdict));
+        branches.push(Branch { sources: all.clone(), verdict, residue: None });
     }
-    let verdicts = branches.into_iter().map(|(sources, verdict)| (&sources & &all, verdict));
-    RequestMatch { verdicts: verdicts.collect(), is_limited }
+    for branch in &mut branches {
+        branch.sources = &branch.sources & &all;
+        branch.residue = residue.iter().chain(&branch.residue).cloned().reduce(|a, b| a.and(&b));
+    }
+    // An unknown expression that no comparison follows is no ban. It is a quota, for example.
+    branches.retain(|branch| matched != RuleMatch::Maybe || branch.residue.is_some());
+    RequestMatch { branches, is_limited: machine.is_limited, sets_mark: machine.sets_mark }
 }
 
 /// Splits a rule into the names and attributes of its expressions.
@@ -183,8 +202,14 @@ struct Evaluator<'a> {
     sources: Option<AddressSet>,
     is_limited: bool,
     verdict: Verdict,
-    /// The verdicts of a map whose key has the source.
-    branches: Vec<(AddressSet, Verdict)>,
+    /// The verdicts of a map whose key has the source, or is unknown.
+    branches: Vec<Branch>,
+    /// The expressions since the last decision.
+    undecided: Vec<Expression<'a>>,
+    residue: Option<Residue>,
+    /// The undecided expressions read a mark, which is assumed to be zero.
+    reads_mark: bool,
+    sets_mark: bool,
 }
 
 impl<'a> Evaluator<'a> {
@@ -198,12 +223,21 @@ impl<'a> Evaluator<'a> {
             is_limited: false,
             verdict: Verdict::None,
             branches: Vec::new(),
+            undecided: Vec::new(),
+            residue: None,
+            reads_mark: false,
+            sets_mark: false,
         }
     }
 
-    fn step(&mut self, name: &[u8], data: &[u8], sets: SetReader<'_>) {
+    fn is_for_host(&self) -> bool {
+        self.request.is_some_and(|request| request.destination.is_some())
+    }
+
+    fn step(&mut self, name: &'a [u8], data: &'a [u8], sets: SetReader<'_>) {
+        self.undecided.push((name, data));
         match name {
-            b"counter" | b"log" | b"notrack" | b"last" => {}
+            b"counter" | b"log" | b"notrack" | b"last" => self.undecided.clear(),
             b"meta" => self.load_meta(data),
             b"payload" => self.load_payload(data),
             b"ct" => self.load_conntrack(data),
@@ -220,10 +254,11 @@ impl<'a> Evaluator<'a> {
             },
             b"limit" => self.limit(number(data, 5)),
             b"connlimit" => self.limit(number(data, 2)),
-            b"objref" if number(data, 1) == Some(OBJECT_COUNTER) => {}
+            b"objref" if number(data, 1) == Some(OBJECT_COUNTER) => self.undecided.clear(),
             b"objref" => self.limit(None),
             // It adds to a set, and may have a limit for each element.
             b"dynset" if self.request.is_some() => {
+                self.undecided.clear();
                 let inner = attribute(data, 7).unwrap_or_default();
                 if !inner.is_empty() {
                     self.step(name_in(inner, 1), attribute(inner, 2).unwrap_or_default(), sets);
@@ -233,9 +268,17 @@ impl<'a> Evaluator<'a> {
             b"masq" | b"nat" | b"redir" | b"tproxy" => self.verdict = Verdict::Accept,
             b"queue" => self.verdict = Verdict::Elsewhere,
             b"match" => self.legacy_match(data, sets),
-            b"target" => self.verdict = modules::verdict_of_target(name_in(data, 1)),
-            _ => self.decide(Condition::Unknown),
+            b"target" => {
+                self.sets_mark |= matches!(name_in(data, 1), b"MARK" | b"CONNMARK");
+                self.verdict = modules::verdict_of_target(name_in(data, 1));
+            }
+            _ => self.load_unknown(),
         }
+    }
+
+    fn load_unknown(&mut self) {
+        self.registers.fill(Byte::Unknown);
+        self.matched = self.matched.min(RuleMatch::Maybe);
     }
 
     fn note(&mut self, requested: PacketDetail) {
@@ -245,15 +288,53 @@ impl<'a> Evaluator<'a> {
     }
 
     fn decide(&mut self, condition: Condition) {
+        self.decide_or(condition, |tests| match tests {
+            // The value has come from a map, which belongs to its table.
+            [(b"cmp" | b"range", _)] => Residue::OPAQUE,
+            tests => Residue::of(tests),
+        });
+    }
+
+    /// `residue` gets the expressions of a test whose result is unknown.
+    fn decide_or(
+        &mut self,
+        condition: Condition,
+        residue: impl FnOnce(&[Expression<'a>]) -> Residue,
+    ) {
+        let condition = self.doubting_mark(condition);
+        let tests = std::mem::take(&mut self.undecided);
+        let reads_mark = std::mem::take(&mut self.reads_mark);
         match condition {
             Condition::Known(true) => {}
             Condition::Known(false) => self.matched = RuleMatch::No,
-            Condition::Unknown => self.matched = self.matched.min(RuleMatch::Maybe),
+            Condition::Unknown => {
+                self.matched = self.matched.min(RuleMatch::Maybe);
+                if self.is_for_host() {
+                    let new = Residue { reads_mark, ..residue(&tests) };
+                    let all = self.residue.take().into_iter().chain([new]);
+                    self.residue = all.reduce(|known, new| known.and(&new));
+                }
+            }
             Condition::Sources(sources) => {
                 let known = self.sources.as_ref().map(|known| known & &sources);
                 self.sources = Some(known.unwrap_or(sources));
             }
         }
+    }
+
+    /// A rule that passes over unmarked packets may ban those that another rule has marked.
+    fn doubting_mark(&self, condition: Condition) -> Condition {
+        match condition {
+            Condition::Known(false) if self.reads_mark && self.is_for_host() => Condition::Unknown,
+            condition => condition,
+        }
+    }
+
+    /// Takes note of an expression that changes the packet or its connection.
+    fn modify(&mut self, is_mark: bool) {
+        self.sets_mark |= is_mark;
+        self.reads_mark = false;
+        self.undecided.clear();
     }
 
     /// A request is within any limit. The lowest flag makes the rule match those that aren't.
@@ -264,8 +345,11 @@ impl<'a> Evaluator<'a> {
     }
 
     fn load_meta(&mut self, data: &[u8]) {
-        // Without a destination register, the expression modifies the packet.
-        let (Some(to), Some(key)) = (number(data, 1), number(data, 2)) else { return };
+        let is_mark = number(data, 2) == Some(Meta::Mark as u32);
+        let (Some(to), Some(key)) = (number(data, 1), number(data, 2)) else {
+            return self.modify(is_mark);
+        };
+        self.reads_mark |= is_mark;
         let packet = self.packet;
         let name = |link: &Option<Link>| link.as_ref().map(|it| padded(&it.name).to_vec());
         let index = |link: &Option<Link>| link.as_ref().map(|it| it.index.to_ne_bytes().to_vec());
@@ -293,7 +377,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn load_payload(&mut self, data: &[u8]) {
-        let Some(to) = number(data, 1) else { return };
+        let Some(to) = number(data, 1) else { return self.modify(false) };
         let offset = number(data, 3).unwrap_or_default() as usize;
         let length = (number(data, 4).unwrap_or_default() as usize).min(REGISTERS_BYTES);
         let header = match number(data, 2) {
@@ -332,7 +416,9 @@ impl<'a> Evaluator<'a> {
     }
 
     fn load_conntrack(&mut self, data: &[u8]) {
-        let Some(to) = number(data, 1) else { return };
+        let is_mark = number(data, 2) == Some(ConntrackKey::Mark as u32);
+        let Some(to) = number(data, 1) else { return self.modify(is_mark) };
+        self.reads_mark |= is_mark;
         let is_original = attribute(data, 3) == Some(&[0]);
         let value = match number(data, 2) {
             Some(key) if key == ConntrackKey::State as u32 => {
@@ -360,7 +446,7 @@ impl<'a> Evaluator<'a> {
                 let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
                 self.store(number(data, 1), &Byte::known(&local));
             }
-            None => self.decide(Condition::Unknown),
+            None => self.load_unknown(),
         }
     }
 
@@ -405,25 +491,69 @@ impl<'a> Evaluator<'a> {
     fn look_up(&mut self, data: &[u8], sets: SetReader<'_>) {
         let name = String::from_utf8_lossy(name_in(data, 1));
         let set = if self.matched == RuleMatch::No { None } else { sets(&name) };
-        let (found, branches) = match set.or_else(|| self.request.map(|_| Arc::default())) {
-            Some(set) => {
-                let length = set.elements.first().map_or(0, |member| member.first.len());
-                set.find(&self.loaded(number(data, 2), length), self.packet.family)
+        let Some(set) = set else {
+            if number(data, 3) == Some(VERDICT_REGISTER) {
+                // It may have any verdict.
+                self.verdict =
+                    if self.request.is_some() { Verdict::Drop } else { Verdict::Elsewhere };
+            } else {
+                self.store(number(data, 3), &[Byte::Unknown; 16]);
             }
-            None => (Condition::Unknown, Vec::new()),
+            return self.decide_or(Condition::Unknown, |_| Residue::OPAQUE);
         };
 
-        match number(data, 3) {
-            Some(VERDICT_REGISTER) => {
-                self.verdict = match (&found, branches.first()) {
-                    (Condition::Unknown, _) => Verdict::Elsewhere,
-                    (_, first) => first.map_or(Verdict::None, |(_, verdict)| verdict.clone()),
-                };
-                self.branches = branches;
-            }
-            to => self.store(to, &[Byte::Unknown; 16]),
+        let length = set.elements.first().map_or(0, |member| member.first.len());
+        let (found, verdicts) = set.find(&self.loaded(number(data, 2), length), self.packet.family);
+        let key = (number(data, 2).and_then(register_offset).unwrap_or_default() / 4) as u32;
+        // The lookup itself names a set of its own table.
+        self.undecided.pop();
+        if number(data, 3) == Some(VERDICT_REGISTER) {
+            return self.branch(&set, key, found, verdicts);
         }
-        self.decide(if number(data, 5).unwrap_or_default() & 1 == 0 { found } else { !found });
+
+        self.store(number(data, 3), &[Byte::Unknown; 16]);
+        let is_inverted = number(data, 5).unwrap_or_default() & 1 != 0;
+        self.decide_or(if is_inverted { !found } else { found }, |loads| {
+            let members = Vec::from_iter(&set.elements);
+            match is_inverted {
+                _ if !set.has_whole_keys() => Residue::OPAQUE,
+                true => Residue::no_member_of(loads, key, &members),
+                false => Residue::member_of(loads, key, &members),
+            }
+        });
+    }
+
+    /// Takes the verdicts of a map.
+    fn branch(
+        &mut self,
+        map: &SetContents,
+        key: u32,
+        found: Condition,
+        verdicts: Vec<(AddressSet, Verdict)>,
+    ) {
+        let found = self.doubting_mark(found);
+        if found != Condition::Unknown {
+            self.verdict = verdicts.first().map_or(Verdict::None, |(_, verdict)| verdict.clone());
+            let certain = |(sources, verdict)| Branch { sources, verdict, residue: None };
+            self.branches = verdicts.into_iter().map(certain).collect();
+            return self.decide(found);
+        }
+
+        self.verdict = Verdict::Elsewhere;
+        self.matched = self.matched.min(RuleMatch::Maybe);
+        let members = map.elements.iter().filter(|_| self.is_for_host());
+        for verdict in BTreeSet::from_iter(members.map(|member| &member.verdict)) {
+            let members = Vec::from_iter(map.elements.iter().filter(|it| it.verdict == *verdict));
+            let residue = match map.has_whole_keys() {
+                true => Residue::member_of(&self.undecided, key, &members),
+                false => Residue::OPAQUE,
+            };
+            self.branches.push(Branch {
+                sources: values::all_sources(),
+                verdict: verdict.clone(),
+                residue: Some(Residue { reads_mark: self.reads_mark, ..residue }),
+            });
+        }
     }
 
     fn store_known(&mut self, to: u32, value: Option<Vec<u8>>) {

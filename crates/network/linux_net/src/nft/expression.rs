@@ -123,6 +123,16 @@ impl Rule {
         Self(all, self.1)
     }
 
+    /// Appends an expression with its attributes as the kernel has listed them.
+    pub fn with_expression(self, name: &str, attributes: &[u8]) -> Self {
+        self.expression(name, |data| data.raw(attributes))
+    }
+
+    /// Appends the result of another rule's [`Self::as_bytes`].
+    pub fn with_encoded(self, expressions: &[u8]) -> Self {
+        Self(self.0.raw(expressions), self.1)
+    }
+
     pub fn meta(self, key: Meta, to: u32) -> Self {
         self.expression("meta", |data| data.number_be(1, register(to)).number_be(2, key as u32))
     }
@@ -194,6 +204,23 @@ impl Rule {
             data.number_be(1, register(from))
                 .number_be(2, operation)
                 .nested(3, |data| data.bytes(VALUE, value))
+        })
+    }
+
+    pub fn in_range(self, from: u32, first: &[u8], last: &[u8]) -> Self {
+        self.compare_range(from, 0, [first, last])
+    }
+
+    pub fn not_in_range(self, from: u32, first: &[u8], last: &[u8]) -> Self {
+        self.compare_range(from, 1, [first, last])
+    }
+
+    fn compare_range(self, from: u32, operation: u32, [first, last]: [&[u8]; 2]) -> Self {
+        self.expression("range", |data| {
+            data.number_be(1, register(from))
+                .number_be(2, operation)
+                .nested(3, |data| data.bytes(VALUE, first))
+                .nested(4, |data| data.bytes(VALUE, last))
         })
     }
 

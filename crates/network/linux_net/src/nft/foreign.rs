@@ -4,8 +4,8 @@
 
 use std::io::{self, ErrorKind};
 
-use super::evaluate::{Member, SetContents, number, read_verdict};
-use super::expression::{COMMENT, Rule, VALUE, comment};
+use super::evaluate::{Member, SetContents, expressions, number, read_verdict};
+use super::expression::{COMMENT, Meta, Rule, VALUE, comment};
 use super::table::NftSocket;
 use super::{INET, hook};
 use crate::netlink::{APPEND, CREATE, Message, Response, attribute, attributes};
@@ -98,11 +98,7 @@ impl NftSocket {
                 .bytes(RULE_POSITION, &handle.to_be_bytes()),
             None => chain_message(place.chain, NEW_RULE, CREATE | APPEND),
         };
-        let message = message.nested(RULE_EXPRESSIONS, |list| list.raw(rule.as_bytes()));
-        // iptables modules need to know the rule's protocol. Nothing else reads it.
-        let message = message.nested(RULE_COMPATIBILITY, |data| {
-            data.number_be(1, module_protocol(rule)).number_be(2, 0)
-        });
+        let message = with_expressions(message, rule);
         self.commit(vec![message.bytes(RULE_USER_DATA, &comment(place.comment))])
     }
 
@@ -144,12 +140,21 @@ impl NftSocket {
     }
 }
 
-/// Returns the protocol that the rule's iptables match requires, if it has one.
-fn module_protocol(rule: &Rule) -> u32 {
-    let expressions = attributes(rule.as_bytes()).into_iter();
-    let mut modules = expressions.filter_map(|(_, item)| attribute(attribute(item, 2)?, 1));
-    let is_tcp = modules.any(|name| name == b"tcp\0");
-    if is_tcp { libc::IPPROTO_TCP as u32 } else { libc::IPPROTO_UDP as u32 }
+/// Adds the rule's expressions, and its protocol for any module of iptables, which checks that.
+pub(super) fn with_expressions(message: Message, rule: &Rule) -> Message {
+    let message = message.nested(RULE_EXPRESSIONS, |list| list.raw(rule.as_bytes()));
+    let all = Vec::from_iter(expressions(rule.as_bytes()));
+    if all.iter().all(|(name, _)| *name != b"match") {
+        return message;
+    }
+
+    let protocol = all.array_windows().find_map(|[(name, load), (_, comparison)]| {
+        let is_protocol = *name == b"meta" && number(load, 2) == Some(Meta::Protocol as u32);
+        attribute(attribute(comparison, 3).filter(|_| is_protocol)?, VALUE)?.first().copied()
+    });
+    message.nested(RULE_COMPATIBILITY, |data| {
+        data.number_be(1, protocol.unwrap_or_default().into()).number_be(2, 0)
+    })
 }
 
 fn chain_message(chain: &ChainName, kind: u16, flags: u16) -> Message {

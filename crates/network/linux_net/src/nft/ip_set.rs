@@ -53,8 +53,8 @@ impl NftSocket {
             b"list:set" => {
                 for entry in entries {
                     let name = String::from_utf8_lossy(name_in(entry, MEMBER_NAME));
-                    for (service, addresses) in self.entries_in(&name, family)?.unwrap_or_default()
-                    {
+                    let Some(own) = self.entries_in(&name, family)? else { return Ok(None) };
+                    for (service, addresses) in own {
                         all.entry(service).or_default().extend(addresses);
                     }
                 }

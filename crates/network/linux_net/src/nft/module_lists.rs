@@ -67,19 +67,17 @@ impl ModuleList {
         format!("{KEY_PREFIX}{self:?}")
     }
 
-    /// Returns `None` if the list is too large, or has keys of another kind.
+    /// Returns `None` if the list has keys of another kind.
     pub(super) fn read(
         &self,
         socket: &mut NftSocket,
         namespace: &OwnedFd,
         family: Family,
-    ) -> io::Result<Option<SetContents>> {
-        let entries = match self {
-            Self::IpSet(index) => socket.ip_set(*index, family)?,
-            Self::Recent(list) => Some([(None, list.read(namespace, family)?)].into()),
-        };
-        let fits = |all: &Entries| all.values().map(AddressSet::len).sum::<usize>() <= RANGES_MAX;
-        Ok(entries.filter(fits).map(|entries| contents(&entries, family)))
+    ) -> io::Result<Option<Entries>> {
+        match self {
+            Self::IpSet(index) => socket.ip_set(*index, family),
+            Self::Recent(list) => Ok(Some([(None, list.read(namespace, family)?)].into())),
+        }
     }
 }
 
@@ -89,7 +87,12 @@ pub(super) fn service_key((protocol, port): (u8, u16)) -> [u8; 4] {
     [0, protocol, high, low]
 }
 
-fn contents(entries: &Entries, family: Family) -> SetContents {
+/// Returns `None` if there are too many.
+pub(super) fn contents(entries: &Entries, family: Family) -> Option<SetContents> {
+    if entries.values().map(AddressSet::len).sum::<usize>() > RANGES_MAX {
+        return None;
+    }
+
     let key = |address: &u128, service: (u8, u16)| {
         [&address.to_be_bytes()[16 - family.bytes() as usize..], &service_key(service)].concat()
     };
@@ -100,5 +103,5 @@ fn contents(entries: &Entries, family: Family) -> SetContents {
             verdict: Verdict::None,
         })
     });
-    SetContents { is_concatenated: true, elements: members.collect() }
+    Some(SetContents { is_concatenated: true, elements: members.collect() })
 }

@@ -1,22 +1,18 @@
 //! A copy of another firewall's table, which says from which sources it accepts a connection.
-//!
-//! A rule that depends on something unknown is passed over. So a knock that opens a port doesn't
-//! open it for everybody, and a ban or a rate limit doesn't close it for everybody.
+
+mod passage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use netplan::AddressSet;
-
+pub use self::passage::{Fork, Passage};
 use super::V6_ONLY;
-use super::evaluate::{
-    Request, SetContents, Verdict, evaluate_request, expressions, name_in, number, read_verdict,
-};
+use super::evaluate::{SetContents, Verdict, expressions, name_in, number, read_verdict};
 use super::expression::Family;
 use super::foreign::{ChainName, RANGES_MAX};
-use super::module_lists::{KEY_PREFIX, ListLookup};
+use super::module_lists::{KEY_PREFIX, ListLookup, contents};
 use super::table::{BaseChain, NftSocket};
 use crate::netlink::attribute;
 
@@ -28,20 +24,10 @@ type Expressions = Vec<(Vec<u8>, Vec<u8>)>;
 pub struct Ruleset {
     pub base_chains: Vec<BaseChain>,
     chains: BTreeMap<String, Vec<Expressions>>,
+    /// `None` for one that is too large.
     sets: BTreeMap<String, Option<Arc<SetContents>>>,
     /// A set can change without a transaction, so a copy may be outdated at any time.
     pub is_volatile: bool,
-}
-
-/// What a chain does with the sources that enter it. It drops the others.
-#[derive(Debug, Default)]
-pub struct Passage {
-    /// A rule accepts these.
-    pub accepted: AddressSet,
-    /// No rule decides about these.
-    pub undecided: AddressSet,
-    /// The last chain in which a rule has dropped some.
-    pub dropped_in: Option<String>,
 }
 
 impl Ruleset {
@@ -92,8 +78,9 @@ impl Ruleset {
         let matches = self.chains.values().flatten().flatten().filter(|(name, _)| name == b"match");
         let lookups = matches.filter_map(|(_, data)| ListLookup::parse(data));
         for list in BTreeSet::from_iter(lookups.map(|lookup| lookup.list)) {
-            let set = or_vanished(list.read(socket, namespace, family))?;
-            self.sets.insert(list.key(), set.map(Arc::new));
+            if let Some(entries) = or_vanished(list.read(socket, namespace, family))? {
+                self.sets.insert(list.key(), contents(&entries, family).map(Arc::new));
+            }
             self.is_volatile = true;
         }
         Ok(())
@@ -139,53 +126,6 @@ impl Ruleset {
         self.chains.get(chain).is_some_and(|rules| !rules.is_empty())
     }
 
-    /// Follows a request from these sources through a chain.
-    #[must_use]
-    pub fn pass(&self, chain: &str, request: &Request, sources: AddressSet) -> Passage {
-        self.walk(chain, request, sources, 0)
-    }
-
-    fn walk(&self, chain: &str, request: &Request, mut left: AddressSet, depth: usize) -> Passage {
-        let mut passage = Passage::default();
-        for rule in self.chains.get(chain).into_iter().flatten().filter(|_| depth <= DEPTH_MAX) {
-            if left.is_empty() {
-                break;
-            }
-
-            let all = rule.iter().map(|(name, data)| (name.as_slice(), data.as_slice()));
-            let found = evaluate_request(all, request, &mut |set| self.sets.get(set)?.clone());
-            for (sources, verdict) in found.verdicts {
-                let sources = &sources & &left;
-                let mut done = match &verdict {
-                    _ if sources.is_empty() => continue,
-                    Verdict::None | Verdict::Elsewhere => continue,
-                    Verdict::Accept => Passage { accepted: sources.clone(), ..Passage::default() },
-                    Verdict::Return => Passage { undecided: sources.clone(), ..Passage::default() },
-                    Verdict::Drop => {
-                        Passage { dropped_in: Some(chain.to_owned()), ..Passage::default() }
-                    }
-                    Verdict::Jump(to) | Verdict::Goto(to) => {
-                        self.walk(to, request, sources.clone(), depth + 1)
-                    }
-                };
-                let is_jump = matches!(verdict, Verdict::Jump(_));
-                let returned =
-                    if is_jump { std::mem::take(&mut done.undecided) } else { AddressSet::new() };
-
-                // What a rule with a limit drops may pass at the next attempt.
-                let gone =
-                    if found.is_limited { &done.accepted | &done.undecided } else { sources };
-                gone.into_iter().for_each(|range| left.remove(range));
-                left.extend(returned);
-                passage.dropped_in = done.dropped_in.or(passage.dropped_in);
-                passage.accepted.extend(done.accepted);
-                passage.undecided.extend(done.undecided);
-            }
-        }
-        passage.undecided.extend(left);
-        passage
-    }
-
     /// Lists the ports at which the verdict may differ from that for the port before.
     ///
     /// Any two bytes in a comparison might be a port, so the list has extra entries.
@@ -226,6 +166,3 @@ fn or_vanished<T: Default>(result: io::Result<T>) -> io::Result<T> {
         result => result,
     }
 }
-
-/// The kernel's own limit.
-const DEPTH_MAX: usize = 16;

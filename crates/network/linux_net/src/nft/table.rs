@@ -262,13 +262,17 @@ impl NftSocket {
     }
 
     /// Returns `true` if a table with this name exists, whoever created it.
+    pub fn has_table(&mut self, family: u8, name: &str) -> io::Result<bool> {
+        Ok(self.head(family, name)?.is_some())
+    }
+
     pub fn exists(&mut self, table: &Table) -> io::Result<bool> {
-        Ok(self.head(table)?.is_some())
+        self.has_table(table.family, &table.name)
     }
 
     /// Fetches the table without its contents, or returns `None` if it is missing.
-    fn head(&mut self, table: &Table) -> io::Result<Option<Response>> {
-        match self.0.query(table.table(GET_TABLE, 0)) {
+    fn head(&mut self, family: u8, name: &str) -> io::Result<Option<Response>> {
+        match self.0.query(message(GET_TABLE, 0, family).text(1, name)) {
             Ok(response) => Ok(Some(response)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -277,7 +281,9 @@ impl NftSocket {
 
     /// Inspects the table's constant part.
     pub fn find(&mut self, table: &Table) -> io::Result<TableState> {
-        let Some(response) = self.head(table)? else { return Ok(TableState::Missing) };
+        let Some(response) = self.head(table.family, &table.name)? else {
+            return Ok(TableState::Missing);
+        };
         let output = response.get(4..).and_then(|rest| attribute(rest, TABLE_USER_DATA));
         let flags = response.get(4..).and_then(|rest| attribute(rest, TABLE_FLAGS)?.first_chunk());
         let is_dormant = flags.is_some_and(|flags| u32::from_be_bytes(*flags) & TABLE_DORMANT != 0);

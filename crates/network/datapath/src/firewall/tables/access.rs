@@ -29,7 +29,7 @@ pub(super) fn sets() -> Vec<Set> {
         let name = |v4, v6| for_family(family, v4, v6);
         let address = address_part(family);
         let endpoint = [address, PROTOCOL_PART, PORT_PART];
-        let entrance = [address, PROTOCOL_PART, PORT_PART, (kind::LINK_INDEX, 4)];
+        let entrance = entrance_parts(family);
         let verdicts = |name| super::set(name, &[LIST_PART, address], SetKind::Verdicts);
         sets.extend([
             verdicts(name(set::ACL_HOSTS4, set::ACL_HOSTS6)),
@@ -108,9 +108,17 @@ fn port_rules(family: Family) -> [Rule; 2] {
     [walled.goto(WALLED), listed.goto(RESTRICTED)]
 }
 
-fn opening_rule(family: Family) -> Rule {
-    with_port(Rule::for_family(family).load_called_address(family, 0), family)
+pub(super) fn entrance_parts(family: Family) -> [(u32, u32); 4] {
+    [address_part(family), PROTOCOL_PART, PORT_PART, (kind::LINK_INDEX, 4)]
+}
+
+pub(super) fn load_entrance(rule: Rule, family: Family) -> Rule {
+    with_port(rule.load_called_address(family, 0), family)
         .meta(Meta::InIndex, family.registers() + 2)
+}
+
+fn opening_rule(family: Family) -> Rule {
+    load_entrance(Rule::for_family(family), family)
         .map(for_family(family, set::ACL_OPENINGS4, set::ACL_OPENINGS6), 0, 0)
         .set_meta(Meta::Priority, 0)
 }

@@ -14,7 +14,13 @@ impl Evaluator<'_> {
         let port = self.packet.service.map(|(_, port)| port);
         let is_request = self.request.is_some();
         let holds = match (name_in(data, 1), number(data, 2).unwrap_or_default()) {
-            (b"comment", _) => return,
+            (b"comment", _) => return self.undecided.clear(),
+            // These are about rates and unusual headers, and so ban no client.
+            (b"statistic" | b"quota" | b"rateest" | b"rt" | b"frag" | b"hbh" | b"dst", _)
+                if is_request =>
+            {
+                Some(false)
+            }
             (b"limit" | b"hashlimit" | b"connlimit", _) => return self.limit(None),
             (b"iprange", 1) if is_request => return self.decide(self.in_source_range(info)),
             (b"udp", _) => self.matches_ports(libc::IPPROTO_UDP as u8, info),
@@ -24,14 +30,20 @@ impl Evaluator<'_> {
                 port.map(|port| (read_u16(info, 0)..=read_u16(info, 2)).contains(&Some(port)))
             }
             (b"multiport", 1) => port.and_then(|port| lists_port(info, port)),
-            (b"conntrack", 2 | 3) if self.packet.state == NEW => matches_new(info).then_some(true),
+            // A forwarded packet can also match the state `DNAT`.
+            (b"conntrack", 2 | 3) if self.packet.state == NEW => {
+                matches_new(info).filter(|holds| *holds || self.is_for_host())
+            }
             (b"state", _) if is_request => read_u32(info, 0).map(|states| states & NEW != 0),
             (b"addrtype", 1) => self.request.and_then(|it| it.destination).and(matches_local(info)),
             (b"mark" | b"connmark", 1) if is_request => {
+                self.reads_mark = true;
                 info.get(8).map(|inverted| (read_u32(info, 0) == Some(0)) == (*inverted == 0))
             }
             // `--set` only records the source.
             (b"recent", _) if is_request && info.get(8..10) == Some(&[2, 0]) => Some(true),
+            // It counts hits, as in `ufw limit`.
+            (b"recent", _) if is_request && ListLookup::parse(data).is_none() => Some(false),
             (b"recent" | b"set", _) if is_request => return self.decide(self.in_list(data, sets)),
             _ => None,
         };
@@ -63,13 +75,14 @@ impl Evaluator<'_> {
         is_known.then_some(has_flags && has_port)
     }
 
-    /// Looks the source up in a module's list. One that can't be read counts as empty.
+    /// Looks the source up in a module's list.
     fn in_list(&self, data: &[u8], sets: SetReader<'_>) -> Condition {
         let Some(lookup) = ListLookup::parse(data) else { return Condition::Unknown };
         let family = self.packet.family;
         let service = self.packet.service.filter(|_| lookup.has_port).unwrap_or_default();
         let key = [Byte::source(family), Byte::known(&service_key(service))].concat();
-        let (found, _) = sets(&lookup.list.key()).unwrap_or_default().find(&key, family);
+        let found =
+            sets(&lookup.list.key()).map_or(Condition::Unknown, |it| it.find(&key, family).0);
         if lookup.is_inverted { !found } else { found }
     }
 
@@ -100,13 +113,14 @@ pub(super) fn verdict_of_target(name: &[u8]) -> Verdict {
     }
 }
 
-/// Returns `true` if an `xt_conntrack_mtinfo2` asks only for states, and a new connection matches.
-fn matches_new(info: &[u8]) -> bool {
+/// Evaluates an `xt_conntrack_mtinfo2` for a new connection; `None` if it is about more than states.
+fn matches_new(info: &[u8]) -> Option<bool> {
     const STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;
     let [flags, inverted, states] =
         [146, 148, 150].map(|at| read_u16(info, at).unwrap_or_default());
-    flags & !STATE_ALIAS == STATE && (u32::from(states) & NEW != 0) == (inverted & STATE == 0)
+    let holds = (u32::from(states) & NEW != 0) == (inverted & STATE == 0);
+    (flags & !STATE_ALIAS == STATE).then_some(holds)
 }
 
 /// Evaluates an `xt_addrtype_info_v1` for a local destination; `None` if it is about the source.

@@ -13,6 +13,7 @@ use crate::netlink::{APPEND, CREATE, EXCLUSIVE, Message};
 use crate::nft::expression::{
     self, GOTO, OBJECT_COUNTER, OBJECT_TIME_OUT, VALUE, comment, verdict,
 };
+use crate::nft::foreign::with_expressions;
 use crate::nft::kind;
 
 impl Table {
@@ -62,8 +63,8 @@ impl Table {
                 let message = self
                     .message(NEW_RULE, CREATE | APPEND)
                     .text(1, &self.name)
-                    .text(2, &chain.name)
-                    .nested(4, |list| list.raw(rule.as_bytes()));
+                    .text(2, &chain.name);
+                let message = with_expressions(message, rule);
                 match rule.user_data() {
                     Some(data) => message.bytes(RULE_USER_DATA, &data),
                     None => message,

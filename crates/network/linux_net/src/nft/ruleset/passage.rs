@@ -1,0 +1,163 @@
+//! Follows a request through the chains of a table, for all of its sources at once.
+//!
+//! A rule that depends on something unknown is passed over. So a knock that opens a port doesn't
+//! open it for everybody, and a ban or a rate limit doesn't close it for everybody. If such a rule
+//! could lead to a drop, the result also has a [`Fork`] for the packets that it matches.
+
+use netplan::{AddressSet, without};
+
+use super::Ruleset;
+use crate::nft::evaluate::{Branch, Request, Residue, Verdict, evaluate_request};
+
+/// The kernel's own limit.
+const DEPTH_MAX: usize = 16;
+const FORKS_MAX: usize = 1_024;
+
+/// What a chain does with the sources that enter it. It drops the others.
+#[derive(Debug, Default)]
+pub struct Passage {
+    /// A rule accepts these.
+    pub accepted: AddressSet,
+    /// No rule decides about these.
+    pub undecided: AddressSet,
+    /// The last chain in which a rule has dropped some.
+    pub dropped_in: Option<String>,
+    pub forks: Vec<Fork>,
+    pub sets_mark: bool,
+}
+
+/// What a chain does instead, if a packet matches the residue.
+#[derive(Debug)]
+pub struct Fork {
+    pub residue: Residue,
+    /// The chain with the uncertain rule.
+    pub chain: String,
+    pub dropped: AddressSet,
+    pub undecided: AddressSet,
+}
+
+/// A position in a table.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    chain: &'a str,
+    rule: usize,
+    depth: usize,
+}
+
+impl Ruleset {
+    /// Follows a request from these sources through a chain.
+    #[must_use]
+    pub fn pass(&self, chain: &str, request: &Request, sources: AddressSet) -> Passage {
+        self.walk(Place { chain, rule: 0, depth: 0 }, request, sources)
+    }
+
+    fn walk(&self, start: Place<'_>, request: &Request, mut left: AddressSet) -> Passage {
+        let mut passage = Passage::default();
+        let rules = self.chains.get(start.chain).filter(|_| start.depth <= DEPTH_MAX);
+        for (at, rule) in rules.into_iter().flatten().enumerate().skip(start.rule) {
+            if left.is_empty() {
+                break;
+            }
+
+            let next = Place { rule: at + 1, ..start };
+            let all = rule.iter().map(|(name, data)| (name.as_slice(), data.as_slice()));
+            let found = evaluate_request(all, request, &mut |set| self.sets.get(set)?.clone());
+            passage.sets_mark |= found.sets_mark;
+            for Branch { sources, verdict, residue } in found.branches {
+                let sources = &sources & &left;
+                let Some(mut done) = self.follow(&verdict, start, request, &sources) else {
+                    continue;
+                };
+                passage.sets_mark |= done.sets_mark;
+                let is_jump = matches!(verdict, Verdict::Jump(_));
+
+                if let Some(residue) = residue {
+                    let forks = done.into_forks(&residue, start.chain, &sources);
+                    for mut fork in forks.filter(|_| !found.is_limited) {
+                        // After a jump, they continue with the next rule like all the others.
+                        if is_jump {
+                            fork.undecided.clear();
+                        }
+                        passage.add_fork(fork);
+                    }
+                    continue;
+                }
+
+                let returned =
+                    if is_jump { std::mem::take(&mut done.undecided) } else { AddressSet::new() };
+                for mut fork in done.forks.into_iter().filter(|_| !found.is_limited) {
+                    if is_jump {
+                        let early = without(std::mem::take(&mut fork.undecided), &returned);
+                        let rest = self.walk(next, request, early.clone());
+                        let later = rest.into_forks(&fork.residue, &fork.chain, &early);
+                        later.for_each(|fork| passage.add_fork(fork));
+                    }
+                    passage.add_fork(fork);
+                }
+
+                // What a rule with a limit drops may pass at the next attempt.
+                let gone =
+                    if found.is_limited { &done.accepted | &done.undecided } else { sources };
+                left = without(left, &gone);
+                left.extend(returned);
+                passage.dropped_in = done.dropped_in.or(passage.dropped_in);
+                passage.accepted.extend(done.accepted);
+                passage.undecided.extend(done.undecided);
+            }
+        }
+        passage.undecided.extend(left);
+        passage
+    }
+
+    /// Returns `None` if the sources continue with the next rule.
+    fn follow(
+        &self,
+        verdict: &Verdict,
+        from: Place<'_>,
+        request: &Request,
+        sources: &AddressSet,
+    ) -> Option<Passage> {
+        Some(match verdict {
+            _ if sources.is_empty() => return None,
+            Verdict::None | Verdict::Elsewhere => return None,
+            Verdict::Accept => Passage { accepted: sources.clone(), ..Passage::default() },
+            Verdict::Return => Passage { undecided: sources.clone(), ..Passage::default() },
+            Verdict::Drop => {
+                Passage { dropped_in: Some(from.chain.to_owned()), ..Passage::default() }
+            }
+            Verdict::Jump(chain) | Verdict::Goto(chain) => {
+                self.walk(Place { chain, rule: 0, depth: from.depth + 1 }, request, sources.clone())
+            }
+        })
+    }
+}
+
+impl Passage {
+    /// Makes all of it depend on the residue. `sources` are those that have entered.
+    fn into_forks(
+        self,
+        residue: &Residue,
+        chain: &str,
+        sources: &AddressSet,
+    ) -> impl Iterator<Item = Fork> {
+        let dropped = without(without(sources.clone(), &self.accepted), &self.undecided);
+        let chain = chain.to_owned();
+        let own = Fork { residue: residue.clone(), chain, dropped, undecided: self.undecided };
+        let nested = self.forks.into_iter();
+        nested.map(|fork| Fork { residue: residue.and(&fork.residue), ..fork }).chain([own])
+    }
+
+    fn add_fork(&mut self, fork: Fork) {
+        if fork.dropped.is_empty() && fork.undecided.is_empty() {
+            return;
+        }
+        match self.forks.get_mut(FORKS_MAX) {
+            Some(surplus) => {
+                surplus.residue = Residue::OPAQUE;
+                surplus.dropped.extend(fork.dropped);
+                surplus.undecided.extend(fork.undecided);
+            }
+            None => self.forks.push(fork),
+        }
+    }
+}
