@@ -69,6 +69,14 @@ pub(crate) async fn check(
     };
     let opened = unlisted.iter().copied().chain(following.filter(is_opened));
     check_own_site(view, spec, &Vec::from_iter(opened))?;
+    let is_closed = |port: &PortSpec| {
+        is_unlisted(&port)
+            && view.is_beside_private_site(spec, port)
+            && old.is_some_and(|old| !view.is_beside_private_site(&old.spec, port))
+    };
+    if spec.host_ports().any(is_closed) {
+        check_no_older_task(view, old, "the private site's audience")?;
+    }
     warnings.extend(view.privacy_warning(old.map(|old| &*old.spec), spec));
     if let Some(old) = old.filter(|old| old.spec.labels != spec.labels) {
         // A port that is already open stays so when its site gets a login.
@@ -111,20 +119,27 @@ fn check_lists(
     port_access::check_lists(&spec.labels, &published)?;
 
     let restricts = |port: &PortSpec| spec.list_of(port).is_some_and(|list| list != ANYONE);
-    let is_older = |node: &&Arc<Node>| !node.supports(Feature::PortAccess);
-    let tasks = old.into_iter().flat_map(|old| view.tasks_of_service(old.id));
-    let mut nodes = tasks.filter(|task| task.is_active()).filter_map(|task| view.node_of(task));
-    if spec.host_ports().any(restricts)
-        && let Some(node) = nodes.find(is_older)
-    {
-        let message = format!("can't apply to the task on {}, which runs 0.5", node.hostname());
-        return refuse(&message, "upgrade or drain that node first");
+    if spec.host_ports().any(restricts) {
+        check_no_older_task(view, old, PORT_ALLOW)?;
     }
 
     let older = Vec::from_iter(view.nodes().filter(is_older).map(|node| node.id));
     Ok((!older.is_empty() && spec.ports().iter().any(restricts)).then(|| {
         format!("a port with a list stays closed on {}, until the upgrade", names(view, &older))
     }))
+}
+
+fn is_older(node: &&Arc<Node>) -> bool {
+    !node.supports(Feature::PortAccess)
+}
+
+/// A node of release 0.5 would leave the host-mode ports of a running task open.
+fn check_no_older_task(view: &Snapshot, old: Option<&Service>, field: &str) -> Result<(), Fault> {
+    let tasks = old.into_iter().flat_map(|old| view.tasks_of_service(old.id));
+    let mut nodes = tasks.filter(|task| task.is_active()).filter_map(|task| view.node_of(task));
+    let Some(node) = nodes.find(is_older) else { return Ok(()) };
+    let message = format!("can't apply to the task on {}, which runs 0.5", node.hostname());
+    Err(Fault::invalid(field, message).hint("upgrade or drain that node first"))
 }
 
 /// For example, `8080:80` would let anyone around the password of a site that leads to port 80.

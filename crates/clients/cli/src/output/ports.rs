@@ -14,11 +14,13 @@ pub(super) fn allowed_sources<'a>(
 }
 
 /// Ports of the mesh as a list shows them, by protocol and number, neighbours as a range:
-/// `*:8080-8081->80-81/tcp, *:53->53/udp from 10.0.0.0/8`.
+/// `*:8080-8081->80-81/tcp, *:53->53/udp from 10.0.0.0/8`. Docker leaves out host-mode ports, so
+/// these only appear if they are restricted.
 pub(crate) fn published_ports(service: &Service, private: &[u16]) -> String {
     let sources = |port: &PortSpec| allowed_sources(service, private, port);
     let given = service.endpoint.iter().flat_map(|endpoint| endpoint.mesh_ports());
-    let mut ports: Vec<&PortSpec> = given.collect();
+    let restricted = service.spec.host_ports().filter(|port| sources(port).is_some());
+    let mut ports: Vec<&PortSpec> = given.chain(restricted).collect();
     ports.sort_by_key(|port| (port.protocol.name(), &port.host, port.published, port.target));
     let continues = |a: &&PortSpec, b: &&PortSpec| {
         (a.protocol, &a.host) == (b.protocol, &b.host)
@@ -86,6 +88,12 @@ mod tests {
         let expected = "*:8080-8081->80-81/tcp, *:8082->90/tcp from private networks, \
                         192.0.2.1:8083->91/tcp, *:53->53/udp";
         assert_eq!(published_ports(&service, &[53, 8082]), expected);
+
+        let ports = service.endpoint.as_ref().unwrap().ports.clone();
+        let mut spec = types::ServiceSpec::clone(&service.spec);
+        spec.endpoint = Some(types::EndpointSpec { ports, ..Default::default() });
+        let service = Service { spec: spec.into(), endpoint: None, ..service };
+        assert_eq!(published_ports(&service, &[8084]), "*:8084->92/tcp from private networks");
     }
 
     #[test]
