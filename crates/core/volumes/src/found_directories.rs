@@ -75,7 +75,7 @@ pub fn unclaimed_directories(
     paths
 }
 
-fn is_dormant(spec: &ServiceSpec) -> bool {
+pub(crate) fn is_dormant(spec: &ServiceSpec) -> bool {
     spec.mode == ServiceMode::Replicated(0) && spec.scale_policy().is_none()
 }
 
@@ -242,7 +242,7 @@ impl Search<'_> {
                 usable.extend(self.found.keys());
             }
             if let Some(node) = usable.into_iter().find(is_silent).filter(|_| anchor.is_none()) {
-                return Err(unchecked_directory(&spec.name, &path, &view.node_name(node)));
+                return Err(unchecked_directory(view, &spec.name, &path, node));
             }
             let Some(owner) = self.found.keys().find(|node| files_at(node).is_some()) else {
                 continue;
@@ -302,13 +302,16 @@ fn missed_directory(view: &Snapshot, service: &str, path: &str, owner: NodeId) -
     Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
 }
 
-fn unchecked_directory(service: &str, path: &str, node: &str) -> Fault {
+fn unchecked_directory(view: &Snapshot, service: &str, path: &str, id: NodeId) -> Fault {
+    let node = view.node_name(id);
+    let is_older = view.node(id).is_some_and(|it| !it.supports(Feature::SlotData));
+    let state = if is_older { "upgraded" } else { "back" };
     let message = format!(
         "service {service} may start without its data, because {node} can't be asked whether it \
          has files in {path}"
     );
     let hint = format!(
-        "try again when {node} is back; if it has no such data, constrain the service to other \
+        "try again when {node} is {state}; if it has no such data, constrain the service to other \
          nodes, or add the service label {LEAVE_DATA}={path} (under deploy.labels in a stack file)"
     );
     Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)

@@ -202,6 +202,27 @@ fn each_slot_goes_to_the_volume_that_was_prepared_for_it() {
 }
 
 #[test]
+fn an_empty_volume_does_not_tie_a_service_that_has_never_started() {
+    let lab = lab();
+    let manager = lab.host(1);
+    run(manager, "volume create pg");
+    await_text(manager, "volume ls --cluster", "h1");
+    create(manager, "--name db --replicas 0 --mount source=pg,target=/data").ok().unwrap();
+
+    let disk = lab.folder().join("disk");
+    fs::create_dir(&disk).unwrap();
+    fs::write(disk.join("starts"), "earlier\n").unwrap();
+    run(
+        lab.host(2),
+        &format!("volume create -o type=none -o o=bind -o device={} pg", disk.display()),
+    );
+    await_text(manager, "volume ls --cluster", "h2");
+    run(manager, "service scale db=1");
+    run(manager, "service restart -q db");
+    assert_eq!(fs::read_to_string(disk.join("starts")).unwrap().lines().count(), 3);
+}
+
+#[test]
 fn a_new_leader_knows_the_unused_volumes_of_a_node_that_is_down() {
     let lab = lab();
     let manager = lab.host(1);

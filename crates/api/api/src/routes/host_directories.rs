@@ -12,12 +12,12 @@ use manager::api::{FoundDirectories, add_prepared_volumes, drop_irrelevant_paths
 use types::slot_data::{FoundDirectory, WRITTEN_BINDINGS_MAX, volume_in};
 use types::{Fault, Permission, ServiceSpec};
 
-use super::node_queries::{QueryFailure, ask_nodes_within};
+use super::node_queries::ask_nodes_within;
 
 /// A busy node must not count as silent, because that can refuse the service.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A node of release 0.5 is left out, with a warning.
+/// A node of release 0.5 can't be asked, and so counts as silent.
 pub(crate) async fn find(
     cluster: &ClusterRequest,
     spec: &ServiceSpec,
@@ -47,23 +47,20 @@ pub(crate) async fn find(
                 found.entry(node).or_default().extend(files);
             }
             Err(error) => {
-                if !matches!(error.failure, QueryFailure::OlderRelease) {
-                    let all = unclaimed.iter().filter(|(path, prepared_on)| {
-                        volume_in(path).is_none() || prepared_on.contains(&error.node)
-                    });
-                    let all = all.map(|(path, _)| (path.clone(), FoundDirectory::Unknown));
-                    found.entry(error.node).or_default().extend(all);
-                }
+                let all = unclaimed.iter().filter(|(path, prepared_on)| {
+                    volume_in(path).is_none() || prepared_on.contains(&error.node)
+                });
+                let all = all.map(|(path, _)| (path.clone(), FoundDirectory::Unknown));
+                found.entry(error.node).or_default().extend(all);
                 failure = Some(error);
             }
         }
     }
-    let is_no_data =
-        |path: &str| found.values().any(|own| own.get(path) == Some(&FoundDirectory::NoData));
-    let doubtful = paths.into_iter().find(|path| !is_no_data(path));
     drop_irrelevant_paths(&cluster.view, spec, &mut found);
     add_prepared_volumes(&unclaimed, &mut found);
 
+    let mut all = found.values().flatten();
+    let doubtful = all.find(|(_, files)| **files == FoundDirectory::Unknown).map(|(path, _)| path);
     warnings.extend(failure.zip(doubtful).map(|(error, path)| {
         let name = &spec.name;
         format!("service {name} may miss files in {path}, as a node can't be checked ({error})")
