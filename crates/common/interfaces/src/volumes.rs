@@ -42,6 +42,8 @@ pub struct VolumeOrder {
 pub struct BackupKeys {
     /// The cluster's password of repositories.
     pub password: RedactedString,
+    /// A repository that only opens with one of these gets the present password at its next backup.
+    pub former_passwords: Vec<RedactedString>,
     /// A user has supplied the password, so the target should have a lost cluster's backups.
     pub is_imported: bool,
     /// Content of the secret that `shoal.backup-secret` names; `None`: there is no such secret.

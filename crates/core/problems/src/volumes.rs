@@ -188,13 +188,9 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
     // A backup of the new data would become the one that a restore chooses.
     let other_password = types::volume_policy::OTHER_PASSWORD;
     if state.backup.error.as_ref().is_some_and(|error| error.contains(other_password)) {
-        let step = match view.volumes().any(|it| it.has_used_backup_key()) {
-            true => types::volume_policy::ADD_PASSWORD,
-            false => "run `shoal volume backups --use-key FILE`",
-        };
         let hint = format!(
-            "to get a lost cluster's data back, {step}, and then `shoal volume restore \
-             {argument}`; otherwise choose another target"
+            "to get a lost cluster's data back, run `shoal volume backups --use-key FILE`, and then \
+             `shoal volume restore {argument}`; otherwise choose another target"
         );
         return Some(Problem::new(kind, Subject::volume(volume), message, hint).about(BACKUP));
     }

@@ -112,6 +112,8 @@ pub struct Cluster {
     pub unknown_writers: BTreeMap<crate::NodeId, Vec<crate::writable_data::UnknownWriter>>,
     /// Password of the volumes' backups; empty until one is needed.
     pub backup_key: crate::RedactedString,
+    /// Passwords that a user has replaced, and that older repositories may still need.
+    pub former_backup_keys: Vec<crate::RedactedString>,
     pub backup_key_state: crate::BackupKeyState,
     /// The value of `trust` in the last one-off cluster backup, if there was one.
     pub exported_trust: Option<String>,

@@ -34,10 +34,6 @@ pub const RETRY_LONGEST: Millis = Millis::from_secs(3_600);
 /// After an empty start, a user may still want to restore the old data for this long. Backups made
 /// meanwhile are marked, so that a restore skips them.
 pub const EMPTY_START_PERIOD: Millis = Millis::from_secs(24 * 3_600);
-/// The way to a lost cluster's backups, once this cluster can't change its own password.
-pub const ADD_PASSWORD: &str = "run `restic -r TARGET key add` for the lost cluster's target, and \
-                                enter first its password and then that from `shoal volume backups \
-                                --key`";
 
 /// A task with a replicated volume is killed this long after the last acknowledged request was
 /// sent.

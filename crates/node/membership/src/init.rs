@@ -72,6 +72,7 @@ impl InitPlan {
             restored: None,
             plugins: Vec::new(),
             floating_ips: Vec::new(),
+            former_backup_keys: Vec::new(),
             backup_key_state: types::BackupKeyState::Unsaved,
             exported_trust: None,
             forced: None,

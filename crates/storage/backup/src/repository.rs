@@ -35,19 +35,23 @@ pub(crate) struct Documents<T> {
 }
 
 impl Repository {
+    /// The first password is the present one, and any others are former ones.
+    ///
     /// # Errors
     /// `NotFound` where there is no repository.
-    pub fn open(target: BackupTarget, password: &str) -> io::Result<Self> {
+    pub fn open(target: BackupTarget, passwords: &[&str]) -> io::Result<Self> {
         let config = target.get(CONFIG, None)?;
-        let found = find_key(&target, password)?;
-        let has_key_file = found.is_some();
-        let key = found.or_else(|| {
+        let unlock = |(at, password): (usize, &&str)| -> io::Result<_> {
+            let found = find_key(&target, password)?.map(|key| (key, at == 0));
             // The key of a repository that Shoal created follows from the password, so a damaged
             // key file does not lock us out.
-            Some(MasterKey::derive(password, &target.name()))
-                .filter(|key| key.open(&config).is_ok())
-        });
-        let key = key.ok_or_else(|| other_password(&target))?;
+            Ok(found.or_else(|| {
+                let key = MasterKey::derive(password, &target.name());
+                key.open(&config).is_ok().then_some((key, false))
+            }))
+        };
+        let unlocked = passwords.iter().enumerate().find_map(|it| unlock(it).transpose());
+        let (key, has_key_file) = unlocked.ok_or_else(|| other_password(&target))??;
         let id = read_id(&target, &key, &config)?;
         Ok(Self {
             target: Arc::new(target),
@@ -60,7 +64,7 @@ impl Repository {
     }
 
     /// Also replaces a damaged configuration, which gives the repository a new ID.
-    pub fn open_or_create(target: BackupTarget, password: &str) -> io::Result<Self> {
+    pub fn open_or_create(target: BackupTarget, passwords: &[&str]) -> io::Result<Self> {
         // Listed first, because another node may be creating the repository just now.
         let has_data = !target.list("data")?.is_empty();
         let config = target.find(CONFIG, None)?;
@@ -69,8 +73,8 @@ impl Repository {
             return target.with_path("data", Err(problem));
         }
         let mut repository = match config {
-            Some(_) => Self::open(target, password)?,
-            None => Self::create_key(target, password)?,
+            Some(_) => Self::open(target, passwords)?,
+            None => Self::create_key(target, passwords[0])?,
         };
         // Deriving a key takes long enough for another volume to write the configuration.
         if repository.id.is_none() && repository.read_id()?.is_none() {
@@ -117,7 +121,8 @@ impl Repository {
         Self { owner, ..self }
     }
 
-    /// Writes a key file if none opens with the password, because restic needs one.
+    /// Writes a key file if none opens with the password, because restic needs one, as does a
+    /// new cluster that lacks the former passwords.
     pub fn repair_key_file(&self, password: &str) -> io::Result<()> {
         if self.has_key_file {
             return Ok(());

@@ -31,6 +31,7 @@ pub struct BackupSource<'a> {
     pub group: Vec<String>,
     pub created_ms: u64,
     pub is_after_empty_start: bool,
+    pub is_initial: bool,
     /// Read back all of the backup, however large it is.
     pub reads_all: bool,
 }
@@ -187,6 +188,7 @@ impl<'a> Saver<'a> {
             size_bytes: tree.sizes().values().sum(),
             added_bytes: self.blobs.added_bytes,
             is_after_empty_start: self.source.is_after_empty_start,
+            is_initial: self.source.is_initial,
             group: self.source.group.clone(),
             created_ms: Some(self.source.created_ms),
             is_foreign: false,

@@ -20,6 +20,8 @@ pub struct BackupSnapshot {
     pub added_bytes: u64,
     /// The volume had recently lost its data and started empty.
     pub is_after_empty_start: bool,
+    /// A new volume's schedule has taken it at once, without being due.
+    pub is_initial: bool,
     /// Another copy of the cluster made it, such as a test restore.
     pub is_foreign: bool,
     /// It is of another service's volume with the same name.
@@ -130,6 +132,7 @@ impl Repository {
                 size_bytes: file.summary["total_bytes_processed"].as_u64().unwrap_or(0),
                 added_bytes: file.summary["data_added_packed"].as_u64().unwrap_or(0),
                 is_after_empty_start: tags.iter().any(|tag| tag == EMPTY_START_TAG),
+                is_initial: tags.iter().any(|tag| tag == INITIAL_TAG),
                 group: group.map(str::to_owned).collect(),
                 created_ms: tags.iter().find_map(|tag| tag.strip_prefix(CREATED_TAG)?.parse().ok()),
                 is_foreign: false,
@@ -175,6 +178,7 @@ impl Repository {
         let BackupSnapshot { time_ms, size_bytes, added_bytes, tree, .. } = snapshot;
         let mut tags = vec![TAG.to_owned()];
         tags.extend(snapshot.is_after_empty_start.then(|| EMPTY_START_TAG.to_owned()));
+        tags.extend(snapshot.is_initial.then(|| INITIAL_TAG.to_owned()));
         tags.extend(snapshot.group.iter().map(|name| format!("{GROUP_TAG}{name}")));
         tags.extend(snapshot.created_ms.map(|created| format!("{CREATED_TAG}{created}")));
         tags.extend(snapshot.cluster.as_ref().map(|id| format!("{CLUSTER_TAG}{id}")));
@@ -203,6 +207,7 @@ impl BackupSnapshot {
             size_bytes: 0,
             added_bytes: 0,
             is_after_empty_start,
+            is_initial: false,
             group,
             created_ms: None,
             is_foreign: false,
@@ -223,6 +228,7 @@ pub(crate) fn path(id: ContentId) -> String {
 const SNAPSHOTS: &str = "snapshots";
 const TAG: &str = "shoal";
 const EMPTY_START_TAG: &str = "shoal-after-empty-start";
+const INITIAL_TAG: &str = "shoal-initial";
 const GROUP_TAG: &str = "shoal-with=";
 const CLUSTER_TAG: &str = "shoal-cluster=";
 const INCARNATION_TAG: &str = "shoal-incarnation=";

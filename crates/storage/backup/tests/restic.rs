@@ -37,7 +37,7 @@ impl Fixture {
         let dir = tempfile::tempdir().unwrap();
         sh(dir.path(), FILES);
         let repository =
-            Repository::open_or_create(BackupTarget::Directory(dir.path().join("repo")), "word");
+            Repository::open_or_create(BackupTarget::Directory(dir.path().join("repo")), &["word"]);
         Self(dir, repository.unwrap())
     }
 
@@ -53,6 +53,7 @@ impl Fixture {
             group: Vec::new(),
             created_ms: 1,
             is_after_empty_start: false,
+            is_initial: false,
             reads_all: false,
         }
     }
@@ -196,8 +197,10 @@ fn damaged_and_foreign_repositories_are_rejected() {
         ("repo", "a different password"),
         ("", "the target has data files but no repository config"),
     ] {
-        let opened =
-            Repository::open_or_create(BackupTarget::Directory(place.0.path().join(dir)), "other");
+        let opened = Repository::open_or_create(
+            BackupTarget::Directory(place.0.path().join(dir)),
+            &["other"],
+        );
         assert!(opened.err().unwrap().to_string().contains(words));
     }
 }
@@ -228,8 +231,9 @@ fn empty_files_block_only_the_prune() {
 fn a_repository_is_read_without_its_index_key_file_and_configuration() {
     let place = Fixture::new();
     let snapshot = place.save(&mut NoWriters);
-    let open =
-        || Repository::open(BackupTarget::Directory(place.0.path().join("repo")), "word").unwrap();
+    let open = || {
+        Repository::open(BackupTarget::Directory(place.0.path().join("repo")), &["word"]).unwrap()
+    };
     place.sh("truncate -s 9 repo/index/*");
     place.check_restores(&snapshot);
     place.forget_and_prune(&[]).unwrap();
@@ -345,7 +349,7 @@ fn a_group_shares_one_moment_and_a_broken_target_fails_alone() {
     let place = Fixture::new();
     place.sh("mkdir log third; echo entry > log/file");
     let broken = BackupTarget::Directory(place.0.path().join("broken"));
-    let broken = Repository::open_or_create(broken, "word").unwrap();
+    let broken = Repository::open_or_create(broken, &["word"]).unwrap();
     place.sh(": > broken/data");
     let sources = [
         BackupSource { group: vec!["log".into()], ..place.source("data") },

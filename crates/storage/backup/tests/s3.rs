@@ -131,6 +131,7 @@ fn save(repository: &Repository, dir: &Path) -> io::Result<SavedBackup> {
         group: Vec::new(),
         created_ms: 1,
         is_after_empty_start: false,
+        is_initial: false,
         reads_all: true,
     };
     backup::save(&[source], dir, &mut replication::NoWriters, &|| Ok(()))?.remove(0)
@@ -155,7 +156,7 @@ fn a_listing_has_every_page_and_a_missing_object_can_be_removed() {
 fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
     let runtime = Runtime::new().unwrap();
     let (server, target) = start(&runtime);
-    let repository = Repository::open_or_create(target, "word").unwrap();
+    let repository = Repository::open_or_create(target, &["word"]).unwrap();
 
     let dir = tempfile::tempdir().unwrap();
     let file =
@@ -181,7 +182,7 @@ fn a_refused_read_is_shown_and_only_missing_bytes_are_damage() {
     let runtime = Runtime::new().unwrap();
     let (server, target) = start(&runtime);
     server.lock().times_out_once = true;
-    let repository = Repository::open_or_create(target, "word").unwrap();
+    let repository = Repository::open_or_create(target, &["word"]).unwrap();
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("data")).unwrap();
     std::fs::write(dir.path().join("data/file"), "rows").unwrap();
@@ -214,7 +215,7 @@ fn a_refused_read_is_shown_and_only_missing_bytes_are_damage() {
 fn a_file_that_a_share_cannot_read_is_no_damage_either() {
     let dir = tempfile::tempdir().unwrap();
     let target = BackupTarget::Directory(dir.path().join("repository"));
-    let repository = Repository::open_or_create(target, "word").unwrap();
+    let repository = Repository::open_or_create(target, &["word"]).unwrap();
     let snapshots = dir.path().join("repository/snapshots");
     std::fs::create_dir(&snapshots).unwrap();
     // Even root can't read a symlink loop.

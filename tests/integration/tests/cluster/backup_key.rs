@@ -79,21 +79,28 @@ fn a_backup_to_a_share_that_was_mounted_late_does_not_hide_the_lost_clusters() {
     run(old, "swarm leave --force");
     fs::rename(&share, &unmounted).unwrap();
 
-    run(new, &format!("volume backups --use-key {}", password.display()));
+    // The user follows the README at first, and only then remembers the old password.
+    run(new, "volume backups --key");
     deploy(new);
-    let is_refused = || {
-        let output = new.attempt("volume restore data")?;
-        assert_ne!(output.code, 0, "an empty backup was restored: {output:?}");
-        Ok(output.err.contains("mount the share"))
+    let expect_refusal = |advice: &str| {
+        let is_refused = || {
+            let output = new.attempt("volume restore data")?;
+            assert_ne!(output.code, 0, "an empty backup was restored: {output:?}");
+            Ok(output.err.contains(advice))
+        };
+        eventually("the refusal", LONG, is_refused).unwrap();
     };
-    eventually("the refusal", LONG, is_refused).unwrap();
+    expect_refusal("--use-key");
+    run(new, &format!("volume backups --use-key {}", password.display()));
+    expect_refusal("cluster's, mount the share");
 
     let back_up = |options: &str| {
         let line = format!("volume backup {options} data");
         eventually("the backup", LONG, || new.run(&line).map(|_| true)).unwrap();
     };
     back_up("");
-    run(new, "volume restore data");
+    expect_refusal("cluster's, mount the share");
+    assert_eq!(fs::read_dir(share.join("keys")).unwrap().count(), 2, "one for each password");
     fs::rename(&share, lab.folder().join("mount-point")).unwrap();
     fs::rename(&unmounted, &share).unwrap();
     back_up("--new-repository");

@@ -91,6 +91,7 @@ impl From<&Cluster> for v1::Cluster {
                 &cluster.unknown_writers,
             ),
             backup_key: cluster.backup_key.0.clone(),
+            former_backup_keys: cluster.former_backup_keys.iter().map(|it| it.0.clone()).collect(),
             backup_key_state: cluster.backup_key_state as i32,
             exported_trust: cluster.exported_trust.clone(),
             backup: cluster.backup.as_deref().map(Into::into),
@@ -119,6 +120,9 @@ impl TryFrom<v1::Cluster> for Cluster {
             removals: removals(&cluster.removals.unwrap_or_default())?.into(),
             unknown_writers: super::writable_data::unknown_writers(cluster.unknown_writers)?,
             backup_key: types::RedactedString(cluster.backup_key),
+            former_backup_keys: Vec::from_iter(
+                cluster.former_backup_keys.into_iter().map(types::RedactedString),
+            ),
             backup_key_state: match cluster.backup_key_state {
                 0 => types::BackupKeyState::Unsaved,
                 1 => types::BackupKeyState::InUse,

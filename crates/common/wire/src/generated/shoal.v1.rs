@@ -1954,6 +1954,9 @@ pub struct Cluster {
     /// level 8
     #[prost(string, optional, tag = "34")]
     pub exported_trust: ::core::option::Option<::prost::alloc::string::String>,
+    /// secret; level 8
+    #[prost(string, repeated, tag = "35")]
+    pub former_backup_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The data that one node's unknown tasks and Compose projects write to.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2803,6 +2806,9 @@ pub struct VolumeOrder {
     /// a user has supplied it, to restore a lost cluster
     #[prost(bool, tag = "22")]
     pub is_password_imported: bool,
+    /// secret, never stored
+    #[prost(string, repeated, tag = "23")]
+    pub former_passwords: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// for a holder: those of the tasks that may come to it
     #[prost(string, repeated, tag = "5")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

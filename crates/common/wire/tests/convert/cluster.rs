@@ -30,6 +30,7 @@ fn a_cluster_round_trips() {
         }),
         plugins: Vec::new(),
         floating_ips: Vec::new(),
+        former_backup_keys: vec![types::RedactedString("a".into())],
         backup_key_state: types::BackupKeyState::Saved,
         exported_trust: Some("t".into()),
         forced: None,

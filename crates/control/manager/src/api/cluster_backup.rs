@@ -9,6 +9,8 @@ use super::{ClusterApi, ClusterRequest, cluster_record};
 use crate::leader::proposal_fault;
 
 const KEY_BYTES_MAX: usize = 1_024;
+/// Trying one on a repository takes 100 ms or more.
+const FORMER_KEYS_MAX: usize = 32;
 
 impl ClusterRequest {
     /// Rejects work that a rehearsal must leave to the real cluster.
@@ -57,11 +59,27 @@ impl ClusterRequest {
             ));
         }
 
-        let is_other = cluster_record(&self.view)?.backup_key != key;
+        let cluster = cluster_record(&self.view)?;
+        if cluster.former_backup_keys.len() >= FORMER_KEYS_MAX
+            && cluster.backup_key != key
+            && !cluster.former_backup_keys.contains(&key)
+        {
+            let message = format!("the password has been replaced {FORMER_KEYS_MAX} times");
+            return Err(refusal(message).hint("add the present one with `restic key add` instead"));
+        }
+
         let backed_up = self.view.volumes().find(|volume| volume.has_used_backup_key());
-        if let Some(volume) = backed_up.filter(|_| is_other) {
+        if let Some(volume) = backed_up.filter(|_| cluster.backup_key != key) {
             let message = format!("volume {} has backups with the present password", volume.name);
-            return Err(refusal(message).hint(types::volume_policy::ADD_PASSWORD));
+            if cluster.backup_key_state == BackupKeyState::InUse {
+                return Err(
+                    refusal(message).hint("save it first with `shoal volume backups --key`")
+                );
+            }
+            // Release 0.5 doesn't try a former password.
+            if !self.view.nodes().all(|node| node.supports(Feature::BackupRecords)) {
+                return Err(refusal(message).hint("upgrade all nodes first"));
+            }
         }
         self.write(vec![Change::SaveBackupKey(Some(key))]).await.map(drop)
     }

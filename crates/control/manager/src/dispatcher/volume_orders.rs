@@ -70,34 +70,42 @@ pub(super) fn orders(input: VolumeInput<'_>) -> BTreeMap<NodeId, v1::VolumeOrder
 fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
     let job = volume.job.as_ref().filter(|job| job.node == node);
     let needs_keys = volume.primary == Some(node) || job.is_some();
-    let keys = needs_keys.then(|| backup_keys(view, volume, Some(node)));
-    let (password, target_secret) =
-        keys.flatten().map(|keys| (keys.password.0, keys.target_secret)).unzip();
+    let keys = needs_keys.then(|| backup_keys(view, volume, Some(node))).flatten();
     let verify = job.filter(|job| job.action == VolumeAction::Verify);
     let containers = || {
         let services = view.placing_services(volume).filter(|_| volume.standby == Some(node));
         services.map(|service| &service.spec.task.container)
     };
     v1::VolumeOrder {
-        volume: Some(volume.into()),
         standby_host: volume
             .standby
             .and_then(|standby| Some(view.node(standby)?.status.address.clone())),
-        lineage: Default::default(),
-        is_removed: false,
         holder_address: volume
             .standby
             .and_then(|standby| Some(view.node(standby)?.manager.clone()?.address)),
-        password,
-        is_password_imported: is_password_imported(view),
-        incarnations: view.lineage().to_vec(),
-        cluster: cluster_id(view),
-        target_secret: target_secret.flatten().map(|secret| secret.0),
         images: containers().map(|container| container.image.clone()).collect(),
         image_logins: containers().map(|it| it.registry_auth.0.clone().into()).collect(),
         group: volumes::group_of(view, volume).iter().map(|id| wire::id_bytes(id.0)).collect(),
         verify: verify.and_then(|_| verify_container(view, volume, node)).map(Into::into),
         source: job.and_then(|job| source_order(view, job.source.as_ref()?, node)).map(Box::new),
+        ..order_with_keys(view, volume, keys)
+    }
+}
+
+fn order_with_keys(view: &Snapshot, volume: &Volume, keys: Option<BackupKeys>) -> v1::VolumeOrder {
+    let order = v1::VolumeOrder {
+        volume: Some(volume.into()),
+        incarnations: view.lineage().to_vec(),
+        cluster: cluster_id(view),
+        ..v1::VolumeOrder::default()
+    };
+    let Some(keys) = keys else { return order };
+    v1::VolumeOrder {
+        password: Some(keys.password.0),
+        former_passwords: keys.former_passwords.into_iter().map(|it| it.0).collect(),
+        is_password_imported: keys.is_imported,
+        target_secret: keys.target_secret.map(|secret| secret.0),
+        ..order
     }
 }
 
@@ -105,24 +113,10 @@ fn cluster_id(view: &Snapshot) -> String {
     view.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default()
 }
 
-fn is_password_imported(view: &Snapshot) -> bool {
-    view.cluster().is_some_and(|it| it.backup_key_state == types::BackupKeyState::Imported)
-}
-
 /// What a node needs to read the backups of the volume with this key.
 fn source_order(view: &Snapshot, key: &str, node: NodeId) -> Option<v1::VolumeOrder> {
     let source = view.volume(key)?;
-    let keys = backup_keys(view, source, Some(node));
-    let (password, target_secret) = keys.map(|keys| (keys.password.0, keys.target_secret)).unzip();
-    Some(v1::VolumeOrder {
-        volume: Some((&**source).into()),
-        password,
-        target_secret: target_secret.flatten().map(|secret| secret.0),
-        is_password_imported: is_password_imported(view),
-        incarnations: view.lineage().to_vec(),
-        cluster: cluster_id(view),
-        ..v1::VolumeOrder::default()
-    })
+    Some(order_with_keys(view, source, backup_keys(view, source, Some(node))))
 }
 
 /// The service whose mount gives the label the value that it has in the record. Only such a label
@@ -145,7 +139,8 @@ pub(crate) fn backup_keys(
     node: Option<NodeId>,
 ) -> Option<BackupKeys> {
     let backup = volume.policy().backup?;
-    let password = Some(view.cluster()?.backup_key.clone()).filter(|key| !key.0.is_empty())?;
+    let cluster = view.cluster()?;
+    let password = Some(cluster.backup_key.clone()).filter(|key| !key.0.is_empty())?;
     let secret = backup.secret.and_then(|name| {
         let service = service_with_label(view, volume, BACKUP_SECRET);
         let stack =
@@ -165,7 +160,8 @@ pub(crate) fn backup_keys(
     Some(BackupKeys {
         cluster: cluster_id(view),
         password,
-        is_imported: is_password_imported(view),
+        former_passwords: cluster.former_backup_keys.clone(),
+        is_imported: cluster.backup_key_state == types::BackupKeyState::Imported,
         target_secret: text.map(RedactedString),
         verify: None,
         lineage: view.lineage().to_vec(),

@@ -47,12 +47,14 @@ impl Snapshot {
                     cluster.backup_key.clone_from(key);
                 }
             }),
-            Change::SaveBackupKey(key) => self.with_cluster(stamp, events, |cluster| {
-                cluster.backup_key_state = match key {
-                    Some(_) => types::BackupKeyState::Imported,
-                    None => types::BackupKeyState::Saved,
-                };
-                key.iter().for_each(|key| cluster.backup_key.clone_from(key));
+            Change::SaveBackupKey(None) => self.with_cluster(stamp, events, |cluster| {
+                cluster.backup_key_state = types::BackupKeyState::Saved;
+            }),
+            Change::SaveBackupKey(Some(key)) => self.with_cluster(stamp, events, |cluster| {
+                cluster.backup_key_state = types::BackupKeyState::Imported;
+                let former = std::mem::replace(&mut cluster.backup_key, key.clone());
+                cluster.former_backup_keys.push(former);
+                cluster.former_backup_keys.retain(|it| it != key && !it.0.is_empty());
             }),
             Change::RecordExport { trust } => self.with_cluster(stamp, events, |cluster| {
                 cluster.exported_trust = Some(trust.clone())

@@ -224,6 +224,7 @@ fn read_order(form: v1::VolumeOrder) -> Option<VolumeOrder> {
         .inspect_err(|fault| tracing::error!(%fault, "skipping invalid volume"));
     let keys = |password| BackupKeys {
         password: RedactedString(password),
+        former_passwords: form.former_passwords.into_iter().map(RedactedString).collect(),
         is_imported: form.is_password_imported,
         target_secret: form.target_secret.map(RedactedString),
         verify: form.verify.map(Into::into),

@@ -25,6 +25,7 @@ struct PreparedBackup<'a> {
     target: String,
     created: Timestamp,
     is_after_empty_start: bool,
+    is_initial: bool,
 }
 
 impl RunningJob {
@@ -80,7 +81,9 @@ impl RunningJob {
         }
         let repository = open_for(&member.order, Access::Write, self.job.accepts_repository)?;
         let is_after_empty_start = self.is_after_empty_start(member, &repository, &local)?;
-        Ok(PreparedBackup { member, repository, target, created, is_after_empty_start })
+        let is_first = member.order.volume.backups.data_created.is_none();
+        let is_initial = self.job.is_scheduled && is_first && is_new(created);
+        Ok(PreparedBackup { member, repository, target, created, is_after_empty_start, is_initial })
     }
 
     /// Decides whether a restore should prefer the backups so far to the one that is about to be
@@ -99,7 +102,7 @@ impl RunningJob {
             return Ok(true);
         }
 
-        let is_new = interfaces::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
+        let is_new = is_new(created);
         // The first backups may have gone to a mount point, before the share was mounted on it.
         let is_new_target = state.repository.as_ref().map(|it| &*it.id) != repository.id();
         let is_first = state.data_created.is_none() || is_new && is_new_target;
@@ -177,6 +180,7 @@ impl PreparedBackup<'_> {
             group: others.map(str::to_owned).collect(),
             created_ms: self.created.0,
             is_after_empty_start: self.is_after_empty_start,
+            is_initial: self.is_initial,
             reads_all,
         }
     }
@@ -252,6 +256,10 @@ impl JobMember {
         self.findings.lock().prune = Some(prune_result(&pruned));
         pruned.map(|()| "pruned old backups".to_owned())
     }
+}
+
+fn is_new(created: Timestamp) -> bool {
+    interfaces::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD
 }
 
 fn prune_result(pruned: &io::Result<()>) -> PruneResult {

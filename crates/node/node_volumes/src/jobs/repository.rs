@@ -104,7 +104,8 @@ fn open(
     let place = policy(volume)?.target;
     let keys = keys.ok_or_else(|| io::Error::other("no manager has sent the password yet"))?;
     let target = open_target(&place, keys.target_secret.as_ref().map(|secret| &*secret.0))?;
-    let password = &keys.password.0;
+    let passwords = std::iter::once(&keys.password).chain(&keys.former_passwords);
+    let passwords = Vec::from_iter(passwords.map(|password| password.0.as_str()));
     let owner = BackupOwner::of(volume);
     let lineage = Lineage {
         cluster: Some(keys.cluster.clone()).filter(|id| !id.is_empty()),
@@ -114,8 +115,8 @@ fn open(
 
     let Some(expected) = volume.backups.expected_repository(&place).filter(|_| !accepts_any) else {
         let opened = match access {
-            Access::Read => Repository::open(target, password),
-            Access::Write => Repository::open_or_create(target, password),
+            Access::Read => Repository::open(target, &passwords),
+            Access::Write => Repository::open_or_create(target, &passwords),
         };
         return Ok(opened?.with_lineage(lineage).with_owner(owner));
     };
@@ -130,7 +131,7 @@ fn open(
              or `restore` to use it as it is"
         )))
     };
-    let repository = match Repository::open(target, password) {
+    let repository = match Repository::open(target, &passwords) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return refuse("has no repository, although earlier backups went there");
         }

@@ -3,7 +3,7 @@
 //! Tasks keep running meanwhile. All volumes of a job get their backups of the same moment.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use backup::{BackupList, BackupSnapshot, Repository};
@@ -135,7 +135,10 @@ impl RunningJob {
         let choice = backup::choose_snapshot(&lists[0], &lists[1..], at.map(|at| at.0), now)
             .map_err(|error| no_backup(first, &error))?;
         if at.is_none() && self.job.action != VolumeAction::Verify {
-            check_recovery(self.origin(self.first())?, &choice.snapshot)?;
+            let disks = [Path::new("/"), self.first().worker.host.runtime.volumes().dir()];
+            let may_be_mount_point = disks.into_iter().any(|it| repositories[0].is_beside(it))
+                && lists[0].all.iter().all(|it| it.cluster == lists[0].cluster);
+            check_recovery(self.origin(self.first())?, &choice.snapshot, may_be_mount_point)?;
         }
 
         let mut chosen = vec![Some((choice.snapshot, choice.notes))];
@@ -231,21 +234,35 @@ impl RunningJob {
     }
 }
 
-/// A cluster that was given a password doesn't take its own backup of a new volume for the lost
-/// cluster's. For example, the stack was deployed and backed up before the share was mounted.
-fn check_recovery(origin: &VolumeOrder, chosen: &BackupSnapshot) -> io::Result<()> {
-    let is_own = |keys: &BackupKeys| chosen.cluster.as_ref() == Some(&keys.cluster);
-    let keys = origin.backup_keys.as_ref().filter(|keys| keys.is_imported);
-    if !chosen.is_after_empty_start || !keys.is_some_and(is_own) {
+/// A new cluster doesn't take its own backup of a new volume for the lost cluster's. For example,
+/// the stack was deployed and backed up before the share was mounted.
+///
+/// `may_be_mount_point` says that the target is on the node's own disk, and has no other cluster's
+/// backups of the volume.
+fn check_recovery(
+    origin: &VolumeOrder,
+    chosen: &BackupSnapshot,
+    may_be_mount_point: bool,
+) -> io::Result<()> {
+    let is_own = |keys: &&BackupKeys| chosen.cluster.as_ref() == Some(&keys.cluster);
+    let Some(keys) = origin.backup_keys.as_ref().filter(is_own) else { return Ok(()) };
+    let (is_doubtful, first_step) = match keys.is_imported {
+        true => (chosen.is_after_empty_start || may_be_mount_point, ""),
+        false => (
+            chosen.is_initial && may_be_mount_point,
+            "pass its password to `shoal volume backups --use-key`, ",
+        ),
+    };
+    if !is_doubtful {
         return Ok(());
     }
 
     let name = &origin.volume.name;
     let target = policy(&origin.volume)?.target;
     let problem = format!(
-        "{target} only has this cluster's backups of {name}, which started empty: to find a lost \
-         cluster's, mount the share or correct the target and the stack's name, and restore with \
-         --new-repository; to restore backup {chosen} anyway, pass its time to --at"
+        "{target} only has this cluster's backups of the new volume {name}: to find a lost \
+         cluster's, {first_step}mount the share or correct the target and the stack's name, and \
+         restore with --new-repository; to restore backup {chosen} anyway, pass its time to --at"
     );
     Err(no_backup(&origin.volume, &problem))
 }

@@ -92,6 +92,7 @@ pub(super) fn cluster() -> Cluster {
         restored: None,
         plugins: Vec::new(),
         floating_ips: Vec::new(),
+        former_backup_keys: Vec::new(),
         backup_key_state: types::BackupKeyState::Saved,
         exported_trust: None,
         forced: None,
