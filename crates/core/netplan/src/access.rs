@@ -48,12 +48,13 @@ pub struct Entrance {
 pub struct Ban {
     /// Encoded nftables expressions. It applies to a packet that matches any of these lists.
     pub alternatives: Vec<Vec<u8>>,
-    pub reads_mark: bool,
+    /// The state of the connections whose packets it applies to, as `ct state` has it.
+    pub state: u32,
     pub spared: AddressSet,
 }
 
-/// The bans of the published ports, with the address and the protocol that the client calls. The key
-/// also has the port and the link.
+/// The bans of the published ports, with the address and the protocol that the client calls. The
+/// key also has the port and the link.
 pub type PortBans = BTreeMap<ElementBytes, (IpAddr, PortProtocol, Arc<[Ban]>)>;
 
 impl Entrance {

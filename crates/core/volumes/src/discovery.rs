@@ -2,10 +2,9 @@
 
 use base::Millis;
 use state::Snapshot;
-use types::{LocalVolume, Node, NodeId, ReplicaReport, Volume, VolumePhase, VolumePolicy};
+use types::{Node, NodeId, ReplicaReport, Volume, VolumePhase, VolumePolicy};
 
 use crate::VolumeInput;
-use crate::found_directories::is_dormant;
 use crate::namesakes::is_occupied;
 use crate::records::{MountingService, allows, is_spread, running_on, tasks};
 
@@ -37,15 +36,9 @@ pub(crate) fn find_primary(
             .max()
             .filter(|at| at.0 > 0)
     };
-    // Until a service is first scaled up, its data may still be put on any node.
-    let is_dormant = |(service, _): &MountingService<'_>| is_dormant(&service.spec);
-    let is_undecided = !users.is_empty() && users.iter().all(is_dormant);
-    let is_spare = |node: NodeId, local: &LocalVolume| {
-        is_undecided && local.is_empty && last_run(node).is_none() && marked(node).is_none()
-    };
     // A node that does not report may have it if a task has run there.
     let has_it = |node: &NodeId| {
-        input.local(name, Some(*node)).is_some_and(|it| it.is_external || !is_spare(*node, it))
+        input.local(name, Some(*node)).is_some()
             || input.report(*node).is_none() && last_run(*node).is_some()
     };
     let rank = |node: &NodeId| {

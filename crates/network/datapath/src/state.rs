@@ -197,20 +197,6 @@ impl DataPathState {
         Ok(())
     }
 
-    /// A port that has lost its list may still have idle connections from the removed sources.
-    fn inherit_lists(&mut self) -> io::Result<()> {
-        let mut keys = BTreeSet::new();
-        for set in [set::ACL_PORTS4, set::ACL_PORTS6] {
-            keys.extend(self.host.elements_of(set)?.into_keys());
-        }
-        if keys.is_empty() {
-            return Ok(());
-        }
-        let changes = self.planner.inherit_lists(keys);
-        let whole = changes.keys().copied().collect();
-        self.apply_changes(changes, &whole)
-    }
-
     /// Loads the containers that an earlier daemon connected.
     fn load_containers(&mut self) -> io::Result<()> {
         for (id, container) in self.records.read_all()? {
@@ -549,7 +535,7 @@ impl DataPathState {
         for table in [&self.names.table, &self.names.guard_table] {
             self.host.remove_table(linux_net::nft::INET, table)?;
         }
-        self.install_bans(netplan::PortBans::new())?;
+        self.remove_bans()?;
         self.remove_firewall_rules()?;
         if let Some(link) = self.host_link()? {
             self.host.route.delete_links(&[link.index], self.names.group)?;

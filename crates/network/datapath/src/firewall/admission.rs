@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use linux_net::netns::enter;
 use linux_net::nft::evaluate::{Link, Packet, Request, Residue};
-use linux_net::nft::expression::{Family, NEW};
+use linux_net::nft::expression::{ESTABLISHED, Family, NEW};
 use linux_net::nft::ruleset::{Fork, Ruleset};
 use linux_net::nft::table::{BaseChain, NftSocket};
 use linux_net::nft::{INET, hook};
@@ -25,7 +25,7 @@ use netplan::{
 use parking_lot::Mutex;
 use types::PortProtocol;
 
-use super::host_firewall::tables_of;
+use super::host_firewall::tables_with;
 use super::iptables_legacy::LegacyTable;
 use super::tables::forwarding::has_guests;
 use crate::is_own_link;
@@ -61,16 +61,17 @@ pub(super) struct FirewallView {
     tables: Vec<Arc<Ruleset>>,
     pub(super) doors: Vec<Door>,
     boundaries: BTreeSet<u16>,
-    copies: BanCopies,
+    refused: RefusedCopies,
     /// By protocol, and the boundaries below the called and the forwarded port.
     known: Mutex<BTreeMap<(PortProtocol, u16, u16), Entrances>>,
 }
 
-/// Whether the kernel takes copies of the bans in these rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum BanCopies {
-    Accepted,
-    Refused,
+/// The copies of bans that the kernel doesn't take.
+#[derive(Clone, Debug)]
+pub(super) enum RefusedCopies {
+    /// Each is the alternatives of one ban.
+    These(BTreeSet<Vec<Vec<u8>>>),
+    All,
 }
 
 /// What the input chains do with a request.
@@ -106,6 +107,20 @@ impl DataPathState {
     /// Call this before a port is opened, so that it follows the rules of this moment.
     pub(crate) fn follow_firewall(&mut self) -> io::Result<()> {
         if self.host.may_have_changed() { self.apply_firewall() } else { Ok(()) }
+    }
+
+    /// A port that has lost its list may still have idle connections from the removed sources.
+    pub(crate) fn inherit_lists(&mut self) -> io::Result<()> {
+        let mut keys = BTreeSet::new();
+        for set in [netplan::set::ACL_PORTS4, netplan::set::ACL_PORTS6] {
+            keys.extend(self.host.elements_of(set)?.into_keys());
+        }
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let changes = self.planner.inherit_lists(keys);
+        let whole = changes.keys().copied().collect();
+        self.apply_changes(changes, &whole)
     }
 
     pub(super) fn apply_firewall(&mut self) -> io::Result<()> {
@@ -165,7 +180,7 @@ impl DataPathState {
     fn try_read_firewall(&mut self) -> io::Result<NamespaceChanges> {
         let tables = self.read_tables()?;
         let mut chains = tables.iter().flat_map(|table| &table.base_chains);
-        let now = match chains.any(|chain| chain.hook == hook::INPUT) {
+        let now = match chains.any(is_input) {
             true => Some((tables, self.doors()?)),
             false => None,
         };
@@ -175,16 +190,21 @@ impl DataPathState {
             return Ok(BTreeMap::new());
         }
 
-        let view = now.map(|(tables, doors)| FirewallView::new(tables, doors, BanCopies::Accepted));
+        let view = now.map(|(tables, doors)| {
+            FirewallView::new(tables, doors, RefusedCopies::These(BTreeSet::new()))
+        });
         Ok(self.set_view(view))
     }
 
-    /// Plans without copies of bans, until the rules change.
-    pub(super) fn close_banned_ports(&mut self) {
-        let view = self.firewall.view.as_ref().map(|view| {
-            FirewallView::new(view.tables.clone(), view.doors.clone(), BanCopies::Refused)
-        });
-        self.set_view(view);
+    /// Plans without these copies, until the rules change.
+    pub(super) fn refuse_copies(&mut self, mut refused: RefusedCopies) {
+        let Some(view) = self.firewall.view.clone() else { return };
+        if let (RefusedCopies::These(new), RefusedCopies::These(known)) =
+            (&mut refused, &view.refused)
+        {
+            new.extend(known.iter().cloned());
+        }
+        self.set_view(Some(FirewallView::new(view.tables.clone(), view.doors.clone(), refused)));
     }
 
     fn set_view(&mut self, view: Option<FirewallView>) -> NamespaceChanges {
@@ -231,7 +251,8 @@ fn refresh_tables(
         if !std::mem::take(&mut is_outdated) && generation == known.0 {
             break;
         }
-        let tables = tables_of(&socket.base_chains()?).into_iter();
+        let tables =
+            tables_with(&socket.base_chains()?, |it| is_input(it) || is_forward(it)).into_iter();
         let tables =
             tables.map(|table| Ruleset::read(socket, namespace, table, own_comment).map(Arc::new));
         *known = (generation, tables.collect::<io::Result<_>>()?);
@@ -249,10 +270,10 @@ impl HostFirewall for FirewallView {
 }
 
 impl FirewallView {
-    fn new(tables: Vec<Arc<Ruleset>>, doors: Vec<Door>, copies: BanCopies) -> Self {
+    fn new(tables: Vec<Arc<Ruleset>>, doors: Vec<Door>, refused: RefusedCopies) -> Self {
         let mut boundaries = BTreeSet::new();
         tables.iter().for_each(|table| table.port_boundaries(&mut boundaries));
-        Self { tables, doors, boundaries, copies, known: Mutex::default() }
+        Self { tables, doors, boundaries, refused, known: Mutex::default() }
     }
 
     /// Returns one entrance for each door. A port is only unrestricted if it would also be open on
@@ -280,6 +301,12 @@ impl FirewallView {
         forwarded: u16,
     ) -> (Entrance, Option<String>) {
         let InputPassage { mut sources, forks, .. } = self.through_input(door, protocol, port);
+        // A rule about the payload can only match a later packet.
+        let later = self.follow_input(door, protocol, port, ESTABLISHED).forks;
+        let forks = [(NEW, forks), (ESTABLISHED, later)].into_iter();
+        let forks = Vec::from_iter(
+            forks.flat_map(|(state, all)| all.into_iter().map(move |it| (state, it))),
+        );
         let accepted = match sources == all_sources(door.address) && forks.is_empty() {
             true => AddressSet::new(),
             false => self.through_forward(door, protocol, port, forwarded),
@@ -288,7 +315,7 @@ impl FirewallView {
 
         let mut bans = Vec::new();
         let mut opaque_chain = None;
-        for Fork { residue: Residue { alternatives, reads_mark }, chain, dropped, .. } in forks {
+        for (state, Fork { residue, chain, dropped, .. }) in forks {
             let banned = without(&dropped & &sources, &accepted);
             if banned.is_empty() {
                 continue;
@@ -297,9 +324,15 @@ impl FirewallView {
             let everyone = address_range(IpNet::new_assert(door.address, 0));
             let spared: AddressSet =
                 banned.gaps(&everyone).filter(|it| sources.overlaps(it)).collect();
-            let fits = self.copies == BanCopies::Accepted && spared.len() <= SPARED_RANGES_MAX;
-            match alternatives.filter(|_| fits) {
-                Some(alternatives) => bans.push(Ban { alternatives, reads_mark, spared }),
+            let is_accepted = |copy: &Vec<Vec<u8>>| match &self.refused {
+                RefusedCopies::These(refused) => !refused.contains(copy),
+                RefusedCopies::All => false,
+            };
+            match residue
+                .alternatives
+                .filter(|copy| is_accepted(copy) && spared.len() <= SPARED_RANGES_MAX)
+            {
+                Some(alternatives) => bans.push(Ban { alternatives, state, spared }),
                 None => {
                     sources = without(sources, &banned);
                     opaque_chain = Some(chain);
@@ -307,7 +340,7 @@ impl FirewallView {
             }
         }
 
-        let (link, address) = (door.link.index, door.address);
+        let Door { link: Link { index: link, .. }, address, .. } = *door;
         (Entrance { link, address, sources: Arc::new(sources), bans: bans.into() }, opaque_chain)
     }
 
@@ -317,14 +350,34 @@ impl FirewallView {
         protocol: PortProtocol,
         port: u16,
     ) -> InputPassage<'_> {
-        let request =
-            Request { destination: Some(door.address), ..door.request(protocol, port, port) };
+        self.follow_input(door, protocol, port, NEW)
+    }
+
+    fn follow_input(
+        &self,
+        door: &Door,
+        protocol: PortProtocol,
+        port: u16,
+        state: u32,
+    ) -> InputPassage<'_> {
+        let request_to = |address: IpAddr, port: u16| {
+            let mut request = door.request(protocol, port, port);
+            request.packet.state = state;
+            Request { destination: Some(address), ..request }
+        };
+        let request = request_to(door.address, port);
         let mut sources = all_sources(door.address);
         let mut closer = None;
         let mut forks = Vec::new();
         let mut sets_mark = false;
-        for (table, chain) in self.chains(hook::INPUT, door) {
+        for (table, chain) in self.chains(is_input, door) {
             let mut passage = table.pass(&chain.name, &request, sources.clone());
+            if chain.is_after_dnat && !passage.forks.is_empty() {
+                // The chain itself applies a ban that holds for any destination.
+                let elsewhere = request_to(OTHER_ADDRESSES[usize::from(door.address.is_ipv6())], 0);
+                let applied = table.pass(&chain.name, &elsewhere, sources.clone()).forks;
+                passage.forks.retain(|fork| !applied.contains(fork));
+            }
             if !chain.drops {
                 passage.accepted.extend(passage.undecided);
             }
@@ -341,7 +394,7 @@ impl FirewallView {
             sets_mark |= passage.sets_mark;
         }
 
-        // A forwarded packet never gets the mark that an input chain sets.
+        // The copies run before these chains have set their marks.
         for fork in forks.iter_mut().filter(|fork| sets_mark && fork.residue.reads_mark) {
             fork.residue = Residue::OPAQUE;
         }
@@ -358,7 +411,7 @@ impl FirewallView {
         forwarded: u16,
     ) -> AddressSet {
         let mut sources = AddressSet::new();
-        for (table, chain) in self.chains(hook::FORWARD, door) {
+        for (table, chain) in self.chains(is_forward, door) {
             let accepted = |port: u16, forwarded: u16| {
                 let mut request = door.request(protocol, port, forwarded);
                 request.packet.translated = true;
@@ -371,12 +424,25 @@ impl FirewallView {
         sources
     }
 
-    fn chains(&self, hook: u32, door: &Door) -> impl Iterator<Item = (&Ruleset, &BaseChain)> {
+    fn chains(
+        &self,
+        is_wanted: fn(&BaseChain) -> bool,
+        door: &Door,
+    ) -> impl Iterator<Item = (&Ruleset, &BaseChain)> {
         let families = [INET, Family::of(door.address).number()];
         let all =
             self.tables.iter().flat_map(|it| it.base_chains.iter().map(|chain| (&**it, chain)));
-        all.filter(move |(_, chain)| chain.hook == hook && families.contains(&chain.family))
+        all.filter(move |(_, chain)| is_wanted(chain) && families.contains(&chain.family))
     }
+}
+
+/// `true` if the chain only sees the called address and port if those are the host's own.
+fn is_input(chain: &BaseChain) -> bool {
+    chain.hook == hook::INPUT || chain.is_after_dnat
+}
+
+fn is_forward(chain: &BaseChain) -> bool {
+    chain.hook == hook::FORWARD
 }
 
 impl Door {

@@ -162,7 +162,10 @@ impl FirewallView {
 
     fn way_to_open(&self, door: &Door, protocol: PortProtocol, port: u16) -> String {
         if let (_, Some(chain)) = self.entrance(door, protocol, port, port) {
-            return format!("move the ban that Shoal can't apply from chain {chain} to prerouting");
+            return format!(
+                "move the ban that Shoal can't apply from chain {chain} to a prerouting chain \
+                 with priority raw"
+            );
         }
 
         // These front ends add their rules behind an explicit drop, where they have no effect.

@@ -362,11 +362,16 @@ fn dropped_message(
 
 /// Groups other firewalls' IP filter chains by table.
 pub(super) fn tables_of(chains: &[BaseChain]) -> Vec<Vec<BaseChain>> {
+    tables_with(chains, |chain| [hook::FORWARD, hook::INPUT].contains(&chain.hook))
+}
+
+pub(super) fn tables_with(
+    chains: &[BaseChain],
+    is_wanted: fn(&BaseChain) -> bool,
+) -> Vec<Vec<BaseChain>> {
     let mut tables = BTreeMap::<_, Vec<BaseChain>>::new();
-    let is_filter = |chain: &&BaseChain| {
-        [V4_ONLY, V6_ONLY, INET].contains(&chain.family)
-            && [hook::FORWARD, hook::INPUT].contains(&chain.hook)
-    };
+    let is_filter =
+        |chain: &&BaseChain| [V4_ONLY, V6_ONLY, INET].contains(&chain.family) && is_wanted(chain);
     let foreign = |chain: &&BaseChain| !is_shoal_table(&chain.table) && chain.table != USER_CHAIN;
     for chain in chains.iter().filter(is_filter).filter(foreign) {
         tables.entry((chain.family, chain.table.clone())).or_default().push(chain.clone());

@@ -211,6 +211,7 @@ fn a_ban_in_a_set_applies_until_it_expires() {
 #[test]
 fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
     const OWN: &str = "ether saddr 02:00:00:00:01:00";
+    const MARK: &str = "ip saddr 192.0.2.100 meta mark set 0x70";
     let [all, none] = [[true; 4], [false; 4]];
     let udp = [false, true, false, true];
     let ipv6 = [false, false, true, true];
@@ -231,7 +232,16 @@ fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
         ("jump more; drop".into(), "tcp sport > 0 return; accept", "", udp),
         ("jump more; drop".into(), "tcp sport 0 return; accept", "", all),
         (format!("{OWN} limit rate 9/second drop"), "", "", all),
-        ("meta mark 0x70 drop".into(), "", "ip saddr 192.0.2.100 meta mark set 0x70", ipv6),
+        (format!("{OWN} quota over 9 mbytes drop"), "", "", all),
+        (
+            "tcp sport 0-1023 drop; udp sport 1024-65535 drop".into(),
+            "",
+            "",
+            [true, false, true, false],
+        ),
+        ("meta mark 0x70 drop".into(), "", MARK, ipv6),
+        ("meta mark != 0x70 accept; drop".into(), "", MARK, ipv6),
+        ("meta mark vmap { 0 : accept, 0x70 : drop }".into(), "", MARK, ipv6),
     ];
     in_lab(2, async move |lab| {
         let _web = published(lab).await;
@@ -244,7 +254,7 @@ fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
                 "flush ruleset
                 table inet wall {{
                     chain more {{ {more}\n }}
-                    chain early {{ type filter hook prerouting priority 0; {early}\n }}
+                    chain early {{ type filter hook prerouting priority mangle; {early}\n }}
                     chain input {{
                         type filter hook input priority 0; meta l4proto ipv6-icmp accept; {input}
                     }}
@@ -260,6 +270,22 @@ fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
             assert_reach(lab, expected, &input);
             run_in(&lab.hosts[0].namespace, "nft list ruleset");
         }
+
+        for (rules, expected) in [
+            (format!("ip daddr 192.0.2.11 th dport 8080 {OWN} drop"), ipv6),
+            ("ip saddr 192.0.2.100 ip daddr 192.0.2.11 th dport 8080 drop".into(), ipv6),
+        ] {
+            let chain =
+                format!("chain late {{ type filter hook prerouting priority 0; {rules}; }}");
+            nft(&lab.hosts[0], &format!("flush ruleset\ntable inet wall {{ {chain}; }}"));
+            lab.hosts[0].path.repair().await.unwrap();
+            assert_reach(lab, expected, &rules);
+        }
+
+        load(lab, "tcp dport 8080 meta length > 500 drop", "", "").await;
+        let (mut stream, _) = connect(&lab.client, (host_v4(11), 8080)).unwrap();
+        stream.write_all(format!("{:600}\n", "long").as_bytes()).unwrap();
+        assert!(line(&mut stream).is_err(), "a later packet has passed");
 
         let marking =
             "th dport 8080 ether saddr 02:00:00:00:01:07 meta mark set 7; meta mark 7 drop";

@@ -4,27 +4,27 @@
 //! not apply. For a [`Request`], the source address is a variable, and the result says for which
 //! sources the rule matches, and what is left for the kernel to decide.
 
+mod decisions;
 mod modules;
 mod residue;
 mod values;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use netplan::AddressSet;
 
-use self::residue::Expression;
+use self::decisions::Test;
 pub use self::residue::Residue;
 use self::values::{Byte, Condition};
 use super::expression::{
     ACCEPT, CONNTRACK_CALLED_PORT, ConntrackKey, DROP, FIB_ADDRESS_TYPE, FIB_DESTINATION, Family,
-    GOTO, JUMP, Meta, OBJECT_COUNTER, PayloadBase, RETURN, STATUS_DESTINATION_TRANSLATED,
+    GOTO, JUMP, Meta, NEW, OBJECT_COUNTER, PayloadBase, RETURN, STATUS_DESTINATION_TRANSLATED,
     TCP_FLAGS_OFFSET, TCP_SYN, VALUE, VERDICT, VERDICT_REGISTER, padded,
 };
 use crate::netlink::{attribute, attributes};
 use crate::route::octets;
 
-/// The first packet of a connection, from any source.
+/// A client's packet, from any source. It is the first of its connection if its state is new.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub packet: Packet,
@@ -38,6 +38,8 @@ pub struct Request {
 #[derive(Debug, Default)]
 pub struct RequestMatch {
     pub branches: Vec<Branch>,
+    /// A packet that matches one of these passes over the rule, even if its verdict is certain.
+    pub escapes: Vec<Residue>,
     /// The rule only applies up to some rate.
     pub is_limited: bool,
     /// It may change the packet's or the connection's mark.
@@ -151,7 +153,7 @@ pub fn evaluate_request<'a>(
         }
     }
 
-    let Evaluator { matched, sources, verdict, residue, mut branches, .. } = machine;
+    let Evaluator { matched, sources, verdict, residue, mut branches, escapes, .. } = machine;
     let all = sources.unwrap_or_else(values::all_sources);
     if branches.is_empty() {
         branches.push(Branch { sources: all.clone(), verdict, residue: None });
@@ -160,9 +162,10 @@ pub fn evaluate_request<'a>(
         branch.sources = &branch.sources & &all;
         branch.residue = residue.iter().chain(&branch.residue).cloned().reduce(|a, b| a.and(&b));
     }
-    // An unknown expression that no comparison follows is no ban. It is a quota, for example.
-    branches.retain(|branch| matched != RuleMatch::Maybe || branch.residue.is_some());
-    RequestMatch { branches, is_limited: machine.is_limited, sets_mark: machine.sets_mark }
+    branches.retain(|it| {
+        matched != RuleMatch::Maybe || it.residue.is_some() && !machine.is_unexplained
+    });
+    RequestMatch { branches, escapes, is_limited: machine.is_limited, sets_mark: machine.sets_mark }
 }
 
 /// Splits a rule into the names and attributes of its expressions.
@@ -204,11 +207,13 @@ struct Evaluator<'a> {
     verdict: Verdict,
     /// The verdicts of a map whose key has the source, or is unknown.
     branches: Vec<Branch>,
-    /// The expressions since the last decision.
-    undecided: Vec<Expression<'a>>,
+    test: Test<'a>,
+    /// What the last comparison has found in the registers.
+    last_loads: Option<Test<'a>>,
     residue: Option<Residue>,
-    /// The undecided expressions read a mark, which is assumed to be zero.
-    reads_mark: bool,
+    escapes: Vec<Residue>,
+    /// No comparison has followed an unknown expression, so that is a quota, for example.
+    is_unexplained: bool,
     sets_mark: bool,
 }
 
@@ -223,11 +228,17 @@ impl<'a> Evaluator<'a> {
             is_limited: false,
             verdict: Verdict::None,
             branches: Vec::new(),
-            undecided: Vec::new(),
+            test: Test::default(),
+            last_loads: None,
             residue: None,
-            reads_mark: false,
+            escapes: Vec::new(),
+            is_unexplained: false,
             sets_mark: false,
         }
+    }
+
+    fn opens_connection(&self) -> bool {
+        self.request.is_some() && self.packet.state == NEW
     }
 
     fn is_for_host(&self) -> bool {
@@ -235,9 +246,9 @@ impl<'a> Evaluator<'a> {
     }
 
     fn step(&mut self, name: &'a [u8], data: &'a [u8], sets: SetReader<'_>) {
-        self.undecided.push((name, data));
+        self.test.expressions.push((name, data));
         match name {
-            b"counter" | b"log" | b"notrack" | b"last" => self.undecided.clear(),
+            b"counter" | b"log" | b"notrack" | b"last" => self.test = Test::default(),
             b"meta" => self.load_meta(data),
             b"payload" => self.load_payload(data),
             b"ct" => self.load_conntrack(data),
@@ -254,11 +265,11 @@ impl<'a> Evaluator<'a> {
             },
             b"limit" => self.limit(number(data, 5)),
             b"connlimit" => self.limit(number(data, 2)),
-            b"objref" if number(data, 1) == Some(OBJECT_COUNTER) => self.undecided.clear(),
+            b"objref" if number(data, 1) == Some(OBJECT_COUNTER) => self.test = Test::default(),
             b"objref" => self.limit(None),
             // It adds to a set, and may have a limit for each element.
             b"dynset" if self.request.is_some() => {
-                self.undecided.clear();
+                self.test = Test::default();
                 let inner = attribute(data, 7).unwrap_or_default();
                 if !inner.is_empty() {
                     self.step(name_in(inner, 1), attribute(inner, 2).unwrap_or_default(), sets);
@@ -278,6 +289,7 @@ impl<'a> Evaluator<'a> {
 
     fn load_unknown(&mut self) {
         self.registers.fill(Byte::Unknown);
+        self.is_unexplained = true;
         self.matched = self.matched.min(RuleMatch::Maybe);
     }
 
@@ -285,56 +297,6 @@ impl<'a> Evaluator<'a> {
         if let RuleMatch::Yes(before) = self.matched {
             self.matched = RuleMatch::Yes(before.max(requested));
         }
-    }
-
-    fn decide(&mut self, condition: Condition) {
-        self.decide_or(condition, |tests| match tests {
-            // The value has come from a map, which belongs to its table.
-            [(b"cmp" | b"range", _)] => Residue::OPAQUE,
-            tests => Residue::of(tests),
-        });
-    }
-
-    /// `residue` gets the expressions of a test whose result is unknown.
-    fn decide_or(
-        &mut self,
-        condition: Condition,
-        residue: impl FnOnce(&[Expression<'a>]) -> Residue,
-    ) {
-        let condition = self.doubting_mark(condition);
-        let tests = std::mem::take(&mut self.undecided);
-        let reads_mark = std::mem::take(&mut self.reads_mark);
-        match condition {
-            Condition::Known(true) => {}
-            Condition::Known(false) => self.matched = RuleMatch::No,
-            Condition::Unknown => {
-                self.matched = self.matched.min(RuleMatch::Maybe);
-                if self.is_for_host() {
-                    let new = Residue { reads_mark, ..residue(&tests) };
-                    let all = self.residue.take().into_iter().chain([new]);
-                    self.residue = all.reduce(|known, new| known.and(&new));
-                }
-            }
-            Condition::Sources(sources) => {
-                let known = self.sources.as_ref().map(|known| known & &sources);
-                self.sources = Some(known.unwrap_or(sources));
-            }
-        }
-    }
-
-    /// A rule that passes over unmarked packets may ban those that another rule has marked.
-    fn doubting_mark(&self, condition: Condition) -> Condition {
-        match condition {
-            Condition::Known(false) if self.reads_mark && self.is_for_host() => Condition::Unknown,
-            condition => condition,
-        }
-    }
-
-    /// Takes note of an expression that changes the packet or its connection.
-    fn modify(&mut self, is_mark: bool) {
-        self.sets_mark |= is_mark;
-        self.reads_mark = false;
-        self.undecided.clear();
     }
 
     /// A request is within any limit. The lowest flag makes the rule match those that aren't.
@@ -349,7 +311,7 @@ impl<'a> Evaluator<'a> {
         let (Some(to), Some(key)) = (number(data, 1), number(data, 2)) else {
             return self.modify(is_mark);
         };
-        self.reads_mark |= is_mark;
+        self.test.reads_mark |= is_mark;
         let packet = self.packet;
         let name = |link: &Option<Link>| link.as_ref().map(|it| padded(&it.name).to_vec());
         let index = |link: &Option<Link>| link.as_ref().map(|it| it.index.to_ne_bytes().to_vec());
@@ -409,7 +371,7 @@ impl<'a> Evaluator<'a> {
         let mut header = [Byte::Unknown; HEADER_BYTES];
         let Some((protocol, port)) = self.packet.service else { return header };
         header[2..4].copy_from_slice(&Byte::known(&port.to_be_bytes()));
-        if self.request.is_some() && protocol == libc::IPPROTO_TCP as u8 {
+        if self.opens_connection() && protocol == libc::IPPROTO_TCP as u8 {
             header[TCP_FLAGS_OFFSET as usize] = Byte::Known(TCP_SYN);
         }
         header
@@ -418,7 +380,7 @@ impl<'a> Evaluator<'a> {
     fn load_conntrack(&mut self, data: &[u8]) {
         let is_mark = number(data, 2) == Some(ConntrackKey::Mark as u32);
         let Some(to) = number(data, 1) else { return self.modify(is_mark) };
-        self.reads_mark |= is_mark;
+        self.test.reads_mark |= is_mark;
         let is_original = attribute(data, 3) == Some(&[0]);
         let value = match number(data, 2) {
             Some(key) if key == ConntrackKey::State as u32 => {
@@ -486,74 +448,6 @@ impl<'a> Evaluator<'a> {
     fn within(&self, from: Option<u32>, first: &[u8], last: &[u8]) -> Condition {
         let key = self.loaded(from, first.len());
         values::within(&key, first, last, key.len(), self.packet.family)
-    }
-
-    fn look_up(&mut self, data: &[u8], sets: SetReader<'_>) {
-        let name = String::from_utf8_lossy(name_in(data, 1));
-        let set = if self.matched == RuleMatch::No { None } else { sets(&name) };
-        let Some(set) = set else {
-            if number(data, 3) == Some(VERDICT_REGISTER) {
-                // It may have any verdict.
-                self.verdict =
-                    if self.request.is_some() { Verdict::Drop } else { Verdict::Elsewhere };
-            } else {
-                self.store(number(data, 3), &[Byte::Unknown; 16]);
-            }
-            return self.decide_or(Condition::Unknown, |_| Residue::OPAQUE);
-        };
-
-        let length = set.elements.first().map_or(0, |member| member.first.len());
-        let (found, verdicts) = set.find(&self.loaded(number(data, 2), length), self.packet.family);
-        let key = (number(data, 2).and_then(register_offset).unwrap_or_default() / 4) as u32;
-        // The lookup itself names a set of its own table.
-        self.undecided.pop();
-        if number(data, 3) == Some(VERDICT_REGISTER) {
-            return self.branch(&set, key, found, verdicts);
-        }
-
-        self.store(number(data, 3), &[Byte::Unknown; 16]);
-        let is_inverted = number(data, 5).unwrap_or_default() & 1 != 0;
-        self.decide_or(if is_inverted { !found } else { found }, |loads| {
-            let members = Vec::from_iter(&set.elements);
-            match is_inverted {
-                _ if !set.has_whole_keys() => Residue::OPAQUE,
-                true => Residue::no_member_of(loads, key, &members),
-                false => Residue::member_of(loads, key, &members),
-            }
-        });
-    }
-
-    /// Takes the verdicts of a map.
-    fn branch(
-        &mut self,
-        map: &SetContents,
-        key: u32,
-        found: Condition,
-        verdicts: Vec<(AddressSet, Verdict)>,
-    ) {
-        let found = self.doubting_mark(found);
-        if found != Condition::Unknown {
-            self.verdict = verdicts.first().map_or(Verdict::None, |(_, verdict)| verdict.clone());
-            let certain = |(sources, verdict)| Branch { sources, verdict, residue: None };
-            self.branches = verdicts.into_iter().map(certain).collect();
-            return self.decide(found);
-        }
-
-        self.verdict = Verdict::Elsewhere;
-        self.matched = self.matched.min(RuleMatch::Maybe);
-        let members = map.elements.iter().filter(|_| self.is_for_host());
-        for verdict in BTreeSet::from_iter(members.map(|member| &member.verdict)) {
-            let members = Vec::from_iter(map.elements.iter().filter(|it| it.verdict == *verdict));
-            let residue = match map.has_whole_keys() {
-                true => Residue::member_of(&self.undecided, key, &members),
-                false => Residue::OPAQUE,
-            };
-            self.branches.push(Branch {
-                sources: values::all_sources(),
-                verdict: verdict.clone(),
-                residue: Some(Residue { reads_mark: self.reads_mark, ..residue }),
-            });
-        }
     }
 
     fn store_known(&mut self, to: u32, value: Option<Vec<u8>>) {

@@ -394,6 +394,8 @@ pub struct BaseChain {
     pub name: String,
     pub hook: u32,
     pub drops: bool,
+    /// It filters before routing, but a published port has been translated by then.
+    pub is_after_dnat: bool,
 }
 
 impl BaseChain {
@@ -412,11 +414,16 @@ fn parse_base_chain(response: &[u8]) -> Option<BaseChain> {
     let rest = response.get(4..)?;
     let hook = attribute(rest, 4)?;
     let number = |bytes: &[u8]| bytes.first_chunk().copied().map(u32::from_be_bytes);
+    let priority = number(attribute(hook, 2)?)?.cast_signed();
+    let hook = number(attribute(hook, 1)?)?;
     Some(BaseChain {
+        is_after_dnat: hook == super::hook::PREROUTING
+            && priority >= super::priority::DESTINATION
+            && text(rest, 7)? == "filter",
         family: *response.first()?,
         table: text(rest, 1)?,
         name: text(rest, 3)?,
-        hook: number(attribute(hook, 1)?)?,
+        hook,
         drops: attribute(rest, 5).and_then(number) == Some(0),
     })
 }

@@ -2,6 +2,7 @@
 //!
 //! A user-defined chain is named after the offset of its first rule, which is how jumps find it.
 
+use linux_net::netlink::Message;
 use linux_net::nft::expression::{Family, Meta, Rule};
 use linux_net::nft::ruleset::Ruleset;
 use linux_net::nft::table::BaseChain;
@@ -42,6 +43,7 @@ impl LegacyTable {
             table: LEGACY_TABLE.to_owned(),
             name: chain.name().to_owned(),
             hook: chain.hook() as u32,
+            is_after_dnat: false,
             drops: self.entry(self.underflows[chain.hook()]).and_then(|it| it.verdict())
                 == Some(DROP),
         }));
@@ -80,7 +82,13 @@ impl Entry<'_> {
         }
 
         match self.verdict() {
-            None => (self.target_name()? == "REJECT").then(|| rule.drop()),
+            None => match self.target_name()? {
+                "REJECT" => Some(rule.drop()),
+                name @ ("MARK" | "CONNMARK") => Some(
+                    rule.with_expression("target", Message::fragment().text(1, name).as_bytes()),
+                ),
+                _ => None,
+            },
             Some(ACCEPT) => Some(rule.accept()),
             Some(DROP) => Some(rule.drop()),
             Some(RETURN) => Some(rule.return_from_chain()),

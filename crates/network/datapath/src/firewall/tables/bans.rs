@@ -1,10 +1,9 @@
 //! The table in which the kernel applies the bans that Shoal can't evaluate to published ports.
 //!
 //! Each address family has its own, because some modules of iptables need that. A ban runs before
-//! the port is translated, so it sees the same packet as the input chain that it is from. One that
-//! reads a mark runs later, when the host's own prerouting chains have set that.
+//! the port is translated, so it sees the same packet as the input chain that it is from.
 
-use linux_net::nft::expression::{Family, NEW, Rule};
+use linux_net::nft::expression::{ESTABLISHED, Family, NEW, Rule};
 use linux_net::nft::table::{Chain, Table, class_chain};
 use linux_net::nft::{hook, priority};
 use netplan::{Ban, ElementEdit, ElementValue, PortBans};
@@ -13,11 +12,8 @@ use types::PortProtocol;
 use super::access::{entrance_parts, load_entrance};
 use super::classes;
 
-/// Each has a base chain and a map of this name.
-const STAGES: [(&str, u32, i32); 2] = [
-    ("unmarked", hook::PREROUTING, priority::DESTINATION - 1),
-    ("marked", hook::FORWARD, priority::MANGLE - 2),
-];
+/// The names of the maps, and the state of the connections that each is for.
+const MAPS: [(&str, u32); 2] = [("first", NEW), ("later", ESTABLISHED)];
 
 /// Returns the table and its elements, or `None` if no port of this family has a ban.
 pub(crate) fn table(
@@ -28,8 +24,8 @@ pub(crate) fn table(
     let mut lists: Vec<(PortProtocol, Vec<&Ban>)> = Vec::new();
     let mut elements = Vec::new();
     for (key, (_, protocol, bans)) in ports.iter().filter(|it| Family::of(it.1.0) == family) {
-        for (stage, (set, ..)) in STAGES.into_iter().enumerate() {
-            let own = Vec::from_iter(bans.iter().filter(|it| usize::from(it.reads_mark) == stage));
+        for (set, state) in MAPS {
+            let own = Vec::from_iter(bans.iter().filter(|it| it.state == state));
             if !own.is_empty() {
                 let value = ElementValue::Class(position_in(&mut lists, (*protocol, own)));
                 elements.push(ElementEdit::Put { set, key: *key, value });
@@ -58,11 +54,17 @@ pub(crate) fn table(
         chains.push(Chain::plain(&verdict_chain(number), rules));
     }
 
-    chains.extend(STAGES.map(|(name, hook, priority)| {
-        let rule = load_entrance(Rule::new().state(NEW), family).verdict_map(name, 0);
-        Chain::base(name, "filter", hook, priority, vec![rule])
-    }));
-    let sets = STAGES.map(|(name, ..)| classes(name, &entrance_parts(family))).into();
+    let rules = MAPS.map(|(name, state)| {
+        load_entrance(Rule::new().state(state).match_request(), family).verdict_map(name, 0)
+    });
+    chains.push(Chain::base(
+        "bans",
+        "filter",
+        hook::PREROUTING,
+        priority::DESTINATION - 1,
+        rules.into(),
+    ));
+    let sets = MAPS.map(|(name, _)| classes(name, &entrance_parts(family))).into();
     (!elements.is_empty())
         .then(|| (Table::new(family.number(), name, sets, Vec::new(), chains), elements))
 }

@@ -13,8 +13,9 @@ impl Evaluator<'_> {
         let info = attribute(data, 3).unwrap_or_default();
         let port = self.packet.service.map(|(_, port)| port);
         let is_request = self.request.is_some();
+        let state = self.packet.state;
         let holds = match (name_in(data, 1), number(data, 2).unwrap_or_default()) {
-            (b"comment", _) => return self.undecided.clear(),
+            (b"comment", _) => return self.modify(false),
             // These are about rates and unusual headers, and so ban no client.
             (b"statistic" | b"quota" | b"rateest" | b"rt" | b"frag" | b"hbh" | b"dst", _)
                 if is_request =>
@@ -31,19 +32,21 @@ impl Evaluator<'_> {
             }
             (b"multiport", 1) => port.and_then(|port| lists_port(info, port)),
             // A forwarded packet can also match the state `DNAT`.
-            (b"conntrack", 2 | 3) if self.packet.state == NEW => {
-                matches_new(info).filter(|holds| *holds || self.is_for_host())
+            (b"conntrack", 2 | 3) if state == NEW || is_request => {
+                has_state(info, state).filter(|holds| *holds || self.is_for_host())
             }
-            (b"state", _) if is_request => read_u32(info, 0).map(|states| states & NEW != 0),
+            (b"state", _) if is_request => read_u32(info, 0).map(|states| states & state != 0),
             (b"addrtype", 1) => self.request.and_then(|it| it.destination).and(matches_local(info)),
             (b"mark" | b"connmark", 1) if is_request => {
-                self.reads_mark = true;
+                self.test.reads_mark = true;
                 info.get(8).map(|inverted| (read_u32(info, 0) == Some(0)) == (*inverted == 0))
             }
             // `--set` only records the source.
             (b"recent", _) if is_request && info.get(8..10) == Some(&[2, 0]) => Some(true),
-            // It counts hits, as in `ufw limit`.
-            (b"recent", _) if is_request && ListLookup::parse(data).is_none() => Some(false),
+            // It counts hits, as in `ufw limit`, and the client is assumed to have none.
+            (b"recent", _) if is_request && ListLookup::parse(data).is_none() => {
+                info.get(9).map(|inverted| *inverted != 0)
+            }
             (b"recent" | b"set", _) if is_request => return self.decide(self.in_list(data, sets)),
             _ => None,
         };
@@ -68,11 +71,11 @@ impl Evaluator<'_> {
         let [from, to, low, high] = [0, 2, 4, 6].map(|at| read_u16(info, at));
         let is_known = (from?, to?, option) == (0, u16::MAX, 0)
             && inverted & !(INVERT_DESTINATION | INVERT_FLAGS) == 0
-            && (mask == 0 || self.request.is_some());
+            && (mask == 0 || self.opens_connection());
 
         let has_flags = (TCP_SYN & mask == flags) == (inverted & INVERT_FLAGS == 0);
         let has_port = (low?..=high?).contains(&port) == (inverted & INVERT_DESTINATION == 0);
-        is_known.then_some(has_flags && has_port)
+        (is_known || !has_port).then_some(has_flags && has_port)
     }
 
     /// Looks the source up in a module's list.
@@ -113,13 +116,13 @@ pub(super) fn verdict_of_target(name: &[u8]) -> Verdict {
     }
 }
 
-/// Evaluates an `xt_conntrack_mtinfo2` for a new connection; `None` if it is about more than states.
-fn matches_new(info: &[u8]) -> Option<bool> {
+/// Evaluates an `xt_conntrack_mtinfo2` for this state; `None` if it has more than states.
+fn has_state(info: &[u8], state: u32) -> Option<bool> {
     const STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;
     let [flags, inverted, states] =
         [146, 148, 150].map(|at| read_u16(info, at).unwrap_or_default());
-    let holds = (u32::from(states) & NEW != 0) == (inverted & STATE == 0);
+    let holds = (u32::from(states) & state != 0) == (inverted & STATE == 0);
     (flags & !STATE_ALIAS == STATE).then_some(holds)
 }
 

@@ -4,6 +4,7 @@
 //! port 22: `ether saddr A`, and `ether saddr B`.
 
 use super::Member;
+use crate::netlink::{Message, attributes};
 use crate::nft::expression::Rule;
 
 /// The kernel allows 128 expressions in a rule, and each alternative costs every new connection.
@@ -27,6 +28,27 @@ impl Residue {
 
     pub(super) fn of(tests: &[Expression<'_>]) -> Self {
         Self::any_of([copy(tests)])
+    }
+
+    /// Matches if the comparison at the end of these expressions fails.
+    pub(super) fn opposite_of(tests: &[Expression<'_>]) -> Self {
+        let Some(((name, data), loads)) = tests.split_last() else { return Self::OPAQUE };
+        let inverted =
+            attributes(data).into_iter().try_fold(Message::fragment(), |all, (kind, value)| {
+                let mut value = value.to_vec();
+                match (*name, kind) {
+                    // The operations are ==, !=, <, <=, > and >=.
+                    (b"cmp" | b"range", 2) => {
+                        *value.last_mut()? = *[1, 0, 5, 4, 3, 2].get(usize::from(*value.last()?))?
+                    }
+                    // The `invert` of an `xt_mark_mtinfo1` or `xt_connmark_mtinfo1`.
+                    (b"match", 3) => *value.get_mut(8)? ^= 1,
+                    _ => {}
+                }
+                Some(all.bytes(kind, &value))
+            });
+        inverted
+            .map_or(Self::OPAQUE, |data| Self::of(&[loads, &[(name, data.as_bytes())]].concat()))
     }
 
     /// `loads` put the key into the registers from this one on.

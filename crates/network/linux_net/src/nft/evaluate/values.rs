@@ -75,11 +75,6 @@ impl Condition {
 }
 
 impl SetContents {
-    /// `true` if a key can be compared with each member in one piece.
-    pub(super) fn has_whole_keys(&self) -> bool {
-        !self.is_concatenated || self.elements.iter().all(|member| member.first == member.last)
-    }
-
     /// Says whether the key is a member, and for which sources it gives each verdict.
     pub(super) fn find(
         &self,

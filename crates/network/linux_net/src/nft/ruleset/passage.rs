@@ -27,7 +27,7 @@ pub struct Passage {
 }
 
 /// What a chain does instead, if a packet matches the residue.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Fork {
     pub residue: Residue,
     /// The chain with the uncertain rule.
@@ -81,6 +81,14 @@ impl Ruleset {
                         passage.add_fork(fork);
                     }
                     continue;
+                }
+
+                // Sources that all come back from a jump meet the next rule either way.
+                let is_passed = verdict == Verdict::Drop || is_jump && done.undecided == sources;
+                for escape in found.escapes.iter().filter(|_| !is_passed) {
+                    let rest = self.walk(next, request, sources.clone());
+                    let forks = rest.into_forks(escape, start.chain, &sources);
+                    forks.for_each(|fork| passage.add_fork(fork));
                 }
 
                 let returned =
