@@ -8,6 +8,7 @@ mod data;
 mod earlier_data;
 mod left_data;
 mod second_writers;
+mod spare_volumes;
 
 use std::collections::BTreeSet;
 
@@ -58,6 +59,7 @@ pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<S
             continue;
         }
 
+        spare_volumes::check(after, old.map(|old| &**old), &new)?;
         left_data::check(after, edit, &new)?;
         warnings.extend(left_data::directory_warnings(&decided, old.map(|old| &**old), service));
 

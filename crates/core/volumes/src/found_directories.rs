@@ -19,8 +19,10 @@ use crate::records::allowed_nodes;
 
 /// Every node is asked about the paths of this many slots at most.
 const SLOTS_MAX: u64 = 1_024;
+/// Stands for a volume that was created with options, and has no files yet.
+const PREPARED: FoundDirectory = FoundDirectory::Local { changed: 0, names: 0 };
 
-/// For each node that has responded, the paths that have files.
+/// For each node, the paths that have files, or that it couldn't be asked about.
 pub type FoundDirectories = BTreeMap<NodeId, BTreeMap<String, FoundDirectory>>;
 
 /// The paths in a new spec that the nodes have to be asked about, because no record or stored
@@ -75,6 +77,29 @@ pub fn unclaimed_directories(
     paths
 }
 
+/// The spec's volumes that a node has last reported as empty, and that have no record there. Files
+/// may have been copied into them since.
+#[must_use]
+pub fn unowned_empty_volumes(
+    input: VolumeInput<'_>,
+    spec: &ServiceSpec,
+) -> BTreeMap<NodeId, Vec<String>> {
+    let view = input.view;
+    let paths = slots_with_data(spec).flat_map(|slot| own_paths(spec, slot));
+    let names =
+        BTreeSet::from_iter(paths.filter_map(|(path, _)| Some(volume_in(&path)?.0.to_owned())));
+    let mut all = BTreeMap::<NodeId, Vec<String>>::new();
+    for name in names.iter().filter(|_| view.node_count() > 1 && view.supports(Feature::SlotData)) {
+        for node in view.nodes().filter(|node| node.is_peer()).map(|node| node.id) {
+            let is_empty = input.local(name, Some(node)).is_some_and(|local| local.is_empty);
+            if is_empty && view.volumes_named(name).all(|it| it.primary != Some(node)) {
+                all.entry(node).or_default().push(name.clone());
+            }
+        }
+    }
+    all
+}
+
 pub(crate) fn is_dormant(spec: &ServiceSpec) -> bool {
     spec.mode == ServiceMode::Replicated(0) && spec.scale_policy().is_none()
 }
@@ -113,10 +138,43 @@ pub fn add_prepared_volumes(
         // A silent node may have the data, so its volume only counts as empty if it has no rival.
         let is_empty = |node: &NodeId| nodes.len() == 1 || files_at(node).is_none();
         for node in Vec::from_iter(nodes.iter().copied().filter(is_empty)) {
-            let empty = FoundDirectory::Local { changed: 0, names: 0 };
-            found.entry(node).or_default().insert(path.clone(), empty);
+            found.entry(node).or_default().insert(path.clone(), PREPARED);
         }
     }
+}
+
+/// Refuses a service that would get a prepared volume without files, while another node has unused
+/// data in a plain volume of that name.
+///
+/// # Errors
+/// Names both nodes.
+pub fn check_prepared_volumes(
+    input: VolumeInput<'_>,
+    service: &str,
+    found: &FoundDirectories,
+) -> Result<(), Fault> {
+    for (own, paths) in found {
+        for (name, _) in paths.iter().filter(|(_, files)| **files == PREPARED) {
+            let is_plain =
+                |node: &NodeId| input.local(name, Some(*node)).is_some_and(|it| !it.is_external);
+            if let Some(other) = nodes_with_unused_data(input, name).find(is_plain) {
+                return Err(spare_volume(input.view, service, name, [*own, other]));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A volume with options counts as data, because its node doesn't report whether it has files.
+pub(crate) fn nodes_with_unused_data(
+    input: VolumeInput<'_>,
+    name: &str,
+) -> impl Iterator<Item = NodeId> {
+    let view = input.view;
+    view.nodes().map(|node| node.id).filter(move |node| {
+        input.local(name, Some(*node)).is_some_and(|local| !local.is_empty)
+            && view.volumes_named(name).all(|it| it.primary != Some(*node) || it.owners.is_empty())
+    })
 }
 
 /// Leaves out the paths that hold no data. An unknown one only matters if it may be a local
@@ -302,10 +360,30 @@ fn missed_directory(view: &Snapshot, service: &str, path: &str, owner: NodeId) -
     Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
 }
 
+/// The first node has the empty volume that the service would get, and the second has data.
+pub(crate) fn spare_volume(
+    view: &Snapshot,
+    service: &str,
+    name: &str,
+    nodes: [NodeId; 2],
+) -> Fault {
+    let [own, other] = nodes.map(|node| view.unambiguous_node_name(node));
+    let message = format!(
+        "service {service} would start on the empty volume {name} of {own}, although {other} has \
+         an unused volume with that name"
+    );
+    let hint = format!(
+        "to use that one, remove the service if it exists, run `shoal volume rm --node {own} \
+         {name}`, and deploy again; to go on without it, add the service label {LEAVE_DATA}={name} \
+         (under deploy.labels in a stack file)"
+    );
+    Fault::new(ErrorCode::FailedPrecondition, message).hint(hint)
+}
+
 fn unchecked_directory(view: &Snapshot, service: &str, path: &str, id: NodeId) -> Fault {
     let node = view.node_name(id);
     let is_older = view.node(id).is_some_and(|it| !it.supports(Feature::SlotData));
-    let state = if is_older { "upgraded" } else { "back" };
+    let state = if is_older { "upgraded" } else { "back and can read that path" };
     let message = format!(
         "service {service} may start without its data, because {node} can't be asked whether it \
          has files in {path}"

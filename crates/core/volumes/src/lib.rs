@@ -39,8 +39,8 @@ pub use backup_key::check_new_backup;
 pub use condition::condition;
 pub use edits::{ServiceEdit, check_edit};
 pub use found_directories::{
-    FoundDirectories, add_prepared_volumes, bind_found_directories, drop_irrelevant_paths,
-    unclaimed_directories,
+    FoundDirectories, add_prepared_volumes, bind_found_directories, check_prepared_volumes,
+    drop_irrelevant_paths, unclaimed_directories, unowned_empty_volumes,
 };
 pub use group::{can_have_standby, group_of};
 pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};

@@ -202,7 +202,7 @@ fn each_slot_goes_to_the_volume_that_was_prepared_for_it() {
 }
 
 #[test]
-fn an_empty_volume_does_not_tie_a_service_that_has_never_started() {
+fn a_service_is_not_scaled_up_onto_an_empty_volume_beside_its_data() {
     let lab = lab();
     let manager = lab.host(1);
     run(manager, "volume create pg");
@@ -217,9 +217,44 @@ fn an_empty_volume_does_not_tie_a_service_that_has_never_started() {
         &format!("volume create -o type=none -o o=bind -o device={} pg", disk.display()),
     );
     await_text(manager, "volume ls --cluster", "h2");
-    run(manager, "service scale db=1");
+    assert_fails(&manager.attempt("service scale db=1").unwrap(), &["volume rm --node h1 pg`"]);
+    run(manager, "service rm db");
+    run(manager, "volume rm --node h1 pg");
+    create(manager, "--name db --mount source=pg,target=/data").ok().unwrap();
     run(manager, "service restart -q db");
     assert_eq!(fs::read_to_string(disk.join("starts")).unwrap().lines().count(), 3);
+}
+
+#[test]
+fn data_that_has_just_been_copied_into_a_volume_is_not_passed_over() {
+    let lab = lab();
+    let manager = lab.host(1);
+    let fill = |name: &str| {
+        run(lab.host(2), &format!("volume create {name}"));
+        await_text(manager, "volume ls --cluster", name);
+        fs::write(lab.host(2).data_dir().join(format!("volumes/{name}/_data/rows")), "1").unwrap();
+    };
+    let options = |name: &str| format!("--name {name} --mount source={name},target=/data");
+    let elsewhere = "--constraint node.hostname==h1";
+
+    fill("fresh");
+    let refused = create(manager, &format!("{} {elsewhere}", options("fresh")));
+    assert_fails(&refused, &["h2 has an unused volume fresh"]);
+
+    create(manager, &format!("{} --replicas 0 {elsewhere}", options("late"))).ok().unwrap();
+    fill("late");
+    assert_fails(&manager.attempt("service scale late=1").unwrap(), &["h2 has an unused volume"]);
+
+    let disk = lab.folder().join("disk");
+    fs::create_dir(&disk).unwrap();
+    run(
+        manager,
+        &format!("volume create -o type=none -o o=bind -o device={} rival", disk.display()),
+    );
+    await_text(manager, "volume ls --cluster", "rival");
+    create(manager, &format!("{} --replicas 0", options("rival"))).ok().unwrap();
+    fill("rival");
+    assert_fails(&manager.attempt("service scale rival=1").unwrap(), &["h2 has an unused volume"]);
 }
 
 #[test]

@@ -10,12 +10,13 @@ use futures::StreamExt;
 use manager::ClusterRequest;
 use manager::api::{FoundDirectories, add_prepared_volumes, drop_irrelevant_paths};
 use types::slot_data::{FoundDirectory, WRITTEN_BINDINGS_MAX, volume_in};
-use types::{Fault, Permission, ServiceSpec};
+use types::{Fault, NodeId, Permission, ServiceSpec};
 
-use super::node_queries::ask_nodes_within;
+use super::node_queries::{ask, ask_nodes_within};
 
 /// A busy node must not count as silent, because that can refuse the service.
 const PATIENCE: Duration = Duration::from_secs(10);
+const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// A node of release 0.5 can't be asked, and so counts as silent.
 pub(crate) async fn find(
@@ -58,6 +59,7 @@ pub(crate) async fn find(
     }
     drop_irrelevant_paths(&cluster.view, spec, &mut found);
     add_prepared_volumes(&unclaimed, &mut found);
+    cluster.check_prepared_volumes(&spec.name, &found)?;
 
     let mut all = found.values().flatten();
     let doubtful = all.find(|(_, files)| **files == FoundDirectory::Unknown).map(|(path, _)| path);
@@ -68,11 +70,47 @@ pub(crate) async fn find(
     Ok(found)
 }
 
+/// A node only looks into its volumes every few seconds, and a script may copy a database into one
+/// just before it deploys. So the node looks now, and this waits until the leader knows the result.
+pub(crate) async fn await_filled_volumes(cluster: &ClusterRequest, spec: &ServiceSpec) {
+    let refresh = async |(node, names): (NodeId, Vec<String>)| {
+        for names in names.chunks(WRITTEN_BINDINGS_MAX) {
+            let list = percent_encode(&serde_json::json!(names).to_string());
+            let query = format!("/shoal/node/directories?plain=1&paths={list}");
+            let filled = ask::<Vec<String>>(&cluster.api, node, &query).await.unwrap_or_default();
+            let is_behind = || {
+                let empty = cluster.unowned_empty_volumes(spec).remove(&node).unwrap_or_default();
+                filled.iter().any(|name| empty.contains(name))
+            };
+            while is_behind() {
+                tokio::time::sleep(POLL_PERIOD).await;
+            }
+        }
+    };
+    let all =
+        futures::future::join_all(cluster.unowned_empty_volumes(spec).into_iter().map(refresh));
+    let _ = tokio::time::timeout(PATIENCE, all).await;
+}
+
+/// With `plain`, the paths are names of volumes, and the response lists those that have files.
 pub(crate) async fn with_files(node: Arc<node::Node>, request: ApiRequest) -> ApiResult {
     let paths: Vec<String> = serde_json::from_str(request.query.get("paths"))
         .map_err(|error| Fault::invalid("paths", format!("is no JSON list of paths: {error}")))?;
     if paths.len() > WRITTEN_BINDINGS_MAX {
         return Err(Fault::invalid("paths", format!("at most {WRITTEN_BINDINGS_MAX} are allowed")));
+    }
+
+    if request.query.flag("plain") {
+        let look = move || {
+            let store = node.runtime.volumes();
+            let has_files = |name: &String| {
+                store.find(name).is_ok_and(|it| it.is_some()) && !store.is_empty(name)
+            };
+            let filled = Vec::from_iter(paths.into_iter().filter(has_files));
+            store.notify_subscribers();
+            filled
+        };
+        return Ok(docker_api::json(&tokio::task::spawn_blocking(look).await.unwrap_or_default()));
     }
 
     let mut found = BTreeMap::new();

@@ -202,6 +202,24 @@ impl ClusterRequest {
         })
     }
 
+    /// See [`volumes::check_prepared_volumes`].
+    pub fn check_prepared_volumes(
+        &self,
+        service: &str,
+        found: &volumes::FoundDirectories,
+    ) -> Result<(), Fault> {
+        self.api.with_volumes(|input| volumes::check_prepared_volumes(input, service, found))
+    }
+
+    /// See [`volumes::unowned_empty_volumes`]. Each call reads the latest reports.
+    #[must_use]
+    pub fn unowned_empty_volumes(
+        &self,
+        spec: &types::ServiceSpec,
+    ) -> std::collections::BTreeMap<types::NodeId, Vec<String>> {
+        self.api.with_volumes(|input| volumes::unowned_empty_volumes(input, spec))
+    }
+
     /// The volumes of the stacks that the caller may view.
     #[must_use]
     pub fn volumes_of_own_stacks(&self) -> Vec<ClusterVolume> {

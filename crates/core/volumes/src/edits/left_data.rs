@@ -62,7 +62,8 @@ pub(super) fn check(
     }
 
     let is_added = |name: &str| old.is_none_or(|old| volume_names(&old.spec).all(|it| it != name));
-    let added = new.volumes.iter().filter(|it| it.may_follow && is_added(&it.name));
+    let is_woken = super::spare_volumes::is_woken(old, service);
+    let added = new.volumes.iter().filter(|it| it.may_follow && (is_woken || is_added(&it.name)));
     for volume in added.filter(|it| !may_leave(&it.name) && !has_files(after, it)) {
         if let Some(node) = node_with_unused_volume(after, edit, service, &volume.name) {
             return Err(missed_volume(after, edit.before, service, &volume.name, node));

@@ -135,6 +135,7 @@ pub(crate) async fn store(
     let adapted = spec.adapt_swarm_settings();
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut writers = manager::api::writer_warnings(&cluster.view, &spec);
+    crate::routes::host_directories::await_filled_volumes(cluster, &spec).await;
     writers.extend(cluster.check_service_data(&spec).await?);
     writers.extend(crate::routes::port_access::check(cluster, None, &spec).await?);
 
@@ -200,6 +201,7 @@ pub(crate) async fn replace(
     notes.extend(spec.adapt_swarm_settings());
     notes.extend(route_warnings(cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
+    crate::routes::host_directories::await_filled_volumes(cluster, &spec).await;
     notes.extend(cluster.check_service_data(&spec).await?);
     notes.extend(crate::routes::port_access::check(cluster, Some(service), &spec).await?);
     notes.extend(monitor_warning(&spec, Some(&service.spec)));
