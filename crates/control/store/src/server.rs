@@ -63,10 +63,8 @@ impl<M: Machine> RaftService<M> {
         let is_member = match metrics.membership_config.membership().get_node(&route.from) {
             Some(peer) if peer.node == self.caller.node.as_u128() => true,
             None if !self.has_other_leader(&metrics, Some(route.from)) => {
-                // A damaged manager may never accept the entries that would introduce the caller.
-                if core.health.get().damage.is_some() {
-                    core.strangers.record(self.caller.node, &route.sender_address);
-                }
+                // This manager may never get the entries that would introduce the caller.
+                core.strangers.record(self.caller.node, &route.sender_address);
                 false
             }
             _ => {
