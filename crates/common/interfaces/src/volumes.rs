@@ -42,7 +42,7 @@ pub struct VolumeOrder {
 pub struct BackupKeys {
     /// The cluster's password of repositories.
     pub password: RedactedString,
-    /// A repository that only opens with one of these gets the present password at its next backup.
+    /// A repository keeps the password that it was created with, so it may need one of these.
     pub former_passwords: Vec<RedactedString>,
     /// A user has supplied the password, so the target should have a lost cluster's backups.
     pub is_imported: bool,

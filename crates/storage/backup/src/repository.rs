@@ -21,7 +21,8 @@ pub struct Repository {
     pub(crate) target: Arc<BackupTarget>,
     pub(crate) key: Arc<MasterKey>,
     id: Option<String>,
-    has_key_file: bool,
+    /// The password that has opened it, if no key file goes with that.
+    unfiled_password: Option<String>,
     pub(crate) lineage: Lineage,
     pub(crate) owner: BackupOwner,
 }
@@ -41,23 +42,23 @@ impl Repository {
     /// `NotFound` where there is no repository.
     pub fn open(target: BackupTarget, passwords: &[&str]) -> io::Result<Self> {
         let config = target.get(CONFIG, None)?;
-        let unlock = |(at, password): (usize, &&str)| -> io::Result<_> {
-            let found = find_key(&target, password)?.map(|key| (key, at == 0));
+        let unlock = |password: &&str| -> io::Result<_> {
+            let found = find_key(&target, password)?.map(|key| (key, None));
             // The key of a repository that Shoal created follows from the password, so a damaged
             // key file does not lock us out.
             Ok(found.or_else(|| {
                 let key = MasterKey::derive(password, &target.name());
-                key.open(&config).is_ok().then_some((key, false))
+                key.open(&config).is_ok().then(|| (key, Some((*password).to_owned())))
             }))
         };
-        let unlocked = passwords.iter().enumerate().find_map(|it| unlock(it).transpose());
-        let (key, has_key_file) = unlocked.ok_or_else(|| other_password(&target))??;
+        let unlocked = passwords.iter().find_map(|it| unlock(it).transpose());
+        let (key, unfiled_password) = unlocked.ok_or_else(|| other_password(&target))??;
         let id = read_id(&target, &key, &config)?;
         Ok(Self {
             target: Arc::new(target),
             key: Arc::new(key),
             id,
-            has_key_file,
+            unfiled_password,
             lineage: Lineage::default(),
             owner: BackupOwner::default(),
         })
@@ -104,7 +105,7 @@ impl Repository {
             target: Arc::new(target),
             key: Arc::new(key),
             id: None,
-            has_key_file: true,
+            unfiled_password: None,
             lineage: Lineage::default(),
             owner: BackupOwner::default(),
         })
@@ -121,12 +122,9 @@ impl Repository {
         Self { owner, ..self }
     }
 
-    /// Writes a key file if none opens with the password, because restic needs one, as does a
-    /// new cluster that lacks the former passwords.
-    pub fn repair_key_file(&self, password: &str) -> io::Result<()> {
-        if self.has_key_file {
-            return Ok(());
-        }
+    /// Writes a key file if none opens with the password, because restic needs one.
+    pub fn repair_key_file(&self) -> io::Result<()> {
+        let Some(password) = &self.unfiled_password else { return Ok(()) };
         let file = self.key.to_key_file(password)?;
         self.target.put(&format!("{KEYS}/{}", ContentId::of(&file)), file)
     }

@@ -240,7 +240,7 @@ fn a_repository_is_read_without_its_index_key_file_and_configuration() {
     place.sh("restic check --read-data; truncate -s 9 repo/keys/*");
     assert_eq!(open().id(), place.1.id());
     place.sh("rm repo/keys/*");
-    open().repair_key_file("word").unwrap();
+    open().repair_key_file().unwrap();
     place.sh("restic snapshots && : > repo/config");
     assert_eq!((open().id(), open().snapshots("data").unwrap().all), (None, vec![snapshot]));
 }

@@ -80,7 +80,7 @@ fn a_backup_to_a_share_that_was_mounted_late_does_not_hide_the_lost_clusters() {
     fs::rename(&share, &unmounted).unwrap();
 
     // The user follows the README at first, and only then remembers the old password.
-    run(new, "volume backups --key");
+    let own = run(new, "volume backups --key");
     deploy(new);
     let expect_refusal = |advice: &str| {
         let is_refused = || {
@@ -100,7 +100,12 @@ fn a_backup_to_a_share_that_was_mounted_late_does_not_hide_the_lost_clusters() {
     };
     back_up("");
     expect_refusal("cluster's, mount the share");
-    assert_eq!(fs::read_dir(share.join("keys")).unwrap().count(), 2, "one for each password");
+    let passwords = run(new, "volume backups --key");
+    assert_eq!(passwords, format!("{}\n{own}", fs::read_to_string(&password).unwrap()));
+    let database = Vec::from_iter(fs::read_dir(new.data_dir().join("swarm")).unwrap().flatten());
+    let files = Vec::from_iter(database.iter().filter_map(|it| fs::read(it.path()).ok()));
+    assert!(files.iter().any(|bytes| String::from_utf8_lossy(bytes).contains("shoal.backup")));
+    assert!(!files.iter().any(|bytes| String::from_utf8_lossy(bytes).contains(&own)));
     fs::rename(&share, lab.folder().join("mount-point")).unwrap();
     fs::rename(&unmounted, &share).unwrap();
     back_up("--new-repository");

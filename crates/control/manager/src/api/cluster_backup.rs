@@ -47,11 +47,19 @@ impl ClusterRequest {
         self.write(vec![Change::SaveBackupKey(None)]).await.map(drop)
     }
 
-    /// Takes over the password of another cluster's backups.
-    pub async fn use_backup_key(&self, key: RedactedString) -> Result<(), Fault> {
+    /// Takes over the passwords of another cluster's backups, one on each line. New repositories
+    /// get the first.
+    pub async fn use_backup_key(&self, text: RedactedString) -> Result<(), Fault> {
         let refusal = |message: String| Fault::new(ErrorCode::FailedPrecondition, message);
-        if key.0.is_empty() || key.0.len() > KEY_BYTES_MAX || key.0.contains(char::is_control) {
-            return Err(Fault::invalid("--use-key", "must contain only the password, on one line"));
+        let keys = Vec::from_iter(text.0.lines().map(|line| RedactedString(line.trim().into())));
+        let is_valid = |RedactedString(key): &RedactedString| {
+            (1..=KEY_BYTES_MAX).contains(&key.len()) && !key.contains(char::is_control)
+        };
+        if keys.is_empty() || !keys.iter().all(is_valid) {
+            return Err(Fault::invalid(
+                "--use-key",
+                "must contain only passwords, one on each line",
+            ));
         }
         if !self.view.supports(Feature::BackupRecords) {
             return Err(refusal(
@@ -60,16 +68,16 @@ impl ClusterRequest {
         }
 
         let cluster = cluster_record(&self.view)?;
-        if cluster.former_backup_keys.len() >= FORMER_KEYS_MAX
-            && cluster.backup_key != key
-            && !cluster.former_backup_keys.contains(&key)
-        {
-            let message = format!("the password has been replaced {FORMER_KEYS_MAX} times");
+        let is_new = |key: &&RedactedString| {
+            **key != cluster.backup_key && !cluster.former_backup_keys.contains(key)
+        };
+        if cluster.former_backup_keys.len() + keys.iter().filter(is_new).count() > FORMER_KEYS_MAX {
+            let message = format!("a cluster can have at most {FORMER_KEYS_MAX} former passwords");
             return Err(refusal(message).hint("add the present one with `restic key add` instead"));
         }
 
         let backed_up = self.view.volumes().find(|volume| volume.has_used_backup_key());
-        if let Some(volume) = backed_up.filter(|_| cluster.backup_key != key) {
+        if let Some(volume) = backed_up.filter(|_| cluster.backup_key != keys[0]) {
             let message = format!("volume {} has backups with the present password", volume.name);
             if cluster.backup_key_state == BackupKeyState::InUse {
                 return Err(
@@ -81,7 +89,8 @@ impl ClusterRequest {
                 return Err(refusal(message).hint("upgrade all nodes first"));
             }
         }
-        self.write(vec![Change::SaveBackupKey(Some(key))]).await.map(drop)
+        let changes = keys.into_iter().rev().map(|key| Change::SaveBackupKey(Some(key)));
+        self.write(changes.collect()).await.map(drop)
     }
 
     /// Records that a user has received a whole one-off backup, which has this trust digest.

@@ -51,9 +51,12 @@ impl Snapshot {
                 cluster.backup_key_state = types::BackupKeyState::Saved;
             }),
             Change::SaveBackupKey(Some(key)) => self.with_cluster(stamp, events, |cluster| {
-                cluster.backup_key_state = types::BackupKeyState::Imported;
                 let former = std::mem::replace(&mut cluster.backup_key, key.clone());
-                cluster.former_backup_keys.push(former);
+                // No backup is taken with a password that nobody has fetched.
+                if cluster.backup_key_state != types::BackupKeyState::Unsaved {
+                    cluster.former_backup_keys.insert(0, former);
+                }
+                cluster.backup_key_state = types::BackupKeyState::Imported;
                 cluster.former_backup_keys.retain(|it| it != key && !it.0.is_empty());
             }),
             Change::RecordExport { trust } => self.with_cluster(stamp, events, |cluster| {

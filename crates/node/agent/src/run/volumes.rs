@@ -259,6 +259,7 @@ where
         for form in &mut forms {
             form.image_logins.clear();
             form.password = None;
+            form.former_passwords.clear();
             form.target_secret = None;
             form.verify = None;
             form.source = None;

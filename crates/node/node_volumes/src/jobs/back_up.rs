@@ -115,12 +115,7 @@ impl RunningJob {
         }
 
         let backups = repository.snapshots(member.name())?;
-        let Some(earlier) = backups.of_earlier_volume(created.0) else {
-            // The lost cluster's backups may be on a share that isn't mounted yet.
-            let is_recovery = member.order.backup_keys.as_ref().is_some_and(|it| it.is_imported);
-            let is_unconfirmed = backups.all.iter().all(|it| it.is_after_empty_start);
-            return Ok(may_be_restored && is_recovery && is_unconfirmed);
-        };
+        let Some(earlier) = backups.of_earlier_volume(created.0) else { return Ok(false) };
         if !is_first || earlier.is_unrelated || !repository.is_from_other_cluster(earlier) {
             return Ok(may_be_restored);
         }

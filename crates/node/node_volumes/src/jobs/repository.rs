@@ -86,10 +86,9 @@ pub(super) fn open_for(
     access: Access,
     accepts_any: bool,
 ) -> io::Result<Repository> {
-    let keys = order.backup_keys.as_ref();
-    let repository = open(&order.volume, keys, access, accepts_any)?;
-    if let Some(keys) = keys.filter(|_| access == Access::Write) {
-        repository.repair_key_file(&keys.password.0)?;
+    let repository = open(&order.volume, order.backup_keys.as_ref(), access, accepts_any)?;
+    if access == Access::Write {
+        repository.repair_key_file()?;
     }
     Ok(repository)
 }

@@ -3,11 +3,11 @@
 //! Tasks keep running meanwhile. All volumes of a job get their backups of the same moment.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use backup::{BackupList, BackupSnapshot, Repository};
-use base::Timestamp;
+use base::{Millis, Timestamp};
 use interfaces::volumes::{BackupKeys, VolumeOrder};
 use types::volume_policy::VERIFY_COMMAND;
 use types::{RepositoryId, Volume, VolumeAction, VolumePhase};
@@ -15,6 +15,9 @@ use types::{RepositoryId, Volume, VolumeAction, VolumePhase};
 use super::replace::new_volume;
 use super::repository::{Access, earlier_targets, open_for, policy};
 use super::{JobMember, JobResults, RunningJob};
+
+/// After this long, a volume's own backups have data that its user wants.
+const RECOVERY_PERIOD: Millis = Millis::from_secs(7 * 86_400);
 
 /// A member's backup, in its staging directory.
 pub(super) struct FetchedBackup {
@@ -135,10 +138,7 @@ impl RunningJob {
         let choice = backup::choose_snapshot(&lists[0], &lists[1..], at.map(|at| at.0), now)
             .map_err(|error| no_backup(first, &error))?;
         if at.is_none() && self.job.action != VolumeAction::Verify {
-            let disks = [Path::new("/"), self.first().worker.host.runtime.volumes().dir()];
-            let may_be_mount_point = disks.into_iter().any(|it| repositories[0].is_beside(it))
-                && lists[0].all.iter().all(|it| it.cluster == lists[0].cluster);
-            check_recovery(self.origin(self.first())?, &choice.snapshot, may_be_mount_point)?;
+            check_recovery(self.origin(self.first())?, &lists[0], &choice.snapshot, now)?;
         }
 
         let mut chosen = vec![Some((choice.snapshot, choice.notes))];
@@ -236,26 +236,20 @@ impl RunningJob {
 
 /// A new cluster doesn't take its own backup of a new volume for the lost cluster's. For example,
 /// the stack was deployed and backed up before the share was mounted.
-///
-/// `may_be_mount_point` says that the target is on the node's own disk, and has no other cluster's
-/// backups of the volume.
 fn check_recovery(
     origin: &VolumeOrder,
+    list: &BackupList,
     chosen: &BackupSnapshot,
-    may_be_mount_point: bool,
+    now_ms: u64,
 ) -> io::Result<()> {
-    let is_own = |keys: &&BackupKeys| chosen.cluster.as_ref() == Some(&keys.cluster);
-    let Some(keys) = origin.backup_keys.as_ref().filter(is_own) else { return Ok(()) };
-    let (is_doubtful, first_step) = match keys.is_imported {
-        true => (chosen.is_after_empty_start || may_be_mount_point, ""),
-        false => (
-            chosen.is_initial && may_be_mount_point,
-            "pass its password to `shoal volume backups --use-key`, ",
-        ),
+    let has_only_own =
+        |keys: &&BackupKeys| list.all.iter().all(|it| it.cluster.as_ref() == Some(&keys.cluster));
+    let is_new = chosen.created_ms.is_some_and(|created| now_ms < created + RECOVERY_PERIOD.0);
+    let first_step = match origin.backup_keys.as_ref().filter(has_only_own).filter(|_| is_new) {
+        Some(keys) if keys.is_imported => "",
+        Some(_) if chosen.is_initial => "pass its password to `shoal volume backups --use-key`, ",
+        _ => return Ok(()),
     };
-    if !is_doubtful {
-        return Ok(());
-    }
 
     let name = &origin.volume.name;
     let target = policy(&origin.volume)?.target;

@@ -140,12 +140,14 @@ pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> Api
 }
 
 pub(crate) async fn key(cluster: ClusterRequest, _: ApiRequest) -> ApiResult {
-    match cluster_record(&cluster.view)?.backup_key.0.as_str() {
+    let record = cluster_record(&cluster.view)?;
+    let former = record.former_backup_keys.iter().flat_map(|key| ["\n", &key.0]);
+    match record.backup_key.0.as_str() {
         "" => Err(Fault::new(
             ErrorCode::FailedPrecondition,
             "the backup key is not available until all managers are upgraded",
         )),
-        key => Ok(docker_api::json(&BackupKey { key: key.to_owned() })),
+        key => Ok(docker_api::json(&BackupKey { key: [key].into_iter().chain(former).collect() })),
     }
 }
 

@@ -236,10 +236,7 @@ async fn print_key(daemon: &mut Daemon) -> Result<(), CliError> {
 async fn use_key(daemon: &mut Daemon, path: &std::path::Path) -> Result<(), CliError> {
     let key = crate::flags::spec::environment::read_text("--use-key", path)?;
     daemon.post::<()>("/shoal/backup-key", &BackupKey { key: key.trim().into() }).await?;
-    print_line(
-        "Backups now use that password. Restore each volume before you back it up.\nIf this \
-         cluster has backups of its own, keep its earlier password until their next backup.",
-    )
+    print_line("Backups now use that password. Restore each volume before you back it up.")
 }
 
 /// A time from `volume backups` selects that backup, even if it was truncated to seconds.
