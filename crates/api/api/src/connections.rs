@@ -11,8 +11,8 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use docker_api::Body;
 use docker_api::dashboard::DashboardHandler;
+use docker_api::{Admission, Body};
 use http::{HeaderMap, Request, Response};
 use pki::{ClientAcceptor, ClientTlsFiles};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -27,8 +27,9 @@ use crate::server::ApiServer;
 use crate::token_connection::TokenConnection;
 use crate::{dashboard, token_auth};
 
-/// Callers at a time; more wait in the kernel's queue.
 const CALLERS_MAX: usize = 2_048;
+/// Beyond a limit, this many more can still make requests that end. Others wait, or are dropped.
+const SPARE_CALLERS: usize = 256;
 /// Managers' requests about containers at a time, exec sessions included.
 const CALLS_MAX: usize = 256;
 /// Pause after a caller could not be accepted: no descriptors are left.
@@ -44,13 +45,13 @@ impl ApiServer {
                 caller.and_then(|(stream, _)| Ok((stream.peer_cred()?.uid(), stream)))
             })
         };
-        let speak = |(uid, stream), place| {
+        let speak = |(uid, stream), place: Place| {
             let server = self.clone();
             let users = users.clone();
             let span = tracing::info_span!("connection", via = CallerTransport::Socket.name(), uid);
             let speaking = async move {
                 let caller = users.caller(uid).await;
-                let stream = PermittedStream { stream, _place: place };
+                let stream = PermittedStream { stream, place };
                 server.serve_connection(caller, HeaderMap::new(), stream).await;
             };
             speaking.instrument(span)
@@ -67,8 +68,8 @@ impl ApiServer {
         listener: UnixListener,
     ) {
         let accept = |cx: &mut TaskContext<'_>| listener.poll_accept(cx);
-        let speak = |(stream, _), place| {
-            let stream = PermittedStream { stream, _place: place };
+        let speak = |(stream, _), place: Place| {
+            let stream = PermittedStream { stream, place };
             self.clone().serve_connection(Arc::clone(&caller), headers.clone(), stream)
         };
         accept_loop(accept, speak).await;
@@ -77,7 +78,7 @@ impl ApiServer {
     /// Serves the TLS port until the future is dropped.
     pub async fn serve_port(self, port: TlsPort) {
         let accept = |cx: &mut TaskContext<'_>| port.listener.poll_accept(cx);
-        let speak = |(stream, from), place| {
+        let speak = |(stream, from), place: Place| {
             let acceptor = port.acceptor.clone();
             let server = self.clone();
             let span = tracing::info_span!("connection", via = CallerTransport::Tls.name(), %from);
@@ -86,7 +87,7 @@ impl ApiServer {
                     Ok((stream, client)) => {
                         let caller =
                             administrator(client.name, client.groups, CallerTransport::Tls);
-                        let stream = PermittedStream { stream, _place: place };
+                        let stream = PermittedStream { stream, place };
                         server.serve_connection(Arc::new(caller), HeaderMap::new(), stream).await;
                     }
                     Err(error) => tracing::debug!(%error, "rejected an API connection"),
@@ -106,16 +107,17 @@ impl ApiServer {
                 Ok((Arc::new(TokenConnection::new(&stream)?), stream))
             })
         };
-        let speak = |(connection, stream), place| {
+        let speak = |(connection, stream), place: Place| {
             let server = self.clone();
-            let stream = PermittedStream { stream, _place: (place, Arc::clone(&connection)) };
+            let admission = place.admission;
+            let stream = PermittedStream { stream, place: (place, Arc::clone(&connection)) };
             let response = move |request| {
                 let connection = Arc::clone(&connection);
                 token_auth::handle(server.clone(), connection, request)
             };
             let span = tracing::info_span!("connection", via = CallerTransport::Token.name());
             let speaking = async move {
-                if let Err(error) = docker_api::serve(stream, response).await {
+                if let Err(error) = docker_api::serve_as(admission, stream, response).await {
                     tracing::debug!(%error, "API connection closed");
                 }
             };
@@ -124,8 +126,12 @@ impl ApiServer {
         accept_loop(accept, speak).await;
     }
 
-    async fn serve_connection<S>(self, caller: Arc<Caller>, headers: HeaderMap, stream: S)
-    where
+    async fn serve_connection<S>(
+        self,
+        caller: Arc<Caller>,
+        headers: HeaderMap,
+        stream: PermittedStream<S, Place>,
+    ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let listing = docker_api::StackListing::default();
@@ -141,7 +147,7 @@ impl ApiServer {
                 response
             }
         };
-        if let Err(error) = docker_api::serve(stream, response).await {
+        if let Err(error) = docker_api::serve_as(stream.place.admission, stream, response).await {
             tracing::debug!(%error, "API connection closed");
         }
     }
@@ -150,15 +156,15 @@ impl ApiServer {
     pub fn serve_managers(&self) {
         let calls = self.downgrade();
         let forwarded = self.downgrade();
-        let places = Arc::new(Semaphore::new(CALLS_MAX));
+        let places = Places::new(CALLS_MAX);
         self.node().membership.set_handlers(
             Box::new(move |stream| {
                 let server = calls.upgrade();
-                let place = Arc::clone(&places).try_acquire_owned();
+                let place = futures::FutureExt::now_or_never(places.take()).flatten();
                 let span = tracing::info_span!("connection", via = CallerTransport::Manager.name());
                 let answering = async move {
                     let Some(server) = server else { return };
-                    let Ok(place) = place else {
+                    let Some(place) = place else {
                         return tracing::warn!(
                             "rejected a request from a manager: too many concurrent requests"
                         );
@@ -167,8 +173,9 @@ impl ApiServer {
                         let server = server.clone();
                         async move { server.handle_from_leader(request).await }
                     };
-                    let stream = PermittedStream { stream, _place: place };
-                    if let Err(error) = docker_api::serve(stream, response).await {
+                    let stream = PermittedStream { stream, place };
+                    let served = docker_api::serve_as(stream.place.admission, stream, response);
+                    if let Err(error) = served.await {
                         tracing::debug!(%error, "connection from a manager closed");
                     }
                 };
@@ -193,18 +200,47 @@ impl ApiServer {
     }
 }
 
+/// The connections that one listener may have.
+struct Places {
+    limit: usize,
+    regular: Arc<Semaphore>,
+    spare: Arc<Semaphore>,
+}
+
+struct Place {
+    admission: Admission,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Places {
+    fn new(limit: usize) -> Self {
+        let [regular, spare] = [limit, SPARE_CALLERS].map(|count| Arc::new(Semaphore::new(count)));
+        Self { limit, regular, spare }
+    }
+
+    async fn take(&self) -> Option<Place> {
+        let spare = Admission::Spare { limit: self.limit };
+        let (admission, permit) = tokio::select! {
+            biased;
+            permit = Arc::clone(&self.regular).acquire_owned() => (Admission::Regular, permit),
+            permit = Arc::clone(&self.spare).acquire_owned() => (spare, permit),
+        };
+        Some(Place { admission, _permit: permit.ok()? })
+    }
+}
+
 /// Serves accepted connections concurrently, up to the limit.
 async fn accept_loop<T, R>(
     accept: impl Fn(&mut TaskContext<'_>) -> Poll<io::Result<T>>,
-    speak: impl Fn(T, OwnedSemaphorePermit) -> R,
+    speak: impl Fn(T, Place) -> R,
 ) where
     R: Future<Output = ()> + Send + 'static,
 {
-    let places = Arc::new(Semaphore::new(CALLERS_MAX));
+    let places = Places::new(CALLERS_MAX);
     let mut callers = JoinSet::new();
     loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
         let accepted = poll_fn(&accept).await;
+        let Some(place) = places.take().await else { return };
         while callers.try_join_next().is_some() {}
         match accepted {
             Ok(caller) => drop(callers.spawn(speak(caller, place))),
@@ -238,7 +274,7 @@ impl TlsPort {
 /// a hijacked connection outlives its request.
 struct PermittedStream<S, P> {
     stream: S,
-    _place: P,
+    place: P,
 }
 
 impl<S: AsyncRead + Unpin, P: Unpin> AsyncRead for PermittedStream<S, P> {

@@ -124,6 +124,7 @@ struct ConfigFile {
     dns_opts: Option<Vec<String>>,
     log_driver: Option<String>,
     log_opts: Option<BTreeMap<String, String>>,
+    log_retention: Option<String>,
     default_ulimits: Option<BTreeMap<String, defaults::Limit>>,
     default_shm_size: Option<String>,
     default_cgroupns_mode: Option<String>,

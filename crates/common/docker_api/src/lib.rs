@@ -47,7 +47,7 @@ pub use response::{
     json_lines_content_type, list, no_content, pruned, read_body, read_body_limited, stream, text,
     until, with_warning,
 };
-pub use serve::serve;
+pub use serve::{Admission, serve, serve_as};
 pub use stack_listing::StackListing;
 
 /// Result of handling a request.

@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -41,7 +42,55 @@ where
     F: Fn(Request<Body>) -> R + Send + 'static,
     R: Future<Output = Response<Body>> + Send + 'static,
 {
-    serve_boxed(Box::new(stream), Box::new(move |request| Box::pin(response(request))))
+    serve_as(Admission::Regular, stream, response)
+}
+
+/// What a connection may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Regular,
+    /// The listener already has this many. Such a connection can't stay idle or follow anything, so
+    /// that it makes way for the next one.
+    Spare {
+        limit: usize,
+    },
+}
+
+/// Like [`serve`].
+///
+/// # Errors
+/// The connection broke, or the caller said nothing.
+pub fn serve_as<S, F, R>(
+    admission: Admission,
+    stream: S,
+    response: F,
+) -> BoxFuture<'static, io::Result<()>>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    F: Fn(Request<Body>) -> R + Send + 'static,
+    R: Future<Output = Response<Body>> + Send + 'static,
+{
+    let handler: Handler = Box::new(move |request| match admission {
+        Admission::Spare { limit } if is_endless(&request) => {
+            let message = format!("the API has reached its limit of {limit} connections");
+            let fault = types::Fault::new(types::ErrorCode::Unavailable, message)
+                .hint("close clients that are idle, or that follow logs or events");
+            Box::pin(std::future::ready(crate::error_response(&fault, crate::ErrorOrigin::Node)))
+        }
+        _ => Box::pin(response(request)),
+    });
+    let idle_max = if admission == Admission::Regular { IDLE_MAX } else { FIRST_BYTES_TIMEOUT };
+    serve_boxed(Box::new(stream), handler, idle_max)
+}
+
+fn is_endless(request: &Request<Body>) -> bool {
+    let query = crate::Query::parse(request.uri().query().unwrap_or_default());
+    match request.uri().path().rsplit('/').next().unwrap_or_default() {
+        "attach" | "wait" => true,
+        "events" => query.get("until").is_empty(),
+        "stats" => query.get("stream").is_empty() || query.flag("stream"),
+        _ => query.flag("follow"),
+    }
 }
 
 type Handler = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send>;
@@ -51,11 +100,16 @@ type Handler = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> +
 fn serve_boxed(
     stream: Box<dyn Transport>,
     response: Handler,
+    idle_max: Duration,
 ) -> BoxFuture<'static, io::Result<()>> {
-    Box::pin(serve_connection(stream, response))
+    Box::pin(serve_connection(stream, response, idle_max))
 }
 
-async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io::Result<()> {
+async fn serve_connection(
+    mut stream: Box<dyn Transport>,
+    answer: Handler,
+    idle_max: Duration,
+) -> io::Result<()> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a request");
     let (head, is_http2) =
         timeout(FIRST_BYTES_TIMEOUT, sniff_protocol(&mut stream)).await.map_err(late)??;
@@ -95,7 +149,7 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
     } else {
         let mut connection = http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_MAX)
+            .header_read_timeout(idle_max)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         tokio::select! {

@@ -2,6 +2,8 @@
 //!
 //! Every call is idempotent per container ID, so an agent that has restarted can simply repeat it.
 
+mod logs;
+
 use std::future::Future;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -18,6 +20,8 @@ use types::writable_data::{Claim, Conflict, DataName, StartingWriter, UnknownWri
 use types::{ContainerSpec, Labels, LogDriver, SensitiveBytes, TaskId, TaskResources};
 
 use crate::volumes::VolumeLease;
+
+pub use self::logs::{FormerTask, FormerTasks, LogLine, LogOptions, LogStream};
 
 /// Everything needed to create one container. Names, units and defaults are Docker's.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -46,6 +50,8 @@ pub struct ContainerConfig {
     pub log_driver: Option<LogDriver>,
     /// The task's restart policy never replaces it.
     pub runs_once: bool,
+    /// The revision of the task's service.
+    pub revision: u64,
     /// The targets at which the task's slot has data, in their shortest form.
     pub data_targets: Vec<PathBuf>,
 }
@@ -206,32 +212,6 @@ impl std::fmt::Debug for RegistryAuth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("RegistryAuth(redacted)")
     }
-}
-
-/// Which log lines are wanted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogOptions {
-    pub follow: bool,
-    /// `None`: all lines.
-    pub tail: Option<u64>,
-    pub since: Option<Timestamp>,
-    pub until: Option<Timestamp>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogStream {
-    Stdout,
-    Stderr,
-}
-
-/// One line, or the part of a line of more than 16 KiB.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogLine {
-    pub stream: LogStream,
-    /// Nanoseconds since the Unix epoch.
-    pub at_ns: u64,
-    /// With its newline, when it had one.
-    pub data: bytes::Bytes,
 }
 
 /// Why a runtime operation failed.
@@ -556,12 +536,19 @@ pub trait ContainerBackend: Send + Sync + 'static {
         &self,
     ) -> impl Future<Output = Result<Vec<ContainerObservation>, RuntimeError>> + Send;
 
-    /// Kills what still runs and removes every trace: processes, mounts, cgroups, files, logs.
-    /// A container that is not there is not an error.
+    /// Kills what still runs and removes its processes, mounts, cgroups and files. A task's log is
+    /// retained. A container that is not there is not an error.
     fn remove(&self, id: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
     /// Lines of a container's output, oldest first, while its files are there.
     fn logs(&self, id: &str, options: LogOptions) -> BoxStream<Result<LogLine, RuntimeError>>;
+
+    /// The retained lines, task by task. For `tail`, all tasks of a service count as one log.
+    fn former_logs(
+        &self,
+        tasks: FormerTasks,
+        options: LogOptions,
+    ) -> BoxStream<Result<(FormerTask, LogLine), RuntimeError>>;
 }
 
 /// One item of a pull or a load.

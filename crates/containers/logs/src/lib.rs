@@ -2,10 +2,16 @@
 //! or to a log plugin.
 //!
 //! The shim writes each container's output to files. [`read`] streams those files, and [`forward`]
-//! sends them to a driver's receiver. Both see the container only through [`LogSource`].
+//! sends them to a driver's receiver. Both see the container only through [`LogSource`]. The
+//! [`LogArchive`] keeps the files of a task after its container is gone.
 
+mod archive;
 mod driver;
+mod files;
+mod pattern;
 mod reader;
+mod seek;
+mod selector;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -13,8 +19,19 @@ use std::path::Path;
 
 use futures::future::BoxFuture;
 
+pub use crate::archive::{LogArchive, LogDisk, RETENTION_DEFAULT};
 pub use crate::driver::{PluginForwarder, expand_tag, forward, line_attrs};
+pub use crate::pattern::LogPattern;
 pub use crate::stream::read;
+
+/// Searches the bytes after the first line, as a log file, for the pattern in that line.
+#[doc(hidden)]
+pub fn fuzz_search(bytes: &[u8]) {
+    let (first, log) = bytes.split_at(memchr::memchr(b'\n', bytes).unwrap_or_default());
+    let pattern = LogPattern::new(&String::from_utf8_lossy(first)).ok();
+    let selector = selector::LineSelector::new(pattern, &Default::default());
+    assert!(selector.offsets_in(log).into_iter().all(|at| at <= log.len()));
+}
 
 /// One run of a container whose log is read.
 pub trait LogSource: Send + Sync {

@@ -104,6 +104,7 @@ pub(crate) fn new_record(
             command: program.args.clone(),
             labels: config.labels.clone(),
             runs_once: config.runs_once,
+            revision: config.revision,
             task_volumes: Vec::new(),
             stop_grace_ms: Some(config.spec.stop_grace().0),
         },

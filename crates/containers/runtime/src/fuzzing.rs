@@ -1,4 +1,4 @@
-//! Entry points for fuzzing the parsers of CDI files and seccomp profiles.
+//! Entry points for fuzzing the parsers of CDI files, logs and seccomp profiles.
 //!
 //! Whatever the input is, each one must return normally.
 
@@ -19,3 +19,5 @@ pub fn seccomp_profile(bytes: &[u8]) {
         drop(compile(bytes, host));
     }
 }
+
+pub use logs::fuzz_search as log_search;

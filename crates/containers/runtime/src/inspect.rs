@@ -29,6 +29,8 @@ pub(crate) struct DisplayInfo {
     pub(crate) task_volumes: Vec<TaskVolume>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stop_grace_ms: Option<u64>,
+    #[serde(skip_serializing_if = "crate::record::is_default")]
+    pub(crate) revision: u64,
 }
 
 /// A volume of a task's container, as events describe it.

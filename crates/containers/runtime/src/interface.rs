@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use futures::TryStreamExt;
 use interfaces::runtime::{
     BoxStream, ContainerBackend, ContainerConfig, ContainerObservation, ContainerState,
-    DirectoryUse, HealthCounts, ImageRecord, ImageRemoval, LogLine, LogOptions,
-    MountedSecretOrConfig, PullItem, RegistryAuth, RuntimeError, SlotVolume, StepCause,
+    DirectoryUse, FormerTask, FormerTasks, HealthCounts, ImageRecord, ImageRemoval, LogLine,
+    LogOptions, MountedSecretOrConfig, PullItem, RegistryAuth, RuntimeError, SlotVolume, StepCause,
 };
 use interfaces::runtime_errors::{blocking, io_failed};
 use shim::preflight::StartProblem;
@@ -270,7 +270,19 @@ impl ContainerBackend for ContainerRuntime {
     fn logs(&self, id: &str, options: LogOptions) -> BoxStream<Result<LogLine, RuntimeError>> {
         match self.container(id) {
             Ok(container) => logs::read(container, options),
-            Err(error) => Box::pin(futures::stream::iter([Err(error)])),
+            Err(error) => {
+                let task = id.parse().ok();
+                let retained = task.and_then(|id| self.inner.former_logs.read_task(id, options));
+                retained.unwrap_or_else(|| Box::pin(futures::stream::iter([Err(error)])))
+            }
         }
+    }
+
+    fn former_logs(
+        &self,
+        tasks: FormerTasks,
+        options: LogOptions,
+    ) -> BoxStream<Result<(FormerTask, LogLine), RuntimeError>> {
+        self.inner.former_logs.read(&tasks, options)
     }
 }

@@ -1,7 +1,7 @@
 //! Runs the containers of one node. [`ContainerRuntime`] implements the `Runtime` interface.
 //!
-//! The runtime owns `containers` in the data directory, and `containers` and `seccomp` in the run
-//! directory. It also opens the node's image and volume stores, and hands them out. It knows
+//! The runtime owns `containers` and `logs` in the data directory, and `containers` and `seccomp`
+//! in the run directory. It also opens the image and volume stores, and hands them out. It knows
 //! nothing about the cluster or networks.
 //!
 //! Everything that it creates is either in its own directories or, like cgroups, named after the
@@ -23,6 +23,7 @@ mod etc_files;
 mod events;
 mod exec;
 mod filesystem;
+mod former_logs;
 #[doc(hidden)]
 pub mod fuzzing;
 mod holders;
@@ -49,6 +50,7 @@ mod shim_binary;
 mod spec;
 mod standalone;
 mod storage_mode;
+mod task_usage;
 mod task_volumes;
 mod update;
 mod usage;
@@ -74,6 +76,7 @@ use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed};
 use local_volumes::{PluginVolumes, VolumeStore};
 pub use local_volumes::{Volume, VolumeDirError, VolumeMark};
+pub use logs::LogPattern;
 use parking_lot::{Mutex, RwLock};
 use registry::RegistryClient;
 pub use registry::{LAYERS_MAX, Mirror, RemoteImage, SearchResult, too_many_layers};
@@ -98,6 +101,7 @@ use crate::shim_binary::ShimBinary;
 pub use crate::spec::{MASKED_PATHS, READONLY_PATHS, ResourceLimits, is_cleared_entrypoint};
 pub use crate::standalone::StandaloneConfig;
 use crate::storage_mode::StorageMode;
+pub use crate::task_usage::TaskUsage;
 pub use crate::usage::{BlockIoUsage, ContainerUsage, InterfaceUsage, node_memory};
 pub use crate::volume::{VolumeWriters, requested_volume};
 
@@ -159,6 +163,7 @@ struct Inner {
     events: Events,
     features: OnceLock<HostFeatures>,
     docker_log_links: DockerLogLinks,
+    former_logs: logs::LogArchive,
     containers: Arc<ContainerTable>,
     /// The paths of compiled filters, by capability set.
     seccomp_filters: Mutex<BTreeMap<u64, PathBuf>>,
@@ -308,6 +313,8 @@ impl Inner {
         let events = Events::default();
         let volumes = Arc::new(VolumeStore::open(&options.data_dir, events.volume_listener())?);
         let docker_log_links = DockerLogLinks::new(&options.data_dir);
+        let retention = options.defaults.log_retention.unwrap_or(logs::RETENTION_DEFAULT);
+        let former_logs = logs::LogArchive::open(options.data_dir.join("logs"), retention);
         let private_dirs = vec![options.data_dir.clone(), options.run_dir.clone()];
         let plugin_volumes = PluginVolumes::new(
             Arc::clone(&volumes),
@@ -332,6 +339,7 @@ impl Inner {
             is_storage_unusable,
             userns_problem: None,
             docker_log_links,
+            former_logs,
             containers,
             seccomp_filters: Mutex::default(),
         };

@@ -183,6 +183,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         let _guard = guard;
         this.wait_for_shim(SHIM_EXIT_TIMEOUT)?;
         this.kill_cgroup()?;
+        owner.retain_log(&this);
         // Remove the record first: a run directory without a record is cleaned up at the next
         // start.
         owner.images.discard(&this.dir);

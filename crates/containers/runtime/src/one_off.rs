@@ -25,9 +25,13 @@ type Client = (AttachOptions, oneshot::Sender<Streams>);
 pub(crate) type StartGate = watch::Sender<Option<mpsc::Sender<Client>>>;
 
 pub(crate) fn needs_client(container: &Container) -> bool {
-    container.record.shown.labels.contains_key(types::one_off::LABEL)
+    is_one_off(&container.record)
         && container.record.standalone().is_none()
         && container.phase() == Phase::Created
+}
+
+pub(crate) fn is_one_off(record: &crate::record::ContainerRecord) -> bool {
+    record.shown.labels.contains_key(types::one_off::LABEL)
 }
 
 pub(crate) async fn start_with_client(

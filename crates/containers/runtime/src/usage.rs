@@ -67,13 +67,12 @@ impl ContainerRuntime {
             let Phase::Running { pid, .. } = container.phase() else { return Ok(None) };
             let cgroups = self.inner.cgroups.clone();
             blocking("cannot read the container's resource usage", move || {
-                let group = CgroupDirs(cgroups.dirs(&container.record.cgroup));
                 let interfaces = read(Path::new(&format!("/proc/{pid}/net/dev")));
                 Ok(Some(ContainerUsage {
                     node_ns: node_time(&read(Path::new("/proc/stat"))),
                     interfaces: parse_net_dev(&interfaces),
                     is_unified: cgroups.is_unified(),
-                    ..if cgroups.is_unified() { group.usage_v2() } else { group.usage_v1() }
+                    ..CgroupDirs::usage(&cgroups, &container.record.cgroup)
                 }))
             })
             .await
@@ -86,9 +85,14 @@ fn read(path: &Path) -> String {
 }
 
 /// The directories of one cgroup, one per hierarchy.
-struct CgroupDirs(Vec<PathBuf>);
+pub(crate) struct CgroupDirs(Vec<PathBuf>);
 
 impl CgroupDirs {
+    pub(crate) fn usage(cgroups: &shim::cgroup::Cgroups, cgroup: &Path) -> ContainerUsage {
+        let group = Self(cgroups.dirs(cgroup));
+        if cgroups.is_unified() { group.usage_v2() } else { group.usage_v1() }
+    }
+
     fn text(&self, name: &str) -> String {
         let found = self.0.iter().find_map(|dir| fs::read_to_string(dir.join(name)).ok());
         found.unwrap_or_default()

@@ -26,6 +26,7 @@ mod hard_links;
 mod inner_directories;
 pub mod launch;
 pub mod launcher;
+pub mod log_losses;
 pub mod logfile;
 pub mod oci;
 pub mod open_files;

@@ -1,7 +1,8 @@
 //! Writes and rotates a container's log files, in the format of Docker's json-file driver.
 //!
 //! Writing never blocks the container, and the files never exceed `file_bytes × files` plus one
-//! line. Lines that do not fit on a full disk are dropped and counted.
+//! line. Lines that do not fit on a full disk are dropped, and a line with their number takes their
+//! place once writing works again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -12,6 +13,8 @@ use std::path::{Path, PathBuf};
 use base::time::format_rfc3339_ns;
 use serde::{Deserialize, Serialize};
 
+use crate::log_losses::{LossRecord, dropped_text};
+
 /// One line of a log file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
@@ -21,6 +24,9 @@ pub struct LogEntry {
     pub stream: String,
     /// RFC 3339 with nanoseconds, UTC.
     pub time: String,
+    /// It stands in for lines that were dropped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gap: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +79,7 @@ pub struct LogWriter {
     /// The unfinished line of each stream.
     partial: [Vec<u8>; 2],
     out: Vec<u8>,
-    dropped: u64,
+    losses: LossRecord,
     /// The encoded `attrs` field of every line, or nothing.
     attrs: String,
 }
@@ -95,7 +101,7 @@ impl LogWriter {
             files: files.clamp(1, FILES_MAX),
             partial: [Vec::new(), Vec::new()],
             out: Vec::new(),
-            dropped: 0,
+            losses: LossRecord::open(path),
             attrs: String::new(),
         })
     }
@@ -124,7 +130,7 @@ impl LogWriter {
                 self.end_line(stream, &time);
             }
         }
-        self.flush();
+        self.flush(&time);
     }
 
     /// Writes the lines that have no newline yet, after the container has exited.
@@ -135,14 +141,8 @@ impl LogWriter {
                 self.end_line(stream, &time);
             }
         }
-        self.flush();
+        self.flush(&time);
         // The page cache keeps it; a crash of the machine may lose the last lines.
-    }
-
-    /// The number of lines that could not be written.
-    #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.dropped
     }
 
     fn end_line(&mut self, stream: OutputStream, time: &str) {
@@ -157,7 +157,7 @@ impl LogWriter {
             && added > 0
         {
             let last = self.out.split_off(before);
-            self.flush();
+            self.flush(time);
             self.rotate();
             self.out = last;
         }
@@ -165,23 +165,54 @@ impl LogWriter {
         self.partial[stream as usize] = line;
     }
 
-    fn flush(&mut self) {
-        if self.out.is_empty() {
-            return;
+    fn flush(&mut self, time: &str) {
+        let mut out = std::mem::take(&mut self.out);
+        let written = if self.mark_gap(time) { self.append(&out) } else { 0 };
+        let dropped = out[written..].iter().filter(|byte| **byte == b'\n').count() as u64;
+        if dropped > 0 {
+            self.losses.update(|losses| losses.dropped += dropped);
         }
-        if self.file.write_all(&self.out).is_ok() {
-            self.size += self.out.len() as u64;
-        } else {
-            // A torn line would make the file unreadable from there on.
-            let _ = self.file.set_len(self.size);
-            self.dropped += self.out.iter().filter(|byte| **byte == b'\n').count() as u64;
+        out.clear();
+        self.out = out;
+    }
+
+    /// Returns `false` if lines have been dropped, and the log still doesn't say so.
+    fn mark_gap(&mut self, time: &str) -> bool {
+        if self.losses.dropped() == 0 {
+            return true;
         }
-        self.out.clear();
+
+        let mut line = Vec::new();
+        let text = dropped_text(self.losses.dropped());
+        encode_line(&mut line, text.as_bytes(), OutputStream::Stderr, &self.attrs, time);
+        line.splice(line.len() - 2..line.len() - 2, *b",\"gap\":true");
+        let is_written = self.append(&line) > 0;
+        if is_written {
+            self.losses.update(|losses| losses.dropped = 0);
+        }
+        is_written
+    }
+
+    /// Writes as many whole lines as fit, and returns their length.
+    fn append(&mut self, lines: &[u8]) -> usize {
+        let mut length = lines.len();
+        if self.file.write_all(lines).is_err() {
+            // A reader may already have the whole lines, and a torn one would spoil the next.
+            let size = self.file.metadata().map_or(0, |metadata| metadata.len());
+            let written = lines.get(..size.saturating_sub(self.size) as usize).unwrap_or_default();
+            length = written.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+            let _ = self.file.set_len(self.size + length as u64);
+        }
+        self.size += length as u64;
+        length
     }
 
     /// Renames each file to the next number, drops the oldest and starts a new one. If that fails,
     /// the current file keeps growing, and the next line tries again.
     fn rotate(&mut self) {
+        if file_path(&self.path, self.files - 1).exists() {
+            self.losses.update(|losses| losses.rotated += 1);
+        }
         if self.files == 1 {
             let _ = fs::remove_file(&self.path);
         }
@@ -215,7 +246,7 @@ fn split_point(line: &[u8]) -> usize {
 
 fn encode_line(out: &mut Vec<u8>, line: &[u8], stream: OutputStream, attrs: &str, time: &str) {
     out.extend(b"{\"log\":\"");
-    escape(out, &String::from_utf8_lossy(line));
+    escape(out, String::from_utf8_lossy(line).as_bytes());
     out.extend(b"\",\"stream\":\"");
     out.extend(stream.name().as_bytes());
     out.extend(b"\",");
@@ -225,8 +256,8 @@ fn encode_line(out: &mut Vec<u8>, line: &[u8], stream: OutputStream, attrs: &str
     out.extend(b"\"}\n");
 }
 
-fn escape(out: &mut Vec<u8>, text: &str) {
-    let mut rest = text.as_bytes();
+/// Appends text as it appears in a log file.
+pub fn escape(out: &mut Vec<u8>, mut rest: &[u8]) {
     while let Some(at) = rest.iter().position(|byte| *byte < 0x20 || matches!(byte, b'"' | b'\\')) {
         out.extend_from_slice(&rest[..at]);
         match rest[at] {
@@ -244,6 +275,7 @@ fn escape(out: &mut Vec<u8>, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log_losses::LogLosses;
 
     struct Dir(PathBuf);
 
@@ -320,7 +352,7 @@ mod tests {
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
         names.sort();
-        assert_eq!(names, ["output.log", "output.log.1", "output.log.2"]);
+        assert_eq!(names, ["log-losses", "output.log", "output.log.1", "output.log.2"]);
         let mut lines = Vec::new();
         for age in [2, 1, 0] {
             let path = file_path(&dir.log(), age);
@@ -330,7 +362,7 @@ mod tests {
         let first = 1_000 - lines.len();
         let expected: Vec<String> = (first..1_000).map(|n| format!("line {n:04}\n")).collect();
         assert_eq!(lines, expected);
-        assert_eq!(writer.dropped(), 0);
+        assert!(LogLosses::of(&dir.log()).rotated > 0);
     }
 
     #[test]
@@ -357,12 +389,15 @@ mod tests {
         for number in 0..2_000 {
             writer.push(OutputStream::Stdout, format!("line {number:04}\n").as_bytes(), number);
         }
-        assert!(writer.dropped() > 1_000, "{}", writer.dropped());
+        let dropped = LogLosses::of(&dir.log()).dropped;
+        assert!(dropped > 1_000, "{dropped}");
         let before = entries(&dir.log()).len() as u64;
-        assert_eq!(before + writer.dropped(), 2_000, "every line is whole or counted");
+        assert_eq!(before + dropped, 2_000, "every line is whole or counted");
         fs::remove_file(ballast).unwrap();
         writer.push(OutputStream::Stdout, b"room again\n", 0);
-        assert_eq!(entries(&dir.log()).last().unwrap().log, "room again\n");
+        let [.., gap, last] = &entries(&dir.log())[..] else { panic!("no lines") };
+        assert_eq!((gap.gap, &gap.log, &*last.log), (true, &dropped_text(dropped), "room again\n"));
+        assert_eq!(LogLosses::of(&dir.log()).dropped, 0);
         drop(writer);
         nix::mount::umount2(&dir.0, nix::mount::MntFlags::MNT_DETACH).unwrap();
     }

@@ -44,8 +44,12 @@ pub const OUTBOX_MAX: usize = 256;
 /// Bytes of one message with assignments, or with a part of a network map. With the largest single
 /// part on top it is half of what the protocol takes.
 pub const PART_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Log subscriptions at a time.
-pub const SUBSCRIPTIONS_MAX: usize = 256;
+/// The most log subscriptions at a time. Followers have their own budget, so that they can't starve
+/// the requests that end.
+#[must_use]
+pub const fn subscriptions_max(follows: bool) -> usize {
+    if follows { 2_048 } else { 256 }
+}
 /// How long a node may take to check one network.
 pub const CHECK_TIMEOUT: Millis = Millis::from_secs(15);
 /// Nodes that run one `network check` at the same time.

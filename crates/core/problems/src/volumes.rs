@@ -189,8 +189,8 @@ fn volume_backup(view: &Snapshot, volume: &Volume, now: Timestamp) -> Option<Pro
     let other_password = types::volume_policy::OTHER_PASSWORD;
     if state.backup.error.as_ref().is_some_and(|error| error.contains(other_password)) {
         let hint = format!(
-            "to get a lost cluster's data back, run `shoal volume backups --use-key FILE`, and then \
-             `shoal volume restore {argument}`; otherwise choose another target"
+            "to get a lost cluster's data back, run `shoal volume backups --use-key FILE`, and \
+             then `shoal volume restore {argument}`; otherwise choose another target"
         );
         return Some(Problem::new(kind, Subject::volume(volume), message, hint).about(BACKUP));
     }

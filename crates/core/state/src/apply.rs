@@ -557,7 +557,7 @@ impl Snapshot {
         let task = self.tasks.remove(&id).ok_or_else(|| missing("task", &id))?;
         self.net.quarantine_freed_by_task(stamp.time, &task, None);
         self.reindex(Some(&task), None);
-        self.remember_removed_task(&task);
+        self.remember_removed_task(&task, stamp.time);
         self.release_revision((task.service, task.revision));
         events.push(StateEvent::Task { task: id, service: task.service, node: task.node });
         Ok(())

@@ -227,6 +227,7 @@ impl Step<'_> {
             | Record::DeployRun(_)
             | Record::Exemption(_)
             | Record::UnusedVolumes(_)
+            | Record::FormerLogs(_)
             | Record::SpentIdToken(_) => None,
         }
     }

@@ -20,6 +20,7 @@ mod error;
 mod event;
 mod external_endpoints;
 mod force_new_cluster;
+mod former_logs;
 mod git_follows;
 mod history;
 mod holds;

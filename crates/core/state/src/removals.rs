@@ -24,7 +24,8 @@ impl Snapshot {
                 && cluster.removals.services.contains(&task.service)
     }
 
-    pub(crate) fn remember_removed_task(&mut self, task: &Task) {
+    pub(crate) fn remember_removed_task(&mut self, task: &Task, now: Timestamp) {
+        self.remember_former_log(now, task);
         let may_run = task.status.state == TaskState::Orphaned || task.holds_resources();
         // A removed node stops all of its tasks.
         if may_run && self.node_of(task).is_some() {
@@ -33,6 +34,7 @@ impl Snapshot {
     }
 
     pub(crate) fn remember_removed_service(&mut self, id: ServiceId) {
+        self.forget_former_logs(self.former_logs(id).copied().collect());
         self.with_removals(|it| push(&mut it.services, id, limits::REMOVED_SERVICES_MAX));
     }
 
@@ -44,6 +46,7 @@ impl Snapshot {
     }
 
     pub(crate) fn remember_removed_node(&mut self, node: &Node, now: Timestamp) {
+        self.forget_former_logs(self.former_logs_on(node.id));
         if node.is_peer() {
             self.with_removals(|it| push(&mut it.nodes, (node.id, now), limits::REMOVED_NODES_MAX));
         }

@@ -74,6 +74,8 @@ impl NetworkDefaults {
 pub struct ContainerDefaults {
     pub log_driver: Option<String>,
     pub log_options: BTreeMap<String, String>,
+    /// How long a task's log is kept after its last line, once the task is gone.
+    pub log_retention: Option<base::Millis>,
     pub ulimits: Vec<Ulimit>,
     pub shm_bytes: Option<u64>,
     pub cgroupns_mode: Option<String>,

@@ -33,6 +33,8 @@ pub enum Feature {
     PortAccess,
     /// Several grants, named backup targets, sign-ins, and the client's address in a proposal.
     TeamAccess,
+    /// Nodes search logs, and retain those of former tasks. The managers record which nodes do.
+    FormerLogs,
 }
 
 impl Feature {
@@ -50,7 +52,8 @@ impl Feature {
             | Self::DiskChecks
             | Self::BackupRecords
             | Self::PortAccess
-            | Self::TeamAccess => level >= 8,
+            | Self::TeamAccess
+            | Self::FormerLogs => level >= 8,
         }
     }
 }

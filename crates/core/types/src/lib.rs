@@ -153,8 +153,8 @@ pub use port_mapping::{PortRange, PortRangeError, split_port_mapping};
 pub use random_name::random_name;
 pub use reason_code::ReasonCode;
 pub use record::{
-    AcmeAccount, AcmeOrder, ApiToken, FollowedTag, IssuedPair, Record, RecordKey, RecordKind,
-    WebCa, WebCertificate,
+    AcmeAccount, AcmeOrder, ApiToken, FollowedTag, FormerLogs, IssuedPair, Record, RecordKey,
+    RecordKind, WebCa, WebCertificate,
 };
 pub use schedule::Schedule;
 pub use secret_or_config::{

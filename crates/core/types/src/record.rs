@@ -33,6 +33,7 @@ pub enum Record {
     SignInRule(SignInRule),
     SpentIdToken(SpentIdToken),
     UnusedVolumes(UnusedVolumes),
+    FormerLogs(FormerLogs),
 }
 
 /// The numbers are stored.
@@ -55,10 +56,11 @@ pub enum RecordKind {
     SignInRule = 15,
     SpentIdToken = 16,
     UnusedVolumes = 17,
+    FormerLogs = 18,
 }
 
 impl RecordKind {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Token,
         Self::Certificate,
         Self::AcmeAccount,
@@ -76,6 +78,7 @@ impl RecordKind {
         Self::SignInRule,
         Self::SpentIdToken,
         Self::UnusedVolumes,
+        Self::FormerLogs,
     ];
 }
 
@@ -101,9 +104,19 @@ impl Record {
             Self::SignInRule(rule) => (RecordKind::SignInRule, rule.name.clone()),
             Self::SpentIdToken(token) => (RecordKind::SpentIdToken, token.digest.clone()),
             Self::UnusedVolumes(it) => (RecordKind::UnusedVolumes, it.node.to_string()),
+            Self::FormerLogs(it) => (RecordKind::FormerLogs, format!("{}/{}", it.service, it.node)),
             Self::SlotData(it) => (RecordKind::SlotData, SlotData::key_of(&it.service, it.slot)),
         }
     }
+}
+
+/// A node that may have retained the logs of tasks that have left a service's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FormerLogs {
+    pub service: ServiceId,
+    pub node: crate::NodeId,
+    /// The last of those tasks was removed no later than this.
+    pub until: Timestamp,
 }
 
 /// A bearer token for the API. The token itself is never stored.

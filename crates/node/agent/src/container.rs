@@ -23,6 +23,7 @@ pub(crate) struct TaskIdentity {
     pub service: ServiceId,
     pub service_name: String,
     pub slot: Slot,
+    pub revision: u64,
     pub node: NodeId,
     pub node_name: String,
     /// Host name from the kernel. The managers may know the node by another name.
@@ -204,6 +205,7 @@ pub(crate) fn container_config(
         log_files,
         log_driver: spec.log_driver.clone(),
         runs_once: spec.restart.condition == types::RestartCondition::None,
+        revision: task.revision,
         data_targets: Vec::new(),
     }
 }
@@ -229,6 +231,7 @@ mod tests {
             service: ServiceId(Id::from_u128(8).unwrap()),
             service_name: "exporter".into(),
             slot: Slot::Node,
+            revision: 1,
             node: NodeId(Id::from_u128(9).unwrap()),
             node_name: "as-managers-say".into(),
             host_name: "h1".into(),

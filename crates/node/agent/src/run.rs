@@ -158,7 +158,7 @@ pub struct Agent<R, N, C, D> {
     applied_maps: watch::Receiver<u64>,
     /// Statuses that have not been sent in the current session.
     unreported: ReportQueue,
-    uploads: BTreeMap<Id, AbortHandle>,
+    uploads: BTreeMap<Id, (log_uploads::UploadKind, AbortHandle)>,
     upload_tasks: JoinSet<Id>,
     checks: Checks,
     leader_check: JoinSet<Option<NamedLeader>>,
@@ -311,7 +311,7 @@ where
                 Wakeup::Load => self.send_load(),
                 Wakeup::Use => self.send_use(),
                 Wakeup::Volumes | Wakeup::Halt => {}
-                Wakeup::Uploaded => self.uploads.retain(|_, upload| !upload.is_finished()),
+                Wakeup::Uploaded => self.uploads.retain(|_, (_, upload)| !upload.is_finished()),
                 Wakeup::Checked(done) => done.into_iter().for_each(|done| self.checked(done)),
                 Wakeup::Leader(leader) => self.follow_new_leader(leader),
                 Wakeup::Verified => self.follow_verified_managers()?,
@@ -461,7 +461,7 @@ where
         tracing::debug!(why, "no session with a manager");
         let until = Millis(self.node.clock.monotonic().0 + wait.0);
         self.connection = Connection::Waiting { until };
-        self.uploads.values().for_each(AbortHandle::abort);
+        self.uploads.values().for_each(|(_, upload)| upload.abort());
         self.uploads.clear();
         self.checks.abort_all();
         // The answers to a search stay useful after an attempt has failed.
@@ -519,7 +519,7 @@ where
             Some(In::Call(call)) => self.forward_call(call),
             Some(In::Unsubscribe(end)) => {
                 let upload = Id::from_bytes(&end.id).and_then(|id| self.uploads.remove(&id));
-                upload.inspect(AbortHandle::abort);
+                upload.inspect(|(_, upload)| upload.abort());
             }
             Some(In::Heartbeat(_)) => self.forward_heartbeat_reply(message),
             Some(In::HeartbeatRequest(_)) => self.send_heartbeat(),

@@ -40,13 +40,17 @@ impl ImageSharing {
             if !is_above(threshold) {
                 continue;
             }
+            let runtime = self.runtime.clone();
+            let target = threshold.saturating_sub(TARGET_MARGIN);
+            let _ = tokio::task::spawn_blocking(move || runtime.trim_former_logs(target)).await;
+
             let candidates = self.eviction_candidates();
             let ids: BTreeSet<String> = candidates.iter().map(|image| image.id.clone()).collect();
             if !pacing.admit(ids, tried_at.elapsed()) {
                 continue;
             }
             for image in candidates {
-                if !is_above(threshold.saturating_sub(TARGET_MARGIN)) {
+                if !is_above(target) {
                     break;
                 }
                 self.evict(&image).await;

@@ -143,6 +143,11 @@ impl Membership {
         futures::stream::iter(containers.into_iter().map(|item| item.id))
             .for_each_concurrent(CONCURRENT_STOPS_MAX, remove)
             .await;
+        let runtime = self.parts.runtime.clone();
+        let deleted = tokio::task::spawn_blocking(move || runtime.delete_former_logs()).await;
+        if let Ok(Err(error)) = deleted {
+            tracing::warn!(%error, "cannot delete the logs of former tasks");
+        }
         for id in self.network().list_attached().await.unwrap_or_default() {
             if let Err(error) = self.network().detach(&id).await {
                 tracing::warn!(task.id = id, %error, "network could not be removed");

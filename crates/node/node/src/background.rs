@@ -115,9 +115,12 @@ async fn expire_task_volumes(node: Arc<Node>) {
     loop {
         clock::next_tick(EXPIRY_PERIOD).await;
         let runtime = node.runtime.clone();
-        if let Err(error) = tokio::task::spawn_blocking(move || runtime.expire_task_volumes()).await
-        {
-            tracing::warn!(%error, "cannot check the retained volumes");
+        let expire = move || {
+            runtime.trim_former_logs(100);
+            runtime.expire_task_volumes();
+        };
+        if let Err(error) = tokio::task::spawn_blocking(expire).await {
+            tracing::warn!(%error, "cannot check the retained logs and volumes");
         }
     }
 }

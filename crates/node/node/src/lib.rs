@@ -31,7 +31,7 @@ use tokio::sync::watch;
 
 pub use crate::background::NodeTasks;
 pub use crate::machine::HostInfo;
-pub use crate::usage::UsageSampler;
+pub use crate::usage::{UsageSampler, working_set};
 
 /// The daemon's settings for this node.
 #[derive(Clone, Debug)]

@@ -116,14 +116,17 @@ impl UsageSampler {
             service: service.to_string(),
             started: started_at,
             cpu_ns: usage.cpu_ns,
-            memory_bytes: docker_api::object::stats::without_cache(
-                usage.memory_bytes,
-                &usage.memory,
-            ),
+            memory_bytes: working_set(&usage),
             connections: connections.unwrap_or_default(),
             traffic_bytes: connections.map_or(0, |_| traffic.sum()),
         })
     }
+}
+
+/// A container's memory without the files that the kernel may drop, as `stats` shows it.
+#[must_use]
+pub fn working_set(usage: &runtime::ContainerUsage) -> u64 {
+    docker_api::object::stats::without_cache(usage.memory_bytes, &usage.memory)
 }
 
 /// TCP connections that a container has accepted: the kernel counts them for each network namespace

@@ -73,6 +73,11 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
             .concat(),
         ],
         "log_record" | "log_header" | "log_entry" => store::fuzzing::log_seeds(),
+        "log_search" => texts(&[concat!(
+            "(?i)err(or)?\n",
+            r#"{"log":"error\n","stream":"stderr","time":"2027-01-10T07:00:00.000000000Z"}"#,
+            "\n"
+        )]),
         "proposal" => vec![proposal()],
         "snapshot" => vec![snapshot()],
         "shim_frames" => vec![shim_frames()],

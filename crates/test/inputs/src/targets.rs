@@ -21,7 +21,7 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 47] = [
+pub const TARGETS: [Target; 48] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -53,6 +53,7 @@ pub const TARGETS: [Target; 47] = [
     Target { name: "image_name", run: image_name },
     Target { name: "constraint", run: constraint },
     Target { name: "schedule", run: schedule },
+    Target { name: "log_search", run: runtime::fuzzing::log_search },
     Target { name: "cdi_file", run: runtime::fuzzing::cdi_file },
     Target { name: "plugin_config", run: managed_plugins::fuzzing::plugin_config },
     Target { name: "plugin_documents", run: plugin_client::fuzzing::documents },

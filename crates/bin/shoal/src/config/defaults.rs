@@ -147,6 +147,8 @@ pub(super) fn for_containers(file: &ConfigFile) -> Result<ContainerDefaults> {
         standalone::request::check_defaults(defaults)
             .map_err(|fault| anyhow!("{field}: {}", fault.message))
     };
+    let retention = file.log_retention.as_deref().map(types::parse_duration).transpose();
+    defaults.log_retention = retention.map_err(|reason| anyhow!("log_retention: {reason}"))?;
     defaults.log_driver.clone_from(&file.log_driver);
     defaults.log_options = file.log_opts.clone().unwrap_or_default();
     check("log_driver or log_opts", &defaults)?;

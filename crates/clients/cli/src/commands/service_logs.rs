@@ -32,6 +32,15 @@ pub(crate) struct LogOptions {
     /// Keep streaming new log lines
     #[arg(short, long)]
     pub(crate) follow: bool,
+    /// Show only the lines that match a regular expression; start it with (?i) to ignore case
+    #[arg(
+        long,
+        value_name = "PATTERN",
+        default_value = "",
+        hide_default_value = true,
+        allow_hyphen_values = true
+    )]
+    pub(crate) grep: String,
     /// Show IDs instead of names
     #[arg(long)]
     pub(crate) no_resolve: bool,
@@ -53,17 +62,21 @@ pub(crate) struct LogOptions {
     /// Show a timestamp on each line
     #[arg(short, long)]
     pub(crate) timestamps: bool,
+    /// Show logs up to a timestamp (2026-01-31T12:00:00) or a relative time (10m)
+    #[arg(long, value_name = "TIME", conflicts_with = "follow")]
+    pub(crate) until: Option<String>,
 }
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError> {
     let mut tail = tail(&args.options.tail)?;
     let started = now();
     let mut since = parse_time("since", &args.options.since, started)?;
+    let until = time_param("until", args.options.until.as_deref().unwrap_or_default())?;
     let mut printer = Printer { args, widest: 0, positions: BTreeMap::new(), attempt: 0 };
     let mut lost: Option<Instant> = None;
     let mut was_answered = false;
     loop {
-        let path = path(args, tail, since);
+        let path = path(args, tail, since) + &until;
         let ended =
             match daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await {
                 Ok(response) => {
@@ -108,9 +121,10 @@ fn path(args: &Logs, tail: Option<u64>, since: Timestamp) -> String {
     let tail = tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
     format!(
         "/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&follow={}&tail={tail}\
-         &since={}{}",
+         &since={}&grep={}{}",
         args.options.follow,
         seconds(since.0),
+        percent_encode(&args.options.grep),
         targets.collect::<String>()
     )
 }
@@ -178,7 +192,12 @@ impl Printer<'_> {
             let broken = |_| CliError::invalid_response(&"the stream is not in the log format");
             while let Some((stream, frame)) = frames.next_frame().map_err(broken)? {
                 if stream == StdStream::System {
-                    eprintln!("WARNING: {}", String::from_utf8_lossy(&frame));
+                    let text = String::from_utf8_lossy(&frame);
+                    // As in Docker, this ends the log.
+                    if let Some(reason) = text.strip_prefix("Error grabbing logs: ") {
+                        return Err(CliError::failed(reason.trim_end()));
+                    }
+                    eprintln!("WARNING: {text}");
                     has_gap = true;
                 } else if let Some(line) = LogLine::parse(&frame) {
                     *lost = None;

@@ -876,7 +876,7 @@ pub struct AlertRecord {
 pub struct NamedRecord {
     #[prost(
         oneof = "named_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40"
     )]
     pub record: ::core::option::Option<named_record::Record>,
 }
@@ -925,9 +925,21 @@ pub mod named_record {
         /// needs format level 8
         #[prost(message, tag = "16")]
         UnusedVolumes(super::UnusedVolumesRecord),
+        /// needs format level 8
+        #[prost(message, tag = "17")]
+        FormerLogs(super::FormerLogsRecord),
         #[prost(message, tag = "40")]
         CsiVolume(super::super::super::v1::CsiVolume),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerLogsRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub until: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UnusedVolumesRecord {

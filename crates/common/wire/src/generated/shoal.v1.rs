@@ -1948,7 +1948,7 @@ pub struct Cluster {
     /// level 8
     #[prost(message, repeated, tag = "32")]
     pub unknown_writers: ::prost::alloc::vec::Vec<UnknownWriters>,
-    /// level 8; 0 unsaved, 1 in use since an earlier level, 2 saved
+    /// level 8; 0 unsaved, 1 in use since an earlier level, 2 saved, 3 imported
     #[prost(int32, tag = "33")]
     pub backup_key_state: i32,
     /// level 8
@@ -4085,6 +4085,15 @@ pub struct LogSubscription {
     pub since: u64,
     #[prost(uint64, tag = "6")]
     pub until: u64,
+    /// since release 0.6, like the following
+    #[prost(string, tag = "7")]
+    pub grep: ::prost::alloc::string::String,
+    /// the logs that the node has retained of these
+    #[prost(bytes = "bytes", repeated, tag = "8")]
+    pub former_services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// except for those of these tasks
+    #[prost(bytes = "bytes", repeated, tag = "9")]
+    pub skipped_tasks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogUnsubscribe {
@@ -4104,6 +4113,9 @@ pub struct LogsPublish {
     /// The upload has broken, and the node has given it up. `warning` says so for older managers.
     #[prost(bool, tag = "5")]
     pub interrupted: bool,
+    /// the node is at a limit, which `warning` names
+    #[prost(bool, tag = "6")]
+    pub refused: bool,
 }
 /// Image records, sent before the tasks that need them: all at session start, then changes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4237,6 +4249,12 @@ pub struct LogLine {
     pub at_ns: u64,
     #[prost(bytes = "bytes", tag = "8")]
     pub data: ::prost::bytes::Bytes,
+    /// the line says that others are missing; `stderr` is also set
+    #[prost(bool, tag = "9")]
+    pub gap: bool,
+    /// for a former task, which also has its `service`
+    #[prost(uint32, tag = "10")]
+    pub slot: u32,
 }
 /// Generated client implementations.
 pub mod dispatcher_client {

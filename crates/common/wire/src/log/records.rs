@@ -8,8 +8,8 @@ use types::sign_in::{Session, SpentIdToken};
 use types::slot_data::UnusedVolumes;
 use types::stack::{RemovedStack, StackQuota};
 use types::{
-    AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, IssuedPair, Record, RecordKey,
-    RecordKind, RedactedString, WebCa, WebCertificate,
+    AcmeAccount, AcmeOrder, ApiToken, Fault, FollowedTag, FormerLogs, IssuedPair, Record,
+    RecordKey, RecordKind, RedactedString, WebCa, WebCertificate,
 };
 
 use super::sign_in::{self, grant_to_wire, grants_from_wire};
@@ -41,6 +41,13 @@ impl From<&Record> for form::NamedRecord {
                 };
                 let volumes = volumes.into_iter().map(volume).collect();
                 Form::UnusedVolumes(form::UnusedVolumesRecord { node: id_bytes(node.0), volumes })
+            }
+            Record::FormerLogs(FormerLogs { service, node, until }) => {
+                Form::FormerLogs(form::FormerLogsRecord {
+                    service: id_bytes(service.0),
+                    node: id_bytes(node.0),
+                    until: until.0,
+                })
             }
             Record::DeployRun(run) => Form::DeployRun(stacks::run_to_wire(*run)),
             Record::Stack(stack) => Form::Stack(stacks::to_wire(*stack)),
@@ -90,6 +97,11 @@ impl TryFrom<form::NamedRecord> for Record {
                     volumes,
                 })
             }
+            Form::FormerLogs(it) => Self::FormerLogs(FormerLogs {
+                service: id(&it.service, "former_logs.service")?,
+                node: id(&it.node, "former_logs.node")?,
+                until: Timestamp(it.until),
+            }),
             Form::DeployRun(run) => Self::DeployRun(Box::new(stacks::run_from_wire(run)?)),
             Form::Stack(stack) => Self::Stack(Box::new(stacks::from_wire(stack)?)),
             Form::RemovedStack(it) => {

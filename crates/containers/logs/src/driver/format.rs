@@ -185,7 +185,7 @@ impl LogFormatter {
     /// Formats a line. It may need several datagrams, or none yet if it is part of a longer line.
     pub(super) fn messages(&mut self, line: &LogLine) -> Vec<Vec<u8>> {
         self.place = line.at_ns;
-        let is_error = line.stream == LogStream::Stderr;
+        let is_error = line.stream != LogStream::Stdout;
         let text = line.data.strip_suffix(b"\n");
         // The container's last output counts as a whole line even without a newline.
         let is_last = text.is_some() || line.data.len() + 4 <= LINE_BYTES_MAX;

@@ -100,7 +100,7 @@ impl PluginSession {
     pub(super) fn push(&mut self, line: &LogLine) {
         let (source, partial) = match line.stream {
             LogStream::Stdout => ("stdout", &mut self.partial[0]),
-            LogStream::Stderr => ("stderr", &mut self.partial[1]),
+            LogStream::Stderr | LogStream::Gap => ("stderr", &mut self.partial[1]),
         };
         let last = line.data.ends_with(b"\n");
         let metadata = match partial.take() {

@@ -75,6 +75,7 @@ impl Inner {
 
     /// The new volumes are judged before they are renamed, because that can fail on a full disk.
     fn retain_within_bounds(&self, new: Vec<Volume>) {
+        self.trim_former_logs(100);
         let mut sizes = self.task_volumes.sizes.lock();
         let now = Timestamp(now_ms());
         let (lasting, new): (Vec<_>, Vec<_>) = new.into_iter().partition(Volume::had_slot_data);

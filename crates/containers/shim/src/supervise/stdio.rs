@@ -8,8 +8,6 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use process_setup::log_line;
-
 use super::now_ns;
 use crate::executor::resize;
 use crate::logfile::{LogWriter, OutputStream};
@@ -160,9 +158,6 @@ impl Stdio {
     pub(super) fn finish(&mut self) {
         let Some(log) = &mut self.log else { return };
         log.finish(now_ns());
-        if log.dropped() > 0 {
-            log_line!("shoal shim: {} lines could not be written", log.dropped());
-        }
     }
 }
 

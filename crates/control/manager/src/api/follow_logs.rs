@@ -12,7 +12,8 @@ use state::Snapshot;
 use types::{NodeId, TaskId, TaskState};
 
 use super::ClusterApi;
-use super::logs::{FollowProgress, LogItem, LogRequest, Sender, Targets};
+use super::log_sources::{LineSources, Targets};
+use super::logs::{FollowProgress, LogItem, LogRequest, Sender};
 use crate::dispatcher::Sessions;
 use crate::leader::not_leader;
 
@@ -45,7 +46,7 @@ struct OpenSubscription {
 
 impl LogFollower {
     pub(super) fn new(api: ClusterApi, targets: Targets, request: LogRequest, tx: Sender) -> Self {
-        let first = targets.tasks(&api.snapshot()).collect();
+        let first = BTreeSet::new();
         let requested = BTreeSet::new();
         let progress = FollowProgress::default();
         let open = Vec::new();
@@ -64,6 +65,11 @@ impl LogFollower {
 
     /// Runs until the reader disconnects, or no more lines can arrive.
     pub(super) async fn run(mut self) {
+        let view = self.api.snapshot();
+        self.first = self.targets.tasks(&view).collect();
+        self.api.read_former_logs(&view, &self.targets, &self.request, &self.tx).await;
+        drop(view);
+
         let mut seen = None;
         loop {
             if !self.api.is_leader() {
@@ -168,7 +174,8 @@ impl LogFollower {
             }
         }
         let progress = Some(self.progress.clone());
-        let id = self.api.subscribe_nodes(view, tasks, request, &self.tx, progress).await;
+        let sources = LineSources::of_tasks(view, &tasks);
+        let id = self.api.subscribe_nodes(view, sources, request, &self.tx, progress).await;
         self.open.push(OpenSubscription { id, tasks: by_node });
     }
 

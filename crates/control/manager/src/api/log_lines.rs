@@ -46,7 +46,10 @@ pub(super) fn join_lines(
                 Some(Ok(LogItem::Line(line))) => {
                     joined.add(line, clock.monotonic());
                 }
-                Some(other) => return Some((other, (items, joined, clock))),
+                Some(other) => {
+                    joined.ended = other.is_err();
+                    return Some((other, (items, joined, clock)));
+                }
                 None => {
                     joined.flush();
                     joined.ended = true;
@@ -69,6 +72,9 @@ struct LineJoiner {
 
 impl LineJoiner {
     fn add(&mut self, piece: TaskLine, now: Millis) {
+        if piece.is_gap {
+            self.flush();
+        }
         let key = (piece.task, piece.stderr);
         let line = match self.open.remove(&key) {
             None => piece,
@@ -114,6 +120,7 @@ mod tests {
             node: NodeId::MIN,
             node_name: String::new(),
             stderr: false,
+            is_gap: false,
             at_ns: 0,
             data: Bytes::copy_from_slice(data.as_bytes()),
         }

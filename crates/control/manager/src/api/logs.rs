@@ -15,12 +15,15 @@ use parking_lot::{Mutex, MutexGuard};
 use state::Snapshot;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{Fault, NodeId, ServiceId, TaskId};
+use types::{ErrorCode, Fault, Feature, NodeId, ServiceId, TaskId};
 use wire::v1;
 
 use super::follow_logs::LogFollower;
 use super::log_lines::join_lines;
-use super::{ClusterApi, ClusterRequest, find};
+use super::log_sources::{LineSources, Targets};
+use super::{ClusterApi, ClusterRequest};
+use crate::dispatcher::NodeSubscriptions;
+use crate::options::subscriptions_max;
 
 /// Items waiting for one reader.
 const ITEMS_MAX: usize = 256;
@@ -47,6 +50,8 @@ pub struct TaskLine {
     pub node: NodeId,
     pub node_name: String,
     pub stderr: bool,
+    /// Shoal has written it, to say that other lines are missing.
+    pub is_gap: bool,
     pub at_ns: u64,
     pub data: Bytes,
 }
@@ -62,6 +67,19 @@ pub struct LogRequest {
     /// Milliseconds since the epoch; zero: from the beginning, or without an end.
     pub since: u64,
     pub until: u64,
+    /// A regular expression, or empty.
+    pub grep: String,
+    pub reach: LogReach,
+}
+
+/// Which tasks of a service a request covers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogReach {
+    /// Docker's CLI inspects the task of each line, and fails if that is gone.
+    #[default]
+    History,
+    /// Also the tasks whose logs their nodes have retained.
+    FormerTasks,
 }
 
 pub(super) type Sender = mpsc::Sender<Result<LogItem, Fault>>;
@@ -76,7 +94,7 @@ struct Reader {
     tx: Sender,
     /// Nodes that have not finished sending, and how long each has been silent.
     waiting: BTreeMap<NodeId, Millis>,
-    names: Arc<BTreeMap<TaskId, LineLabels>>,
+    names: Arc<LineSources>,
     /// Set if the reader follows the logs.
     progress: Option<FollowProgress>,
 }
@@ -100,14 +118,6 @@ impl FollowProgress {
     }
 }
 
-/// Labels of a log line: its service, task and node.
-struct LineLabels {
-    service: ServiceId,
-    task: String,
-    node: NodeId,
-    node_name: String,
-}
-
 impl LogBroker {
     /// Accepts lines from a node. Returns `false` if the subscription has ended.
     pub async fn publish(&self, node: NodeId, published: v1::LogsPublish) -> bool {
@@ -122,9 +132,13 @@ impl LogBroker {
             reader.waiting.entry(node).and_modify(|silence| *silence = Millis(0));
             (reader.tx.clone(), Arc::clone(&reader.names), reader.progress.clone())
         };
-        let lines = published.lines.into_iter().filter_map(|line| named(&names, node, line));
-        let is_own = || names.values().any(|task| task.node == node);
-        let warning = Some(published.warning).filter(|text| !text.is_empty() && is_own());
+        let lines = published.lines.into_iter().filter_map(|line| names.label(node, line));
+        let warning = Some(published.warning).filter(|text| !text.is_empty() && names.has(node));
+        if let Some(reason) = warning.as_ref().filter(|_| published.refused) {
+            refuse(&tx, reason).await;
+            self.close(id);
+            return false;
+        }
         for item in lines.map(LogItem::Line).chain(warning.map(LogItem::Warning)) {
             // If the upload breaks during this wait, the line must not count as delivered.
             let Ok(slot) = tx.reserve().await else {
@@ -202,26 +216,6 @@ impl LogBroker {
     }
 }
 
-/// A node labels its lines with the task only, and only those of its own tasks are passed on.
-fn named(
-    names: &BTreeMap<TaskId, LineLabels>,
-    node: NodeId,
-    line: v1::LogLine,
-) -> Option<TaskLine> {
-    let task = wire::id::<TaskId>(&line.task, "task").ok()?;
-    let known = names.get(&task).filter(|names| names.node == node)?;
-    Some(TaskLine {
-        task,
-        task_name: known.task.clone(),
-        service: known.service,
-        node,
-        node_name: known.node_name.clone(),
-        stderr: line.stderr,
-        at_ns: line.at_ns,
-        data: line.data,
-    })
-}
-
 impl ClusterRequest {
     /// Reads the logs of services and tasks from all their nodes, each line whole.
     ///
@@ -253,39 +247,76 @@ impl ClusterApi {
 
     /// Sends the lines that the tasks have written so far to `tx`.
     async fn read_once(self, view: Snapshot, targets: Targets, request: LogRequest, tx: Sender) {
-        let tasks = targets.tasks(&view).collect();
-        let id = self.subscribe_nodes(&view, tasks, &request, &tx, None).await;
-        self.broker.wait_for_nodes(id, &tx, &self.clock, &view).await;
+        self.read_former_logs(&view, &targets, &request, &tx).await;
+        let tasks = Vec::from_iter(targets.tasks(&view));
+        self.read_all(&view, LineSources::of_tasks(&view, &tasks), &request, &tx).await;
+    }
+
+    /// Sends the lines of the tasks that have left the services' histories to `tx`.
+    pub(super) async fn read_former_logs(
+        &self,
+        view: &Snapshot,
+        targets: &Targets,
+        request: &LogRequest,
+        tx: &Sender,
+    ) {
+        if request.reach == LogReach::FormerTasks && request.tail != Some(0) {
+            let sources = LineSources::of_former_tasks(view, targets, request.since, self.now());
+            let request = LogRequest { follow: false, ..request.clone() };
+            self.read_all(view, sources, &request, tx).await;
+        }
+    }
+
+    async fn read_all(
+        &self,
+        view: &Snapshot,
+        sources: LineSources,
+        request: &LogRequest,
+        tx: &Sender,
+    ) {
+        let id = self.subscribe_nodes(view, sources, request, tx, None).await;
+        self.broker.wait_for_nodes(id, tx, &self.clock, view).await;
         self.broker.close(id);
         self.dispatcher.unsubscribe(id).await;
     }
 
-    /// Has the nodes of `tasks` send their lines to `tx`.
+    /// Has the nodes send their lines to `tx`.
     pub(super) async fn subscribe_nodes(
         &self,
         view: &Snapshot,
-        tasks: Vec<TaskId>,
+        sources: LineSources,
         request: &LogRequest,
         tx: &Sender,
         progress: Option<FollowProgress>,
     ) -> Id {
-        let names = Arc::new(tasks.iter().filter_map(|id| names(view, *id)).collect());
         let id = self.new_id();
-        let nodes = tasks.iter().filter_map(|id| view.task(*id)?.node);
-        let waiting: BTreeMap<_, _> = nodes.map(|node| (node, Millis(0))).collect();
-        let has_nodes = !waiting.is_empty();
-        self.broker.open(id, Reader { tx: tx.clone(), waiting, names, progress });
-        let subscription = v1::LogSubscription {
+        let mut wanted: NodeSubscriptions = sources.subscriptions(&v1::LogSubscription {
             id: wire::id_bytes(id),
-            tasks: Vec::new(),
             follow: request.follow,
             tail: request.tail,
             since: request.since,
             until: request.until,
+            grep: request.grep.clone(),
+            ..v1::LogSubscription::default()
+        });
+        let cannot_search = |node: &NodeId, _: &mut _| {
+            let is_older = view.node(*node).is_some_and(|it| !it.supports(Feature::FormerLogs));
+            is_older && !request.grep.is_empty()
         };
-        let reached = self.dispatcher.subscribe(subscription, tasks).await;
-        if has_nodes && reached.nodes.is_empty() && reached.unreachable.is_empty() {
-            warn(tx, "too many concurrent log requests: try again later".to_owned()).await;
+        for (node, _) in Vec::from_iter(wanted.extract_if(.., cannot_search)) {
+            let name = view.node_name(node);
+            warn(tx, format!("node {name} runs 0.5, which can't search: its logs are missing"))
+                .await;
+        }
+
+        let waiting = wanted.keys().map(|node| (*node, Millis(0))).collect();
+        let names = Arc::new(sources);
+        self.broker.open(id, Reader { tx: tx.clone(), waiting, names, progress });
+        let reached = self.dispatcher.subscribe(wanted).await;
+        if reached.is_refused {
+            let limit = subscriptions_max(request.follow);
+            let what = if request.follow { "log followers" } else { "concurrent log requests" };
+            refuse(tx, &format!("the leader has reached its limit of {limit} {what}")).await;
         }
         for node in &reached.unreachable {
             let name = view.node_name(*node);
@@ -304,54 +335,10 @@ async fn warn(tx: &Sender, warning: String) {
     let _ = tx.send(Ok(LogItem::Warning(warning))).await;
 }
 
-/// The services and single tasks that were named.
-#[derive(Default)]
-pub(super) struct Targets {
-    services: BTreeSet<ServiceId>,
-    tasks: BTreeSet<TaskId>,
-}
-
-impl Targets {
-    fn resolve(view: &Snapshot, references: &[String]) -> Result<Self, Fault> {
-        let mut targets = Self::default();
-        for reference in references {
-            match find::service(view, reference) {
-                Ok(service) => drop(targets.services.insert(service.id)),
-                Err(_) => match find::task(view, reference) {
-                    Ok(task) => drop(targets.tasks.insert(task.id)),
-                    Err(fault) => {
-                        let message = format!("no such task or service: {reference}");
-                        return Err(Fault { message, ..fault });
-                    }
-                },
-            }
-        }
-        Ok(targets)
-    }
-
-    /// All of their tasks, each once.
-    pub(super) fn tasks(&self, view: &Snapshot) -> impl Iterator<Item = TaskId> {
-        let of_services = self.services.iter().flat_map(|id| view.tasks_of_service(*id));
-        // A removed node's logs can't return, like those of tasks that have left the history.
-        let kept = of_services.filter(|task| task.node.is_none_or(|id| view.node(id).is_some()));
-        let mut tasks: BTreeSet<TaskId> = kept.map(|task| task.id).collect();
-        tasks.extend(&self.tasks);
-        tasks.into_iter()
-    }
-
-    /// `true` if new tasks may still appear, because one of the named services exists.
-    pub(super) fn may_grow(&self, view: &Snapshot) -> bool {
-        self.services.iter().any(|id| view.service(*id).is_some())
-    }
-}
-
-fn names(view: &Snapshot, id: TaskId) -> Option<(TaskId, LineLabels)> {
-    let task = view.task(id)?;
-    let node = task.node?;
-    let node_name = view.node_name(node);
-    let names =
-        LineLabels { service: task.service, task: find::task_name(view, task), node, node_name };
-    Some((id, names))
+/// Ends the stream, because Docker's clients show no warning while they follow a log.
+async fn refuse(tx: &Sender, reason: &str) {
+    let fault = Fault::new(ErrorCode::FailedPrecondition, reason);
+    let _ = tx.send(Err(fault.hint("try again when others have ended"))).await;
 }
 
 #[cfg(test)]
@@ -367,9 +354,7 @@ mod tests {
     async fn lines_that_wait_for_the_reader_when_an_upload_breaks_are_requested_again() {
         let id = Id::from_u128(1).unwrap();
         let node = NodeId(id);
-        let labels =
-            LineLabels { service: ServiceId(id), task: "a".into(), node, node_name: "b".into() };
-        let names = Arc::new(BTreeMap::from([(TaskId(id), labels)]));
+        let names = Arc::new(LineSources::example(id));
         let (tx, _paused) = mpsc::channel(2);
         let progress = FollowProgress::default();
         let broker = LogBroker::default();
@@ -389,9 +374,7 @@ mod tests {
     async fn read(node_pause_s: u64, reader_pause_s: u64) -> (usize, usize) {
         let id = Id::from_u128(1).unwrap();
         let node = NodeId(id);
-        let labels =
-            LineLabels { service: ServiceId(id), task: "a".into(), node, node_name: "b".into() };
-        let names = Arc::new(BTreeMap::from([(TaskId(id), labels)]));
+        let names = Arc::new(LineSources::example(id));
         let waiting = BTreeMap::from([(node, Millis(0))]);
         let (tx, mut rx) = mpsc::channel(ITEMS_MAX);
         let broker = &LogBroker::default();

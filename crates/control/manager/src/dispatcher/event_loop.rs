@@ -68,7 +68,7 @@ pub struct Dispatcher {
     /// The nodes that weren't ready for an update, and when they are tried again.
     pub(super) postponed: Deadlines<NodeId>,
     pub(super) batch: ReportBatch,
-    pub(super) subscriptions: BTreeMap<base::Id, BTreeSet<NodeId>>,
+    pub(super) subscriptions: BTreeMap<base::Id, super::subscriptions::OpenSubscription>,
     pub(super) networks: NetworkSync,
     pub(super) pending_checks: PendingChecks,
     pub(super) published: SessionPublisher,
@@ -324,8 +324,8 @@ impl Dispatcher {
             DispatcherCommand::GiveUpAwaitedNodes(reply) => {
                 let _ = reply.send(self.give_up_awaited_nodes());
             }
-            DispatcherCommand::Subscribe { wanted, tasks, reached } => {
-                let _ = reached.send(self.subscribe(&wanted, &tasks));
+            DispatcherCommand::Subscribe { wanted, reached } => {
+                let _ = reached.send(self.subscribe(wanted));
             }
             DispatcherCommand::Unsubscribe { id } => self.unsubscribe(id),
             DispatcherCommand::HasReached(index, reply) => _ = reply.send(self.has_reached(index)),

@@ -97,8 +97,7 @@ pub(crate) enum DispatcherCommand {
         session: u64,
     },
     Subscribe {
-        wanted: Box<LogSubscription>,
-        tasks: Vec<TaskId>,
+        wanted: NodeSubscriptions,
         reached: oneshot::Sender<SubscribedNodes>,
     },
     Unsubscribe {
@@ -131,7 +130,12 @@ pub(crate) type CheckResult = Result<NetworkCheck, String>;
 pub struct SubscribedNodes {
     pub nodes: Vec<NodeId>,
     pub unreachable: Vec<NodeId>,
+    /// No node was asked, because the leader is at its limit.
+    pub is_refused: bool,
 }
+
+/// What each node is asked for. All have the same ID.
+pub type NodeSubscriptions = std::collections::BTreeMap<NodeId, LogSubscription>;
 
 /// How others talk to the dispatcher.
 #[derive(Clone, Debug)]
@@ -276,10 +280,10 @@ impl DispatcherHandle {
         response.await.ok().flatten()
     }
 
-    /// Asks the nodes of `tasks` for their logs; lines come back through `PublishLogs`.
-    pub async fn subscribe(&self, wanted: LogSubscription, tasks: Vec<TaskId>) -> SubscribedNodes {
+    /// Asks nodes for logs; lines come back through `PublishLogs`.
+    pub async fn subscribe(&self, wanted: NodeSubscriptions) -> SubscribedNodes {
         let (reached, response) = oneshot::channel();
-        let message = DispatcherCommand::Subscribe { wanted: Box::new(wanted), tasks, reached };
+        let message = DispatcherCommand::Subscribe { wanted, reached };
         let _ = self.inbox.send(message).await;
         response.await.unwrap_or_default()
     }

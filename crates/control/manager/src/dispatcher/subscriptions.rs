@@ -1,44 +1,37 @@
 //! Passes log subscriptions and connection requests on to the nodes' sessions.
 
-use std::collections::BTreeMap;
-
-use interfaces::store::Store;
-use types::{NodeId, TaskId};
+use types::NodeId;
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
-use super::SubscribedNodes;
 use super::event_loop::Dispatcher;
-use crate::options::SUBSCRIPTIONS_MAX;
+use super::{NodeSubscriptions, SubscribedNodes};
+use crate::options::subscriptions_max;
+
+pub(super) struct OpenSubscription {
+    follows: bool,
+    nodes: Vec<NodeId>,
+}
 
 impl Dispatcher {
-    pub(super) fn subscribe(
-        &mut self,
-        wanted: &v1::LogSubscription,
-        tasks: &[TaskId],
-    ) -> SubscribedNodes {
-        let view = self.store.snapshot();
+    pub(super) fn subscribe(&mut self, wanted: NodeSubscriptions) -> SubscribedNodes {
         let mut reached = SubscribedNodes::default();
-        let Ok(id) = wire::id::<base::Id>(&wanted.id, "id") else { return reached };
-        if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
-            return reached;
+        let Some(first) = wanted.values().next() else { return reached };
+        let Ok(id) = wire::id::<base::Id>(&first.id, "id") else { return reached };
+        let follows = first.follow;
+        let alike = self.subscriptions.values().filter(|open| open.follows == follows);
+        if alike.count() >= subscriptions_max(follows) {
+            return SubscribedNodes { is_refused: true, ..reached };
         }
-        let mut by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
-        for task in tasks.iter().filter_map(|id| view.task(*id)) {
-            if let Some(node) = task.node {
-                by_node.entry(node).or_default().push(task.id);
-            }
-        }
-        for (node, tasks) in by_node {
-            let tasks = tasks.iter().map(|id| wire::id_bytes(id.0)).collect();
-            let message = v1::LogSubscription { tasks, ..wanted.clone() };
+
+        for (node, message) in wanted {
             let session = self.sessions.get_mut(&node).filter(|session| session.has_hello);
             match session.is_some_and(|session| session.send(Out::Subscribe(message))) {
                 true => reached.nodes.push(node),
                 false => reached.unreachable.push(node),
             }
         }
-        self.subscriptions.insert(id, reached.nodes.iter().copied().collect());
+        self.subscriptions.insert(id, OpenSubscription { follows, nodes: reached.nodes.clone() });
         reached
     }
 
@@ -49,7 +42,7 @@ impl Dispatcher {
     }
 
     pub(super) fn unsubscribe(&mut self, id: base::Id) {
-        for node in self.subscriptions.remove(&id).unwrap_or_default() {
+        for node in self.subscriptions.remove(&id).into_iter().flat_map(|open| open.nodes) {
             self.send(node, Out::Unsubscribe(v1::LogUnsubscribe { id: wire::id_bytes(id) }));
         }
     }

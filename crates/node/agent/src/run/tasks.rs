@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use types::port_access::PortAccess;
 use types::{ContainerSpec, ErrorCode, Fault, ServiceId, TaskId, TaskSpec};
 use wire::agent_v1::StoredTask;
-use wire::v1::{ManagerMessage, NodeMessage};
+use wire::v1::{ManagerMessage, NodeMessage, TaskAssignment};
 
 use super::{Agent, LocalTask, desired_task};
 use crate::container::{TaskIdentity, TaskNetworking, scope};
@@ -99,12 +99,19 @@ where
         supervision::catch(read).ok().flatten().unwrap_or_else(|| assigned(self.node.clock.now()))
     }
 
-    fn identity(&self, id: TaskId, service: ServiceId, name: &str, slot: u32) -> TaskIdentity {
+    fn identity(
+        &self,
+        id: TaskId,
+        service: ServiceId,
+        name: &str,
+        assignment: &TaskAssignment,
+    ) -> TaskIdentity {
         TaskIdentity {
             id,
             service,
             service_name: name.to_owned(),
-            slot: types::Slot::from_number(slot),
+            slot: types::Slot::from_number(assignment.slot),
+            revision: assignment.revision,
             node: self.node_id,
             node_name: self.hostname.clone(),
             host_name: host_name().unwrap_or_else(|| self.hostname.clone()),
@@ -131,7 +138,7 @@ where
         let service: ServiceId = wire::id(&assignment.service, "service")?;
         let mut spec = TaskSpec::try_from(revision.spec.clone().unwrap_or_default())?;
 
-        let identity = self.identity(id, service, &revision.service_name, assignment.slot);
+        let identity = self.identity(id, service, &revision.service_name, assignment);
         let platform = self.description.borrow().platform.clone();
         let scope = scope(&identity, revision.service_labels.clone(), &platform);
         let refused = expand_templates(&scope, &mut spec);
@@ -159,7 +166,7 @@ where
         TaskSetup {
             network: TaskNetworking::default(),
             volumes: TaskVolumes { mounted, ..self.volumes_of(service, &spec, &assignment) },
-            identity: self.identity(id, service, &revision.service_name, assignment.slot),
+            identity: self.identity(id, service, &revision.service_name, &assignment),
             spec,
             scope: TemplateContext::default(),
             refused: None,

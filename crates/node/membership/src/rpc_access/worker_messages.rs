@@ -379,7 +379,7 @@ async fn publish_logs(scene: &mut Scene) {
             lines: vec![line],
             warning: warning.into(),
             done: true,
-            interrupted: false,
+            ..v1::LogsPublish::default()
         };
         node.client().publish_logs(futures::stream::iter([published])).await.unwrap();
     }

@@ -472,6 +472,15 @@ impl ContainerBackend for FakeHost {
         let missing = (!known).then(|| Err(RuntimeError::NoContainer { id: id.to_owned() }));
         Box::pin(stream::iter(missing))
     }
+
+    /// Fake containers print nothing.
+    fn former_logs(
+        &self,
+        _: interfaces::runtime::FormerTasks,
+        _: LogOptions,
+    ) -> BoxStream<Result<(interfaces::runtime::FormerTask, LogLine), RuntimeError>> {
+        Box::pin(stream::empty())
+    }
 }
 
 impl NodeNetworking for FakeHost {

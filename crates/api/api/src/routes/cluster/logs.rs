@@ -9,7 +9,7 @@ use docker_api::object::{log_attributes, log_details};
 use docker_api::{ApiRequest, ApiResult, StdStream, frame};
 use futures::StreamExt;
 use manager::ClusterRequest;
-use manager::api::{LogItem, LogRequest, TaskLine, find};
+use manager::api::{LogItem, LogReach, LogRequest, TaskLine, find};
 use state::Snapshot;
 use types::{ErrorCode, Fault, TaskId};
 
@@ -82,8 +82,12 @@ async fn logs(
         "" | "all" => None,
         _ => query.number("tail")?,
     };
+    let grep = query.get("grep").to_owned();
+    runtime::LogPattern::new(&grep)?;
     let wanted = LogRequest {
         targets,
+        grep,
+        reach: if form.names { LogReach::FormerTasks } else { LogReach::History },
         follow: query.flag("follow"),
         tail,
         since: docker_api::time_param(query, "since", cluster_request.api.now())?,
@@ -113,14 +117,24 @@ async fn logs(
                 first_gap.get_or_insert(text);
                 None
             }
+            // This is a limit. Any other fault breaks the stream, so that its reader resumes.
+            Some(Err(fault)) if fault.code == ErrorCode::FailedPrecondition => {
+                first_gap = None;
+                Some(Ok(failure(form, &fault)))
+            }
             Some(Err(fault)) => Some(Err(fault)),
-            None => first_gap.take().filter(|_| !follows).map(|gap| {
-                let text = format!("Error grabbing logs: incomplete log stream: {gap}\n");
-                Ok(docker_api::output(form.tty, StdStream::System, &[text.as_bytes()]))
-            }),
+            None => {
+                let gap = first_gap.take().filter(|_| !follows);
+                gap.map(|gap| Ok(failure(form, &format_args!("incomplete log stream: {gap}"))))
+            }
         })
     });
     Ok(docker_api::stream(docker_api::output_content_type(form.tty), frames))
+}
+
+fn failure(form: LogFormat, reason: &dyn std::fmt::Display) -> Bytes {
+    let text = format!("Error grabbing logs: {reason}\n");
+    docker_api::output(form.tty, StdStream::System, &[text.as_bytes()])
 }
 
 /// Pairs that a task's log options add to the details of its lines.
@@ -141,6 +155,7 @@ fn attributes_of<'a>(
 
 fn encode_line(form: LogFormat, line: &TaskLine, attributes: &[(String, String)]) -> Option<Bytes> {
     let (stream, wanted) = match line.stderr {
+        _ if line.is_gap && !form.stderr => (StdStream::Stdout, true),
         true => (StdStream::Stderr, form.stderr),
         false => (StdStream::Stdout, form.stdout),
     };
@@ -189,6 +204,7 @@ mod tests {
             node_name: String::new(),
             service: ServiceId(id(3)),
             stderr: false,
+            is_gap: false,
             at_ns: 1_000_000_001,
             data: "hello\n".into(),
         };

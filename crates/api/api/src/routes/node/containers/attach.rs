@@ -151,7 +151,7 @@ fn replay(
         let line = line.ok()?;
         let is_wanted = match line.stream {
             LogStream::Stdout => wanted.stdout,
-            LogStream::Stderr => wanted.stderr,
+            LogStream::Stderr | LogStream::Gap => wanted.stderr,
         };
         is_wanted.then(|| frame_line(is_raw, "", &line))
     });

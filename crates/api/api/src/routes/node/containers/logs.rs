@@ -37,7 +37,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         let at = docker_api::time_param(query, name, node.now())?;
         Ok::<_, Fault>((at != 0).then_some(Timestamp(at)))
     };
-    let options = LogOptions {
+    let mut options = LogOptions {
         follow: query.flag("follow"),
         tail: match query.get("tail") {
             "" | "all" => None,
@@ -45,7 +45,11 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
         },
         since: moment("since")?,
         until: moment("until")?,
+        grep: None,
     };
+    // Docker takes the tail first, and only then leaves out what is too late.
+    let until = options.until.take_if(|_| options.tail.is_some());
+    let is_in_time = move |line: &LogLine| until.is_none_or(|it| line.at_ns / 1_000_000 <= it.0);
     let timestamps = query.flag("timestamps");
     let tty = facts.tty;
     let details = match query.flag("details") {
@@ -54,12 +58,17 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
     };
     // A long line arrives in chunks, but gets only one timestamp.
     let mut begins = [true; 2];
-    let lines = node.runtime.logs(&facts.id, options).filter_map(move |line| {
+    let lines = node.runtime.logs(&facts.id, options);
+    let lines = lines.take_while(move |line| ready(line.as_ref().map_or(true, is_in_time)));
+    let lines = lines.filter_map(move |line| {
         let line = match line {
+            Ok(line) if line.stream == LogStream::Gap && !stderr => {
+                LogLine { stream: LogStream::Stdout, ..line }
+            }
             Ok(line) => line,
             Err(error) => return ready(Some(Err(error))),
         };
-        let is_stderr = line.stream == LogStream::Stderr;
+        let is_stderr = line.stream != LogStream::Stdout;
         let wanted = if is_stderr { stderr } else { stdout };
         let begin = &mut begins[usize::from(is_stderr)];
         let mut head = String::new();
@@ -82,7 +91,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> ApiResult {
 pub(crate) fn frame_line(is_raw: bool, head: &str, line: &LogLine) -> Bytes {
     let stream = match line.stream {
         LogStream::Stdout => StdStream::Stdout,
-        LogStream::Stderr => StdStream::Stderr,
+        LogStream::Stderr | LogStream::Gap => StdStream::Stderr,
     };
     docker_api::output(is_raw, stream, &[head.as_bytes(), &line.data])
 }
