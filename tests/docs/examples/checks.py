@@ -1,6 +1,7 @@
 """Checks that one example does what its README says. This runs inside the lab."""
 
 import json
+import json
 import re
 import sys
 import threading
@@ -69,6 +70,12 @@ def monitoring(example: Example) -> None:
         ("each host reports its disk", 'node_filesystem_size_bytes{mountpoint="/"}', 3),
     ]:
         example.expect(what, f"{query}'count({series}) == {count}' | grep value")
+
+    dashboard = json.loads((Path(__file__).parents[3] / "deploy/grafana/shoal.json").read_text())
+    for panel in dashboard["panels"]:
+        series = panel["targets"][0]["expr"].replace("$service", ".+")
+        series = series.replace("$__rate_interval", "5m")
+        example.expect(f"Grafana can show: {panel['title']}", f"{query}'{series}' | grep value")
 
     example.fail_node_of("monitoring_prometheus")
     example.expect("Prometheus reports the loss of its own node", "grep ShoalNodeDown alerts")

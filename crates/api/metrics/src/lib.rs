@@ -5,10 +5,12 @@
 mod server;
 mod snapshot;
 mod text;
+mod totals;
 
 pub use server::{MetricsServer, Unavailable};
 pub use snapshot::{
     BuildMetrics, EncryptionMetrics, Latency, ManagerMetrics, MemberMetrics, MetricsSnapshot,
-    NameMetrics, PeerMetrics, TunnelMetrics, VolumeMetrics,
+    NameMetrics, PeerMetrics, ServiceUsage, TunnelMetrics, VolumeMetrics,
 };
 pub use text::{MetricsFormat, render};
+pub use totals::RunningTotals;

@@ -18,6 +18,15 @@ pub struct MetricsSnapshot {
     pub names: Vec<NameMetrics>,
     /// The bytes that this node has relayed between sites. `None` if there is only one site.
     pub relayed_bytes: Option<u64>,
+    pub services: ServiceUsage,
+}
+
+/// What the tasks on this node use, by the name of their service.
+#[derive(Clone, Debug, Default)]
+pub struct ServiceUsage {
+    pub cpu_ns: BTreeMap<String, u64>,
+    pub memory_bytes: BTreeMap<String, u64>,
+    pub oom_kills: BTreeMap<String, u64>,
 }
 
 /// The requests that this node's proxy has answered for one host name.
@@ -72,6 +81,8 @@ pub struct ManagerMetrics {
     pub service_tasks: BTreeMap<String, (u64, u64)>,
     /// The crashes of each service's current version, likewise.
     pub service_crashes: BTreeMap<String, u64>,
+    /// The crashes of all versions.
+    pub service_restarts: BTreeMap<String, u64>,
 }
 
 /// A volume of the cluster. Times are milliseconds.

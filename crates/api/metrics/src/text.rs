@@ -1,6 +1,7 @@
 //! Renders the metrics, with the name, type, unit and help text of each. A metric that Docker also
 //! has means the same here.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -15,7 +16,7 @@ use types::{NodeState, TaskState};
 
 use crate::snapshot::{
     BuildMetrics, EncryptionMetrics, ManagerMetrics, MemberMetrics, MetricsSnapshot, NameMetrics,
-    PeerMetrics, TunnelMetrics, VolumeMetrics,
+    PeerMetrics, ServiceUsage, TunnelMetrics, VolumeMetrics,
 };
 
 /// The exposition format.
@@ -84,6 +85,7 @@ impl Collector for FactsCollector {
             let help = "Traffic that this node has relayed between nodes in other sites";
             out.counters("shoal_relayed", help, &Unit::Bytes, [(Labels::new(), bytes)])?;
         }
+        out.services(&facts.services)?;
         out.names(&facts.names)
     }
 }
@@ -163,9 +165,40 @@ impl Writer<'_> {
         };
         self.gauges("shoal_service_running_tasks", "Running tasks of a service", tasks(|it| it.0))?;
         self.gauges("shoal_service_desired_tasks", "Desired tasks of a service", tasks(|it| it.1))?;
-        let crashes = facts.service_crashes.iter();
-        let crashes = crashes.map(|(name, count)| (vec![("service", name.clone())], *count));
-        self.gauges("shoal_service_crashes", "Crashes of a service's current version", crashes)
+        let crashes = by_service(&facts.service_crashes);
+        self.gauges("shoal_service_crashes", "Crashes of a service's current version", crashes)?;
+        self.family(
+            "shoal_service_restarts",
+            "Tasks of a service that have crashed",
+            None,
+            MetricType::Counter,
+            by_service(&facts.service_restarts),
+            ConstCounter::new,
+        )
+    }
+
+    fn services(&mut self, usage: &ServiceUsage) -> fmt::Result {
+        self.family(
+            "shoal_service_cpu",
+            "CPU time of a service's tasks on this node",
+            Some(&Unit::Seconds),
+            MetricType::Counter,
+            by_service(&usage.cpu_ns),
+            |nanos| ConstCounter::new(nanos as f64 / 1e9),
+        )?;
+        self.gauges(
+            "shoal_service_memory_bytes",
+            "Memory of a service's tasks on this node, without inactive files",
+            by_service(&usage.memory_bytes),
+        )?;
+        self.family(
+            "shoal_service_oom_kills",
+            "Processes of a service on this node that were killed for running out of memory",
+            None,
+            MetricType::Counter,
+            by_service(&usage.oom_kills),
+            ConstCounter::new,
+        )
     }
 
     fn volumes(&mut self, volumes: &[VolumeMetrics]) -> fmt::Result {
@@ -415,6 +448,10 @@ impl Writer<'_> {
 }
 
 const NO_LABELS: [(&str, &str); 0] = [];
+
+fn by_service(values: &BTreeMap<String, u64>) -> impl Iterator<Item = (Labels, u64)> {
+    values.iter().map(|(name, value)| (vec![("service", name.clone())], *value))
+}
 
 fn packets() -> Unit {
     Unit::Other("packets".to_owned())

@@ -16,7 +16,7 @@ use manager::api::{ProblemKind, task_counts};
 use membership::MembershipStatus;
 use metrics::{
     BuildMetrics, EncryptionMetrics, Latency, ManagerMetrics, MemberMetrics, MetricsServer,
-    MetricsSnapshot, PeerMetrics, TunnelMetrics, Unavailable,
+    MetricsSnapshot, PeerMetrics, RunningTotals, ServiceUsage, TunnelMetrics, Unavailable,
 };
 use node::Node;
 use types::SecretOrConfigKind;
@@ -37,14 +37,26 @@ pub(crate) async fn bind(config: &mut DaemonConfig) -> Result<Option<MetricsServ
 
 /// Answers until it is aborted.
 pub(crate) async fn serve(node: Arc<Node>, server: MetricsServer) {
+    let counters = Arc::default();
     let gather = move || {
         let node = Arc::clone(&node);
-        async move { collect(&node).await }
+        let counters = Arc::clone(&counters);
+        async move { collect(&node, counters).await }
     };
     server.run(gather, std::future::pending()).await;
 }
 
-async fn collect(node: &Node) -> Result<MetricsSnapshot, Unavailable> {
+/// The lock is held while the parts are read, so that two scrapes can't overtake each other.
+#[derive(Default)]
+struct ServiceCounters {
+    cpu_ns: RunningTotals,
+    oom_kills: RunningTotals,
+    restarts: RunningTotals,
+}
+
+type SharedCounters = Arc<tokio::sync::Mutex<ServiceCounters>>;
+
+async fn collect(node: &Node, counters: SharedCounters) -> Result<MetricsSnapshot, Unavailable> {
     let member = node.status.info_now().and_then(|facts| {
         Some(MemberMetrics {
             cluster: facts.cluster?,
@@ -54,7 +66,9 @@ async fn collect(node: &Node) -> Result<MetricsSnapshot, Unavailable> {
         })
     });
     let manager = match node.status.get_now() {
-        MembershipStatus::Manager(cluster) => Some(manager_metrics(*cluster).await?),
+        MembershipStatus::Manager(cluster) => {
+            Some(manager_metrics(*cluster, Arc::clone(&counters)).await?)
+        }
         MembershipStatus::None
         | MembershipStatus::Worker
         | MembershipStatus::Starting
@@ -71,7 +85,46 @@ async fn collect(node: &Node) -> Result<MetricsSnapshot, Unavailable> {
         encryption: encryption(node).await,
         names,
         relayed_bytes,
+        services: service_usage(node, counters).await?,
     })
+}
+
+async fn service_usage(node: &Node, counters: SharedCounters) -> Result<ServiceUsage, Unavailable> {
+    let runtime = node.runtime.clone();
+    let mut counters = counters.lock_owned().await;
+    let measured = tokio::task::spawn_blocking(move || {
+        let tasks = runtime.task_usage();
+        let parts = |count: fn(&runtime::TaskUsage) -> u64| {
+            tasks.iter().map(move |it| (it.service.clone(), it.task.clone(), count(it)))
+        };
+        let mut usage = ServiceUsage {
+            cpu_ns: counters.cpu_ns.update(parts(|it| it.usage.cpu_ns)),
+            oom_kills: counters.oom_kills.update(parts(|it| it.oom_kills)),
+            ..ServiceUsage::default()
+        };
+        for (service, _, bytes) in parts(|it| node::working_set(&it.usage)) {
+            *usage.memory_bytes.entry(service).or_default() += bytes;
+        }
+        usage
+    });
+    measured.await.map_err(|error| Unavailable(error.to_string()))
+}
+
+/// Each version of each service, with its crashes. Only the leader reports them.
+fn crashes(cluster: &ClusterApi) -> Vec<(String, String, u64)> {
+    let view = cluster.snapshot();
+    let services = view.services().filter(|it| cluster.is_leader() && !it.spec.mode.is_job());
+    let mut all = Vec::new();
+    for service in services {
+        let history = view.history(service);
+        let counts = history.crashes.iter().map(|(version, crashes)| (*version, crashes.total));
+        let name = &service.spec.name;
+        // A service without crashes needs a series too, or its first one wouldn't be an increase.
+        for (version, count) in counts.chain([(0, 0)]) {
+            all.push((name.clone(), format!("{}.{version}", service.id), count));
+        }
+    }
+    all
 }
 
 fn name_metrics(stats: node_network::NameStats) -> metrics::NameMetrics {
@@ -98,7 +151,11 @@ async fn encryption(node: &Node) -> Option<EncryptionMetrics> {
 }
 
 /// Reads this manager's copy of the state, on a blocking thread.
-async fn manager_metrics(cluster: ClusterApi) -> Result<ManagerMetrics, Unavailable> {
+async fn manager_metrics(
+    cluster: ClusterApi,
+    counters: SharedCounters,
+) -> Result<ManagerMetrics, Unavailable> {
+    let mut counters = counters.lock_owned().await;
     let counted = tokio::task::spawn_blocking(move || {
         let view = cluster.snapshot();
         let latencies = cluster.latencies();
@@ -116,6 +173,7 @@ async fn manager_metrics(cluster: ClusterApi) -> Result<ManagerMetrics, Unavaila
             placement: latency(&latencies.placement),
             assignment: latency(&latencies.assignment),
             volumes: if cluster.is_leader() { volumes(&cluster) } else { Vec::new() },
+            service_restarts: counters.restarts.update(crashes(&cluster)),
             cluster_backup_age: backed_up.map(|done| cluster.now().since(done).0),
             ..ManagerMetrics::default()
         };

@@ -31,6 +31,7 @@ fn facts() -> MetricsSnapshot {
     };
     let next = TunnelMetrics { generation: 2, works: false, peers: vec![never], ..tunnel.clone() };
     MetricsSnapshot {
+        services: ServiceUsage::default(),
         relayed_bytes: Some(1_000),
         names: vec![NameMetrics {
             name: "a.test".into(),
