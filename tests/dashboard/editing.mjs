@@ -43,6 +43,13 @@ async function lookAround(page) {
   await see(page.getByRole('log'), /notes_app\.1@h\d my notes/);
   await see(page.getByRole('log'), /notes_mail\.1@h\d mail is ready/);
   await inspectWidths(page, 'stack-logs');
+
+  shoal('exec notes_mail.1 sh -c', '(echo NEEDLE [1]; seq 9000 9900) >/proc/1/fd/1');
+  await see(page.getByRole('log'), /9900$/);
+  await button(page, 'Earlier lines').click();
+  await see(page.getByRole('log'), /9601$/);
+  await page.getByLabel('Search the log').fill('needle [1');
+  await see(page.getByRole('log').locator('mark'), 'NEEDLE [1');
 }
 
 async function breakByEdit(page) {
@@ -112,6 +119,20 @@ async function editAgain(page) {
   assert.equal(Mounts[0].Source, `${process.cwd()}/html`);
 }
 
+async function keepOthersVariables(page) {
+  const variables = page.getByRole('textbox', { name: 'Variables' });
+  await variables.fill('PASSWORD=mine');
+  await page.getByLabel('Expires after').fill('3d');
+  await see(page, 'The stack will be removed after 3d.');
+  writeFileSync('notes.yaml', await file(page).inputValue());
+  writeFileSync('new.env', 'MODE=theirs\n');
+  shoal('stack deploy -d --resolve-image never -c notes.yaml -c more.yaml notes');
+  await see(page.getByRole('group', { name: 'Conflict' }), 'may have set the same variables');
+
+  await button(page, 'Discard my edits').click();
+  await until('an empty form', async () => (await variables.inputValue()) + (await page.getByLabel('Expires after').inputValue()) === '');
+}
+
 export async function checkEditing(page) {
   mkdirSync('html');
   writeFileSync('html/index.html', 'my notes\n');
@@ -124,7 +145,7 @@ export async function checkEditing(page) {
   const responses = [];
   const record = (request) => responses.push(request.response().then((response) => response.text()).catch(() => ''));
   page.on('requestfinished', record);
-  for (const step of [lookAround, breakByEdit, readCauseAndRollBack, returnToFailedDeploy, editAgain]) await step(page);
+  for (const step of [lookAround, breakByEdit, readCauseAndRollBack, returnToFailedDeploy, editAgain, keepOthersVariables]) await step(page);
   page.off('requestfinished', record);
 
   const received = await Promise.all(responses);

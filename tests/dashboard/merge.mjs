@@ -17,4 +17,7 @@ export async function checkMerge() {
 
   const clash = merge(file(['old'], []), file(['mine'], []), file(['theirs'], []));
   if (!clash.overlaps.length || clash.texts.get('file') !== 'mine\nmiddle') return 'two changes to one line were merged';
+
+  const near = merge(file(['a', 'b'], ['c']), file(['a', 'B'], ['mine']), file(['A', 'b'], ['theirs']));
+  if (near.texts.get('file') !== 'A\nB\nmiddle\nmine') return 'a change beside an overlap was lost';
 }

@@ -9,8 +9,8 @@ export const session = { token: '', title: 'Shoal', prefix: 'shoal', name: '', r
 
 /** @param {Partial<Session>} next */
 function adopt(next) {
-  // One person's drafts and data must not be shown to the next.
-  if (session.name && next.name !== session.name) {
+  // One person's drafts and data must not be shown to the next, or kept with another role.
+  if (session.name && (next.name !== session.name || next.role !== session.role)) {
     session.token = '';
     location.reload();
   } else Object.assign(session, next);

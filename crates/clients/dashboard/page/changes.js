@@ -4,7 +4,7 @@ import { messageOf, request, sleep } from './api.js';
 import { h } from './dom.js';
 import { mayRun } from './roles.js';
 import { lastChange } from './spec.js';
-import { invalidate, update, use } from './store.js';
+import { invalidateAll, update, use } from './store.js';
 import { bound, command, commandLine, pairs, warning } from './widgets.js';
 
 /**
@@ -26,6 +26,9 @@ import { bound, command, commandLine, pairs, warning } from './widgets.js';
 /** @type {{ open?: Change, ended?: Change }} */
 const state = {};
 
+// A question belongs to its screen, and so does an old result.
+addEventListener('hashchange', () => update(state, { open: state.open?.run && state.open, ended: undefined }));
+
 /** Runs a command of `shoal`, and keeps `run` current. @param {Run} run @param {string[]} words @param {Inputs} inputs
  * @param {() => Promise<void>} [refresh] Runs before the result is shown. */
 export async function execute(run, words, inputs, refresh) {
@@ -44,7 +47,7 @@ export async function execute(run, words, inputs, refresh) {
     const isUnknown = number !== undefined || !status || status === 502 || status === 504;
     update(run, { code: 1, isUnknown, output: `${run.output}${messageOf(error)}` });
   }
-  invalidate();
+  invalidateAll();
 }
 
 /** @type {(verb: string, name: string, words: string[], effect: string, result: string) => Change} */
@@ -55,12 +58,12 @@ export const simple = (verb, name, words, effect, result) =>
 export const creation = (kind, change) => ({ verb: 'Create', name: kind, label: `Create ${kind}`, result: `The ${kind} was created.`, ...change });
 
 /** @type {(service: Service) => Change} */
-export function scale({ Name, Replicas }) {
+export function scale({ Name, Replicas, Stopped }) {
   const form = { replicas: String(Replicas) };
   const field = { type: 'number', min: 0, required: true, autofocus: true };
   return {
-    verb: 'Scale', name: Name, result: `Scaled ${Name}.`,
-    words: () => ['service', 'scale', `${Name}=${form.replicas}`],
+    verb: 'Scale', name: Name, result: `Scaled ${Name}.${Stopped ? ' It stays stopped until you start it.' : ''}`,
+    words: () => ['service', 'scale', `${Name}=${Number(form.replicas)}`],
     effect: () => h('label.field', {}, `Replicas (currently ${Replicas})`, h('input', { ...field, ...bound(form, 'replicas') })),
   };
 }
@@ -73,10 +76,11 @@ export const rollBack = (service) => ({
 });
 
 /** @type {(service: Service, version: Version) => Change} */
-export const restore = ({ Name }, { Number, Image, Files }) => ({
+export const restore = ({ Name }, { Number, Image, Files, Failed }) => ({
   verb: 'Roll back', name: `${Name} to version ${Number}`, result: `Rolled back ${Name} to version ${Number}.`,
   words: () => ['service', 'rollback', '--to', String(Number), Name],
   effect: () => [
+    warning(Failed && 'That version failed when it was deployed, and will probably fail again.'),
     h('p', {}, 'The service keeps its number of replicas, and returns to the settings of that version.'),
     pairs([['Image', Image], ...Files.map(({ Kind, Name: file, Revision }) =>
       /** @type {[string, Child]} */ ([`${Kind} ${file}`, Revision ? `revision ${Revision}` : 'the newest content']))]),

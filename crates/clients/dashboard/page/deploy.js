@@ -6,23 +6,27 @@ import { h } from './dom.js';
 import { codeEditor, errorsIn } from './editor.js';
 import { href } from './format.js';
 import { PAIRS, STACK_NAME, checkbox, field, option, parsePairs, repeated } from './forms.js';
-import { load, update } from './store.js';
+import { load, update, use } from './store.js';
 import { bound, command, heading, panel, prose } from './widgets.js';
 
-export const deployOptions = () => ({ variables: '', profiles: '', expires: '', prune: false });
-/** @typedef {ReturnType<typeof deployOptions>} Options */
+const NO_OPTIONS = { variables: '', profiles: '', expires: '', prune: false };
+/** @typedef {Partial<typeof NO_OPTIONS>} Options */
 
 // Outside the store, so that a look at another screen does not lose the text.
-const form = { stack: '', text: '', logins: false, ...deployOptions() };
-/** @type {{ reviewed?: string, version?: number, diff?: Run, deploy?: Run }} */
+const form = { stack: '', text: '', logins: false, ...NO_OPTIONS };
+/** @type {{ reviewed?: string, version?: number, isKnown?: boolean, diff?: Run, deploy?: Run }} */
 const runs = {};
 
 const isDeployed = () => runs.deploy?.code === 0 && runs.reviewed === JSON.stringify(form);
 addEventListener('beforeunload', (event) => form.text && !isDeployed() && event.preventDefault());
 
 /** @type {(verb: string, options: Options) => string[]} */
-export const optionWords = (verb, { prune, profiles, expires }) =>
+export const optionWords = (verb, { prune = false, profiles = '', expires = '' }) =>
   [...option('--prune', prune), ...repeated('--profile', profiles), ...option('--expires', verb === 'deploy' && expires)];
+
+/** `stack diff` doesn't cover the expiry. @param {Options} options */
+export const expiryNote = ({ expires = '' }) =>
+  expires.trim() && h('p', {}, expires.trim() === 'never' ? 'The stack will no longer expire.' : `The stack will be removed after ${expires}.`);
 
 /** @param {Options} options */
 export const optionFields = (options) => [
@@ -44,11 +48,20 @@ const words = (verb) => [
 ];
 
 /** @param {'diff' | 'deploy'} verb */
-function begin(verb) {
+async function begin(verb) {
+  /** @type {Run} */
   const run = { output: '', code: null };
   update(runs, { reviewed: JSON.stringify(form), deploy: undefined, [verb]: run });
   const files = [{ name: 'compose.yaml', content: form.text }];
-  execute(run, words(verb), isShared ? { files, variables: parsePairs(form.variables) } : { input: form.text });
+  const keep = runs.isKnown ? { stack: form.stack } : undefined;
+  await execute(run, words(verb), isShared ? { files, keep, variables: parsePairs(form.variables) } : { input: form.text });
+  // These were meant for this deploy, and not for the next stack.
+  if (runs.deploy === run && isDeployed()) runs.reviewed = JSON.stringify(Object.assign(form, NO_OPTIONS));
+}
+
+/** @param {unknown} _ @param {AbortSignal} left */
+function clearWhenLeft(_, left) {
+  left.onabort = () => isDeployed() && Object.assign(form, { stack: '', text: '' });
 }
 
 /** @type {Record<string, string>} */
@@ -67,11 +80,14 @@ export function review(diff, next, isMarked) {
 export function deploy() {
   /** @type {Remote<Stack[]>} */
   const stacks = load('/shoal/stacks');
+  const known = stacks.value?.find(({ Name }) => Name === form.stack);
+  use('deploy screen', {}, clearWhenLeft);
   /** @param {Event} event */
   function onsubmit(event) {
     event.preventDefault();
     // A cluster without any record may be too old to check versions.
-    runs.version = stacks.value?.find(({ Name }) => Name === form.stack)?.Version ?? (isShared || stacks.value?.length ? 0 : undefined);
+    runs.version = known?.Version ?? (isShared || stacks.value?.length ? 0 : undefined);
+    runs.isKnown = known?.HasSource;
     begin('diff');
   }
   const onchange = async (/** @type {any} */ { target }) => target.files[0] && update(form, { text: await target.files[0].text() });
@@ -86,13 +102,15 @@ export function deploy() {
         field('Stack name', form, 'stack', { ...STACK_NAME, hint: session.stacks && `Your token covers ${session.stacks.join(', ')}.` }),
         h('div.field', {}, 'Compose file', codeEditor('Compose file', { required: true, rows: 14, ...bound(form, 'text') }, errors)),
         h('input', { type: 'file', accept: '.yml,.yaml', 'aria-label': 'Load from a file', onchange }),
+        isShared && known?.HasSource && h('p.soft', {}, 'This stack exists. Its variables keep their deployed values unless you set them here.'),
         isShared && variablesField(form, []), optionFields(form),
         !isShared && checkbox('Send my registry credentials to the nodes', form, 'logins'),
         h('div.actions', {}, h('button', {}, 'Preview changes'))),
       panel('Changes', null, h('div.stack.padded', {},
+        expiryNote(form),
         review(diff, h('div.between', {}, command(words('deploy')), runs.deploy
-          ? h('a.button', { href: href('stacks', form.stack) }, 'Open the stack')
+          ? (known || runs.deploy.code === 0) && h('a.button', { href: href('stacks', form.stack) }, 'Open the stack')
           : h('button.primary', { onclick: () => begin('deploy') }, `Deploy ${form.stack}`)), errors.length > 0),
-        runs.deploy && outcome(runs.deploy, 'The stack is deployed.')))),
+        diff && runs.deploy && outcome(runs.deploy, 'The stack is deployed.')))),
   ];
 }

@@ -35,29 +35,33 @@ export function hunks(before, after) {
   return found;
 }
 
-/** Returns null if both sides changed the same place. An undefined text doesn't exist.
- * @type {(base?: string, mine?: string, theirs?: string) => string | undefined | null} */
+/** @type {(a: Hunk, b: Hunk) => boolean} */
+const touch = (a, b) => a.from === b.from || (a.from < b.to && b.from < a.to);
+
+/** Also says whether both sides changed the same place, which then has `mine`. An undefined text doesn't exist.
+ * @type {(base?: string, mine?: string, theirs?: string) => [string | undefined, boolean]} */
 function mergeText(base, mine, theirs) {
-  if (mine === base || mine === theirs) return theirs;
-  if (theirs === base) return mine;
-  if (base === undefined || mine === undefined || theirs === undefined) return null;
+  if (mine === base || mine === theirs) return [theirs, false];
+  if (theirs === base) return [mine, false];
+  if (base === undefined || mine === undefined || theirs === undefined) return [mine, true];
 
   const lines = base.split('\n');
-  const all = [mine, theirs].flatMap((text) => hunks(lines, text.split('\n'))).sort((a, b) => b.from - a.from);
-  if (all.some((hunk, index) => index > 0 && hunk.to >= all[index - 1].from)) return null;
-  return all.reduce((text, hunk) => text.slice(0, hunk.from).concat(hunk.lines, text.slice(hunk.to)), lines).join('\n');
+  const [own, other] = [mine, theirs].map((text) => hunks(lines, text.split('\n')));
+  const apart = other.filter((hunk) => !own.some((mine) => touch(mine, hunk)));
+  const all = [...own, ...apart].sort((a, b) => b.from - a.from);
+  const merged = all.reduce((text, hunk) => text.slice(0, hunk.from).concat(hunk.lines, text.slice(hunk.to)), lines);
+  return [merged.join('\n'), apart.length < other.length];
 }
 
-/** Applies both sides' changes. A text in `overlaps` couldn't be merged, and is taken from `mine`.
+/** Applies both sides' changes. In the texts in `overlaps`, some of theirs have given way.
  * @param {Texts} base @param {Texts} mine @param {Texts} theirs */
 export function merge(base, mine, theirs) {
   /** @type {Texts} */
   const texts = new Map();
   const overlaps = [];
   for (const name of new Set([...theirs.keys(), ...mine.keys()])) {
-    const merged = mergeText(base.get(name), mine.get(name), theirs.get(name));
-    if (merged === null) overlaps.push(name);
-    const text = merged === null ? mine.get(name) : merged;
+    const [text, isOverlap] = mergeText(base.get(name), mine.get(name), theirs.get(name));
+    if (isOverlap) overlaps.push(name);
     if (text !== undefined) texts.set(name, text);
   }
   return { texts, overlaps };

@@ -16,7 +16,9 @@ import { redraw, update } from './store.js';
  * @property {Snapshot<T>} base
  * @property {Snapshot<T>} latest
  * @property {Texts} texts
+ * @property {Record<string, string | boolean>} extras The fields whose stored values the page doesn't have.
  * @property {Texts} [sent] The texts that are being saved.
+ * @property {Snapshot<T>} [origin] The base when they were sent.
  * @property {Run} [run]
  */
 
@@ -27,11 +29,13 @@ const drafts = new Map();
 /** @type {(a: Texts, b: Texts) => boolean} */
 const areEqual = (a, b) => !changedNames(a, b).length;
 /** @param {Draft<any>} draft */
-export const isEdited = ({ base, texts }) => !areEqual(base.texts, texts);
+const hasExtras = ({ extras }) => Object.values(extras).some(Boolean);
+/** @param {Draft<any>} draft */
+export const isEdited = (draft) => !areEqual(draft.base.texts, draft.texts) || hasExtras(draft);
 /** @param {Draft<any>} draft */
 export const hasConflict = ({ base, latest, texts, sent }) => latest.version !== base.version && !(sent && areEqual(sent, texts));
 /** @param {Draft<any>} draft */
-const reset = (draft) => update(draft, { base: draft.latest, texts: new Map(draft.latest.texts) });
+const reset = (draft) => update(draft, { base: draft.latest, texts: new Map(draft.latest.texts), extras: {} });
 
 addEventListener('beforeunload', (event) => [...drafts.values()].some(isEdited) && event.preventDefault());
 
@@ -41,9 +45,11 @@ function receive(draft, value) {
   if (latest.version <= draft.latest.version) return;
   draft.latest = latest;
 
-  const isOwn = (draft.sent && areEqual(draft.sent, latest.texts)) || areEqual(draft.texts, latest.texts);
-  const isStatusOnly = latest.spec !== undefined && latest.spec === draft.base.spec;
-  if (isOwn || isStatusOnly) draft.base = latest;
+  const isSaved = draft.sent && !latest.isByOther && areEqual(draft.sent, latest.texts);
+  const isSame = areEqual(draft.texts, latest.texts) && !hasExtras(draft);
+  // A service returns to its spec if the update fails and is rolled back.
+  const isStatusOnly = latest.spec !== undefined && [draft.base.spec, draft.sent && draft.origin?.spec].includes(latest.spec);
+  if (isSaved || isSame || isStatusOnly) draft.base = latest;
   else if (!isEdited(draft) && !draft.sent) {
     reset(draft);
     draft.run = undefined;
@@ -53,7 +59,7 @@ function receive(draft, value) {
 /** @type {<T>(path: string, value: T, parse: (value: T) => Snapshot<T>) => Draft<T>} */
 export function draftOf(path, value, parse) {
   const base = parse(value);
-  const draft = drafts.get(path) ?? { path, parse, base, latest: base, texts: new Map(base.texts) };
+  const draft = drafts.get(path) ?? { path, parse, base, latest: base, texts: new Map(base.texts), extras: {} };
   drafts.set(path, draft);
   receive(draft, value);
   return draft;
@@ -64,14 +70,18 @@ export async function save(draft, words, inputs) {
   /** @type {Run} */
   const run = { output: '', code: null };
   const sent = new Map(draft.texts);
-  update(draft, { run, sent });
+  update(draft, { run, sent, origin: draft.base });
   const { version } = draft.base;
+  const typed = JSON.stringify(draft.extras);
 
   // Even a failed command may have changed the version. If this read fails, the next refresh reports it.
   const refresh = () => request(draft.path, { signal: AbortSignal.timeout(10_000) }).then(async (answer) => receive(draft, await answer.json())).catch(() => {});
   await execute(run, words, inputs, refresh);
   if (draft.run !== run) return run;
-  if (run.code === 0 && draft.latest.version > version && areEqual(sent, draft.texts)) reset(draft);
+  const isUntouched = typed === JSON.stringify(draft.extras);
+  // A deploy that fails has still stored its values. They must not undo a later change.
+  if (isUntouched && (run.code === 0 || draft.base.version > version)) draft.extras = {};
+  if (run.code === 0 && draft.latest.version > version && areEqual(sent, draft.texts) && isUntouched) reset(draft);
   update(draft, { sent: undefined });
   return run;
 }
@@ -117,7 +127,8 @@ export function conflict(draft, kind, isMasked) {
   const onclick = () => update(draft, { base: latest, texts: merged().texts, run: undefined, sent: undefined });
   return h('div.stack', { role: 'group', 'aria-label': 'Conflict' },
     h('p.warning', { role: 'alert' }, `This ${kind} was changed while you were editing. Your edits are still here, but they haven't been saved.`),
-    theirs.length ? [h('p', {}, 'This is the other change:'), theirs] : h('p', {}, `The other change is in another part of the ${kind}. Check the difference before you save.`),
-    overlaps.length > 0 && h('p', {}, `Both changes touch the same lines of ${overlaps.join(', ')}. Copy anything that you want to keep, because your text will replace theirs.`),
-    h('div.actions', {}, h('button.primary', { type: 'button', onclick }, overlaps.length ? 'Continue with my text' : 'Merge both changes')));
+    theirs.length ? [h('p', {}, 'This is the other change:'), theirs] : h('p', {}, 'The other change is in a part that this page does not show.'),
+    hasExtras(draft) && h('p', {}, 'It may have set the same variables, env files or expiry as you have, and yours would replace them.'),
+    overlaps.length > 0 && h('p', {}, `Both changes touch the same lines of ${overlaps.join(', ')}. Your text will replace theirs in those lines.`),
+    h('div.actions', {}, h('button.primary', { type: 'button', onclick }, overlaps.length || hasExtras(draft) ? 'Continue with my edits' : 'Merge both changes')));
 }

@@ -17,7 +17,7 @@ export const field = (label, form, name, { hint, ...props } = {}) =>
     hint && h('small', {}, prose(hint)));
 
 /** @type {<T extends object>(label: string, form: T, name: keyof T) => VNode} */
-export const checkbox = (label, form, name) => h('label', {}, h('input', { type: 'checkbox', ...bound(form, name) }), ` ${label}`);
+export const checkbox = (label, form, name) => h('label', {}, h('input', { type: 'checkbox', ...bound(form, name, 'checked') }), ` ${label}`);
 
 /** @type {<T extends object>(label: string, form: T, name: keyof T, choices: Record<string, string>) => VNode} */
 export const choice = (label, form, name, choices) =>

@@ -1,4 +1,4 @@
-// Live logs of a stack, a service or one task, merged by time.
+// Live logs of a stack, a service or one task, merged by time. The nodes do the searching.
 
 import { chunks, messageOf, request, sleep } from './api.js';
 import { h } from './dom.js';
@@ -6,9 +6,9 @@ import { clock, count, href } from './format.js';
 import { keepFollowing, redraw, update, use } from './store.js';
 import { command, commandLine, filterField, panel, warning } from './widgets.js';
 
-/** @typedef {{ id: number, time: string, source: string, text: string, folded: string, view?: VNode, query?: string }} Line */
+/** @typedef {{ id: number, time: string, source: string, text: string, view?: VNode }} Line */
 /** `held`: the lines in sight while the reader has scrolled up.
- * @typedef {{ lines: Line[], held?: Line[], size: number, query: string, error: string }} Log */
+ * @typedef {{ lines: Line[], held?: Line[], size: number, error: string }} Log */
 /**
  * @typedef {object} Source
  * @property {string} title
@@ -19,12 +19,12 @@ import { command, commandLine, filterField, panel, warning } from './widgets.js'
  * @property {Child} [link]
  */
 
-const FIRST_LINES = 2000;
 const LINES_MAX = 10_000;
 const LINE_CHARS_MAX = 4000;
 const DOWNLOAD_LINES = 100_000;
 const DOWNLOAD_TIMEOUT_MS = 120_000;
 const PAGE_LINES = 150;
+const TYPING_MS = 250;
 const SYSTEM_STREAM = 3;
 let lastId = 0;
 
@@ -52,51 +52,51 @@ function parse(frame, charsMax = LINE_CHARS_MAX) {
   const source = `${names.get('shoal.task.name')?.split('.', 2).join('.')}@${names.get('shoal.node.name')}`;
   const whole = frame.slice(time.length + details.length + 2).replace(/\x1b\[[\d;?]*[A-Za-z]/g, '').trimEnd();
   const text = whole.length > charsMax ? `${whole.slice(0, charsMax)}…` : whole;
-  return { id: ++lastId, time, source, text, folded: `${source} ${text}`.toLowerCase() };
+  return { id: ++lastId, time, source, text };
 }
 
-/** @param {Log} log @param {string} query @param {AbortSignal} signal */
-async function follow(log, query, signal) {
-  const answer = await request(`/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&follow=1&${query}`, { signal });
+/** Adds the response's new lines to `lines`, in the order of time.
+ * @param {Pick<Log, 'error'>} log @param {Line[]} lines @param {string} query @param {AbortSignal} signal @param {number} [charsMax] */
+async function read(log, lines, query, signal, charsMax) {
+  const answer = await request(`/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&${query}`, { signal });
   update(log, { error: '' });
-  // A new connection repeats lines. They are counted, since equal ones may have one time.
-  const identity = (/** @type {Line} */ line) => line.time + line.folded;
-  const known = Map.groupBy(log.lines, identity);
+  // A new request repeats lines. They are counted, since equal ones may have one time.
+  const identity = (/** @type {Line} */ line) => line.time + line.source + line.text;
+  const known = Map.groupBy(lines, identity);
+  const isLive = query.includes('follow=1');
   for await (const { stream, text } of frames(answer)) {
     redraw();
     if (stream === SYSTEM_STREAM) {
       log.error = text;
       continue;
     }
-    const line = parse(text);
+    const line = parse(text, charsMax);
+    if (isLive && log.error.startsWith(`node ${line.source.split('@')[1]} is unreachable`)) log.error = '';
     if (known.get(identity(line))?.pop()) continue;
-    log.lines.splice(log.lines.findLastIndex((other) => other.time <= line.time) + 1, 0, line);
-    if (log.lines.length > LINES_MAX) log.lines.shift();
+    if (!isLive) lines.push(line);
+    else lines.splice(lines.findLastIndex((other) => other.time <= line.time) + 1, 0, line);
+    if (isLive && lines.length > LINES_MAX) lines.shift();
   }
-  // The log of an ended task has an end, and little reason to be read again soon.
-  await sleep(30_000);
+  lines.sort((a, b) => Number(a.time > b.time) - Number(a.time < b.time));
 }
 
-/** @type {(source: Source, tail: number) => string} */
-const selection = ({ targets }, tail) => `${targets.map((id) => `target=${encodeURIComponent(id)}&`).join('')}tail=${tail}`;
+/** @type {(source: Source, tail: number, search?: string) => string} */
+const selection = ({ targets }, tail, search = '') => String(new URLSearchParams([
+  ...targets.map((id) => ['target', id]), ['tail', String(tail)], ['grep', search && `(?i)${search.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')}`],
+]));
 
 /** @param {Source} source @param {number} tail */
 async function download(source, tail) {
-  const path = `/shoal/logs?stdout=1&stderr=1&timestamps=1&details=1&${selection(source, tail)}`;
-  const lines = [];
-  let problem = '';
-  for await (const frame of frames(await request(path, { signal: AbortSignal.timeout(DOWNLOAD_TIMEOUT_MS) }))) {
-    if (frame.stream === SYSTEM_STREAM) problem = frame.text;
-    else {
-      const line = parse(frame.text, Infinity);
-      lines.push(`${line.time} ${line.source} | ${line.text}\n`);
-    }
-  }
+  const log = { error: '' };
+  /** @type {Line[]} */
+  const all = [];
+  await read(log, all, selection(source, tail), AbortSignal.timeout(DOWNLOAD_TIMEOUT_MS), Infinity);
+  const lines = all.map((line) => `${line.time} ${line.source} | ${line.text}\n`);
 
   const url = URL.createObjectURL(new Blob(lines, { type: 'text/plain' }));
   Object.assign(document.createElement('a'), { href: url, download: `${source.name}.log` }).click();
   setTimeout(() => URL.revokeObjectURL(url), DOWNLOAD_TIMEOUT_MS);
-  if (problem) throw new Error(problem);
+  if (log.error) throw new Error(log.error);
 }
 
 /** @param {Log} log @param {Source} source */
@@ -115,37 +115,51 @@ function downloadButton(log, source) {
 
 /** @param {Line} line @param {string} query */
 function lineView(line, query) {
-  if (line.query === query) return line.view;
+  if (line.view) return line.view;
   const { id, time, source, text } = line;
   const at = query ? text.toLowerCase().indexOf(query) : -1;
   const marked = at < 0 ? text : [text.slice(0, at), h('mark', {}, text.slice(at, at + query.length)), text.slice(at + query.length)];
   const tone = /\b(error|fatal|panic)\b/i.test(text) ? 'bad' : /\bwarn(ing)?\b/i.test(text) && 'warn';
-  line.query = query;
   return (line.view = h('div', { key: id, class: tone }, h('span.soft', { title: time }, `${clock(Date.parse(time))} ${source} `), marked));
 }
 
 /** @param {Source} source */
 function logs(source) {
-  const tail = Math.ceil(FIRST_LINES / Math.max(source.tasks, 2));
-  const log = use(`log ${source.targets}`, /** @type {Log} */ ({ lines: [], size: PAGE_LINES, query: '', error: '' }),
-    (state, stop) => keepFollowing(stop, state, (signal) => follow(state, selection(source, tail), signal)));
-  const query = log.query.toLowerCase();
-  const found = (log.held ?? log.lines).filter((line) => line.folded.includes(query));
+  const search = use(`search ${source.targets}`, { query: '' });
+  const query = search.query.toLowerCase();
+  // Any task may have written a whole page. One line more shows whether there are earlier ones.
+  const page = selection(source, PAGE_LINES + 1, search.query);
+  const log = use(`log ${page}`, /** @type {Log} */ ({ lines: [], size: PAGE_LINES, error: '' }), async (state, stop) => {
+    await sleep(query ? TYPING_MS : 0);
+    // The log of an ended task has an end, and little reason to be read again soon.
+    keepFollowing(stop, state, (signal) => read(state, state.lines, `${page}&follow=1`, signal).then(() => sleep(30_000)));
+  });
+  const found = log.held ?? log.lines;
+  async function showEarlier() {
+    hold();
+    const { held = [], size } = log;
+    // The limit is in milliseconds, so the response also has these lines that are already shown.
+    const until = held[held.length - size].time.slice(0, 23);
+    const repeated = held.slice(-size).filter(({ time }) => time.startsWith(until)).length;
+    const earlier = `${selection(source, PAGE_LINES + 1 + repeated, search.query)}&until=${until}Z`;
+    await read(log, held, earlier, AbortSignal.timeout(DOWNLOAD_TIMEOUT_MS))
+      .then(() => update(log, { size: size + PAGE_LINES }), (error) => update(log, { error: messageOf(error) }));
+  }
   const hold = () => update(log, { held: log.held ?? [...log.lines] });
   const resume = () => update(log, { held: undefined, size: PAGE_LINES });
   const onscroll = (/** @type {any} */ { target: box }) => void (box.scrollHeight - box.scrollTop - box.clientHeight > 30 && hold());
   const drawn = (/** @type {Element} */ box) => log.held || box.scrollTo(0, box.scrollHeight);
   return panel(source.title, [
     source.link,
-    filterField('Search the log', log), h('button', { onclick: log.held ? resume : hold }, log.held ? 'Follow' : 'Pause'),
+    filterField('Search the log', search), h('button', { onclick: log.held ? resume : hold }, log.held ? 'Follow' : 'Pause'),
     downloadButton(log, source),
   ],
     warning(log.error),
     h('div.console.log', { role: 'log', 'aria-label': 'Log', 'aria-live': 'off', tabindex: 0, onscroll, drawn, onselectstart: hold },
-      found.length > log.size && h('button', { onclick: () => (hold(), (log.size += PAGE_LINES)) }, 'Earlier lines'),
+      found.length > log.size && h('button', { onclick: showEarlier }, 'Earlier lines'),
       found.slice(-log.size).map((line) => lineView(line, query)),
       !found.length && h('span.soft', {}, query ? 'No matching lines.' : 'No lines yet.')),
-    h('div.between.note', {}, count(found.length, 'line'), command([source.noun, 'logs', '-f', source.name])));
+    h('div.between.note', {}, count(Math.min(found.length, log.size), 'line'), command([source.noun, 'logs', '-f', source.name])));
 }
 
 /** @type {(service: Service, task: string) => VNode} */

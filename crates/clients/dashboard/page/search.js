@@ -22,6 +22,7 @@ function find(cluster) {
     ...cluster.Services.map(({ Name, Image, Ports }) => ({ Name, kind: 'service', more: `${Image} ${Ports}`, path: ['services', Name] })),
     ...[...new Set(cluster.Services.map(({ Stack }) => Stack))].map((Name) => ({ Name, kind: 'stack', more: '', path: ['stacks', Name] })),
     ...cluster.Nodes.filter(seesCluster).map(({ ID, Name, Address }) => ({ Name, kind: 'node', more: Address, path: ['nodes', ID] })),
+    ...[...new Set(cluster.Services.filter(seesCluster).flatMap(({ Volumes }) => Volumes))].map((Name) => ({ Name, kind: 'volume', more: '', path: ['volumes', Name] })),
     ...cluster.Networks.map(({ Name, Subnets }) => ({ Name, kind: 'network', more: Subnets, path: ['networks', Name] })),
     ...cluster.Files.map(({ Name, Kind }) => ({ Name, kind: Kind, more: '', path: ['secrets', Name] })),
   ];
@@ -45,7 +46,7 @@ export function search(cluster) {
   return h('div.search', { role: 'search' },
     h('input', {
       id: 'search', type: 'search', role: 'combobox', placeholder: 'Find anything  /', autocomplete: 'off', value: state.query,
-      'aria-label': 'Find a stack, service, node, network or secret', 'aria-keyshortcuts': '/', 'aria-controls': 'hits',
+      'aria-label': 'Find a stack, service, node, volume, network or secret', 'aria-keyshortcuts': '/', 'aria-controls': 'hits',
       'aria-expanded': String(hits.length > 0), 'aria-activedescendant': hits.length > 0 && `hit-${state.chosen}`,
       oninput: (/** @type {any} */ event) => update(state, { query: event.target.value, chosen: 0 }), onkeydown, onblur: close,
     }),

@@ -114,8 +114,9 @@ export const shell = (service, wanted) => loaded(loadTasks(`service=${service.ID
   const terminal = use(key, /** @type {Terminal} */ ({ screen: { rows: [] }, size: [] }), (state, signal) => connect(state, task.ID, signal));
   const onchange = (/** @type {any} */ event) => (location.hash = href('services', service.Name, 'shell', event.target.value));
   const options = [task, ...running.filter((other) => other.ID !== task.ID).slice(0, 100)];
+  const next = running.some(({ ID }) => ID === task.ID) ? task : running.find(({ Name }) => Name === task.Name) ?? running[0] ?? task;
   return panel('Shell', [
-    terminal.end && h('button', { onclick: () => update(choice, { round: choice.round + 1 }) }, 'Reconnect'),
+    terminal.end && h('button', { onclick: () => update(choice, { round: choice.round + 1, task: next }) }, next === task ? 'Reconnect' : `Open ${next.Name}`),
     h('select', { 'aria-label': 'Task', value: task.ID, onchange }, options.map(({ ID, Name }) => h('option', { key: ID, value: ID }, Name))),
   ],
     warning(terminal.end), screenView(terminal, key),

@@ -14,6 +14,7 @@ let draw = () => {};
 let frame = 0;
 let isScheduled = false;
 let generation = 0;
+let ownChanges = 0;
 
 /** @param {() => void} view */
 export function mount(view) {
@@ -70,15 +71,20 @@ export function invalidate() {
   generation += 1;
 }
 
+/** Says that this page has changed it. */
+export function invalidateAll() {
+  ownChanges += 1;
+}
+
 /**
- * An answer that is kept current: every ten seconds, and after each change unless it is `periodic`.
+ * An answer that is kept current: every ten seconds, and after each change. If it is `periodic`, only the page's own count.
  * A token that gets no events polls more often.
  * @type {(path: string, options?: { periodic?: boolean, periodMs?: number, prepare?: (value: any) => unknown }) => Remote<any>}
  */
 export const load = (path, { periodic, periodMs = periodic || seesCluster() ? 10_000 : 3000, prepare } = {}) =>
   use(path, /** @type {Remote<any>} */ ({}), async (remote, signal) => {
     while (!signal.aborted) {
-      const [begun, seen] = [performance.now(), generation];
+      const [begun, seen, seenOwn] = [performance.now(), generation, ownChanges];
       remote.waitingSince = Date.now();
       const showsAge = setInterval(() => staleAge(remote) && redraw(), 1000);
       try {
@@ -93,7 +99,7 @@ export const load = (path, { periodic, periodMs = periodic || seesCluster() ? 10
       remote.waitingSince = undefined;
       // The leader of a busy cluster works for this page a quarter of its time at most.
       await sleep(Math.min(3 * (performance.now() - begun), 30_000));
-      const isDue = () => performance.now() - begun > (remote.error && !remote.isDenied ? 2000 : periodMs) || (!periodic && seen !== generation);
+      const isDue = () => performance.now() - begun > (remote.error && !remote.isDenied ? 2000 : periodMs) || (!periodic && seen !== generation) || seenOwn !== ownChanges;
       do await sleep(250);
       while (!signal.aborted && (document.hidden || !isDue()));
     }

@@ -89,4 +89,4 @@ interface StackRow extends Partial<Stack> { ID: string; Name: string; services: 
 interface Session { token: string; title: string; prefix: string; name: string; role: string; stacks: string[] | null; viewed: string[] | null }
 type Texts = Map<string, string>;
 /** The editable parts of an object. `spec` is set if a change of status alone also raises the version. */
-interface Snapshot<T> { value: T; version: number; texts: Texts; spec?: string }
+interface Snapshot<T> { value: T; version: number; texts: Texts; spec?: string; isByOther?: boolean }

@@ -91,6 +91,7 @@ const backUpButton = (volume) => changeButton(simple('Back up', volume, ['volume
 /** @param {string} name */
 function volumeScreen(name) {
   const { value } = loadDetails();
+  if (value?.every(({ Name }) => Name !== name)) return heading('No such volume', 'It may have been removed, or be an anonymous volume.');
   const backedUp = value?.filter(({ Name, BackupTarget }) => Name === name && BackupTarget) ?? [];
   const data = panel('Data', command(['volume', 'ls', '--cluster']), detailTable(({ Name }) => Name === name));
   if (backedUp.length > 1) {

@@ -61,11 +61,10 @@ export const commandLine = (words) => `${session.prefix} ${words.map(quoted).joi
 /** @param {string[]} words */
 export const command = (words) => h('code.command', {}, commandLine(words));
 
-/** Props that tie a field to `state[name]`. @type {<T extends object>(state: T, name: keyof T) => object} */
-export const bound = (state, name) => {
-  const property = typeof state[name] === 'boolean' ? 'checked' : 'value';
+/** Props that tie a field to `state[name]`. @type {<T extends object>(state: T, name: keyof T, property?: 'value' | 'checked') => object} */
+export const bound = (state, name, property = 'value') => {
   const oninput = (/** @type {any} */ event) => update(state, /** @type {any} */ ({ [name]: event.target[property] }));
-  return { [property]: state[name], oninput };
+  return { [property]: state[name] ?? (property === 'value' && ''), oninput };
 };
 
 /** @type {(label: string, state: { query: string }) => VNode} */
