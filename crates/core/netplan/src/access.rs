@@ -51,6 +51,22 @@ pub struct Ban {
     /// The state of the connections whose packets it applies to, as `ct state` has it.
     pub state: u32,
     pub spared: AddressSet,
+    /// It spares a packet that matches any of these lists.
+    pub exceptions: Vec<Vec<u8>>,
+}
+
+impl Ban {
+    /// Returns the expressions that the kernel has to take.
+    #[must_use]
+    pub fn tests(&self) -> Vec<Vec<u8>> {
+        [&self.alternatives[..], &self.exceptions].concat()
+    }
+
+    /// Returns the ban, and then a stricter form for a kernel that refuses its exceptions.
+    #[must_use]
+    pub fn forms(&self) -> [Self; 2] {
+        [self.clone(), Self { exceptions: Vec::new(), ..self.clone() }]
+    }
 }
 
 /// The bans of the published ports, with the address and the protocol that the client calls. The

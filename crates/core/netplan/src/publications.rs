@@ -56,7 +56,9 @@ impl<'a> Publication<'a> {
         if self.bridge().is_some() { self.target } else { self.published }
     }
 
-    pub(crate) fn bridge(&self) -> Option<&'a LocalLink> {
+    /// Returns the link that the host forwards it to, unless it goes through the mesh.
+    #[must_use]
+    pub fn bridge(&self) -> Option<&'a LocalLink> {
         self.container?.port_link()
     }
 }

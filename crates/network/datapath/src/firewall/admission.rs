@@ -69,7 +69,7 @@ pub(super) struct FirewallView {
 /// The copies of bans that the kernel doesn't take.
 #[derive(Clone, Debug)]
 pub(super) enum RefusedCopies {
-    /// Each is the alternatives of one ban.
+    /// Each is the tests of one ban.
     These(BTreeSet<Vec<Vec<u8>>>),
     All,
 }
@@ -315,7 +315,7 @@ impl FirewallView {
 
         let mut bans = Vec::new();
         let mut opaque_chain = None;
-        for (state, Fork { residue, chain, dropped, .. }) in forks {
+        for (state, Fork { residue, chain, dropped, exceptions, .. }) in forks {
             let banned = without(&dropped & &sources, &accepted);
             if banned.is_empty() {
                 continue;
@@ -324,15 +324,14 @@ impl FirewallView {
             let everyone = address_range(IpNet::new_assert(door.address, 0));
             let spared: AddressSet =
                 banned.gaps(&everyone).filter(|it| sources.overlaps(it)).collect();
-            let is_accepted = |copy: &Vec<Vec<u8>>| match &self.refused {
-                RefusedCopies::These(refused) => !refused.contains(copy),
+            let is_accepted = |ban: &Ban| match &self.refused {
+                RefusedCopies::These(refused) => !refused.contains(&ban.tests()),
                 RefusedCopies::All => false,
             };
-            match residue
-                .alternatives
-                .filter(|copy| is_accepted(copy) && spared.len() <= SPARED_RANGES_MAX)
-            {
-                Some(alternatives) => bans.push(Ban { alternatives, state, spared }),
+            let copy = residue.alternatives.filter(|_| spared.len() <= SPARED_RANGES_MAX);
+            let ban = copy.map(|alternatives| Ban { alternatives, state, spared, exceptions });
+            match ban.iter().flat_map(Ban::forms).find(is_accepted) {
+                Some(ban) => bans.push(ban),
                 None => {
                     sources = without(sources, &banned);
                     opaque_chain = Some(chain);
@@ -360,12 +359,9 @@ impl FirewallView {
         port: u16,
         state: u32,
     ) -> InputPassage<'_> {
-        let request_to = |address: IpAddr, port: u16| {
-            let mut request = door.request(protocol, port, port);
-            request.packet.state = state;
-            Request { destination: Some(address), ..request }
-        };
-        let request = request_to(door.address, port);
+        let mut request = door.request(protocol, port, port);
+        request.packet.state = state;
+        request.destination = Some(door.address);
         let mut sources = all_sources(door.address);
         let mut closer = None;
         let mut forks = Vec::new();
@@ -373,10 +369,14 @@ impl FirewallView {
         for (table, chain) in self.chains(is_input, door) {
             let mut passage = table.pass(&chain.name, &request, sources.clone());
             if chain.is_after_dnat && !passage.forks.is_empty() {
-                // The chain itself applies a ban that holds for any destination.
-                let elsewhere = request_to(OTHER_ADDRESSES[usize::from(door.address.is_ipv6())], 0);
-                let applied = table.pass(&chain.name, &elsewhere, sources.clone()).forks;
-                passage.forks.retain(|fork| !applied.contains(fork));
+                // The chain itself applies a ban that holds for any translated packet.
+                let mut elsewhere = door.request(protocol, 0, 0);
+                elsewhere.packet = Packet { state, translated: true, ..elsewhere.packet };
+                elsewhere.destination = Some(OTHER_ADDRESSES[usize::from(door.address.is_ipv6())]);
+                for applied in table.pass(&chain.name, &elsewhere, sources.clone()).forks {
+                    // Two bans that can't be copied look the same.
+                    passage.forks.extract_if(.., |fork| *fork == applied).next();
+                }
             }
             if !chain.drops {
                 passage.accepted.extend(passage.undecided);
@@ -399,6 +399,23 @@ impl FirewallView {
             fork.residue = Residue::OPAQUE;
         }
         InputPassage { sources, closer, forks }
+    }
+
+    /// Returns a prerouting chain that drops the request once Shoal has translated it, whoever has
+    /// sent it. For example, `fib daddr type != local drop` does that.
+    pub(super) fn late_closer(
+        &self,
+        door: &Door,
+        (protocol, port): (PortProtocol, u16),
+        (destination, forwarded): (Option<IpAddr>, u16),
+    ) -> Option<&BaseChain> {
+        let mut request = Request { destination, ..door.request(protocol, port, forwarded) };
+        request.packet.translated = true;
+        let closes = |(table, chain): &(&Ruleset, &BaseChain)| {
+            let passage = table.pass(&chain.name, &request, all_sources(door.address));
+            passage.accepted.is_empty() && (chain.drops || passage.undecided.is_empty())
+        };
+        self.chains(|chain| chain.is_after_dnat, door).find(closes).map(|(_, chain)| chain)
     }
 
     /// A rule that accepts any port from nearly everybody, as firewalld's `ct status dnat accept`

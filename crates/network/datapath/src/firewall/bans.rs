@@ -8,7 +8,7 @@ use std::io;
 
 use linux_net::nft::expression::Family;
 use linux_net::nft::table::{Table, TableState};
-use netplan::PortBans;
+use netplan::{Ban, PortBans};
 
 use super::admission::RefusedCopies;
 use super::tables;
@@ -94,16 +94,16 @@ impl DataPathState {
     fn refused_copies(&mut self) -> BTreeSet<Vec<Vec<u8>>> {
         let mut trials = BTreeMap::new();
         for (key, (address, protocol, bans)) in self.planner.bans() {
-            for ban in bans.iter() {
-                let alone = PortBans::from([(*key, (*address, *protocol, [ban.clone()].into()))]);
-                trials.insert((ban.alternatives.clone(), address.is_ipv4(), *protocol), alone);
+            for ban in bans.iter().flat_map(Ban::forms) {
+                let trial = (ban.tests(), address.is_ipv4(), *protocol);
+                trials.insert(trial, PortBans::from([(*key, (*address, *protocol, [ban].into()))]));
             }
         }
         trials.retain(|_, alone| self.install_ban_tables(TRIAL, alone).is_err());
         if let Err(error) = self.remove_ban_tables(TRIAL) {
             tracing::warn!(%error, "cannot remove a table of bans");
         }
-        trials.into_keys().map(|(alternatives, ..)| alternatives).collect()
+        trials.into_keys().map(|(tests, ..)| tests).collect()
     }
 
     fn install_bans(&mut self, ports: PortBans) -> io::Result<()> {

@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use linux_net::nft::INET;
+use linux_net::nft::table::BaseChain;
+use linux_net::nft::{INET, V6_ONLY};
 use netplan::{Entrance, HostFirewall, NetworkPlanner, Publication, serves_family};
 use serde::{Deserialize, Serialize};
 use types::PortProtocol;
@@ -67,8 +68,60 @@ impl DataPathState {
                 .iter()
                 .all(|port| closed_door(*port).is_some())
                 .then(|| "publish a fixed port and allow it in the firewall".to_owned()),
-            port => Some(view.way_to_open(closed_door(port)?, protocol, port)),
+            port => {
+                closed_door(port).map(|door| view.way_to_open(door, protocol, port)).or_else(|| {
+                    // A new container's address isn't known yet.
+                    let backend = |is_v6: bool| match query.target {
+                        Some(target) => (None, target),
+                        None => (Some(self.mesh_address(is_v6)), port),
+                    };
+                    self.way_past_late_chain((protocol, port), &query.host, backend)
+                })
+            }
         }
+    }
+
+    /// Says how to open a port that a prerouting chain closes because of its translation. `backend`
+    /// returns the address and the port after that, for IPv6 or IPv4.
+    fn way_past_late_chain(
+        &self,
+        port: (PortProtocol, u16),
+        host: &str,
+        backend: impl Fn(bool) -> (Option<IpAddr>, u16),
+    ) -> Option<String> {
+        let view = self.firewall.view.as_ref()?;
+        let is_bound = bound_doors(&self.planner, port, host);
+        let mut doors = Vec::from_iter(view.doors.iter().filter(|door| is_bound(door)));
+        if doors.iter().any(|door| door.address.is_ipv4()) {
+            doors.retain(|door| door.address.is_ipv4());
+        }
+
+        let closer = |door: &Door| view.late_closer(door, port, backend(door.address.is_ipv6()));
+        let closers = doors.into_iter().map(closer).collect::<Option<Vec<_>>>()?;
+        Some(format!("run `{}`", nft_command(closers.first()?, "ct status dnat")))
+    }
+
+    fn mesh_address(&self, is_v6: bool) -> IpAddr {
+        if is_v6 { self.links.mesh_v6().into() } else { self.links.mesh_v4().into() }
+    }
+
+    /// Describes the ports that a prerouting chain closes, even if they have a list.
+    pub(crate) fn ports_closed_late(&self) -> Option<String> {
+        let mut all = self.planner.publications().filter_map(|port| {
+            let backend = |is_v6: bool| {
+                let address = match port.bridge() {
+                    Some(link) if is_v6 => link.v6.map(IpAddr::V6),
+                    Some(link) => link.v4.map(IpAddr::V4),
+                    None => Some(self.mesh_address(is_v6)),
+                };
+                (address, port.forwarded_port())
+            };
+            let fix = self.way_past_late_chain((port.protocol, port.published), port.host, backend);
+            Some((port, fix?))
+        });
+        let (port, fix) = all.next()?;
+        let ports = describe(&port, all.count());
+        Some(format!("the firewall closes {ports} after translation; to open it, {fix}"))
     }
 
     /// Describes the ports that the firewall closes to everybody.
@@ -118,6 +171,20 @@ impl DataPathState {
     }
 }
 
+/// Returns a test for the doors by which other hosts are meant to reach a port.
+fn bound_doors(
+    planner: &NetworkPlanner,
+    (protocol, port): (PortProtocol, u16),
+    host: &str,
+) -> impl Fn(&Door) -> bool {
+    let bindings = planner.requested_bindings(protocol, port, host);
+    move |door: &Door| {
+        door.is_front
+            && serves_family(host, door.address)
+            && bindings.iter().any(|it| it.address.is_none_or(|own| own == door.address))
+    }
+}
+
 fn describe(port: &Publication<'_>, others: usize) -> String {
     let first = format!("{} of {}", PortKey::new(port.protocol, port.published, 0), port.owner);
     if others == 0 { first } else { format!("{first} and {others} more") }
@@ -132,14 +199,9 @@ impl FirewallView {
         host: &str,
     ) -> Reach<'_> {
         let Some(entrances) = entrances else { return Reach::Most };
-        let bindings = planner.requested_bindings(protocol, port, host);
-        let is_bound = |address: IpAddr| {
-            serves_family(host, address)
-                && bindings.iter().any(|it| it.address.is_none_or(|own| own == address))
-        };
+        let is_bound = bound_doors(planner, (protocol, port), host);
         let doors = self.doors.iter().zip(entrances.iter().map(|it| &it.sources));
-        let mut doors =
-            Vec::from_iter(doors.filter(|(door, _)| door.is_front && is_bound(door.address)));
+        let mut doors = Vec::from_iter(doors.filter(|(door, _)| is_bound(door)));
 
         // Many hosts have rules only for IPv4. A port that these close counts as closed.
         if self.only_filters_v4(protocol) {
@@ -186,7 +248,7 @@ impl FirewallView {
 fn command(closer: &Closer<'_>, protocol: PortProtocol, port: u16) -> String {
     let Closer { table, chain, dropped_in } = closer;
     let zone = dropped_in.as_ref().and_then(|name| name.strip_prefix("filter_IN_"));
-    let is_v6 = chain.family == linux_net::nft::V6_ONLY;
+    let is_v6 = chain.family == V6_ONLY;
     let has_ufw = [UFW_CHAIN, "ufw6-before-input"].iter().any(|name| table.has_rules_in(name));
     let tool = if is_v6 { "ip6tables" } else { "iptables" };
     let name = protocol.name();
@@ -201,15 +263,15 @@ fn command(closer: &Closer<'_>, protocol: PortProtocol, port: u16) -> String {
         _ if has_ufw => FirewallKind::Ufw.allow_command(protocol, &[port]),
         (LEGACY_TABLE, _) => format!("{tool}-legacy {rule}"),
         ("filter", "INPUT") if chain.family != INET => format!("{tool} {rule}"),
-        (table, chain_name) => {
-            let family = if chain.family == INET {
-                "inet"
-            } else if is_v6 {
-                "ip6"
-            } else {
-                "ip"
-            };
-            format!("nft insert rule {family} {table} {chain_name} {name} dport {port} accept")
-        }
+        _ => nft_command(chain, &format!("{name} dport {port}")),
     }
+}
+
+fn nft_command(chain: &BaseChain, test: &str) -> String {
+    let family = match chain.family {
+        INET => "inet",
+        V6_ONLY => "ip6",
+        _ => "ip",
+    };
+    format!("nft insert rule {family} {} {} {test} accept", chain.table, chain.name)
 }

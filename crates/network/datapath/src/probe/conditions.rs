@@ -48,7 +48,10 @@ impl DataPathState {
         let found = [
             (ConditionCode::PortTaken, taken),
             (ConditionCode::FirewallDrops, drops),
-            (ConditionCode::PortClosed, Vec::from_iter(self.closed_ports())),
+            (
+                ConditionCode::PortClosed,
+                Vec::from_iter(self.closed_ports().or_else(|| self.ports_closed_late())),
+            ),
             (ConditionCode::FirewallBypassed, Vec::from_iter(self.bypassing_ports())),
             (ConditionCode::ConntrackFull, full),
             (ConditionCode::ClearText, clear),

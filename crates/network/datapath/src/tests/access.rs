@@ -230,6 +230,20 @@ fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
         ("ether saddr vmap { 02:00:00:00:01:00 : jump more }".into(), "ip ttl > 0 drop", "", ipv6),
         (format!("ip6 saddr fd12::100 accept; {OWN} jump more"), "log; reject", "", ipv6),
         ("jump more; drop".into(), "tcp sport > 0 return; accept", "", udp),
+        (format!("{OWN} accept; th sport > 0 drop"), "", "", all),
+        ("jump more; th sport > 0 drop".into(), "ether saddr 02:00:00:00:01:07 accept", "", none),
+        (
+            "jump more; th sport > 0 drop".into(),
+            "tcp sport > 0 return; ether saddr 02:00:00:00:01:00 accept",
+            "",
+            udp,
+        ),
+        (
+            "tcp flags & syn == 0 accept; tcp flags & ack != 0 tcp sport > 0 drop".into(),
+            "",
+            "",
+            all,
+        ),
         ("jump more; drop".into(), "tcp sport 0 return; accept", "", all),
         (format!("{OWN} limit rate 9/second drop"), "", "", all),
         (format!("{OWN} quota over 9 mbytes drop"), "", "", all),
@@ -273,6 +287,7 @@ fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
 
         for (rules, expected) in [
             (format!("ip daddr 192.0.2.11 th dport 8080 {OWN} drop"), ipv6),
+            (format!("ct status dnat accept; ip ttl > 0 {OWN} drop"), ipv6),
             ("ip saddr 192.0.2.100 ip daddr 192.0.2.11 th dport 8080 drop".into(), ipv6),
         ] {
             let chain =
@@ -297,6 +312,33 @@ fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
         set_list(lab, Some("anyone")).await;
         assert_reach(lab, all, "with a list");
         assert!(!run_in(&lab.hosts[0].namespace, "nft list tables").contains("_bans"));
+    });
+}
+
+#[test]
+fn a_prerouting_chain_that_drops_translated_packets_is_reported() {
+    const FIX: &str = "nft insert rule inet wall late ct status dnat accept";
+    in_lab(2, async move |lab| {
+        let _web = published(lab).await;
+        set_list(lab, None).await;
+        let host = &lab.hosts[0];
+        for (test, expected) in [
+            ("fib daddr . iif type != local", [false; 4]),
+            ("ip daddr != 192.0.2.0/24", [false, false, true, true]),
+        ] {
+            let rule = format!("iif eth0 th dport 8080 {test} drop");
+            let chain = format!("chain late {{ type filter hook prerouting priority 0; {rule}; }}");
+            nft(host, &format!("flush ruleset\ntable inet wall {{ {chain}; }}"));
+            host.path.repair().await.unwrap();
+            assert_reach(lab, expected, test);
+            let problem = condition(host, ConditionCode::PortClosed).await;
+            assert!(problem.contains(FIX), "{test}: {problem}");
+
+            run_in(&host.namespace, FIX);
+            host.path.repair().await.unwrap();
+            assert_reach(lab, [true; 4], test);
+            assert_eq!(condition(host, ConditionCode::PortClosed).await, "");
+        }
     });
 }
 

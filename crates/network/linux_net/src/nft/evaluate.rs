@@ -17,9 +17,10 @@ use self::decisions::Test;
 pub use self::residue::Residue;
 use self::values::{Byte, Condition};
 use super::expression::{
-    ACCEPT, CONNTRACK_CALLED_PORT, ConntrackKey, DROP, FIB_ADDRESS_TYPE, FIB_DESTINATION, Family,
-    GOTO, JUMP, Meta, NEW, OBJECT_COUNTER, PayloadBase, RETURN, STATUS_DESTINATION_TRANSLATED,
-    TCP_FLAGS_OFFSET, TCP_SYN, VALUE, VERDICT, VERDICT_REGISTER, padded,
+    ACCEPT, CONNTRACK_CALLED_PORT, ConntrackKey, DROP, FIB_ADDRESS_TYPE, FIB_DESTINATION,
+    FIB_IN_LINK, Family, GOTO, JUMP, Meta, NEW, OBJECT_COUNTER, PayloadBase, RETURN,
+    STATUS_DESTINATION_TRANSLATED, TCP_ACK, TCP_FLAGS_OFFSET, TCP_PUSH, TCP_SYN, VALUE, VERDICT,
+    VERDICT_REGISTER, padded,
 };
 use crate::netlink::{attribute, attributes};
 use crate::route::octets;
@@ -28,7 +29,8 @@ use crate::route::octets;
 #[derive(Clone, Debug)]
 pub struct Request {
     pub packet: Packet,
-    /// The host's own address that it is for. It is `None` if the packet is forwarded.
+    /// It is one of the host's own addresses, unless the packet has been translated. It is `None`
+    /// for a forward chain.
     pub destination: Option<std::net::IpAddr>,
     /// Its destination port before any translation.
     pub called_port: u16,
@@ -134,8 +136,8 @@ pub fn evaluate(list: &[u8], packet: &Packet, sets: SetReader<'_>) -> (RuleMatch
     (machine.matched, machine.verdict)
 }
 
-/// Evaluates a rule for all sources at once. Only a request to the host itself gets uncertain
-/// branches, because the kernel applies the forward chains anyway.
+/// Evaluates a rule for all sources at once. Only a request with a destination gets uncertain
+/// branches.
 pub fn evaluate_request<'a>(
     expressions: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     request: &'a Request,
@@ -145,7 +147,7 @@ pub fn evaluate_request<'a>(
     for (name, data) in expressions {
         machine.step(name, data, sets);
         let is_uncertain = machine.matched == RuleMatch::Maybe;
-        if machine.matched == RuleMatch::No || is_uncertain && !machine.is_for_host() {
+        if machine.matched == RuleMatch::No || is_uncertain && !machine.keeps_residue() {
             return RequestMatch::default();
         }
         if machine.verdict != Verdict::None {
@@ -237,11 +239,17 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    fn opens_connection(&self) -> bool {
-        self.request.is_some() && self.packet.state == NEW
+    /// A later packet is assumed to carry data.
+    fn tcp_flags(&self) -> u8 {
+        if self.packet.state == NEW { TCP_SYN } else { TCP_ACK | TCP_PUSH }
     }
 
     fn is_for_host(&self) -> bool {
+        self.request.is_some() && !self.packet.translated
+    }
+
+    /// The rule isn't in a forward chain, which the kernel applies to a published port anyway.
+    fn keeps_residue(&self) -> bool {
         self.request.is_some_and(|request| request.destination.is_some())
     }
 
@@ -371,8 +379,8 @@ impl<'a> Evaluator<'a> {
         let mut header = [Byte::Unknown; HEADER_BYTES];
         let Some((protocol, port)) = self.packet.service else { return header };
         header[2..4].copy_from_slice(&Byte::known(&port.to_be_bytes()));
-        if self.opens_connection() && protocol == libc::IPPROTO_TCP as u8 {
-            header[TCP_FLAGS_OFFSET as usize] = Byte::Known(TCP_SYN);
+        if self.request.is_some() && protocol == libc::IPPROTO_TCP as u8 {
+            header[TCP_FLAGS_OFFSET as usize] = Byte::Known(self.tcp_flags());
         }
         header
     }
@@ -401,15 +409,15 @@ impl<'a> Evaluator<'a> {
     }
 
     fn load_route(&mut self, data: &[u8]) {
-        let asks_for_type =
-            (number(data, 2), number(data, 3)) == (Some(FIB_ADDRESS_TYPE), Some(FIB_DESTINATION));
-        match self.request.and_then(|it| it.destination).filter(|_| asks_for_type) {
-            Some(_) => {
-                let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
-                self.store(number(data, 1), &Byte::known(&local));
+        let is_type = self.request.is_some() && number(data, 2) == Some(FIB_ADDRESS_TYPE);
+        let kind = match number(data, 3).filter(|_| is_type) {
+            Some(FIB_DESTINATION) if self.is_for_host() => libc::RTN_LOCAL,
+            Some(key) if key & !FIB_IN_LINK == FIB_DESTINATION && self.packet.translated => {
+                libc::RTN_UNICAST
             }
-            None => self.load_unknown(),
-        }
+            _ => return self.load_unknown(),
+        };
+        self.store(number(data, 1), &Byte::known(&u32::from(kind).to_ne_bytes()));
     }
 
     fn mask(&mut self, data: &[u8]) {

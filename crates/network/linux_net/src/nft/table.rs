@@ -394,7 +394,7 @@ pub struct BaseChain {
     pub name: String,
     pub hook: u32,
     pub drops: bool,
-    /// It filters before routing, but a published port has been translated by then.
+    /// It runs before routing, but a published port may have been translated by then.
     pub is_after_dnat: bool,
 }
 
@@ -417,9 +417,7 @@ fn parse_base_chain(response: &[u8]) -> Option<BaseChain> {
     let priority = number(attribute(hook, 2)?)?.cast_signed();
     let hook = number(attribute(hook, 1)?)?;
     Some(BaseChain {
-        is_after_dnat: hook == super::hook::PREROUTING
-            && priority >= super::priority::DESTINATION
-            && text(rest, 7)? == "filter",
+        is_after_dnat: hook == super::hook::PREROUTING && priority >= super::priority::DESTINATION,
         family: *response.first()?,
         table: text(rest, 1)?,
         name: text(rest, 3)?,

@@ -38,19 +38,20 @@ pub(crate) fn table(
     for (class, (protocol, bans)) in (0..).zip(lists) {
         let mut rules = Vec::new();
         for ban in bans {
-            let verdict = verdict_chain(position_in(&mut spared, &ban.spared));
+            let verdict = verdict_chain(position_in(&mut spared, (&ban.spared, &ban.exceptions)));
             let test = |tests: &Vec<u8>| Rule::new().protocol(protocol as u8).with_encoded(tests);
             rules.extend(ban.alternatives.iter().map(|tests| test(tests).jump(&verdict)));
         }
         chains.push(Chain::plain(&class_chain(class), rules));
     }
-    for (number, sources) in (0..).zip(spared) {
+    for (number, (sources, exceptions)) in (0..).zip(spared) {
         let bytes = |address: &u128| address.to_be_bytes()[16 - family.bytes() as usize..].to_vec();
         let spare = sources.iter().map(|range| {
             let rule = Rule::new().source(family, 0);
             rule.in_range(0, &bytes(range.start()), &bytes(range.end())).return_from_chain()
         });
-        let rules = spare.chain([Rule::new().drop()]).collect();
+        let excepted = exceptions.iter().map(|it| Rule::new().with_encoded(it).return_from_chain());
+        let rules = spare.chain(excepted).chain([Rule::new().drop()]).collect();
         chains.push(Chain::plain(&verdict_chain(number), rules));
     }
 

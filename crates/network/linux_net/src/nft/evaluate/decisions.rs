@@ -49,7 +49,7 @@ impl<'a> Evaluator<'a> {
     ) {
         let Test { expressions, reads_mark } = std::mem::take(&mut self.test);
         let residue = |holds| Residue { reads_mark, ..residue(&expressions, holds) };
-        let is_assumed = reads_mark && self.is_for_host();
+        let is_assumed = reads_mark && self.keeps_residue();
         self.last_loads = None;
         self.is_unexplained = false;
         match condition {
@@ -58,7 +58,7 @@ impl<'a> Evaluator<'a> {
             Condition::Known(false) if !is_assumed => self.matched = RuleMatch::No,
             Condition::Known(false) | Condition::Unknown => {
                 self.matched = self.matched.min(RuleMatch::Maybe);
-                if self.is_for_host() {
+                if self.keeps_residue() {
                     let all = self.residue.take().into_iter().chain([residue(true)]);
                     self.residue = all.reduce(|known, new| known.and(&new));
                 }
@@ -114,7 +114,7 @@ impl<'a> Evaluator<'a> {
         verdicts: Vec<(AddressSet, Verdict)>,
     ) {
         let Test { expressions, reads_mark } = self.test.clone();
-        if self.is_for_host() && (reads_mark || found == Condition::Unknown) {
+        if self.keeps_residue() && (reads_mark || found == Condition::Unknown) {
             for verdict in BTreeSet::from_iter(map.elements.iter().map(|member| &member.verdict)) {
                 let residue = map.residue(&expressions, key, true, |it| it.verdict == *verdict);
                 self.branches.push(Branch {

@@ -5,7 +5,7 @@
 use super::values::{self, Byte, Condition};
 use super::{Evaluator, PacketDetail, SetReader, Verdict, name_in, number};
 use crate::netlink::attribute;
-use crate::nft::expression::{NEW, TCP_SYN};
+use crate::nft::expression::NEW;
 use crate::nft::module_lists::{ListLookup, service_key};
 
 impl Evaluator<'_> {
@@ -36,7 +36,7 @@ impl Evaluator<'_> {
                 has_state(info, state).filter(|holds| *holds || self.is_for_host())
             }
             (b"state", _) if is_request => read_u32(info, 0).map(|states| states & state != 0),
-            (b"addrtype", 1) => self.request.and_then(|it| it.destination).and(matches_local(info)),
+            (b"addrtype", 1) => matches_local(info).filter(|_| self.is_for_host()),
             (b"mark" | b"connmark", 1) if is_request => {
                 self.test.reads_mark = true;
                 info.get(8).map(|inverted| (read_u32(info, 0) == Some(0)) == (*inverted == 0))
@@ -71,9 +71,9 @@ impl Evaluator<'_> {
         let [from, to, low, high] = [0, 2, 4, 6].map(|at| read_u16(info, at));
         let is_known = (from?, to?, option) == (0, u16::MAX, 0)
             && inverted & !(INVERT_DESTINATION | INVERT_FLAGS) == 0
-            && (mask == 0 || self.opens_connection());
+            && (mask == 0 || self.request.is_some());
 
-        let has_flags = (TCP_SYN & mask == flags) == (inverted & INVERT_FLAGS == 0);
+        let has_flags = (self.tcp_flags() & mask == flags) == (inverted & INVERT_FLAGS == 0);
         let has_port = (low?..=high?).contains(&port) == (inverted & INVERT_DESTINATION == 0);
         (is_known || !has_port).then_some(has_flags && has_port)
     }

@@ -2,7 +2,8 @@
 //!
 //! A rule that depends on something unknown is passed over. So a knock that opens a port doesn't
 //! open it for everybody, and a ban or a rate limit doesn't close it for everybody. If such a rule
-//! could lead to a drop, the result also has a [`Fork`] for the packets that it matches.
+//! could lead to a drop, the result also has a [`Fork`] for the packets that it matches. If it
+//! accepts them, they are an exception to the forks of later rules.
 
 use netplan::{AddressSet, without};
 
@@ -12,6 +13,7 @@ use crate::nft::evaluate::{Branch, Request, Residue, Verdict, evaluate_request};
 /// The kernel's own limit.
 const DEPTH_MAX: usize = 16;
 const FORKS_MAX: usize = 1_024;
+const EXCEPTIONS_MAX: usize = 1_024;
 
 /// What a chain does with the sources that enter it. It drops the others.
 #[derive(Debug, Default)]
@@ -24,6 +26,8 @@ pub struct Passage {
     pub dropped_in: Option<String>,
     pub forks: Vec<Fork>,
     pub sets_mark: bool,
+    /// Encoded tests. A rule has accepted the packets from these sources that match them.
+    exceptions: Vec<(Vec<u8>, AddressSet)>,
 }
 
 /// What a chain does instead, if a packet matches the residue.
@@ -34,6 +38,8 @@ pub struct Fork {
     pub chain: String,
     pub dropped: AddressSet,
     pub undecided: AddressSet,
+    /// Encoded tests. An earlier rule has accepted a packet that matches one of them.
+    pub exceptions: Vec<Vec<u8>>,
 }
 
 /// A position in a table.
@@ -70,8 +76,11 @@ impl Ruleset {
                 };
                 passage.sets_mark |= done.sets_mark;
                 let is_jump = matches!(verdict, Verdict::Jump(_));
+                let is_reliable = !found.is_limited && found.escapes.is_empty();
 
                 if let Some(residue) = residue {
+                    let is_exception = is_reliable && !residue.reads_mark && !done.may_return();
+                    let accepted = done.accepted.clone();
                     let forks = done.into_forks(&residue, start.chain, &sources);
                     for mut fork in forks.filter(|_| !found.is_limited) {
                         // After a jump, they continue with the next rule like all the others.
@@ -79,6 +88,10 @@ impl Ruleset {
                             fork.undecided.clear();
                         }
                         passage.add_fork(fork);
+                    }
+                    if is_exception {
+                        let tests = residue.alternatives.into_iter().flatten();
+                        passage.add_exceptions(tests.map(|it| (it, accepted.clone())));
                     }
                     continue;
                 }
@@ -101,6 +114,10 @@ impl Ruleset {
                         later.for_each(|fork| passage.add_fork(fork));
                     }
                     passage.add_fork(fork);
+                }
+
+                if is_reliable {
+                    passage.add_exceptions(done.exceptions.into_iter());
                 }
 
                 // What a rule with a limit drops may pass at the next attempt.
@@ -150,15 +167,33 @@ impl Passage {
     ) -> impl Iterator<Item = Fork> {
         let dropped = without(without(sources.clone(), &self.accepted), &self.undecided);
         let chain = chain.to_owned();
-        let own = Fork { residue: residue.clone(), chain, dropped, undecided: self.undecided };
+        let undecided = self.undecided;
+        let own =
+            Fork { residue: residue.clone(), chain, dropped, undecided, exceptions: Vec::new() };
         let nested = self.forks.into_iter();
         nested.map(|fork| Fork { residue: residue.and(&fork.residue), ..fork }).chain([own])
     }
 
-    fn add_fork(&mut self, fork: Fork) {
-        if fork.dropped.is_empty() && fork.undecided.is_empty() {
+    /// `true` if some packets may leave the chain early, and so miss a later rule.
+    fn may_return(&self) -> bool {
+        self.forks.iter().any(|fork| !fork.undecided.is_empty())
+    }
+
+    fn add_exceptions(&mut self, all: impl Iterator<Item = (Vec<u8>, AddressSet)>) {
+        if !self.may_return() {
+            let room = EXCEPTIONS_MAX - self.exceptions.len();
+            self.exceptions.extend(all.filter(|(_, sources)| !sources.is_empty()).take(room));
+        }
+    }
+
+    fn add_fork(&mut self, mut fork: Fork) {
+        let sources = &fork.dropped | &fork.undecided;
+        if sources.is_empty() {
             return;
         }
+        let exceptions = self.exceptions.iter().filter(|(_, own)| own & &sources == sources);
+        fork.exceptions.extend(exceptions.map(|(tests, _)| tests.clone()));
+
         match self.forks.get_mut(FORKS_MAX) {
             Some(surplus) => {
                 surplus.residue = Residue::OPAQUE;
