@@ -59,7 +59,7 @@ pub fn check_edit(input: VolumeInput<'_>, edit: ServiceEdit<'_>) -> Result<Vec<S
             continue;
         }
 
-        spare_volumes::check(after, old.map(|old| &**old), &new)?;
+        spare_volumes::check(after, old.map(|old| &**old), service)?;
         left_data::check(after, edit, &new)?;
         warnings.extend(left_data::directory_warnings(&decided, old.map(|old| &**old), service));
 

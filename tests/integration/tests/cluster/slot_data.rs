@@ -217,8 +217,11 @@ fn a_service_is_not_scaled_up_onto_an_empty_volume_beside_its_data() {
         &format!("volume create -o type=none -o o=bind -o device={} pg", disk.display()),
     );
     await_text(manager, "volume ls --cluster", "h2");
-    assert_fails(&manager.attempt("service scale db=1").unwrap(), &["volume rm --node h1 pg`"]);
+    let advice = ["volume rm --node h1 pg`"];
+    assert_fails(&manager.attempt("service scale db=1").unwrap(), &advice);
+    assert_fails(&manager.attempt("service scale db=2").unwrap(), &advice);
     run(manager, "service rm db");
+    assert_fails(&create(manager, "--name db --mount source=pg,target=/data"), &advice);
     run(manager, "volume rm --node h1 pg");
     create(manager, "--name db --mount source=pg,target=/data").ok().unwrap();
     run(manager, "service restart -q db");

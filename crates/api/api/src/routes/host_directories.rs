@@ -70,9 +70,18 @@ pub(crate) async fn find(
     Ok(found)
 }
 
+/// Returns the warnings about what a new spec does to its service's data.
+pub(crate) async fn check_data(
+    cluster: &ClusterRequest,
+    spec: &ServiceSpec,
+) -> Result<Vec<String>, Fault> {
+    await_filled_volumes(cluster, spec).await;
+    cluster.check_service_data(spec).await
+}
+
 /// A node only looks into its volumes every few seconds, and a script may copy a database into one
 /// just before it deploys. So the node looks now, and this waits until the leader knows the result.
-pub(crate) async fn await_filled_volumes(cluster: &ClusterRequest, spec: &ServiceSpec) {
+async fn await_filled_volumes(cluster: &ClusterRequest, spec: &ServiceSpec) {
     let refresh = async |(node, names): (NodeId, Vec<String>)| {
         for names in names.chunks(WRITTEN_BINDINGS_MAX) {
             let list = percent_encode(&serde_json::json!(names).to_string());

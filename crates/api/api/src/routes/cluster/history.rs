@@ -73,7 +73,7 @@ pub(crate) async fn restore(cluster: ClusterRequest, request: ApiRequest) -> Api
     super::imports::check_rollback(&cluster.view, &service.spec)?;
     let mut warnings = cluster.rollback_warnings(service, RollbackTarget::Version(number));
     if let Ok((spec, _)) = cluster.view.resolve_rollback(service, RollbackTarget::Version(number)) {
-        warnings.extend(cluster.check_service_data(&spec).await?);
+        warnings.extend(crate::routes::host_directories::check_data(&cluster, &spec).await?);
     }
     cluster.restore_version(service, expect, number).await?;
     Ok(with_warnings(docker_api::no_content(), &warnings))

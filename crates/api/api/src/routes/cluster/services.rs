@@ -135,8 +135,7 @@ pub(crate) async fn store(
     let adapted = spec.adapt_swarm_settings();
     let source = worker_image_warning(&cluster.view, &spec.task.container.image);
     let mut writers = manager::api::writer_warnings(&cluster.view, &spec);
-    crate::routes::host_directories::await_filled_volumes(cluster, &spec).await;
-    writers.extend(cluster.check_service_data(&spec).await?);
+    writers.extend(crate::routes::host_directories::check_data(cluster, &spec).await?);
     writers.extend(crate::routes::port_access::check(cluster, None, &spec).await?);
 
     let found = crate::routes::host_directories::find(cluster, &spec, &mut writers).await?;
@@ -201,8 +200,7 @@ pub(crate) async fn replace(
     notes.extend(spec.adapt_swarm_settings());
     notes.extend(route_warnings(cluster, Some(service.id), &spec));
     notes.extend(manager::api::writer_warnings(&cluster.view, &spec));
-    crate::routes::host_directories::await_filled_volumes(cluster, &spec).await;
-    notes.extend(cluster.check_service_data(&spec).await?);
+    notes.extend(crate::routes::host_directories::check_data(cluster, &spec).await?);
     notes.extend(crate::routes::port_access::check(cluster, Some(service), &spec).await?);
     notes.extend(monitor_warning(&spec, Some(&service.spec)));
     notes.extend(delivery::scale_warning(service, &spec));
@@ -249,7 +247,7 @@ async fn roll_back(cluster: &ClusterRequest, service: &Service, version: u64) ->
 
     let mut warnings = Vec::from_iter(cluster.preview_rollback(service).and_then(|it| it.warning));
     warnings.extend(cluster.rollback_warnings(service, state::RollbackTarget::Previous));
-    warnings.extend(cluster.check_service_data(previous).await?);
+    warnings.extend(crate::routes::host_directories::check_data(cluster, previous).await?);
     cluster.roll_back_service(service.id, version).await?;
     Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
 }
