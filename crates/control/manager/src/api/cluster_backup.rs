@@ -71,7 +71,9 @@ impl ClusterRequest {
         let is_new = |key: &&RedactedString| {
             **key != cluster.backup_key && !cluster.former_backup_keys.contains(key)
         };
-        if cluster.former_backup_keys.len() + keys.iter().filter(is_new).count() > FORMER_KEYS_MAX {
+        let is_dropped = cluster.backup_key_state == BackupKeyState::Unsaved;
+        let count = cluster.former_backup_keys.len() + keys.iter().filter(is_new).count();
+        if count > FORMER_KEYS_MAX + usize::from(is_dropped) {
             let message = format!("a cluster can have at most {FORMER_KEYS_MAX} former passwords");
             return Err(refusal(message).hint("add the present one with `restic key add` instead"));
         }

@@ -236,7 +236,16 @@ async fn print_key(daemon: &mut Daemon) -> Result<(), CliError> {
 async fn use_key(daemon: &mut Daemon, path: &std::path::Path) -> Result<(), CliError> {
     let key = crate::flags::spec::environment::read_text("--use-key", path)?;
     daemon.post::<()>("/shoal/backup-key", &BackupKey { key: key.trim().into() }).await?;
-    print_line("Backups now use that password. Restore each volume before you back it up.")
+    print_line("Backups now use that password. Restore each volume before you back it up.")?;
+
+    let all: BackupKey = daemon.get("/shoal/backup-key").await?;
+    if all.key.lines().count() > key.trim().lines().count() {
+        eprintln!(
+            "WARNING: this cluster's own repositories keep their earlier password: store all \
+             passwords with `shoal volume backups --key`"
+        );
+    }
+    Ok(())
 }
 
 /// A time from `volume backups` selects that backup, even if it was truncated to seconds.
