@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use docker_api::dashboard::DashboardHandler;
 use docker_api::{Admission, Body};
+use futures::FutureExt as _;
 use http::{HeaderMap, Request, Response};
 use pki::{ClientAcceptor, ClientTlsFiles};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -160,7 +161,7 @@ impl ApiServer {
         self.node().membership.set_handlers(
             Box::new(move |stream| {
                 let server = calls.upgrade();
-                let place = futures::FutureExt::now_or_never(places.take()).flatten();
+                let place = tokio::task::unconstrained(places.take()).now_or_never().flatten();
                 let span = tracing::info_span!("connection", via = CallerTransport::Manager.name());
                 let answering = async move {
                     let Some(server) = server else { return };

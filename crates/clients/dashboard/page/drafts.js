@@ -129,6 +129,6 @@ export function conflict(draft, kind, isMasked) {
     h('p.warning', { role: 'alert' }, `This ${kind} was changed while you were editing. Your edits are still here, but they haven't been saved.`),
     theirs.length ? [h('p', {}, 'This is the other change:'), theirs] : h('p', {}, 'The other change is in a part that this page does not show.'),
     hasExtras(draft) && h('p', {}, 'It may have set the same variables, env files or expiry as you have, and yours would replace them.'),
-    overlaps.length > 0 && h('p', {}, `Both changes touch the same lines of ${overlaps.join(', ')}. Your text will replace theirs in those lines.`),
+    overlaps.length > 0 && h('p', {}, `Both changes touch the same lines of ${overlaps.join(', ')}. Your text will replace each block of theirs that it touches.`),
     h('div.actions', {}, h('button.primary', { type: 'button', onclick }, overlaps.length || hasExtras(draft) ? 'Continue with my edits' : 'Merge both changes')));
 }

@@ -5,7 +5,6 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -79,16 +78,16 @@ where
         }
         _ => Box::pin(response(request)),
     });
-    let idle_max = if admission == Admission::Regular { IDLE_MAX } else { FIRST_BYTES_TIMEOUT };
-    serve_boxed(Box::new(stream), handler, idle_max)
+    serve_boxed(Box::new(stream), handler, admission)
 }
 
 fn is_endless(request: &Request<Body>) -> bool {
     let query = crate::Query::parse(request.uri().query().unwrap_or_default());
-    match request.uri().path().rsplit('/').next().unwrap_or_default() {
-        "attach" | "wait" => true,
-        "events" => query.get("until").is_empty(),
-        "stats" => query.get("stream").is_empty() || query.flag("stream"),
+    let segments = Vec::from_iter(request.uri().path().rsplit('/'));
+    match segments[..] {
+        ["attach" | "wait", _, "containers", ..] | ["start", _, "exec", ..] => true,
+        ["stats", _, "containers", ..] => query.get("stream").is_empty() || query.flag("stream"),
+        ["events", ""] | ["events", _, ""] => query.get("until").is_empty(),
         _ => query.flag("follow"),
     }
 }
@@ -100,19 +99,27 @@ type Handler = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> +
 fn serve_boxed(
     stream: Box<dyn Transport>,
     response: Handler,
-    idle_max: Duration,
+    admission: Admission,
 ) -> BoxFuture<'static, io::Result<()>> {
-    Box::pin(serve_connection(stream, response, idle_max))
+    Box::pin(serve_connection(stream, response, admission))
 }
 
 async fn serve_connection(
     mut stream: Box<dyn Transport>,
     answer: Handler,
-    idle_max: Duration,
+    admission: Admission,
 ) -> io::Result<()> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a request");
     let (head, is_http2) =
         timeout(FIRST_BYTES_TIMEOUT, sniff_protocol(&mut stream)).await.map_err(late)??;
+    let idle_max = match admission {
+        Admission::Regular => IDLE_MAX,
+        // Its pings would keep it open for ever.
+        Admission::Spare { .. } if is_http2 => {
+            return Err(io::Error::other("too many connections"));
+        }
+        Admission::Spare { .. } => FIRST_BYTES_TIMEOUT,
+    };
     let (stream, pending) = ClientStream::new(head, stream);
     let (takeovers, mut requested) = tokio::sync::mpsc::channel::<Takeover>(1);
     let service = service_fn(move |request: Request<Incoming>| {

@@ -76,27 +76,23 @@ pub(crate) fn whole_lines(block: &[u8]) -> &[u8] {
 
 /// Opens all files, oldest first.
 pub(crate) fn open_all(path: &Path) -> io::Result<VecDeque<OpenFile>> {
-    Ok(open_newer_than(path, None)?.0)
+    open_newer_than(path, None)
 }
 
-/// Opens the files that are newer than the one with the inode `known`, oldest first. Also
-/// returns whether that one still exists.
+/// Opens the files that are newer than the one with the inode `known`, oldest first.
 ///
 /// The shim may rotate any number of times meanwhile, so a file's number says nothing about its
 /// order. Instead, each file is found as the neighbour of the next newer one, and counts only if
 /// that one has not moved in the meantime. Files only move to higher numbers, which bounds the
 /// loop.
-pub(crate) fn open_newer_than(
-    path: &Path,
-    known: Option<u64>,
-) -> io::Result<(VecDeque<OpenFile>, bool)> {
+pub(crate) fn open_newer_than(path: &Path, known: Option<u64>) -> io::Result<VecDeque<OpenFile>> {
     let mut files = VecDeque::new();
     // The current file is briefly missing at the end of each rotation.
     let mut next = open_first(path, &[0, 1, 0, 1])?;
     while let Some((mut age, file)) = next.take() {
         let inode = file.inode;
         if Some(inode) == known {
-            return Ok((files, true));
+            break;
         }
         files.push_front(file);
         while age < FILES_MAX {
@@ -109,7 +105,7 @@ pub(crate) fn open_newer_than(
             age += 1;
         }
     }
-    Ok((files, false))
+    Ok(files)
 }
 
 /// Opens the first of the files with these numbers that exists.

@@ -7,13 +7,14 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base::Timestamp;
 use interfaces::runtime::{LogLine, LogOptions};
 use shim::log_losses::{LogLosses, dropped_text};
 
 use crate::files::{OpenFile, inode_of, open_all, open_newer_than, whole_lines};
 use crate::pattern::LogPattern;
 use crate::seek::{Position, find_tail, find_time};
-use crate::selector::{Gap, LineSelector, Selected};
+use crate::selector::{Gap, LineSelector, NANOS_PER_MILLI, Selected};
 
 /// A position in a container's log.
 #[derive(Debug)]
@@ -27,7 +28,9 @@ pub(crate) struct LogReader {
     overtaken: Option<u64>,
     selector: LineSelector,
     buffer: Vec<u8>,
-    tail_lines: u64,
+    tail: Option<(Timestamp, u64)>,
+    /// How many files the log has had up to the newest one that is open.
+    files_seen: u64,
 }
 
 /// Whether the shim may still write to the log.
@@ -43,8 +46,9 @@ impl LogReader {
     pub(crate) fn open(path: &Path, options: &LogOptions) -> io::Result<Self> {
         let pattern = options.grep.as_deref().map(LogPattern::new).transpose();
         let mut selector = LineSelector::new(pattern.map_err(io::Error::other)?, options);
-        let is_rotated = LogLosses::of(path).rotated > 0;
         let mut files = open_all(path)?;
+        let rotated = LogLosses::of(path).rotated;
+        let files_seen = rotated + files.len() as u64;
 
         let first = find_time(&files, selector.since_ns())?;
         let (start, tail_lines) = match options.tail {
@@ -52,11 +56,15 @@ impl LogReader {
             None => (first, 0),
         };
         let wants_more = options.tail.is_none_or(|count| tail_lines < count);
-        if is_rotated && wants_more && first == Position::default() {
+        if rotated > 0 && wants_more && first == Position::default() {
             selector.note_gap(Gap::Rotated);
         }
 
         files.drain(..start.file);
+        let first =
+            files.front().filter(|_| tail_lines > 0).map(|it| it.first_line_from(start.offset));
+        let first = first.transpose()?.flatten();
+        let tail = first.map(|(_, line)| (Timestamp(line.at_ns / NANOS_PER_MILLI), tail_lines));
         Ok(Self {
             path: path.to_owned(),
             files,
@@ -64,13 +72,14 @@ impl LogReader {
             overtaken: None,
             selector,
             buffer: Vec::new(),
-            tail_lines,
+            tail,
+            files_seen,
         })
     }
 
-    /// The number of lines that were found for `tail`.
-    pub(crate) const fn tail_lines(&self) -> u64 {
-        self.tail_lines
+    /// The time of the first line that was found for `tail`, and the number of those lines.
+    pub(crate) const fn tail(&self) -> Option<(Timestamp, u64)> {
+        self.tail
     }
 
     /// Returns the lines of the next block that has any, or none if there are no new ones.
@@ -79,6 +88,7 @@ impl LogReader {
         while batch.is_empty() && !self.has_ended() {
             let Some(file) = self.files.front() else {
                 self.files = open_all(&self.path)?;
+                self.files_seen = LogLosses::of(&self.path).rotated + self.files.len() as u64;
                 if self.files.is_empty() {
                     break;
                 }
@@ -134,9 +144,12 @@ impl LogReader {
         if inode_of(&self.path)?.is_none_or(|inode| inode == last) {
             return Ok(false);
         }
-        let (files, is_still_there) = open_newer_than(&self.path, Some(last))?;
-        // A log of one file loses that at each rotation.
-        self.overtaken = (!is_still_there && files.len() > 1).then_some(last);
+        let files = open_newer_than(&self.path, Some(last))?;
+        let rotated = LogLosses::of(&self.path).rotated;
+        if !files.is_empty() {
+            self.overtaken = (rotated > self.files_seen).then_some(last);
+            self.files_seen = self.files_seen.max(rotated) + files.len() as u64;
+        }
         // The open file stays first, because lines added to it since the last read are older.
         let newer = !files.is_empty();
         self.files.extend(files);

@@ -184,6 +184,10 @@ impl Printer<'_> {
         response: Response<docker_api::Body>,
         lost: &mut Option<Instant>,
     ) -> Result<(), CliError> {
+        if !self.args.options.grep.is_empty() && !response.headers().contains_key("shoal-searches")
+        {
+            return Err(CliError::failed("--grep: the leader runs 0.5, which can't search logs"));
+        }
         let mut body = response.into_body();
         let mut frames = StreamDemuxer::default();
         let mut has_gap = false;

@@ -4091,6 +4091,9 @@ pub struct LogSubscription {
     /// the logs that the node has retained of these
     #[prost(bytes = "bytes", repeated, tag = "8")]
     pub former_services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// it counts as following, even if it ends
+    #[prost(bool, tag = "10")]
+    pub for_follower: bool,
     /// except for those of these tasks
     #[prost(bytes = "bytes", repeated, tag = "9")]
     pub skipped_tasks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,

@@ -22,7 +22,7 @@ type FormerLines = BoxStream<Result<(FormerTask, LogLine), RuntimeError>>;
 /// What a request needs of one service.
 struct ServiceLogs {
     /// The oldest first.
-    logs: Vec<(FormerTask, PathBuf)>,
+    logs: Vec<(FormerLog, PathBuf)>,
     expiry_mark: Option<(FormerTask, LogLine)>,
 }
 
@@ -54,7 +54,7 @@ impl LogArchive {
             let expired =
                 expired.filter(|it| is_requested(Timestamp(it.from_ms), Timestamp(it.until_ms)));
             ServiceLogs {
-                logs: logs.into_iter().map(|log| (log.task, self.dir_of(log).join(LOG))).collect(),
+                logs: logs.into_iter().map(|log| (*log, self.dir_of(log).join(LOG))).collect(),
                 expiry_mark: expired
                     .and_then(|it| Some((FormerLog::named(service, &it.name)?.task, it.mark()))),
             }
@@ -68,22 +68,32 @@ impl LogArchive {
 
 impl ServiceLogs {
     async fn read(self, options: LogOptions) -> FormerLines {
-        let mut left = options.tail;
+        // For each log that has lines of the tail, the time of the first one and their number.
+        let mut found: Vec<(Timestamp, u64)> = Vec::new();
         let mut parts = Vec::new();
-        for (task, path) in self.logs.into_iter().rev() {
-            if left == Some(0) {
+        let mut is_complete = false;
+        for (log, path) in self.logs.into_iter().rev() {
+            // Replicas have run at the same time, so only later lines take the place of this log's.
+            let later = found.iter().filter(|(first, _)| *first > log.ended);
+            let later: u64 = later.map(|(_, count)| count).sum();
+            let tail = options.tail.map(|tail| tail.saturating_sub(later));
+            if tail == Some(0) {
+                is_complete = true;
                 break;
             }
-            let options = LogOptions { tail: left, ..options.clone() };
-            if let Some(left) = &mut left {
-                // The error comes again when the log is read.
+
+            let options = LogOptions { tail, ..options.clone() };
+            if tail.is_some() {
+                // An error comes again when the log is read.
                 let opened = open(path.clone(), options.clone()).await;
-                *left -= opened.map_or(0, |reader| reader.tail_lines());
+                let own = opened.ok().and_then(|reader| reader.tail());
+                is_complete |= own.map(|(_, count)| count) == tail;
+                found.extend(own);
             }
-            parts.push((task, path, options));
+            parts.push((log.task, path, options));
         }
 
-        let mark = self.expiry_mark.filter(|_| left != Some(0));
+        let mark = self.expiry_mark.filter(|_| !is_complete);
         let lines = stream::iter(parts.into_iter().rev()).flat_map(|(task, path, options)| {
             read_files(path, None, options).map(move |line| Ok((task, line?)))
         });

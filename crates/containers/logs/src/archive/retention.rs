@@ -2,7 +2,7 @@
 //!
 //! Logs expire by age. Beyond that, the service that uses the most space gives up a log of the
 //! version that uses the most, and short runs go first. For example, a release that crashes 1,000
-//! times only displaces its own logs, and not that of the task that ran for a day before.
+//! times loses its own logs as soon as it has more than any other.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -126,12 +126,17 @@ fn rotation_leaves_a_mark_if_earlier_lines_are_requested() {
 
 #[test]
 fn a_follower_that_rotation_overtakes_gets_a_mark() {
-    let (_dir, path) = numbered(10, 4096, 2);
-    let mut reader = LogReader::open(&path, &LogOptions::default()).unwrap();
-    let mut writer = LogWriter::open(&path, 4096, 2).unwrap();
-    writer.push(OutputStream::Stdout, &b"line\n".repeat(1_000), 11 * MILLI);
-    reader.next_batch().unwrap();
-    assert_eq!(reader.next_batch().unwrap()[0].stream, LogStream::Gap);
+    for (files, lines, is_missing) in
+        [(1, 1_000, true), (2, 1_000, true), (1, 70, false), (2, 120, false)]
+    {
+        let (_dir, path) = numbered(10, 4096, files);
+        let mut reader = LogReader::open(&path, &LogOptions::default()).unwrap();
+        let mut writer = LogWriter::open(&path, 4096, files).unwrap();
+        writer.push(OutputStream::Stdout, &b"line\n".repeat(lines), 11 * MILLI);
+        reader.next_batch().unwrap();
+        let is_marked = reader.next_batch().unwrap()[0].stream == LogStream::Gap;
+        assert_eq!(is_marked, is_missing, "{lines} lines in {files} files");
+    }
 }
 
 #[test]

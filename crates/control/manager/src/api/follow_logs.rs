@@ -68,8 +68,8 @@ impl LogFollower {
         let view = self.api.snapshot();
         self.first = self.targets.tasks(&view).collect();
         self.api.read_former_logs(&view, &self.targets, &self.request, &self.tx).await;
-        drop(view);
-
+        // Those logs leave out the tasks of this view, so it is also the first to be followed.
+        let mut first_view = Some(view);
         let mut seen = None;
         loop {
             if !self.api.is_leader() {
@@ -77,7 +77,7 @@ impl LogFollower {
                 let _ = self.tx.send(Err(not_leader(None))).await;
                 break;
             }
-            let view = self.api.snapshot();
+            let view = first_view.take().unwrap_or_else(|| self.api.snapshot());
             let there = self.api.dispatcher.greetings();
             if self.drop_stale_subscriptions(&there) {
                 seen = None;

@@ -262,8 +262,7 @@ impl ClusterApi {
     ) {
         if request.reach == LogReach::FormerTasks && request.tail != Some(0) {
             let sources = LineSources::of_former_tasks(view, targets, request.since, self.now());
-            let request = LogRequest { follow: false, ..request.clone() };
-            self.read_all(view, sources, &request, tx).await;
+            self.read_all(view, sources, request, tx).await;
         }
     }
 
@@ -292,7 +291,8 @@ impl ClusterApi {
         let id = self.new_id();
         let mut wanted: NodeSubscriptions = sources.subscriptions(&v1::LogSubscription {
             id: wire::id_bytes(id),
-            follow: request.follow,
+            follow: progress.is_some(),
+            for_follower: request.follow,
             tail: request.tail,
             since: request.since,
             until: request.until,

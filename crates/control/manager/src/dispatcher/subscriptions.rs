@@ -18,7 +18,7 @@ impl Dispatcher {
         let mut reached = SubscribedNodes::default();
         let Some(first) = wanted.values().next() else { return reached };
         let Ok(id) = wire::id::<base::Id>(&first.id, "id") else { return reached };
-        let follows = first.follow;
+        let follows = first.for_follower;
         let alike = self.subscriptions.values().filter(|open| open.follows == follows);
         if alike.count() >= subscriptions_max(follows) {
             return SubscribedNodes { is_refused: true, ..reached };

@@ -33,7 +33,7 @@ where
     pub(super) fn upload(&mut self, subscription: v1::LogSubscription) {
         let Connection::Up(session) = &self.connection else { return };
         let Some(id) = Id::from_bytes(&subscription.id) else { return };
-        let (kind, limit, what) = match subscription.follow {
+        let (kind, limit, what) = match subscription.follow || subscription.for_follower {
             true => (UploadKind::Follower, FOLLOWERS_MAX, "log followers"),
             false => (UploadKind::Request, REQUESTS_MAX, "concurrent log requests"),
         };

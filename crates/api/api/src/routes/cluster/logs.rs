@@ -129,7 +129,10 @@ async fn logs(
             }
         })
     });
-    Ok(docker_api::stream(docker_api::output_content_type(form.tty), frames))
+    let mut response = docker_api::stream(docker_api::output_content_type(form.tty), frames);
+    // A leader of release 0.5 ignores `grep`, which a client has to notice.
+    response.headers_mut().insert("shoal-searches", http::HeaderValue::from_static("1"));
+    Ok(response)
 }
 
 fn failure(form: LogFormat, reason: &dyn std::fmt::Display) -> Bytes {
