@@ -1,7 +1,6 @@
 """Checks that one example does what its README says. This runs inside the lab."""
 
 import json
-import json
 import re
 import sys
 import threading

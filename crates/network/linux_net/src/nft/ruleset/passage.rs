@@ -8,7 +8,7 @@
 use netplan::{AddressSet, without};
 
 use super::Ruleset;
-use crate::nft::evaluate::{Branch, Request, Residue, Verdict, evaluate_request};
+use crate::nft::evaluate::{Branch, Request, RequestMatch, Residue, Verdict, evaluate_request};
 
 /// The kernel's own limit.
 const DEPTH_MAX: usize = 16;
@@ -42,6 +42,13 @@ pub struct Fork {
     pub exceptions: Vec<Vec<u8>>,
 }
 
+/// A verdict for those packets from the sources that match the residue.
+struct UncertainBranch {
+    residue: Residue,
+    sources: AddressSet,
+    is_jump: bool,
+}
+
 /// A position in a table.
 #[derive(Clone, Copy)]
 struct Place<'a> {
@@ -67,32 +74,19 @@ impl Ruleset {
 
             let next = Place { rule: at + 1, ..start };
             let all = rule.iter().map(|(name, data)| (name.as_slice(), data.as_slice()));
-            let found = evaluate_request(all, request, &mut |set| self.sets.get(set)?.clone());
+            let mut found = evaluate_request(all, request, &mut |set| self.sets.get(set)?.clone());
             passage.sets_mark |= found.sets_mark;
-            for Branch { sources, verdict, residue } in found.branches {
+            for Branch { sources, verdict, residue } in std::mem::take(&mut found.branches) {
                 let sources = &sources & &left;
                 let Some(mut done) = self.follow(&verdict, start, request, &sources) else {
                     continue;
                 };
                 passage.sets_mark |= done.sets_mark;
                 let is_jump = matches!(verdict, Verdict::Jump(_));
-                let is_reliable = !found.is_limited && found.escapes.is_empty();
 
                 if let Some(residue) = residue {
-                    let is_exception = is_reliable && !residue.reads_mark && !done.may_return();
-                    let accepted = done.accepted.clone();
-                    let forks = done.into_forks(&residue, start.chain, &sources);
-                    for mut fork in forks.filter(|_| !found.is_limited) {
-                        // After a jump, they continue with the next rule like all the others.
-                        if is_jump {
-                            fork.undecided.clear();
-                        }
-                        passage.add_fork(fork);
-                    }
-                    if is_exception {
-                        let tests = residue.alternatives.into_iter().flatten();
-                        passage.add_exceptions(tests.map(|it| (it, accepted.clone())));
-                    }
+                    let branch = UncertainBranch { residue, sources, is_jump };
+                    passage.add_uncertain(branch, done, &found, start.chain);
                     continue;
                 }
 
@@ -116,7 +110,7 @@ impl Ruleset {
                     passage.add_fork(fork);
                 }
 
-                if is_reliable {
+                if !found.is_limited && found.escapes.is_empty() {
                     passage.add_exceptions(done.exceptions.into_iter());
                 }
 
@@ -172,6 +166,33 @@ impl Passage {
             Fork { residue: residue.clone(), chain, dropped, undecided, exceptions: Vec::new() };
         let nested = self.forks.into_iter();
         nested.map(|fork| Fork { residue: residue.and(&fork.residue), ..fork }).chain([own])
+    }
+
+    /// `done` is where the verdict leads.
+    fn add_uncertain(
+        &mut self,
+        branch: UncertainBranch,
+        done: Self,
+        rule: &RequestMatch,
+        chain: &str,
+    ) {
+        if rule.is_limited {
+            return;
+        }
+        let UncertainBranch { residue, sources, is_jump } = branch;
+        let is_exception = rule.escapes.is_empty() && !residue.reads_mark && !done.may_return();
+        let accepted = done.accepted.clone();
+        for mut fork in done.into_forks(&residue, chain, &sources) {
+            // After a jump, they continue with the next rule like all the others.
+            if is_jump {
+                fork.undecided.clear();
+            }
+            self.add_fork(fork);
+        }
+        if is_exception {
+            let tests = residue.alternatives.into_iter().flatten();
+            self.add_exceptions(tests.map(|it| (it, accepted.clone())));
+        }
     }
 
     /// `true` if some packets may leave the chain early, and so miss a later rule.
