@@ -155,16 +155,14 @@ impl DataPathState {
             )?;
         }
         if is_due {
-            let legacy = enter(&self.namespace, || {
-                Family::ALL.into_iter().map(LegacyTable::read).collect::<io::Result<Vec<_>>>()
-            })?;
+            let legacy = enter(&self.namespace, LegacyTable::read_all)?;
             let read = |mut table: Ruleset| {
                 if let Some(socket) = self.host.filter() {
                     table.read_module_lists(socket, &self.namespace)?;
                 }
                 Ok(Arc::new(table))
             };
-            let legacy = legacy.iter().flatten().map(LegacyTable::to_ruleset);
+            let legacy = legacy.iter().map(LegacyTable::to_ruleset);
             copy.legacy = legacy.map(read).collect::<io::Result<_>>()?;
         }
 

@@ -12,7 +12,7 @@ use types::port_access::{Audience, PortKey};
 
 use super::admission::{Closer, Door, FirewallView, is_most};
 use super::host_firewall::FIREWALLD;
-use super::iptables_legacy::LEGACY_TABLE;
+use super::iptables_legacy::LEGACY_PREFIX;
 use crate::host::{FirewallKind, UFW_CHAIN};
 use crate::state::DataPathState;
 use crate::{DataPath, DataPathError};
@@ -261,7 +261,9 @@ fn command(closer: &Closer<'_>, protocol: PortProtocol, port: u16) -> String {
                 .replace("--add", &(zone + "--add"))
         }
         _ if has_ufw => FirewallKind::Ufw.allow_command(protocol, &[port]),
-        (LEGACY_TABLE, _) => format!("{tool}-legacy {rule}"),
+        (table, _) if let Some(table) = table.strip_prefix(LEGACY_PREFIX) => {
+            format!("{tool}-legacy -t {table} {rule}")
+        }
         ("filter", "INPUT") if chain.family != INET => format!("{tool} {rule}"),
         _ => nft_command(chain, &format!("{name} dport {port}")),
     }

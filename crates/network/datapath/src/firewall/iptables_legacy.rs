@@ -1,6 +1,6 @@
-//! Reads the filter table of iptables-legacy, which nftables does not list.
+//! Reads the tables of iptables-legacy, which nftables does not list.
 //!
-//! The table is never changed, and reading it does not create it if it is missing.
+//! A table is never changed, and reading it does not create it if it is missing.
 
 mod translate;
 
@@ -10,19 +10,24 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use linux_net::nft::expression::Family;
 
-/// The name that a translated table goes by.
-pub(crate) const LEGACY_TABLE: &str = "iptables-legacy";
+/// A translated table goes by its own name with this prefix.
+pub(crate) const LEGACY_PREFIX: &str = "iptables-legacy/";
 
-/// One built-in chain of the filter table.
+const FILTER: &str = "filter";
+/// The tables whose input chain may drop a packet.
+const INPUT_TABLES: [&str; 3] = ["mangle", FILTER, "security"];
+
+/// One built-in chain of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chain {
     Input,
     Forward,
 }
 
-/// The filter table of one family, as the kernel returns it.
+/// A table of one family, as the kernel returns it.
 #[derive(Clone, Debug)]
 pub(crate) struct LegacyTable {
+    name: &'static str,
     family: Family,
     entries: Vec<u8>,
     hooks: [usize; HOOKS],
@@ -51,8 +56,18 @@ struct Layout {
 }
 
 impl LegacyTable {
-    /// Reads the table of the calling thread's namespace. Returns `None` if there is none.
+    /// Reads the filter table of the calling thread's namespace. Returns `None` if there is none.
     pub(crate) fn read(family: Family) -> io::Result<Option<Self>> {
+        Self::read_named(family, FILTER)
+    }
+
+    /// Reads the tables of both families that can close one of the host's own ports.
+    pub(crate) fn read_all() -> io::Result<Vec<Self>> {
+        let all = Family::ALL.into_iter().flat_map(|family| INPUT_TABLES.map(|it| (family, it)));
+        all.filter_map(|(family, name)| Self::read_named(family, name).transpose()).collect()
+    }
+
+    fn read_named(family: Family, name: &'static str) -> io::Result<Option<Self>> {
         let file = match family {
             Family::V4 => "/proc/thread-self/net/ip_tables_names",
             Family::V6 if !linux_net::sysctl::kernel_has_ipv6() => return Ok(None),
@@ -60,21 +75,22 @@ impl LegacyTable {
         };
         // The file doesn't exist if the kernel lacks legacy iptables.
         let names = fs::read_to_string(file).unwrap_or_default();
-        if !names.lines().any(|name| name == "filter") {
+        if !names.lines().any(|line| line == name) {
             return Ok(None);
         }
         let socket = raw_socket(family)?;
         let mut info = [0; INFO_BYTES];
-        info[..FILTER.len()].copy_from_slice(FILTER);
+        info[..name.len()].copy_from_slice(name.as_bytes());
         get_option(&socket, family, GET_INFO, &mut info)?;
         let number = |at: usize| read_u32(&info, at) as usize;
         let size = number(INFO_SIZE).min(ENTRIES_BYTES_MAX);
         let mut answer = vec![0; ENTRIES_AT + size];
-        answer[..FILTER.len()].copy_from_slice(FILTER);
+        answer[..name.len()].copy_from_slice(name.as_bytes());
         answer[NAME_BYTES..NAME_BYTES + 4].copy_from_slice(&(size as u32).to_ne_bytes());
         get_option(&socket, family, GET_ENTRIES, &mut answer)?;
         let at = |first: usize| std::array::from_fn(|hook| number(first + 4 * hook));
         Ok(Some(Self {
+            name,
             family,
             entries: answer.split_off(ENTRIES_AT),
             hooks: at(INFO_HOOKS),
@@ -287,7 +303,6 @@ const ACCEPT: i32 = -2;
 
 const GET_INFO: libc::c_int = 64;
 const GET_ENTRIES: libc::c_int = 65;
-const FILTER: &[u8] = b"filter";
 const NAME_BYTES: usize = 32;
 const INFO_HOOKS: usize = 36;
 const INFO_UNDERFLOWS: usize = 56;
@@ -305,14 +320,14 @@ mod tests {
     use super::*;
 
     /// Sets the policy of the table's chains, and adds rules to the first chain.
-    fn set_policy(family: Family, verdict: i32) {
+    fn set_policy(family: Family, name: &str, verdict: i32) {
         let socket = raw_socket(family).unwrap();
         let mut info = [0; INFO_BYTES];
-        info[..FILTER.len()].copy_from_slice(FILTER);
+        info[..name.len()].copy_from_slice(name.as_bytes());
         get_option(&socket, family, GET_INFO, &mut info).unwrap();
         let size = read_u32(&info, INFO_SIZE) as usize;
         let mut answer = vec![0; ENTRIES_AT + size];
-        answer[..FILTER.len()].copy_from_slice(FILTER);
+        answer[..name.len()].copy_from_slice(name.as_bytes());
         answer[NAME_BYTES..NAME_BYTES + 4].copy_from_slice(&(size as u32).to_ne_bytes());
         get_option(&socket, family, GET_ENTRIES, &mut answer).unwrap();
         let mut entries = answer.split_off(ENTRIES_AT);
@@ -349,7 +364,7 @@ mod tests {
                 assert!(LegacyTable::read(family).unwrap().is_none(), "there is none yet");
                 let socket = raw_socket(family).unwrap();
                 let mut info = [0; INFO_BYTES];
-                info[..FILTER.len()].copy_from_slice(FILTER);
+                info[..FILTER.len()].copy_from_slice(FILTER.as_bytes());
                 // Requesting the table creates it.
                 if let Err(error) = get_option(&socket, family, GET_INFO, &mut info) {
                     testkit::skip(format!(
@@ -359,12 +374,18 @@ mod tests {
                 }
                 let table = LegacyTable::read(family).unwrap().unwrap();
                 assert!(!table.drops(Chain::Forward) && !table.drops(Chain::Input));
-                set_policy(family, DROP);
+                set_policy(family, FILTER, DROP);
                 let table = LegacyTable::read(family).unwrap().unwrap();
                 assert!(table.drops(Chain::Forward) && table.drops(Chain::Input));
                 assert!(!table.allows_link("gw0") && !table.allows_udp_port(4789));
-                set_policy(family, ACCEPT);
+                set_policy(family, FILTER, ACCEPT);
                 assert!(!LegacyTable::read(family).unwrap().unwrap().drops(Chain::Forward));
+
+                set_policy(family, "mangle", DROP);
+                let tables = LegacyTable::read_all().unwrap();
+                let mut chains = tables.iter().flat_map(|table| table.to_ruleset().base_chains);
+                let closer = chains.find(|it| it.drops && it.family == family.number()).unwrap();
+                assert_eq!((&*closer.table, &*closer.name), ("iptables-legacy/mangle", "INPUT"));
             }
         });
     }
@@ -382,7 +403,13 @@ mod tests {
         first.extend([0; 4]);
         let length = first.len();
         first[layout.target + 2..][..2].copy_from_slice(&(length as u16).to_ne_bytes());
-        LegacyTable { family, entries: first, hooks: [0; HOOKS], underflows: [length; HOOKS] }
+        LegacyTable {
+            name: FILTER,
+            family,
+            entries: first,
+            hooks: [0; HOOKS],
+            underflows: [length; HOOKS],
+        }
     }
 
     #[test]
@@ -439,8 +466,13 @@ mod tests {
             for at in [0, 150, 299, 4_000] {
                 let hooks = [0; HOOKS];
                 let underflows = [at; HOOKS];
-                let table =
-                    LegacyTable { family: Family::V4, entries: bytes.clone(), hooks, underflows };
+                let table = LegacyTable {
+                    name: FILTER,
+                    family: Family::V4,
+                    entries: bytes.clone(),
+                    hooks,
+                    underflows,
+                };
                 assert!(!table.drops(Chain::Forward) || bytes.first() == Some(&0xff));
                 assert!(!table.allows_udp_port(4_789) && !table.allows_link("gw0"));
             }

@@ -7,7 +7,7 @@ use linux_net::nft::expression::{Family, Meta, Rule};
 use linux_net::nft::ruleset::Ruleset;
 use linux_net::nft::table::BaseChain;
 
-use super::{ACCEPT, Chain, DROP, Entry, LEGACY_TABLE, LegacyTable, NAME, TARGET_HEAD};
+use super::{ACCEPT, Chain, DROP, Entry, LEGACY_PREFIX, LegacyTable, NAME, TARGET_HEAD};
 
 const RETURN: i32 = -5;
 const INVERT_IN_LINK: u8 = 0x01;
@@ -40,7 +40,7 @@ impl LegacyTable {
         }
         ruleset.base_chains.extend(built_in.map(|chain| BaseChain {
             family: self.family.number(),
-            table: LEGACY_TABLE.to_owned(),
+            table: format!("{LEGACY_PREFIX}{}", self.name),
             name: chain.name().to_owned(),
             hook: chain.hook() as u32,
             is_after_dnat: false,
