@@ -276,6 +276,7 @@ fn command_for(
 const CLOSED_HINT: &str = "open the port in that node's firewall, or override all firewalls with \
                            the label shoal.port-allow, as in `shoal service update --port-allow \
                            anyone SERVICE`";
+const DROPPED_HINT: &str = "change that node's firewall; a list of sources can't override it";
 const BYPASS_HINT: &str = "say who may connect with the label shoal.port-allow, as in `shoal \
                            service update --port-allow 10.0.0.0/8 SERVICE`; the value may be \
                            `anyone`";
@@ -343,6 +344,7 @@ fn condition(view: &Snapshot, node: &Node, condition: &NodeCondition) -> Option<
             "keep the previous key, and free some disk space on that node".to_owned(),
         ),
         ConditionCode::PortClosed => (ProblemKind::ServiceUnreachable, CLOSED_HINT.to_owned()),
+        ConditionCode::PortDropped => (ProblemKind::ServiceUnreachable, DROPPED_HINT.to_owned()),
         ConditionCode::FirewallBypassed => (ProblemKind::FirewallBypassed, BYPASS_HINT.to_owned()),
         ConditionCode::PeerPath => (ProblemKind::NodeUnhealthy, "run `shoal network check`".into()),
         _ => (ProblemKind::NodeUnhealthy, explain()),

@@ -293,10 +293,12 @@ pub enum ConditionCode {
     FirewallBypassed = 26,
     /// A manager that can't write its audit trail.
     AuditFailed = 27,
+    /// Its firewall drops a published port's packets after translation, so a list can't open it.
+    PortDropped = 28,
 }
 
 impl ConditionCode {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::ClockOff,
         Self::DiskFull,
         Self::StoreStopped,
@@ -324,6 +326,7 @@ impl ConditionCode {
         Self::PortClosed,
         Self::FirewallBypassed,
         Self::AuditFailed,
+        Self::PortDropped,
     ];
 
     #[must_use]

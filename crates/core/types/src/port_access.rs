@@ -147,13 +147,35 @@ pub fn address_of_host(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
 }
 
-/// Continues the advice on how to open a port in the firewall.
-#[must_use]
-pub fn or_give_it_a_list(fix: &str) -> String {
-    format!(
-        "{fix}, or say who may connect with the label {PORT_ALLOW}={ANYONE} or \
-         {PORT_ALLOW}=10.0.0.0/8"
-    )
+/// A port that a host's firewall closes to everybody.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedPort {
+    pub cause: ClosedBy,
+    /// The change to the firewall that opens it, as in "run `ufw allow 80/tcp`".
+    pub fix: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClosedBy {
+    /// The rules that a port follows unless it has a list.
+    InputRules,
+    /// A prerouting chain that drops the translated packets, with or without a list.
+    LateChain,
+}
+
+impl ClosedPort {
+    /// Names every way to open the port. `place` follows the fix, as in " there".
+    #[must_use]
+    pub fn advice(&self, place: &str) -> String {
+        let fix = &self.fix;
+        match self.cause {
+            ClosedBy::InputRules => format!(
+                "{fix}{place}, or say who may connect with the label {PORT_ALLOW}={ANYONE} or \
+                 {PORT_ALLOW}=10.0.0.0/8"
+            ),
+            ClosedBy::LateChain => format!("{fix}{place}"),
+        }
+    }
 }
 
 impl Audience {

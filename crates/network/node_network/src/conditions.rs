@@ -7,6 +7,7 @@ pub(crate) const DATA_PATH_CONDITIONS: &[ConditionCode] = &[
     ConditionCode::PortTaken,
     ConditionCode::FirewallDrops,
     ConditionCode::PortClosed,
+    ConditionCode::PortDropped,
     ConditionCode::FirewallBypassed,
     ConditionCode::ConntrackFull,
     ConditionCode::ClearText,

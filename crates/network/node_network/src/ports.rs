@@ -6,17 +6,18 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use base::chain;
 use datapath::{FirewallQuery, Reservations};
+use types::port_access::ClosedPort;
 use types::{ConditionCode, Fault, NetworkMapUpdate, NodeCondition, PortBinding, PortProtocol};
 
 use crate::{NodeNetwork, RETRY_PERIOD};
 
 impl NodeNetwork {
-    /// Says how to open each port that this host's firewall would close.
+    /// Says how to open each port of a service that this host's firewall would close.
     pub async fn closed_ports(
         &self,
         ports: Vec<FirewallQuery>,
-    ) -> Result<Vec<Option<String>>, Fault> {
-        Ok(self.path.closed_ports(ports).await?)
+    ) -> Result<Vec<Option<ClosedPort>>, Fault> {
+        Ok(self.path.closed_ports(ports, None).await?)
     }
 
     /// Reserves the published ports. Returns those that other processes hold, or `None` on failure.

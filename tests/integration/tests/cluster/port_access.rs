@@ -79,6 +79,42 @@ fn a_port_that_the_firewall_closes_is_refused_with_advice_that_works() {
 }
 
 #[test]
+fn a_port_that_is_dropped_after_translation_is_refused_even_with_a_list() {
+    let lab = start(1, 0);
+    let host = lab.host(1);
+    host.run("network create --subnet 172.29.0.0/24 own").unwrap();
+    let drop_late = |test: &str| {
+        let chain = format!("type filter hook prerouting priority 0; iif eth0 {test} drop");
+        nft(host, "add table inet wall; delete table inet wall");
+        nft(host, &format!("table inet wall {{ chain late {{ {chain}; }}; }}"));
+    };
+    let (list, anywhere) = ("-l shoal.port-allow=anyone", "ct state new fib daddr type != local");
+    for (test, port, command) in [
+        ("ip daddr 172.29.0.0/24", 8080, "run -d --network own -p 8080:80".to_owned()),
+        (anywhere, 8081, format!("run -d -p 8081:80 {list}")),
+        (anywhere, 8082, format!("service create -d -p 8082:80 {list}")),
+        (anywhere, 8083, "service create -d -p 8083:80".to_owned()),
+    ] {
+        drop_late(test);
+        let command = format!("{command} {IMAGE}");
+        let refusal = host.attempt(&command).unwrap().failure().expect(&command);
+        assert!(!refusal.contains("port-allow"), "{refusal}");
+        follow_advice(host, &refusal);
+        host.run(&command).unwrap();
+        await_reach(&lab, host.port_v4(port), true);
+    }
+
+    // Only ports that go to that subnet are closed.
+    drop_late("ip daddr 172.29.0.0/24");
+    host.run(&format!("run -d -p 8084:80 {IMAGE}")).unwrap();
+    await_reach(&lab, host.port_v4(8084), true);
+    let status = eventually("the problem", LONG, || {
+        Ok(Some(host.attempt("status")?.out).filter(|it| it.contains("8080/tcp of container")))
+    });
+    assert!(!status.unwrap().contains("port-allow"));
+}
+
+#[test]
 fn a_program_on_one_address_keeps_it_and_the_others_are_published() {
     let lab = start(1, 0);
     let host = lab.host(1);

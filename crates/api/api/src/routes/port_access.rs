@@ -9,7 +9,7 @@ use manager::ClusterRequest;
 use node_network::FirewallQuery;
 use state::Snapshot;
 use types::labels::{HTTP_CLIENTS, IMPORT_PORTS, PORT_ALLOW};
-use types::port_access::{self, ANYONE, Audience, PRIVATE_SOURCES, is_list_label};
+use types::port_access::{self, ANYONE, Audience, ClosedPort, PRIVATE_SOURCES, is_list_label};
 use types::{
     Constraint, ErrorCode, Fault, Feature, NetworkId, Node, NodeId, PortSpec, PublishMode, Service,
     ServiceSpec,
@@ -22,7 +22,7 @@ const PORTS_ASKED_MAX: usize = 64;
 const NODES_NAMED_MAX: usize = 4;
 
 /// For each node that has responded, how to open those ports that its firewall closes.
-type Responses = BTreeMap<NodeId, Vec<Option<String>>>;
+type Responses = BTreeMap<NodeId, Vec<Option<ClosedPort>>>;
 
 /// Checks what a new spec changes about its ports, and returns warnings.
 pub(crate) async fn check(
@@ -54,20 +54,17 @@ pub(crate) async fn check(
 
     // An import takes a service as it runs in Swarm.
     let is_imported = old.is_some_and(|old| old.spec.labels.contains_key(IMPORT_PORTS));
-    let is_unlisted = |port: &&PortSpec| {
-        spec.list_of(port).is_none() && !view.is_port_exempt(&spec.name, port.key())
-    };
+    let is_unlisted = |port: &&PortSpec| follows_firewall(view, spec, port);
     let had_list = |port: &&PortSpec| old.is_some_and(|old| old.spec.list_of(port).is_some());
-    let unlisted = spec.ports().iter().filter(|port| is_new(port) || had_list(port));
-    let unlisted = unlisted.filter(|_| !is_imported && !is_on_host_network(spec));
-    let unlisted = Vec::from_iter(unlisted.filter(is_unlisted));
+    let changed = spec.ports().iter().filter(|it| is_new(it) || had_list(it) && is_unlisted(it));
+    let changed = Vec::from_iter(changed.filter(|_| !is_imported && !is_on_host_network(spec)));
     let following = spec.ports().iter().filter(is_unlisted).filter(|_| !is_on_host_network(spec));
     // A port that stops being private is new to everybody else.
     let is_opened = |port: &&PortSpec| {
         old.is_some_and(|old| view.is_beside_private_site(&old.spec, port))
             && !view.is_beside_private_site(spec, port)
     };
-    let opened = unlisted.iter().copied().chain(following.filter(is_opened));
+    let opened = changed.iter().copied().filter(is_unlisted).chain(following.filter(is_opened));
     check_own_site(view, spec, &Vec::from_iter(opened))?;
     let is_closed = |port: &PortSpec| {
         is_unlisted(&port)
@@ -85,8 +82,12 @@ pub(crate) async fn check(
         let bypass = check_own_site(view, spec, &open).err().filter(|_| was_fine);
         warnings.extend(bypass.map(|fault| format!("{}: {}", fault.message, fault.hint)));
     }
-    warnings.extend(check_firewalls(cluster, spec, &unlisted).await?);
+    warnings.extend(check_firewalls(cluster, spec, &changed).await?);
     Ok(warnings)
+}
+
+fn follows_firewall(view: &Snapshot, spec: &ServiceSpec, port: &PortSpec) -> bool {
+    spec.list_of(port).is_none() && !view.is_port_exempt(&spec.name, port.key())
 }
 
 fn lists(spec: &ServiceSpec) -> impl Iterator<Item = (&String, &String)> {
@@ -184,7 +185,7 @@ async fn check_firewalls(
     }
 
     let view = &cluster.view;
-    let responses = ask_firewalls(cluster, &ports).await?;
+    let responses = ask_firewalls(cluster, spec, &ports).await?;
     let constraints = spec.task.placement.constraints.iter().flat_map(|it| Constraint::parse(it));
     let constraints = Vec::from_iter(constraints.filter(|constraint| !constraint.soft));
 
@@ -198,10 +199,10 @@ async fn check_firewalls(
         let fix_on = |node: &NodeId| responses.get(node)?.get(at)?.as_ref();
         let nodes = view.nodes().filter(publishes).map(|node| node.id);
         let (closed, open): (Vec<NodeId>, Vec<NodeId>) = nodes.partition(|it| fix_on(it).is_some());
-        let Some(fix) = closed.first().and_then(fix_on) else { continue };
+        let Some(first) = closed.first().and_then(fix_on) else { continue };
 
         let message = format!("the firewall closes {} on {}", port.key(), names(view, &closed));
-        let hint = port_access::or_give_it_a_list(&format!("{fix} there"));
+        let hint = first.advice(" there");
         if open.is_empty() {
             return Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(hint));
         }
@@ -211,15 +212,21 @@ async fn check_firewalls(
 }
 
 /// A node that doesn't respond is left out, as is one of release 0.5.
-async fn ask_firewalls(cluster: &ClusterRequest, ports: &[&PortSpec]) -> Result<Responses, Fault> {
+async fn ask_firewalls(
+    cluster: &ClusterRequest,
+    spec: &ServiceSpec,
+    ports: &[&PortSpec],
+) -> Result<Responses, Fault> {
     let query = |port: &&PortSpec| FirewallQuery {
-        port: port.key(),
+        protocol: port.protocol,
+        published: port.published,
+        target: port.target,
         host: port.host.clone(),
-        target: None,
+        follows_firewall: follows_firewall(&cluster.view, spec, port),
     };
     let list = serde_json::json!(Vec::from_iter(ports.iter().map(query)));
     let path = format!("/shoal/node/firewall?ports={}", percent_encode(&list.to_string()));
-    let responses = ask_nodes::<Vec<Option<String>>>(cluster, "", path)?;
+    let responses = ask_nodes::<Vec<Option<ClosedPort>>>(cluster, "", path)?;
     Ok(responses.filter_map(|response| std::future::ready(response.ok())).collect().await)
 }
 

@@ -2512,6 +2512,8 @@ pub enum ConditionCode {
     FirewallBypassed = 26,
     /// needs format level 8
     AuditFailed = 27,
+    /// needs format level 8
+    PortDropped = 28,
 }
 impl ConditionCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2548,6 +2550,7 @@ impl ConditionCode {
             Self::PortClosed => "CONDITION_CODE_PORT_CLOSED",
             Self::FirewallBypassed => "CONDITION_CODE_FIREWALL_BYPASSED",
             Self::AuditFailed => "CONDITION_CODE_AUDIT_FAILED",
+            Self::PortDropped => "CONDITION_CODE_PORT_DROPPED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2581,6 +2584,7 @@ impl ConditionCode {
             "CONDITION_CODE_PORT_CLOSED" => Some(Self::PortClosed),
             "CONDITION_CODE_FIREWALL_BYPASSED" => Some(Self::FirewallBypassed),
             "CONDITION_CODE_AUDIT_FAILED" => Some(Self::AuditFailed),
+            "CONDITION_CODE_PORT_DROPPED" => Some(Self::PortDropped),
             _ => None,
         }
     }

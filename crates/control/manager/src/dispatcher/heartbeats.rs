@@ -101,9 +101,9 @@ impl Dispatcher {
             }
             ConditionCode::SnapshotFailed => self.view.supports(Feature::BackupRecords),
             ConditionCode::AuditFailed => self.view.supports(Feature::TeamAccess),
-            ConditionCode::PortClosed | ConditionCode::FirewallBypassed => {
-                self.view.supports(Feature::PortAccess)
-            }
+            ConditionCode::PortClosed
+            | ConditionCode::PortDropped
+            | ConditionCode::FirewallBypassed => self.view.supports(Feature::PortAccess),
             _ => true,
         });
         let behind =

@@ -5,10 +5,13 @@ use std::sync::Arc;
 
 use linux_net::nft::table::BaseChain;
 use linux_net::nft::{INET, V6_ONLY};
-use netplan::{Entrance, HostFirewall, NetworkPlanner, Publication, serves_family};
+use netplan::{
+    Entrance, HostFirewall, HostPortPlan, LocalContainer, LocalLink, NetworkPlanner, Publication,
+    serves_family,
+};
 use serde::{Deserialize, Serialize};
 use types::PortProtocol;
-use types::port_access::{Audience, PortKey};
+use types::port_access::{Audience, ClosedBy, ClosedPort, PortKey};
 
 use super::admission::{Closer, Door, FirewallView, is_most};
 use super::host_firewall::FIREWALLD;
@@ -23,11 +26,23 @@ const PICKED_PORTS: [u16; 2] = [30_000, 49_152];
 /// A port that is about to be published.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FirewallQuery {
-    pub port: PortKey,
+    pub protocol: PortProtocol,
+    /// Zero if Shoal will pick one.
+    pub published: u16,
+    pub target: u16,
     /// An address, an interface, or empty for all addresses.
     pub host: String,
-    /// The container's port, if the host will forward to that.
-    pub target: Option<u16>,
+    pub follows_firewall: bool,
+}
+
+/// The way that a published port's packets take through the host.
+#[derive(Clone, Copy)]
+struct PortRoute<'a> {
+    port: (PortProtocol, u16),
+    host: &'a str,
+    /// The link that they are forwarded to, unless they go through the mesh.
+    bridge: Option<&'a LocalLink>,
+    forwarded_port: u16,
 }
 
 /// How many of the other hosts the firewall admits to a port.
@@ -39,135 +54,142 @@ enum Reach<'a> {
 }
 
 impl DataPath {
-    /// Says how to open each port that the firewall would close, as in "run `ufw allow 80/tcp`".
+    /// Says how to open each port that the firewall would close. `container` is the plan of the
+    /// standalone container that they belong to, if any.
     pub async fn closed_ports(
         &self,
         ports: Vec<FirewallQuery>,
-    ) -> Result<Vec<Option<String>>, DataPathError> {
+        container: Option<LocalContainer>,
+    ) -> Result<Vec<Option<ClosedPort>>, DataPathError> {
         self.with_node("cannot read the firewall", move |node| {
             node.apply_firewall()?;
-            Ok(ports.iter().map(|port| node.way_to_open(port)).collect())
+            let plan = |FirewallQuery { protocol, published, target, host, .. }| HostPortPlan {
+                protocol,
+                published,
+                target,
+                host,
+            };
+            let bridge = container.and_then(|container| {
+                let host_ports = ports.iter().cloned().map(plan).collect();
+                node.expected_port_link(LocalContainer { host_ports, ..container })
+            });
+            Ok(ports.iter().map(|port| node.would_close(port, bridge.as_ref())).collect())
         })
         .await
     }
 }
 
 impl DataPathState {
-    fn way_to_open(&self, query: &FirewallQuery) -> Option<String> {
+    fn would_close(&self, query: &FirewallQuery, bridge: Option<&LocalLink>) -> Option<ClosedPort> {
         let view = self.firewall.view.as_ref()?;
-        let PortKey { protocol, published, .. } = query.port;
-        let closed_door = |port: u16| {
-            let entrances = view.entrances(protocol, port, query.target.unwrap_or(port));
-            match view.reach(&self.planner, entrances, (protocol, port), &query.host) {
-                Reach::Nobody(door) => Some(door),
-                Reach::Most | Reach::Some => None,
-            }
+        let FirewallQuery { protocol, published, target, ref host, follows_firewall } = *query;
+        let closed = |port: u16| {
+            let forwarded_port = if bridge.is_some() { target } else { port };
+            let entrances = view.entrances(protocol, port, forwarded_port);
+            let route = PortRoute { port: (protocol, port), host, bridge, forwarded_port };
+            self.closure(route, entrances.filter(|_| follows_firewall))
         };
-        match published {
-            0 => PICKED_PORTS
-                .iter()
-                .all(|port| closed_door(*port).is_some())
-                .then(|| "publish a fixed port and allow it in the firewall".to_owned()),
-            port => {
-                closed_door(port).map(|door| view.way_to_open(door, protocol, port)).or_else(|| {
-                    // A new container's address isn't known yet.
-                    let backend = |is_v6: bool| match query.target {
-                        Some(target) => (None, target),
-                        None => (Some(self.mesh_address(is_v6)), port),
-                    };
-                    self.way_past_late_chain((protocol, port), &query.host, backend)
-                })
-            }
+        if published != 0 {
+            return closed(published);
         }
+
+        let all = PICKED_PORTS.into_iter().map(closed).collect::<Option<Vec<_>>>()?;
+        let first = all.into_iter().next()?;
+        Some(match first.cause {
+            ClosedBy::InputRules => ClosedPort {
+                fix: "publish a fixed port and allow it in the firewall".to_owned(),
+                ..first
+            },
+            ClosedBy::LateChain => first,
+        })
     }
 
-    /// Says how to open a port that a prerouting chain closes because of its translation. `backend`
-    /// returns the address and the port after that, for IPv6 or IPv4.
-    fn way_past_late_chain(
+    /// Says why nobody reaches a port. `entrances` are `None` unless the input rules restrict it.
+    fn closure(
         &self,
-        port: (PortProtocol, u16),
-        host: &str,
-        backend: impl Fn(bool) -> (Option<IpAddr>, u16),
-    ) -> Option<String> {
+        route: PortRoute<'_>,
+        entrances: Option<Arc<[Entrance]>>,
+    ) -> Option<ClosedPort> {
         let view = self.firewall.view.as_ref()?;
-        let is_bound = bound_doors(&self.planner, port, host);
+        let (protocol, port) = route.port;
+        let late_chain = self.late_chain(view, route);
+        let fix = match view.reach(&self.planner, entrances, route.port, route.host) {
+            Reach::Nobody(door) => view.way_to_open(door, protocol, port),
+            Reach::Most | Reach::Some => {
+                format!("run `{}`", nft_command(late_chain?, "ct status dnat"))
+            }
+        };
+        let cause = if late_chain.is_some() { ClosedBy::LateChain } else { ClosedBy::InputRules };
+        Some(ClosedPort { cause, fix })
+    }
+
+    /// Returns a prerouting chain that drops a port's packets once they are translated.
+    fn late_chain<'a>(
+        &self,
+        view: &'a FirewallView,
+        route: PortRoute<'_>,
+    ) -> Option<&'a BaseChain> {
+        let is_bound = bound_doors(&self.planner, route.port, route.host);
         let mut doors = Vec::from_iter(view.doors.iter().filter(|door| is_bound(door)));
         if doors.iter().any(|door| door.address.is_ipv4()) {
             doors.retain(|door| door.address.is_ipv4());
         }
 
-        let closer = |door: &Door| view.late_closer(door, port, backend(door.address.is_ipv6()));
-        let closers = doors.into_iter().map(closer).collect::<Option<Vec<_>>>()?;
-        Some(format!("run `{}`", nft_command(closers.first()?, "ct status dnat")))
-    }
-
-    fn mesh_address(&self, is_v6: bool) -> IpAddr {
-        if is_v6 { self.links.mesh_v6().into() } else { self.links.mesh_v4().into() }
-    }
-
-    /// Describes the ports that a prerouting chain closes, even if they have a list.
-    pub(crate) fn ports_closed_late(&self) -> Option<String> {
-        let mut all = self.planner.publications().filter_map(|port| {
-            let backend = |is_v6: bool| {
-                let address = match port.bridge() {
-                    Some(link) if is_v6 => link.v6.map(IpAddr::V6),
-                    Some(link) => link.v4.map(IpAddr::V4),
-                    None => Some(self.mesh_address(is_v6)),
-                };
-                (address, port.forwarded_port())
+        let closer = |door: &Door| {
+            let backend = match (route.bridge, door.address) {
+                (Some(link), IpAddr::V4(_)) => link.v4.map(IpAddr::V4),
+                (Some(link), IpAddr::V6(_)) => link.v6.map(IpAddr::V6),
+                (None, IpAddr::V4(_)) => Some(self.links.mesh_v4().into()),
+                (None, IpAddr::V6(_)) => Some(self.links.mesh_v6().into()),
             };
-            let fix = self.way_past_late_chain((port.protocol, port.published), port.host, backend);
-            Some((port, fix?))
+            view.late_closer(door, route.port, (backend, route.forwarded_port))
+        };
+        doors.into_iter().map(closer).collect::<Option<Vec<_>>>()?.first().copied()
+    }
+
+    /// Describes the ports that the firewall closes to everybody for this cause.
+    pub(crate) fn closed_ports(&self, cause: ClosedBy) -> Option<String> {
+        let view = self.firewall.view.as_ref()?;
+        let mut all = self.planner.publications().filter_map(|port| {
+            let route = PortRoute {
+                port: (port.protocol, port.published),
+                host: port.host,
+                bridge: port.bridge(),
+                forwarded_port: port.forwarded_port(),
+            };
+            let closed = self.closure(route, self.planner.entrances_of(&port))?;
+            (closed.cause == cause).then_some((port, closed.fix))
         });
         let (port, fix) = all.next()?;
-        let ports = describe(&port, all.count());
-        Some(format!("the firewall closes {ports} after translation; to open it, {fix}"))
-    }
 
-    /// Describes the ports that the firewall closes to everybody.
-    pub(crate) fn closed_ports(&self) -> Option<String> {
-        let mut all =
-            self.reaches(Audience::follows_firewall).filter_map(|(port, reach)| match reach {
-                Reach::Nobody(door) => Some((port, door)),
-                Reach::Most | Reach::Some => None,
-            });
-        let (port, door) = all.next()?;
-        let view = self.firewall.view.as_ref()?;
-        let fix = view.way_to_open(door, port.protocol, port.published);
         let is_open_over_v6 = |door: &Door| {
             door.is_front && door.address.is_ipv6() && serves_family(port.host, door.address)
         };
-        let family = match view.only_filters_v4(port.protocol) {
-            true if view.doors.iter().any(is_open_over_v6) => ", but only over IPv4",
-            _ => "",
+        let detail = match cause {
+            ClosedBy::LateChain => " after translation",
+            ClosedBy::InputRules
+                if view.only_filters_v4(port.protocol)
+                    && view.doors.iter().any(is_open_over_v6) =>
+            {
+                ", but only over IPv4"
+            }
+            ClosedBy::InputRules => "",
         };
         let ports = describe(&port, all.count());
-        Some(format!("the firewall closes {ports}{family}; to open it, {fix}"))
+        Some(format!("the firewall closes {ports}{detail}; to open it, {fix}"))
     }
 
     /// Describes the exempt ports that the firewall would restrict.
     pub(crate) fn bypassing_ports(&self) -> Option<String> {
-        let exempt = self.reaches(|audience| *audience == Audience::Exempt);
-        let mut all = exempt.filter(|(_, it)| !matches!(it, Reach::Most));
-        let ports = describe(&all.next()?.0, all.count());
+        let view = self.firewall.view.as_ref()?;
+        let mut all = self.planner.publications().filter(|port| {
+            let Publication { protocol, published, host, .. } = *port;
+            let entrances = || view.entrances(protocol, published, port.forwarded_port());
+            let reach = || view.reach(&self.planner, entrances(), (protocol, published), host);
+            *port.audience() == Audience::Exempt && !matches!(reach(), Reach::Most)
+        });
+        let ports = describe(&all.next()?, all.count());
         Some(format!("anyone can bypass the firewall on {ports}, as before the upgrade or import"))
-    }
-
-    fn reaches(
-        &self,
-        is_wanted: fn(&Audience) -> bool,
-    ) -> impl Iterator<Item = (Publication<'_>, Reach<'_>)> {
-        self.firewall.view.iter().flat_map(move |view| {
-            let all = self.planner.publications().filter(move |port| is_wanted(port.audience()));
-            all.map(|port| {
-                let Publication { protocol, published, host, .. } = port;
-                let entrances = match port.audience().follows_firewall() {
-                    true => self.planner.entrances_of(&port),
-                    false => view.entrances(protocol, published, port.forwarded_port()),
-                };
-                (port, view.reach(&self.planner, entrances, (protocol, published), host))
-            })
-        })
     }
 }
 

@@ -10,6 +10,7 @@ use linux_net::netns::enter;
 use linux_net::sysctl;
 use netplan::NamespaceId;
 use types::limits::CONDITION_PORTS_MAX;
+use types::port_access::ClosedBy;
 use types::{ConditionCode, NodeCondition, PortBinding};
 
 use crate::state::DataPathState;
@@ -48,10 +49,8 @@ impl DataPathState {
         let found = [
             (ConditionCode::PortTaken, taken),
             (ConditionCode::FirewallDrops, drops),
-            (
-                ConditionCode::PortClosed,
-                Vec::from_iter(self.closed_ports().or_else(|| self.ports_closed_late())),
-            ),
+            (ConditionCode::PortClosed, Vec::from_iter(self.closed_ports(ClosedBy::InputRules))),
+            (ConditionCode::PortDropped, Vec::from_iter(self.closed_ports(ClosedBy::LateChain))),
             (ConditionCode::FirewallBypassed, Vec::from_iter(self.bypassing_ports())),
             (ConditionCode::ConntrackFull, full),
             (ConditionCode::ClearText, clear),

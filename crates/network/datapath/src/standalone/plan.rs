@@ -72,6 +72,20 @@ impl DataPathState {
         Ok(())
     }
 
+    /// Returns the link that a new container's ports would arrive on if it started now, with the
+    /// addresses that it would get.
+    pub(crate) fn expected_port_link(&self, mut plan: LocalContainer) -> Option<LocalLink> {
+        plan.links.retain_mut(|end| {
+            self.local.of_link(end).is_some_and(|mut network| {
+                // A plugin can't be asked yet, but it picks from the same subnet.
+                network.spec.plugins = Default::default();
+                self.local.assign_addresses(&self.planner, "", &network, end, None).is_ok()
+            })
+        });
+        let network = self.choose_port_network(&plan, &LocalContainer::default())?;
+        plan.link(Some(network)).cloned()
+    }
+
     /// Returns the priority of the network with the default route, and whether it is a local one.
     /// A container that is only on internal networks has none, and publishes no ports.
     fn way_out(&self, plan: &LocalContainer, known: &LocalContainer) -> Option<(i64, bool)> {

@@ -331,13 +331,13 @@ fn a_prerouting_chain_that_drops_translated_packets_is_reported() {
             nft(host, &format!("flush ruleset\ntable inet wall {{ {chain}; }}"));
             host.path.repair().await.unwrap();
             assert_reach(lab, expected, test);
-            let problem = condition(host, ConditionCode::PortClosed).await;
+            let problem = condition(host, ConditionCode::PortDropped).await;
             assert!(problem.contains(FIX), "{test}: {problem}");
 
             run_in(&host.namespace, FIX);
             host.path.repair().await.unwrap();
             assert_reach(lab, [true; 4], test);
-            assert_eq!(condition(host, ConditionCode::PortClosed).await, "");
+            assert_eq!(condition(host, ConditionCode::PortDropped).await, "");
         }
     });
 }

@@ -1,11 +1,11 @@
 //! Checks the published ports of a standalone container before it is created.
 
 use datapath::{FirewallQuery, LocalContainer};
-use types::port_access::{PortKey, or_give_it_a_list};
-use types::{ErrorCode, Fault, NetworkDriver};
+use types::port_access::PortKey;
+use types::{ErrorCode, Fault, NetworkDriver, NetworkId};
 
 use super::NetworkAttacher;
-use crate::{PortRequest, StandaloneNetwork, TargetNetwork};
+use crate::{PortRequest, StandaloneNetwork, TargetNetwork, networks_of};
 
 impl NetworkAttacher {
     /// Refuses a port that the firewall would close, and warns about one that won't be published as
@@ -54,24 +54,34 @@ impl NetworkAttacher {
         let links = wanted.endpoints.iter().filter_map(|endpoint| {
             Some(endpoint.link(&self.network.find_target(&endpoint.network).ok()?))
         });
-        let container = LocalContainer { links: links.collect(), ..LocalContainer::default() };
+        let access = wanted.access.clone();
+        let container =
+            LocalContainer { links: links.collect(), access, ..LocalContainer::default() };
+        // The firewall may have rules about the subnet that a network gets when it is first used.
+        // If that fails, starting the container reports it.
+        let is_missing = |id: &NetworkId| self.network.local_networks.get(*id).is_none();
+        _ = self.network.ensure_local(networks_of(&container).filter(is_missing).collect()).await;
         let ports = self.network.ports_to_publish(wanted, &container, &[]);
 
-        let follows_firewall = |port: &&PortRequest| {
-            wanted.access.audience(port.protocol, port.first, port.target).follows_firewall()
-        };
-        let query = |port: &PortRequest| FirewallQuery {
-            port: PortKey::new(port.protocol, port.first, port.target),
-            host: port.host.map(|host| host.to_string()).unwrap_or_default(),
-            target: Some(port.target),
-        };
-        let queries = Vec::from_iter(ports.iter().filter(follows_firewall).map(query));
-        let fixes = self.network.closed_ports(queries.clone()).await?;
-        let mut closed = queries.iter().zip(fixes).filter_map(|(it, fix)| Some((it.port, fix?)));
-        let Some((port, fix)) = closed.next() else { return Ok(()) };
+        let query =
+            |&PortRequest { protocol, first, target, host, .. }: &PortRequest| FirewallQuery {
+                protocol,
+                published: first,
+                target,
+                host: host.map(|host| host.to_string()).unwrap_or_default(),
+                follows_firewall: wanted
+                    .access
+                    .audience(protocol, first, target)
+                    .follows_firewall(),
+            };
+        let queries = ports.iter().map(query).collect();
+        let closed = self.network.path().closed_ports(queries, Some(container)).await?;
+        let mut closed = ports.iter().zip(closed).filter_map(|(it, closed)| Some((it, closed?)));
+        let Some((port, closed)) = closed.next() else { return Ok(()) };
 
+        let port = PortKey::new(port.protocol, port.first, port.target);
         let message = format!("this host's firewall closes {port}");
-        Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(or_give_it_a_list(&fix)))
+        Err(Fault::new(ErrorCode::FailedPrecondition, message).hint(closed.advice("")))
     }
 
     /// A worker knows only the cluster networks that it is already on.
