@@ -277,6 +277,7 @@ const CLOSED_HINT: &str = "open the port in that node's firewall, or override al
                            the label shoal.port-allow, as in `shoal service update --port-allow \
                            anyone SERVICE`";
 const DROPPED_HINT: &str = "change that node's firewall; a list of sources can't override it";
+const CLONED_HINT: &str = "turn the copy off, or run `shoal swarm leave --force` on it";
 const BYPASS_HINT: &str = "say who may connect with the label shoal.port-allow, as in `shoal \
                            service update --port-allow 10.0.0.0/8 SERVICE`; the value may be \
                            `anyone`";
@@ -304,10 +305,7 @@ fn condition(view: &Snapshot, node: &Node, condition: &NodeCondition) -> Option<
             return Some(problem);
         }
         ConditionCode::DiskFailing => (ProblemKind::NodeUnhealthy, DISK_HINT.to_owned()),
-        ConditionCode::Cloned => (
-            ProblemKind::NodeUnhealthy,
-            "turn the copy off, or run `shoal swarm leave --force` on it".to_owned(),
-        ),
+        ConditionCode::Cloned => (ProblemKind::NodeUnhealthy, CLONED_HINT.to_owned()),
         ConditionCode::SnapshotFailed => (ProblemKind::BackupFailed, "check its disk".into()),
         ConditionCode::AuditFailed => (
             ProblemKind::NodeUnhealthy,

@@ -88,7 +88,8 @@ fn a_port_that_is_dropped_after_translation_is_refused_even_with_a_list() {
         nft(host, "add table inet wall; delete table inet wall");
         nft(host, &format!("table inet wall {{ chain late {{ {chain}; }}; }}"));
     };
-    let (list, anywhere) = ("-l shoal.port-allow=anyone", "ct state new fib daddr type != local");
+    let list = "-l shoal.port-allow=anyone";
+    let anywhere = "ct state new fib daddr type != local";
     for (test, port, command) in [
         ("ip daddr 172.29.0.0/24", 8080, "run -d --network own -p 8080:80".to_owned()),
         (anywhere, 8081, format!("run -d -p 8081:80 {list}")),
