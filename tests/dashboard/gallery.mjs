@@ -4,7 +4,7 @@ import { breakCheckout, button, createToken, deployShop, drive, go, inspect, roo
 
 const FORMS = [
   ['secrets', 'Create secret'], ['networks', 'Create network'], ['admin/tokens', 'Create token'], ['admin/alerts', 'Create alert'],
-  ['nodes', 'Add a node'], ['stacks/shop', 'Roll back shop'],
+  ['nodes', 'Add a node'], ['stacks/shop', 'Roll back shop'], ['stacks/shop', 'Remove shop'],
 ];
 
 async function capture(page, name) {

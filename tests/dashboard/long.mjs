@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
-import { PASSWORD, breakCheckout, button, confirm, deployShop, drive, go, inspect, link, screens, see, shoal, sockets } from './rig.mjs';
+import { PASSWORD, breakCheckout, button, confirm, deployShop, drive, go, inspect, link, screens, see, shoal, sockets, until } from './rig.mjs';
 
 async function looks(page) {
   for (const [look, colorScheme, width] of [['phone', 'light', 390], ['dark', 'dark', 1280], ['light', 'light', 1280]]) {
@@ -37,10 +37,30 @@ async function terminal(page) {
   await page.keyboard.type(':wq\n');
   await see(page, '/ #');
   await page.keyboard.type('exit\n');
-  await see(page, 'The shell has exited.');
+  await see(page, 'The shell has exited');
   assert.equal(shoal('exec shop_db cat /data/note'), 'hello');
   await page.keyboard.press('Shift+Tab');
   assert.equal(await page.evaluate(() => document.activeElement.tagName), 'SELECT');
+}
+
+/** A crash loop and three deploys later, the first release's line is still found. */
+async function formerLogs(page) {
+  const failures = () => Math.max(0, ...shoal('service logs --raw --grep ^crash old').match(/\d+/g)?.map(Number) ?? []);
+  const script = 'echo x >>/count/n; echo crash $(wc -l </count/n); exit 1';
+  const options = '--restart-delay 10ms --update-monitor 1ms --constraint node.hostname==h1 --mount src=count,dst=/count';
+  shoal(`service create --name old ${options} --stop-grace-period 10ms shop/app:2.14 sh -c`, 'echo the first release; exec sleep 1d');
+  for (const number of [1, 2]) shoal('service update old --args', `sh -c "echo release ${number}; exec sleep 1d"`);
+  shoal('service update -d old --update-failure-action continue --args', `sh -c '${script}'`);
+  for (let seen = 0; seen < 20; seen = failures()) {
+    // The pause between crashes grows, and a restart skips it.
+    await until('another crash', () => failures() > seen);
+    shoal('service update -d --force old');
+  }
+
+  await go(page, 'services/old/logs');
+  await page.getByLabel('Search the log').fill('first release');
+  await see(page.getByRole('log').locator('mark'), 'first release');
+  shoal('service rm old');
 }
 
 async function deploy(page) {
@@ -132,7 +152,7 @@ shoal('service update -d shop_checkout --label-add', 'note=<img src=x>');
 breakCheckout();
 await drive(async ({ page, browser, address, server }) => {
   await see(page.getByRole('list', { name: 'Problems' }), 'shop_checkout');
-  for (const steps of [looks, namesAndSites, terminal, deploy, changes, guard]) await steps(page, address);
+  for (const steps of [looks, namesAndSites, terminal, formerLogs, deploy, changes, guard]) await steps(page, address);
   const stranger = await browser.newPage();
   await stranger.goto(new URL('/#key=wrong', address).href);
   await see(stranger, 'open the link that');

@@ -56,12 +56,10 @@ await drive(async ({ page, address }) => {
 
   await button(alerts, 'Roll back shop_checkout').click();
   const dialog = page.getByRole('dialog');
-  await see(dialog, 'Env.DATABASE');
+  await see(dialog, 'environment (DATABASE)');
   assert.doesNotMatch(await dialog.innerText(), /db-next/);
-  await button(dialog.locator('ins'), 'Show Env.DATABASE').click();
-  await see(dialog.locator('ins'), 'db-next');
   await inspect(page, 'rollback');
-  await confirm(page, 'service rollback shop_checkout', /Rolled back shop_checkout/);
+  await confirm(page, 'service rollback shop_checkout', /shop_checkout was rolled back/);
   assert.deepEqual(JSON.parse(shoal('service inspect shop_checkout'))[0].Spec.TaskTemplate.ContainerSpec.Env, ['DATABASE=db']);
   await alerts.getByRole('link', { name: /shop_checkout/ }).waitFor({ state: 'detached' });
 

@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { execSync, spawn, spawnSync } from 'node:child_process';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { checkPreviews } from './previews.mjs';
 import { PASSWORD, button, confirm, createToken, drive, go, inspect, link, loadImage, screens, see, share, shoal, signIn, sockets, until } from './rig.mjs';
 
 const IMAGE = 'localhost/team:1';
@@ -93,6 +94,19 @@ async function twoEditors(first, second) {
   assert.match(variables('blog'), /COLOR=blue.*TITLE=second/);
 }
 
+/** The page has no stored values to compare, so a typed variable conflicts with any other deploy. */
+async function twoRotations(first, second) {
+  for (const [page, value] of [[second, 'mine'], [first, 'theirs']]) {
+    await go(page, 'stacks/blog/files');
+    await until('the last deploy', async () => (await file(page).inputValue()).includes('TITLE: second'));
+    await box(page, 'Variables').fill(`KEY=${PASSWORD}-${value}`);
+  }
+  await deploy(first, 'blog');
+  await see(conflict(second), 'may have set the same variables');
+  await button(second, 'Discard my edits').click();
+  assert.match(variables('blog'), /-theirs/);
+}
+
 async function editService(page) {
   await go(page, 'services/blog_app/edit');
   await box(page, 'Value of COLOR').fill('violet');
@@ -103,19 +117,19 @@ async function editService(page) {
   await go(page, '');
   await go(page, 'services/blog_app/edit');
   await inspect(page, 'edit-service');
-  assert.doesNotMatch(await page.locator('.command').innerText(), /violet/);
   await button(page, 'Update blog_app').click();
-  await see(page, 'The service is updated.');
+  await see(page.getByRole('dialog'), 'environment (COLOR)');
+  assert.doesNotMatch(await page.getByRole('dialog').innerText(), /violet/);
+  await confirm(page, 'service update blog_app', /was updated/);
   for (const entry of [/COLOR=violet/, /TITLE=third/]) assert.match(variables('blog'), entry);
 }
 
 async function changeImage(page) {
   await go(page, 'services/blog_app/edit');
   await box(page, 'Image').fill(NEXT_IMAGE);
-  await see(page.locator('ins'), NEXT_IMAGE);
   await button(page, 'Update blog_app').click();
-  await button(page, 'Update blog_app').waitFor({ state: 'detached' });
-  await see(page, 'The service is updated.');
+  await see(page.getByRole('dialog'), `image ${IMAGE} -> ${NEXT_IMAGE}`);
+  await confirm(page, 'service update blog_app', /was updated/);
   assert.equal(shoal('service ps -f desired-state=running --format {{.Image}} blog_app'), NEXT_IMAGE);
 }
 
@@ -141,7 +155,7 @@ function commit(text) {
   execSync('git add . && git -c user.name=t -c user.email=t@example.com commit -qm change', { cwd: 'news' });
 }
 
-async function followGit(page) {
+async function followGit({ admin: page, deployer, viewer }) {
   const url = 'git://127.0.0.1/news';
   execSync('git init -qb main news');
   commit(SMALL_FILE);
@@ -159,8 +173,13 @@ async function followGit(page) {
   await go(page, 'stacks/news');
   await see(page, 'app was changed');
   await inspect(page, 'git-drift');
-  await button(page, 'Sync news').click();
-  await confirm(page, 'stack sync news', /was synced/);
+  for (const other of [viewer, deployer]) {
+    await go(other, 'stacks/news');
+    await see(other, 'app was changed');
+  }
+  assert.equal(await button(viewer, 'Sync news').count(), 0);
+  await button(deployer, 'Sync news').click();
+  await confirm(deployer, 'stack sync news', /was synced/);
   await see(page, /^synced$/);
   assert.match(variables('news'), /COLOR=red/);
 
@@ -169,6 +188,8 @@ async function followGit(page) {
   await confirm(page, 'stack sync news', /The command failed/);
   await see(page, 'Rejected commit');
   await inspect(page, 'git-rejected');
+  await see(deployer, 'imag');
+  await see(viewer, /only callers who may change the whole stack/i);
 }
 
 /** The page can't tell a lost request from a lost response, so it must not report a failure. */
@@ -183,6 +204,7 @@ async function lostConnection(page) {
 async function submit(page, opener, fields, command, result) {
   await button(page, opener).click();
   for (const [name, text] of Object.entries(fields)) await box(page.getByRole('dialog'), name).fill(text);
+  if (opener.startsWith('Replace')) await button(page, 'Preview').click();
   await inspect(page, opener.toLowerCase().replaceAll(' ', '-'));
   assert(!(await page.locator('dialog .command').innerText()).includes(PASSWORD));
   await confirm(page, command, result);
@@ -199,7 +221,7 @@ async function resources(page) {
   await box(page, 'Content').fill('Grüße');
   await see(page.locator('del'), MARKUP);
   await button(page, 'Update blog_page').click();
-  await see(page, 'The config is updated.');
+  await confirm(page, 'config update blog_page', /was updated/);
   assert.throws(() => shoal('config update --if-version 1 blog_page /proc/version'), /out of sequence/);
   assert.match(shoal('config inspect --pretty blog_page'), /Grüße/);
 }
@@ -267,10 +289,13 @@ await drive(async ({ page, newPage }) => {
   await lifecycle(admin, 'wiki');
   await lifecycle(deployer, 'blog');
   await twoEditors(admin, deployer);
+  await twoRotations(admin, deployer);
   await editService(deployer);
   await changeImage(deployer);
   await severalFiles(admin);
-  await followGit(admin);
+  const others = { admin, deployer: await person('gia', '--role deploy --stack news --stack bank'), viewer };
+  await followGit(others);
+  await checkPreviews(others);
   await lostConnection(admin);
   await resources(deployer);
   await administer(admin);

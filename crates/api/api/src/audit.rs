@@ -192,6 +192,7 @@ fn is_write(route: &Route) -> bool {
     (route.method != Method::GET || route.pattern.ends_with("/attach/ws"))
         && route.permission > Permission::View
         && !route.pattern.ends_with("/resize")
+        && !route.pattern.starts_with(docker_api::object::PREVIEW_ROOT)
 }
 
 /// Returns `None` for an ordinary read, and for a change that has its own entry in the log.

@@ -32,7 +32,7 @@ pub(crate) use node::run_to_completion;
 /// The first matching route wins.
 pub(crate) fn table() -> RouteTable {
     let table = operations_routes(recovery_routes(web_routes(csi_routes(RouteTable::default()))));
-    let table = team_routes(table);
+    let table = preview_routes(team_routes(table));
     #[cfg(debug_assertions)]
     let table = table.on(GET, "/debug/settled", Leader, Admin, cluster::settled::wait);
     container_routes(cluster_routes(node_routes(plugin_routes(session_routes(table)))))
@@ -211,6 +211,23 @@ fn web_routes(table: RouteTable) -> RouteTable {
         .on(DELETE, "/shoal/tokens/{}", Write, Admin, cluster::tokens::remove)
 }
 
+fn preview_routes(table: RouteTable) -> RouteTable {
+    use cluster::preview::{of, remove_stack};
+    use secrets_and_configs::{configs, secrets};
+
+    table
+        .on(DELETE, "/shoal/preview/services/{}", Leader, Deploy, of(services::remove))
+        .on(POST, "/shoal/preview/services/{}/update", Leader, Deploy, of(services::update))
+        .on(POST, "/shoal/preview/shoal/services/{}/rollback", Leader, Deploy, of(history::restore))
+        .on(DELETE, "/shoal/preview/secrets/{}", Leader, Deploy, of(secrets::remove))
+        .on(POST, "/shoal/preview/secrets/{}/update", Leader, Deploy, of(secrets::update))
+        .on(DELETE, "/shoal/preview/configs/{}", Leader, Deploy, of(configs::remove))
+        .on(POST, "/shoal/preview/configs/{}/update", Leader, Deploy, of(configs::update))
+        .on(DELETE, "/shoal/preview/networks/{}", Leader, Deploy, of(cluster::networks::remove))
+        .on(DELETE, "/shoal/preview/nodes/{}", Leader, Admin, of(nodes::remove))
+        .on(DELETE, "/shoal/preview/shoal/stacks/{}", Leader, Deploy, of(remove_stack))
+}
+
 fn team_routes(table: RouteTable) -> RouteTable {
     use cluster::sign_in;
 
@@ -239,6 +256,7 @@ fn operations_routes(table: RouteTable) -> RouteTable {
         .on(POST, "/shoal/alerts/{}/test", Write, Admin, alerts::test)
         .on(DELETE, "/shoal/alerts/{}", Write, Admin, alerts::remove)
         .on(GET, "/shoal/services/{}/history", Read, View, history::list)
+        .on(GET, "/shoal/services/{}/changes", Read, View, history::last_changes)
         .on(GET, "/shoal/services/{}/progress", Leader, View, cluster::progress::get)
         .on(GET, "/shoal/progress", Read, View, cluster::progress::list)
         .on(POST, "/shoal/services/{}/rollback", Write, Deploy, history::restore)

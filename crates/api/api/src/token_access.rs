@@ -38,7 +38,8 @@ enum Rule {
 }
 
 fn rule(route: &Route) -> Option<Rule> {
-    Some(match route.pattern {
+    // A preview is for those who may run its command.
+    Some(match route.pattern.trim_start_matches(docker_api::object::PREVIEW_ROOT) {
         "/_ping"
         | "/version"
         | "/info"
@@ -49,7 +50,6 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/shoal/sign-out"
         | "/distribution/{}/json" => Rule::Public,
         _ if route.permission == Permission::Open => Rule::Public,
-        "/shoal/audit" => Rule::InHandler,
         "/events"
         | "/shoal/usage"
         | "/shoal/web/stats"
@@ -60,9 +60,8 @@ fn rule(route: &Route) -> Option<Rule> {
         | "/networks/create" | "/secrets" | "/secrets/create" | "/configs" | "/configs/create"
         | "/shoal/web" => Rule::InHandler,
         "/shoal/web/logs" | "/shoal/overview" | "/shoal/overview/tasks" => Rule::InHandler,
-        "/shoal/problems" | "/shoal/progress" | "/shoal/stacks" | "/shoal/volumes" => {
-            Rule::InHandler
-        }
+        "/shoal/audit" | "/shoal/problems" | "/shoal/progress" => Rule::InHandler,
+        "/shoal/stacks" | "/shoal/volumes" => Rule::InHandler,
         "/shoal/volumes/{}/backup"
         | "/shoal/volumes/{}/backups"
         | "/shoal/volumes/{}/cancel"
@@ -83,6 +82,7 @@ fn rule(route: &Route) -> Option<Rule> {
         "/services/{}"
         | "/services/{}/logs"
         | "/services/{}/update"
+        | "/shoal/services/{}/changes"
         | "/shoal/services/{}/history"
         | "/shoal/services/{}/progress"
         | "/shoal/services/{}/rollback"
@@ -313,6 +313,11 @@ mod tests {
         deploy POST /secrets/create /secrets/{}/update /shoal/secrets/{}/compare
         deploy POST /configs/create /configs/{}/update /shoal/configs/{}/compare
         deploy DELETE /services/{} /networks/{} /secrets/{} /configs/{}
+        view GET /shoal/services/{}/changes
+        deploy DELETE /shoal/preview/services/{} /shoal/preview/shoal/stacks/{}
+        deploy DELETE /shoal/preview/secrets/{} /shoal/preview/configs/{} /shoal/preview/networks/{}
+        deploy POST /shoal/preview/services/{}/update /shoal/preview/shoal/services/{}/rollback
+        deploy POST /shoal/preview/secrets/{}/update /shoal/preview/configs/{}/update
     ";
 
     #[test]

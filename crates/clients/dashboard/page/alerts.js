@@ -21,7 +21,7 @@ function linkOf(cluster, { ObjectType, Object, ObjectID }) {
   if (ObjectType === 'service') return stack ? href('stacks', stack) : href('services', Object);
   if (ObjectType === 'stack') return href('stacks', Object);
   if (ObjectType === 'certificate') return href('web');
-  if (isAdmin() && ['token', 'alert'].includes(ObjectType)) return href('admin', `${ObjectType}s`);
+  if (['token', 'alert'].includes(ObjectType)) return isAdmin() ? href('admin', `${ObjectType}s`) : undefined;
   if (!seesCluster()) return href('');
   if (ObjectType === 'node') return href('nodes', ObjectID);
   return href(ObjectType === 'volume' ? 'volumes' : 'nodes');

@@ -1,27 +1,31 @@
-// Changes. Each asks once, runs the very command that it shows, and tells the result.
+// Changes. Each shows its command and the managers' preview of it, runs that command, and tells the result.
 
 import { messageOf, request, sleep } from './api.js';
 import { h } from './dom.js';
 import { mayRun } from './roles.js';
-import { lastChange } from './spec.js';
 import { invalidateAll, update, use } from './store.js';
-import { bound, command, commandLine, pairs, warning } from './widgets.js';
+import { bound, command, commandLine, planView, warning } from './widgets.js';
 
 /**
  * @typedef {object} Change
  * @property {string} verb
  * @property {string} name
  * @property {() => string[]} words
- * @property {() => Child} effect
- * @property {string} result
+ * @property {() => Child} [effect] Its form, or what it does if it has no preview.
+ * @property {boolean} [hasPreview] Its command takes `--dry-run`.
+ * @property {string | (() => string)} result
  * @property {string} [next] The screen to go to once the object is gone.
  * @property {string} [label] The text of its button and the title of its form, if the verb isn't enough.
- * @property {() => string} [input] Standard input, for values that must not be on the command line.
+ * @property {() => Inputs} [inputs] The values that must not be on the command line.
+ * @property {typeof execute} [perform] Runs the command instead of `execute`.
  * @property {RegExp} [copies] The part of the output to offer for copying.
  * @property {() => unknown} [prepare] Runs whenever the question is asked.
  * @property {() => boolean} [isBlocked] Whether it can't be confirmed yet.
- * @property {Run} [run]
+ * @property {Run & { hasChanged?: boolean }} [preview]
+ * @property {Run & { words: string[] }} [run]
  */
+
+const TOAST_MS = 10_000;
 
 /** @type {{ open?: Change, ended?: Change }} */
 const state = {};
@@ -68,23 +72,16 @@ export function scale({ Name, Replicas, Stopped }) {
   };
 }
 
-/** @type {(service: Service) => Change} */
-export const rollBack = (service) => ({
-  verb: 'Roll back', name: service.Name, result: `Rolled back ${service.Name}.`,
-  words: () => ['service', 'rollback', service.Name],
-  effect: () => [h('p', {}, 'This reverts the last update:'), h('div.panel', {}, lastChange(service))],
-});
+/** @type {(verb: string, name: string, words: string[], result: string) => Change} */
+const previewed = (verb, name, words, result) => ({ verb, name, words: () => words, hasPreview: true, result: `${name} ${result}.` });
 
-/** @type {(service: Service, version: Version) => Change} */
-export const restore = ({ Name }, { Number, Image, Files, Failed }) => ({
-  verb: 'Roll back', name: `${Name} to version ${Number}`, result: `Rolled back ${Name} to version ${Number}.`,
-  words: () => ['service', 'rollback', '--to', String(Number), Name],
-  effect: () => [
-    warning(Failed && 'That version failed when it was deployed, and will probably fail again.'),
-    h('p', {}, 'The service keeps its number of replicas, and returns to the settings of that version.'),
-    pairs([['Image', Image], ...Files.map(({ Kind, Name: file, Revision }) =>
-      /** @type {[string, Child]} */ ([`${Kind} ${file}`, Revision ? `revision ${Revision}` : 'the newest content']))]),
-  ],
+/** @param {Service} service */
+export const rollBack = ({ Name }) => previewed('Roll back', Name, ['service', 'rollback', Name], 'was rolled back');
+
+/** @type {(service: Service, version: number) => Change} */
+export const restore = ({ Name }, version) => ({
+  ...previewed('Roll back', Name, ['service', 'rollback', '--to', String(version), Name], `is back at version ${version}`),
+  name: `${Name} to version ${version}`,
 });
 
 /** @param {Service} service */
@@ -103,41 +100,48 @@ export const restart = ({ Name }) =>
 export const start = ({ Name }) =>
   simple('Start', Name, ['service', 'start', Name], 'It will start with as many tasks as it had before.', 'was started');
 
-/** @type {(kind: string, name: string, effect: string, next?: string) => Change} */
-export const remove = (kind, name, effect, next) =>
-  ({ ...simple('Remove', name, [kind, 'rm', name], `${effect} This cannot be undone.`, 'was removed'), next });
+/** @type {(kind: string, name: string, next?: string) => Change} */
+export const remove = (kind, name, next) => ({ ...previewed('Remove', name, [kind, 'rm', name], 'was removed'), next });
 
 /** @param {string} stack */
 export const syncStack = (stack) => simple('Sync', stack, ['stack', 'sync', stack],
   'The newest commit will be deployed now, which undoes manual changes to its services.', 'was synced');
 
-/** @param {string} stack */
-export const removeStack = (stack) => remove('stack', stack,
-  'All services, networks, secrets and configs in this stack will be removed. Secrets cannot be read back, and the stored files and version history are lost. Volumes are kept.');
-
 /** @param {Cluster} cluster @param {ClusterNode} node */
-export function nodeChanges(cluster, { ID, Name, Role, OnlyCopies = [] }) {
+export function nodeChanges(cluster, { ID, Name, Role }) {
   // A machine that has joined again has its name twice.
   const target = cluster.Nodes.some((other) => other.Name === Name && other.ID !== ID) ? ID : Name;
   const set = ['node', 'update', '--availability'];
-  const removal = remove('node', target, 'If the machine comes back, it will have to join the swarm again.', '#/nodes');
-  const loss = OnlyCopies.length > 0 &&
-    `${Name} has the only copy of ${OnlyCopies.length > 1 ? 'the volumes' : 'the volume'} ${OnlyCopies.join(', ')}. The swarm cannot use that data again unless the machine rejoins.`;
   return {
     target,
     drain: simple('Drain', Name, [...set, 'drain', target],
       'Its tasks will move to other nodes, and it will accept no new ones. Its volumes are kept.', 'is set to drain; its page shows the remaining tasks'),
     activate: simple('Activate', Name, [...set, 'active', target], 'It will accept new tasks again.', 'is active'),
     retire: Role === 'worker'
-      ? { ...removal, effect: () => [warning(loss), removal.effect()] }
+      ? remove('node', target, '#/nodes')
       : simple('Demote', Name, ['node', 'demote', target], 'It will no longer count toward the manager quorum.', 'is now a worker'),
   };
 }
 
-/** @param {Change} change */
+/** Returns true if the managers say the same as last time. @param {Change} change */
+async function refreshPreview(change) {
+  const shown = change.preview;
+  /** @type {NonNullable<Change['preview']>} */
+  const preview = { output: '', code: null };
+  update(change, { preview });
+  await execute(preview, [...change.words(), '--dry-run'], change.inputs?.() ?? {});
+  // Warnings come on another stream, so their place may differ.
+  const isSame = shown?.output.split('\n').sort().join() === preview.output.split('\n').sort().join();
+  update(preview, { hasChanged: shown && !isSame });
+  return isSame;
+}
+
+/** A form is filled in before its preview. @param {Change} change */
 function ask(change) {
-  update(state, { open: { ...change, run: undefined } });
+  const open = { ...change, run: undefined, preview: undefined };
+  update(state, { open });
   change.prepare?.();
+  if (change.hasPreview && !change.effect) refreshPreview(open);
 }
 
 /** @type {(change: Change, look?: string) => Child} */
@@ -148,14 +152,35 @@ export const changeButton = (change, look) =>
   }, change.label ?? change.verb);
 
 /** @param {Change} change */
+const isBlocked = (change) => change.preview?.code === null || change.isBlocked?.();
+/** @param {Change} change */
+const resultOf = ({ result }) => (typeof result === 'string' ? result : result());
+
+/** Someone else may have changed the cluster while the dialog was open, so the preview is checked again. @param {Change} change */
 async function carryOut(change) {
-  if (change.run || change.isBlocked?.()) return;
-  /** @type {Run} */
-  const run = { output: '', code: null };
+  if (change.run || isBlocked(change)) return;
+  if (change.hasPreview && !(await refreshPreview(change) && state.open === change)) return;
+
+  /** @type {NonNullable<Change['run']>} */
+  const run = { output: '', code: null, words: change.words() };
   update(change, { run });
-  await execute(run, change.words(), { input: change.input?.() });
-  if (state.open !== change) update(state, { ended: change });
-  else if (run.code === 0 && change.next) location.hash = change.next;
+  await (change.perform ?? execute)(run, run.words, change.inputs?.() ?? {});
+  if (state.open === change) {
+    if (run.code === 0 && change.next) location.hash = change.next;
+    return;
+  }
+  update(state, { ended: change });
+  if (run.code === 0) setTimeout(() => state.ended === change && update(state, { ended: undefined }), TOAST_MS);
+}
+
+/** @param {Change} change */
+function previewView({ preview }) {
+  if (!preview) return false;
+  if (preview.code === null) return h('p.soft', { 'aria-busy': 'true' }, 'Asking the managers what would change…');
+  return [
+    warning(preview.code !== 0 ? 'The preview failed.' : preview.hasChanged && 'The effect has changed since the last preview. Check it again.'),
+    h('div.output.plan', { tabindex: 0, role: 'group', 'aria-label': 'Preview' }, planView(preview.output)),
+  ];
 }
 
 /** @type {(run: Run, result: string) => Child} */
@@ -185,19 +210,20 @@ function dialog(change) {
   },
     h('form.stack', { onsubmit },
       h('h2', { id: 'question' }, change.label ?? `${change.verb} ${change.name}${change.run ? '' : '?'}`),
-      change.run ? outcome(change.run, change.result) : change.effect(),
-      command(change.words()),
+      change.run ? outcome(change.run, resultOf(change)) : [change.effect?.(), previewView(change)],
+      command(change.run?.words ?? change.words()),
       h('div.actions', {}, copied && copyButton(copied), Boolean(change.run?.code) && back, change.run
         ? h('button', { type: 'button', onclick, created: (/** @type {HTMLElement} */ element) => element.focus() }, 'Close')
         : [h('button', { type: 'button', onclick }, 'Cancel'),
-          h('button.primary', { class: change.verb === 'Remove' && 'danger', disabled: change.isBlocked?.() }, change.verb)])));
+          h('button.primary', { class: change.verb === 'Remove' && 'danger', disabled: isBlocked(change) },
+            change.hasPreview && !change.preview ? 'Preview' : change.verb)])));
 }
 
 /** The open dialog, and the result of a change whose dialog was closed early. */
 export function changeViews() {
   const { open, ended } = state;
   return [open && dialog(open), h('div', { role: 'status' }, ended && h('div.toast', {},
-    ended.run?.code ? `${ended.verb} ${ended.name}${ended.run.isUnknown ? ': the result is unknown' : ' failed'}.` : ended.result,
+    ended.run?.code ? `${ended.verb} ${ended.name}${ended.run.isUnknown ? ': the result is unknown' : ' failed'}.` : resultOf(ended),
     h('button', { onclick: () => update(state, { open: ended, ended: undefined }) }, 'Details'),
     h('button', { onclick: () => update(state, { ended: undefined }) }, 'Dismiss')))];
 }

@@ -5,9 +5,9 @@ import { execute, outcome } from './changes.js';
 import { h } from './dom.js';
 import { codeEditor, errorsIn } from './editor.js';
 import { href } from './format.js';
-import { PAIRS, STACK_NAME, checkbox, field, option, parsePairs, repeated } from './forms.js';
+import { DURATION, PAIRS, STACK_NAME, checkbox, field, option, parsePairs, repeated } from './forms.js';
 import { load, update, use } from './store.js';
-import { bound, command, heading, panel, prose } from './widgets.js';
+import { bound, command, heading, panel, planView, prose } from './widgets.js';
 
 const NO_OPTIONS = { variables: '', profiles: '', expires: '', prune: false };
 /** @typedef {Partial<typeof NO_OPTIONS>} Options */
@@ -32,7 +32,7 @@ export const expiryNote = ({ expires = '' }) =>
 export const optionFields = (options) => [
   h('div.columns', {},
     field('Profiles', options, 'profiles', { hint: 'Optional, separated by commas.' }),
-    field('Expires after', options, 'expires', { hint: 'Optional, such as `3d` or `never`.' })),
+    field('Expires after', options, 'expires', { ...DURATION, hint: 'Optional, such as `3d` or `never`.' })),
   checkbox('Remove services that are not in the file (services in inactive profiles are kept)', options, 'prune'),
 ];
 
@@ -64,16 +64,13 @@ function clearWhenLeft(_, left) {
   left.onabort = () => isDeployed() && Object.assign(form, { stack: '', text: '' });
 }
 
-/** @type {Record<string, string>} */
-const TONES = { '+': 'ok', '-': 'bad', '~': 'warn' };
-
 /** Shows the output of `stack diff`, and the next step if it succeeded. @param {Run | false | undefined} diff @param {Child} next
  * @param {boolean} isMarked An editor shows the error, and keeps the scroll position. */
 export function review(diff, next, isMarked) {
   if (!diff) return h('p.soft', {}, 'Preview the changes here before you deploy them.');
   const created = (/** @type {Element} */ element) => isMarked || element.scrollIntoView({ block: 'nearest' });
   return h('div', { 'aria-live': 'polite' }, h('div.stack', { key: String(diff.code), created }, diff.code === 0
-    ? [h('pre', {}, diff.output.trimEnd().split('\n').map((line) => h('div', { class: TONES[line[0]] }, line))), next]
+    ? [planView(diff.output), next]
     : outcome(diff, '')));
 }
 

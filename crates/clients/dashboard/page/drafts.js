@@ -2,7 +2,7 @@
 // and a newer version never replaces anything that the user has typed.
 
 import { request } from './api.js';
-import { execute } from './changes.js';
+import { changeButton, execute } from './changes.js';
 import { changedNames, hunks, merge } from './diff.js';
 import { h } from './dom.js';
 import { VERBATIM } from './forms.js';
@@ -65,10 +65,11 @@ export function draftOf(path, value, parse) {
   return draft;
 }
 
-/** @param {Draft<any>} draft @param {string[]} words @param {Inputs} inputs */
-export async function save(draft, words, inputs) {
-  /** @type {Run} */
-  const run = { output: '', code: null };
+/** The draft of an object that may no longer exist. @param {string} path */
+export const findDraft = (path) => drafts.get(path);
+
+/** @param {Draft<any>} draft @param {Run} run @param {string[]} words @param {Inputs} inputs */
+export async function save(draft, run, words, inputs) {
   const sent = new Map(draft.texts);
   update(draft, { run, sent, origin: draft.base });
   const { version } = draft.base;
@@ -77,20 +78,28 @@ export async function save(draft, words, inputs) {
   // Even a failed command may have changed the version. If this read fails, the next refresh reports it.
   const refresh = () => request(draft.path, { signal: AbortSignal.timeout(10_000) }).then(async (answer) => receive(draft, await answer.json())).catch(() => {});
   await execute(run, words, inputs, refresh);
-  if (draft.run !== run) return run;
+  if (draft.run !== run) return;
   const isUntouched = typed === JSON.stringify(draft.extras);
   // A deploy that fails has still stored its values. They must not undo a later change.
   if (isUntouched && (run.code === 0 || draft.base.version > version)) draft.extras = {};
   if (run.code === 0 && draft.latest.version > version && areEqual(sent, draft.texts) && isUntouched) reset(draft);
   update(draft, { sent: undefined });
-  return run;
 }
+
+/** Opens the dialog that previews and saves the draft.
+ * @type {(draft: Draft<any>, name: string, words: () => string[], inputs: () => Inputs) => Child} */
+export const updateButton = (draft, name, words, inputs) => (draft.sent
+  ? h('p.soft', {}, 'The update is in progress.')
+  : h('div.actions', {}, changeButton({ verb: 'Update', name, result: `${name} was updated.`, hasPreview: true, words, inputs, perform: (run, words, inputs) => save(draft, run, words, inputs) }, 'primary')));
 
 /** Props that tie a field to one text of a draft. @param {Draft<any>} draft @param {string} name */
 export function boundText(draft, name) {
-  // Browsers turn CRLF into LF, which would change every line.
-  const newline = draft.base.texts.get(name)?.includes('\r\n') ? '\r\n' : '\n';
-  const oninput = (/** @type {any} */ { target }) => (draft.texts.set(name, target.value.replaceAll('\n', newline)), redraw());
+  // Browsers turn CRLF into LF, which would change every line. A new line gets the ending of the first.
+  const base = draft.base.texts.get(name) ?? '';
+  const endings = () => new Map([...base.matchAll(/(.*)(\r?\n)/g)].map(([, line, ending]) => [line, ending]));
+  /** @type {(text: string, known: Map<string, string>) => string} */
+  const restored = (text, known) => text.replace(/(.*)\n/g, (_, line) => line + (known.get(line) ?? base.match(/\r?\n/)?.[0] ?? '\n'));
+  const oninput = (/** @type {any} */ { target }) => (draft.texts.set(name, base.includes('\r\n') ? restored(target.value, endings()) : target.value), redraw());
   return { value: draft.texts.get(name)?.replaceAll('\r\n', '\n'), oninput };
 }
 

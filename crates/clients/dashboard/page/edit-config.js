@@ -1,12 +1,11 @@
 // Reading and editing a config's content.
 
-import { outcome } from './changes.js';
 import { h } from './dom.js';
-import { boundText, conflict, difference, discardButton, draftOf, hasConflict, isEdited, save } from './drafts.js';
+import { boundText, conflict, difference, discardButton, draftOf, hasConflict, isEdited, updateButton } from './drafts.js';
 import { codeEditor } from './editor.js';
 import { isOwn } from './ownership.js';
 import { load } from './store.js';
-import { command, heading, loaded, note, panel, prose } from './widgets.js';
+import { command, heading, loaded, note, panel, prose, warning } from './widgets.js';
 
 /** Returns undefined for binary content, which a text field would damage. @param {string} [base64] */
 function decode(base64) {
@@ -28,21 +27,19 @@ function editor({ ID, Name }, value) {
   if (!isOwn('config', ID)) return panel('Content', inspect, h('pre.padded', {}, text));
 
   const draft = draftOf(`/configs/${ID}`, value, parse);
-  const words = ['config', 'update', Name, '-', '--if-version', String(draft.base.version)];
-  const onclick = () => save(draft, words, { input: draft.texts.get('Content') });
-  const disabled = draft.sent?.get('Content') === draft.texts.get('Content');
+  const words = () => ['config', 'update', Name, '-', '--if-version', String(draft.base.version)];
   return h('div.stack', {},
     panel('Content', inspect, h('div.stack.padded', {}, codeEditor('Content', { rows: 12, ...boundText(draft, 'Content') }))),
     panel('Changes', discardButton(draft), h('div.stack.padded', {},
       hasConflict(draft) ? conflict(draft, 'config') : isEdited(draft)
-        ? [difference(draft.base.texts, draft.texts), h('div.between', {}, command(words), h('button.primary', { onclick, disabled }, `Update ${Name}`))]
-        : !draft.run && h('p.soft', {}, 'Your edits appear here before you apply them.'),
-      draft.run && outcome(draft.run, 'The config is updated.'))));
+        ? [difference(draft.base.texts, draft.texts), updateButton(draft, Name, words, () => ({ input: draft.texts.get('Content') }))]
+        : h('p.soft', {}, 'Your edits appear here before you apply them.'))));
 }
 
 /** @param {Cluster} cluster @param {string} name */
 export function configScreen(cluster, name) {
   const config = cluster.Files.find(({ Kind, Name }) => Kind === 'config' && Name === name);
   if (!config) return heading('No such config', 'It may have been removed.');
-  return [heading(name, 'Changing a config updates the services that use it.'), loaded(load(`/configs/${config.ID}`), (value) => editor(config, value))];
+  const outdated = warning(config.Outdated && `After a rollback, an earlier content is in use by ${config.Outdated.join(', ')}.`);
+  return [heading(name, 'Changing a config updates the services that use it.'), outdated, loaded(load(`/configs/${config.ID}`), (value) => editor(config, value))];
 }

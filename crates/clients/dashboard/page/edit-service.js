@@ -1,13 +1,12 @@
 // Editing a service's image and environment variables.
 
-import { outcome } from './changes.js';
 import { changedNames } from './diff.js';
 import { h } from './dom.js';
-import { conflict, difference, discardButton, draftOf, hasConflict, isEdited, save, textBox } from './drafts.js';
+import { conflict, discardButton, draftOf, hasConflict, isEdited, textBox, updateButton } from './drafts.js';
 import { href } from './format.js';
 import { VERBATIM, checkbox, splitPair } from './forms.js';
 import { load, redraw, update, use } from './store.js';
-import { bound, command, loaded, panel } from './widgets.js';
+import { bound, loaded, panel } from './widgets.js';
 
 /** @typedef {import('./drafts.js').Draft<any>} Draft */
 
@@ -69,20 +68,11 @@ export const editService = ({ ID, Name, Stack }) => loaded(load(`/services/${ID}
   const draft = draftOf(`/services/${ID}`, value, parse);
   const form = use(`editor ${ID}`, { showsValues: false, name: '', added: '' });
   const isMasked = (/** @type {string} */ key) => !form.showsValues && key.startsWith(ENV);
-  const disabled = !draft.texts.get('Image')?.trim() || (draft.sent && !changedNames(draft.sent, draft.texts).length);
-  function onclick() {
-    const { words, variables } = invocation(Name, draft);
-    save(draft, words, { variables });
-  }
+  const words = () => invocation(Name, draft).words;
+  const inputs = () => ({ variables: invocation(Name, draft).variables });
 
-  return h('div.halves', {},
-    panel('Image and variables', discardButton(draft), h('div.stack.padded', {},
-      h('label.field', {}, 'Image', textBox(draft, 'Image', {})), variableFields(draft, form),
-      Stack && h('small', {}, 'The next deploy of the stack will undo these edits. To keep them, change ', h('a', { href: href('stacks', Stack, 'files') }, 'its files'), '.'))),
-    panel('Changes', null, h('div.stack.padded', {},
-      hasConflict(draft) ? conflict(draft, 'service', isMasked) : isEdited(draft) ? [
-        difference(draft.base.texts, draft.texts, isMasked),
-        h('div.between', {}, command(invocation(Name, draft).words), h('button.primary', { onclick, disabled }, `Update ${Name}`)),
-      ] : !draft.run && h('p.soft', {}, 'Your edits appear here before you apply them.'),
-      draft.run && outcome(draft.run, 'The service is updated.'))));
+  return panel('Image and variables', discardButton(draft), h('div.stack.padded', {},
+    h('label.field', {}, 'Image', textBox(draft, 'Image', {})), variableFields(draft, form),
+    Stack && h('small', {}, 'The next deploy of the stack will undo these edits. To keep them, change ', h('a', { href: href('stacks', Stack, 'files') }, 'its files'), '.'),
+    hasConflict(draft) ? conflict(draft, 'service', isMasked) : isEdited(draft) && draft.texts.get('Image')?.trim() && updateButton(draft, Name, words, inputs)));
 });

@@ -4,7 +4,7 @@ import { isShared, session } from './api.js';
 import { execute, outcome } from './changes.js';
 import { expiryNote, optionFields, optionWords, review, variablesField } from './deploy.js';
 import { h } from './dom.js';
-import { boundText, conflict, difference, discardButton, draftOf, hasConflict, isEdited, save } from './drafts.js';
+import { boundText, conflict, difference, discardButton, draftOf, findDraft, hasConflict, isEdited, save } from './drafts.js';
 import { codeEditor, errorsIn } from './editor.js';
 import { PAIRS, field, option, parsePairs } from './forms.js';
 import { isAdmin } from './roles.js';
@@ -110,7 +110,7 @@ function editor(stack, draft, form) {
     update(draft, { run: undefined, sent: undefined });
     execute(diff, words('diff', stack, draft), inputs(stack, draft));
   }
-  const onclick = () => !draft.run && form.reviewed === fingerprint() && save(draft, words('deploy', stack, draft), inputs(stack, draft));
+  const onclick = () => !draft.run && form.reviewed === fingerprint() && save(draft, { output: '', code: null }, words('deploy', stack, draft), inputs(stack, draft));
   const diff = form.reviewed === fingerprint() && form.diff;
   const names = [...draft.texts.keys()];
   /** Line numbers only fit the text that was sent. @param {string} name */
@@ -137,9 +137,18 @@ function editor(stack, draft, form) {
       draft.run && (draft.run.code !== 0 || !isEdited(draft)) && outcome(draft.run, 'The stack is deployed.'))));
 }
 
+/** @param {string} stack */
+const sourcePath = (stack) => `/shoal/stacks/${encodeURIComponent(stack)}/source`;
+
+/** Lets the user copy what they had typed before the stack was removed. @param {string} stack */
+export function leftoverEdits(stack) {
+  const draft = findDraft(sourcePath(stack));
+  return draft && isEdited(draft) && [...draft.texts].map(([name, text]) => panel(`Your unsaved ${name}`, discardButton(draft), h('pre.padded', {}, text)));
+}
+
 /** @param {string} stack @param {boolean} isReadOnly */
 export function stackFiles(stack, isReadOnly) {
-  const path = `/shoal/stacks/${encodeURIComponent(stack)}/source`;
+  const path = sourcePath(stack);
   const form = use(`preview of ${stack}`, /** @type {Form} */ ({}));
   return loaded(load(path), (/** @type {StackFiles} */ value) => (isReadOnly
     ? value.Source.Files.map(({ Name, Content }) => panel(Name, command(['stack', 'config', '--stored', stack]), h('pre.padded', {}, Content)))

@@ -6,6 +6,7 @@ import { bound, prose } from './widgets.js';
 export const VERBATIM = { spellcheck: 'false', autocapitalize: 'off', autocomplete: 'off' };
 export const OBJECT_NAME = { required: true, pattern: '[A-Za-z0-9][\\w.\\-]*', title: 'Letters, digits, dots, - and _' };
 export const STACK_NAME = { required: true, pattern: '[a-z0-9][a-z0-9_\\-]*', title: 'Lowercase letters, digits, - and _' };
+export const DURATION = { pattern: '(\\d[\\d.]*[a-z]+)+|never|off', title: 'A number with its unit, such as 30s or 3d' };
 
 /**
  * A text field, with several lines if `props` has `rows`. `props.hint` is shown below it.

@@ -19,7 +19,8 @@ const METERS = /** @type {const} */ (['Processor', 'Memory', 'Disk']);
 const meterLabel = (/** @type {string} */ field) => (field === 'Processor' ? 'CPU' : field);
 
 /** @param {ClusterNode} node */
-function nodeState({ State, Availability, Conditions }) {
+function nodeState({ State, Availability, Conditions, Reachable }) {
+  if (Reachable === false && State !== 'down') return tag('unreachable', 'bad');
   if (State !== 'ready') return tag(State, State === 'down' ? 'bad' : 'warn');
   if (Conditions.length) return tag('impaired', 'warn');
   return Availability === 'active' ? tag('ready') : tag(Availability, 'idle');
@@ -46,7 +47,7 @@ function nodeTable(cluster, usage) {
     { head: 'Tasks', class: 'number', cell: ({ Tasks }) => Tasks },
   ];
   for (const head of METERS) {
-    columns.push({ head: meterLabel(head), class: 'number wide', cell: ({ ID }) => (usage?.Hosts[ID] ? percent(usage.Hosts[ID][head]) : '–') });
+    columns.push({ head: meterLabel(head), class: 'number wide', cell: ({ ID, Reachable }) => (usage?.Hosts[ID] && Reachable !== false ? percent(usage.Hosts[ID][head]) : '–') });
   }
   return table('Nodes', columns, cluster.Nodes, 'No nodes.');
 }
@@ -54,7 +55,7 @@ function nodeTable(cluster, usage) {
 /** @type {(cluster: Cluster, usage?: Usage) => VNode} */
 export const nodeList = (cluster, usage) => panel('Nodes', null, cluster.Nodes.length > CARDS_MAX
   ? nodeTable(cluster, usage)
-  : h('div.cards', {}, cluster.Nodes.map((node) => card(node, usage?.Hosts[node.ID]))));
+  : h('div.cards', {}, cluster.Nodes.map((node) => card(node, node.Reachable === false ? undefined : usage?.Hosts[node.ID]))));
 
 /** @param {string} current */
 export const nodeTabs = (current) => isAdmin() && tabBar('Nodes', [], [['nodes', 'Nodes'], ['containers', 'Containers'], ['images', 'Images']], current);
@@ -78,7 +79,7 @@ function editLabels({ Name, Labels }, target) {
   return {
     verb: 'Save', name: `the labels of ${Name}`, label: 'Edit labels', result: 'The labels were saved.',
     words() {
-      const now = parsePairs(form.text);
+      const now = parsePairs(form.text.replace(/ +$/gm, ''));
       const added = Object.entries(now).flatMap(([key, value]) => (Labels[key] === value ? [] : ['--label-add', `${key}=${value}`]));
       return ['node', 'update', target, ...added, ...old.flatMap(([key]) => (Object.hasOwn(now, key) ? [] : ['--label-rm', key]))];
     },
@@ -91,9 +92,9 @@ export function nodes(cluster, id) {
   if (id) return nodeScreen(cluster, id);
   const voters = cluster.Nodes.filter((node) => node.Reachable !== null);
   const spare = voters.filter((node) => node.Reachable).length - Math.floor(voters.length / 2) - 1;
+  const margin = spare > 0 ? `can lose ${spare} more and keep` : spare < 0 ? 'has lost' : 'cannot lose any without losing';
   return [
-    heading('Nodes', `${count(voters.length, 'manager')}; the swarm ${spare > 0 ? `can lose ${spare} more and keep` : 'cannot lose any without losing'} its quorum`,
-      changeButton(joinCommand())),
+    heading('Nodes', `${count(voters.length, 'manager')}; the swarm ${margin} its quorum`, changeButton(joinCommand())),
     nodeTabs('nodes'),
     h('div.panel', {}, nodeTable(cluster, loadUsage().value)),
   ];

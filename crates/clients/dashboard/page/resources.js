@@ -10,21 +10,17 @@ import { load, update } from './store.js';
 import { table } from './table.js';
 import { heading, loaded, serviceLinks, tag, warning } from './widgets.js';
 
-const CONTENT_LOSS = 'Its content will be deleted, and services cannot be rolled back to a version that used it.';
-
 /** @type {Column<Named>} */
 const NAME = { head: 'Name', cell: ({ Name }) => h('span.name', {}, Name) };
 
-/** @param {string[]} names */
-const userLinks = (names) => (names.length ? serviceLinks(names) : h('span.soft', {}, 'no service'));
-
-/** @param {DataFile | Network} object */
-const allUsers = ({ Services = [], OtherUsers = [] }) => (OtherUsers.length
-  ? [Services.length > 0 && [serviceLinks(Services), ', '], OtherUsers.join(', ')]
-  : userLinks(Services));
+/** @param {Pick<DataFile, 'Services' | 'OtherUsers' | 'Outdated'>} object */
+const allUsers = ({ Services = [], OtherUsers = [], Outdated = [] }) => (Services.length + OtherUsers.length === 0 ? h('span.soft', {}, 'no service') : [
+  serviceLinks(Services), Services.length > 0 && OtherUsers.length > 0 && ', ', OtherUsers.join(', '),
+  Outdated.length > 0 && [' ', tag(`earlier content in ${Outdated.join(', ')}`, 'warn')],
+]);
 
 /** @type {(kind: string, name: string) => Child} */
-const removal = (kind, name) => changeButton(remove(kind, name, `No service uses this ${kind}. ${kind === 'network' ? '' : CONTENT_LOSS}`), 'quiet');
+const removal = (kind, name) => changeButton(remove(kind, name), 'quiet');
 
 function createNetwork() {
   const { name, label, fields } = naming();
@@ -51,7 +47,7 @@ const contentField = (kind, form) => [
 function createFile(kind) {
   const { name, label, fields } = naming();
   const form = { content: '', isVisible: false };
-  return creation(kind, { words: () => [kind, 'create', name(), '-', ...label()], input: () => form.content, effect: () => [fields(), contentField(kind, form)] });
+  return creation(kind, { words: () => [kind, 'create', name(), '-', ...label()], inputs: () => ({ input: form.content }), effect: () => [fields(), contentField(kind, form)] });
 }
 
 /** @type {(secret: DataFile) => import('./changes.js').Change} */
@@ -62,13 +58,13 @@ function replaceSecret({ ID, Name }) {
     const version = String(Version.Index);
     form.version ||= version;
     return [
-      form.version !== version && [warning('This secret was changed while you were editing.'),
+      form.version !== version && [warning('This secret has been replaced since you opened this dialog.'),
         h('button', { type: 'button', onclick: () => update(form, { version }) }, 'Continue with my text')],
-      h('p', {}, 'The services that use this secret will be updated.'), contentField('secret', form),
+      contentField('secret', form),
     ];
   }
   return {
-    verb: 'Replace', name: Name, result: `${Name} was replaced.`, input: () => form.content,
+    verb: 'Replace', name: Name, result: `${Name} was replaced.`, hasPreview: true, inputs: () => ({ input: form.content }),
     words: () => ['secret', 'update', Name, '-', ...option('--if-version', form.version)], effect: () => loaded(load(`/secrets/${ID}`), fields),
   };
 }

@@ -55,7 +55,7 @@ export function rollBackStack(stack, to) {
   return {
     verb: 'Roll back',
     name: to ? `${stack} to deploy ${to}` : stack,
-    result: `${stack} was rolled back.`,
+    result: () => (form.value?.Services.length ? `${stack} was rolled back.` : 'No service has changed.'),
     prepare: () => loadPreview(form, stack, to),
     isBlocked: () => !form.value || (form.value.HasFailed && !form.isForced),
     words: () => [

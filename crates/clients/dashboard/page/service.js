@@ -29,7 +29,7 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
   const all = [
     ['tasks', 'Tasks', () => [(!isPlain || service.HasDelivery) && explanation(cluster, 'service', service), taskPanel(cluster, scope), charts(loadUsage(scope))]],
     ['logs', 'Logs', () => serviceLogs(service, task)],
-    ['shell', 'Shell', () => lazy(shellModule, ({ shell }) => shell(service, task)), mayChange(service.Stack)],
+    ['shell', 'Shell', () => lazy(shellModule, ({ shell }) => shell(cluster, service, task)), mayChange(service.Stack)],
     ['events', 'Events', () => panel('Events', command(['events', '--filter', `service=${name}`]), eventTable(isOwn)), seesCluster()],
     ['versions', 'Versions', () => versions(cluster, service), mayChange(service.Stack)],
     ['change', 'Last deploy', () => panel('Changes in the last deploy', null, lastChange(service))],
@@ -46,7 +46,7 @@ export function serviceScreen(cluster, name, tab = 'tasks', task = '') {
       changeButton(service.Stopped ? start(service) : service.Completed === null ? restart(service) : runJob(service)),
       service.AwaitsPromotion && changeButton(promote(service)),
       service.HasPrevious && changeButton(rollBack(service)),
-      changeButton(remove('service', name, 'Its tasks will stop, and their logs and its version history will be deleted. Named volumes are kept.', '#/'), 'danger')),
+      changeButton(remove('service', name, '#/'), 'danger')),
     tabBar('Service', ['services', name], tabs, current[0]),
     current[2](),
   ];

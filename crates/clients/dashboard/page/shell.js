@@ -53,7 +53,7 @@ async function connect(terminal, task, signal) {
       update(terminal, frame);
       send(terminal);
     }
-    update(terminal, { end: 'The shell has exited.' });
+    update(terminal, { end: 'The shell has exited, or its node has become unreachable.' });
   } catch (error) {
     update(terminal, { end: messageOf(error) });
   }
@@ -103,8 +103,8 @@ const screenView = (terminal, key) =>
     h('div', { role: 'log', 'aria-label': 'Shell output' }, terminal.screen.rows.map((runs) =>
       h('div', {}, runs.map(([text, [color, background, classes]]) => h('span', { class: classes?.join(' '), style: { color, background } }, text))))));
 
-/** @param {Service} service @param {string} wanted */
-export const shell = (service, wanted) => loaded(loadTasks(`service=${service.ID}`), (tasks) => {
+/** @param {Cluster} cluster @param {Service} service @param {string} wanted */
+export const shell = (cluster, service, wanted) => loaded(loadTasks(`service=${service.ID}`), (tasks) => {
   const running = tasks.filter((task) => task.State === 'running');
   // The choice stays when its task ends: keys must never go to another container unasked.
   const choice = use(`shell choice ${service.ID} ${wanted}`, { round: 0, task: tasks.find((task) => task.ID === wanted) });
@@ -117,7 +117,8 @@ export const shell = (service, wanted) => loaded(loadTasks(`service=${service.ID
   const next = running.some(({ ID }) => ID === task.ID) ? task : running.find(({ Name }) => Name === task.Name) ?? running[0] ?? task;
   return panel('Shell', [
     terminal.end && h('button', { onclick: () => update(choice, { round: choice.round + 1, task: next }) }, next === task ? 'Reconnect' : `Open ${next.Name}`),
-    h('select', { 'aria-label': 'Task', value: task.ID, onchange }, options.map(({ ID, Name }) => h('option', { key: ID, value: ID }, Name))),
+    h('select', { 'aria-label': 'Task', value: task.ID, onchange }, options.map(({ ID, Name, Node }) =>
+      h('option', { key: ID, value: ID }, `${Name} on ${cluster.Nodes.find((node) => node.ID === Node)?.Name}${running.some((other) => other.ID === ID) ? '' : ' (ended)'}`))),
   ],
     warning(terminal.end), screenView(terminal, key),
     h('div.between.note', {}, h('span', { id: 'shell-help' }, 'Shift+Tab leaves the shell; Shift+Page Up scrolls.'), command(['exec', '-it', task.Name, 'sh'])));

@@ -7,6 +7,7 @@ import { bound, prose, warning } from './widgets.js';
 
 const form = { token: '', error: '', isBusy: false };
 const leaving = { error: '' };
+const ERROR_MS = 10_000;
 
 /** These routes are in the API, one directory above the page, and need no session.
  * @type {(path: string, body?: object) => Promise<any>} */
@@ -49,7 +50,7 @@ async function onsubmit(event) {
   if (!/^[!-~]+$/.test(token)) return update(form, { error: 'This is not a token. Paste it exactly as you received it.' });
 
   update(form, { isBusy: true, error: '' });
-  const error = await signIn(token).then(() => '', messageOf);
+  const error = await signIn(token).then(() => (session.token ? '' : 'To continue with another name or role, reload the page. That discards your edits.'), messageOf);
   update(form, { token: '', error, isBusy: false });
 }
 
@@ -57,7 +58,7 @@ export const signInScreen = () =>
   h('main.signin', {}, h('form.panel.stack', { onsubmit },
     h('span.brand', {}, h('span.fish'), 'Shoal'),
     h('h1', {}, 'Sign in'),
-    h('p.soft', {}, session.name ? `Your session has ended. Sign in as ${session.name} again to continue where you left off.` : location.host),
+    h('p.soft', {}, session.name ? `Your session has ended. If ${session.name} still has access, sign in again to continue where you left off.` : location.host),
     warning(form.error),
     providers().map(providerButton),
     h('label.field', {}, 'Token', h('input', {
@@ -67,8 +68,14 @@ export const signInScreen = () =>
     h('button.primary', {}, form.isBusy ? 'Signing in…' : 'Sign in'),
     h('small', {}, prose('An administrator can create a token for you with `shoal token create`.'))));
 
+/** @param {unknown} error */
+function showSignOutError(error) {
+  update(leaving, { error: `Cannot sign out: ${messageOf(error)}` });
+  setTimeout(() => update(leaving, { error: '' }), ERROR_MS);
+}
+
 export const account = () =>
   h('footer.between', {},
     h('small', {}, `Signed in as ${session.name} (${session.role}${session.stacks ? ` for ${session.stacks.join(', ')}` : ''})`),
     warning(leaving.error),
-    h('button', { onclick: () => signOut().catch((error) => update(leaving, { error: `Cannot sign out: ${messageOf(error)}` })) }, 'Sign out'));
+    h('button', { onclick: () => signOut().catch(showSignOutError) }, 'Sign out'));

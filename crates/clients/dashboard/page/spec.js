@@ -1,10 +1,9 @@
-// The spec of a service, and its difference from the one before.
+// The spec of a service, and the managers' account of its last change.
 
 import { h } from './dom.js';
 import { count, exactDuration, memory, quoted } from './format.js';
 import { mayDeploy } from './roles.js';
 import { load, update, use } from './store.js';
-import { table } from './table.js';
 import { command, loaded, note, pairs, panel } from './widgets.js';
 
 /** @param {string} id */
@@ -26,9 +25,11 @@ function fields(value, path = '') {
   return [[name, typeof value === 'number' && value > 0 && name.endsWith('Bytes') ? memory(value) : String(value) || "''"]];
 }
 
-/** Environment variables often hold passwords, so each value is hidden until it is asked for. @param {string} name @param {string} [value] */
+const MAY_HAVE_PASSWORD = /^(Env\.|Command$|Args$|Healthcheck\.Test$|LogDriver\.Options\.)|DriverConfig\.Options\./;
+
+/** A value that may have a password is hidden until it is asked for. @param {string} name @param {string} [value] */
 function shown(name, value = '') {
-  if (!name.startsWith('Env.')) return value;
+  if (!MAY_HAVE_PASSWORD.test(name)) return value;
   if (!mayDeploy()) return '••••••';
   const state = use(`value of ${name} ${location.hash}`, { isVisible: false });
   const verb = state.isVisible ? 'Hide' : 'Show';
@@ -53,7 +54,7 @@ function readable(path) {
 /** @param {Service} service */
 export const settings = ({ ID, Name }) => loaded(load(`/services/${ID}`), ({ Spec }) => {
   const { Labels, ...ContainerSpec } = Spec.TaskTemplate.ContainerSpec;
-  const all = fields({ ...Spec, TaskTemplate: { ...Spec.TaskTemplate, ContainerSpec } });
+  const all = fields({ ...Spec, Networks: null, TaskTemplate: { ...Spec.TaskTemplate, ContainerSpec } });
   const wanted = all.filter(([name]) => !/^(Name|ForceUpdate|Runtime|(Secret|Config)s\.\d+\.\2ID)$/.test(name));
   const groups = Map.groupBy(wanted, ([name]) => SECTIONS.find(([, pattern]) => pattern.test(name))?.[0]);
   const sections = [...SECTIONS.slice(-1), ...SECTIONS.slice(0, -1)].map(([title, pattern]) => {
@@ -68,15 +69,7 @@ export const settings = ({ ID, Name }) => loaded(load(`/services/${ID}`), ({ Spe
 });
 
 /** @param {Service} service */
-export const lastChange = (service) => loaded(load(`/services/${service.ID}`), ({ Spec, PreviousSpec }) => {
-  if (!PreviousSpec) return note('This service has no previous version.');
-  const [before, after] = [new Map(fields(PreviousSpec)), new Map(fields(Spec))];
-  const names = [...new Set([...after.keys(), ...before.keys()])].filter((name) => before.get(name) !== after.get(name));
-  /** @type {Column<{ ID: string }>[]} */
-  const columns = [
-    { head: 'Field', cell: ({ ID }) => ID },
-    { head: 'Before', class: 'wraps', cell: ({ ID }) => (before.has(ID) ? h('del', {}, shown(ID, before.get(ID))) : '–') },
-    { head: 'Now', class: 'wraps', cell: ({ ID }) => (after.has(ID) ? h('ins', {}, shown(ID, after.get(ID))) : '–') },
-  ];
-  return table('Changed fields', columns, names.map((ID) => ({ ID })), 'No settings changed. The content of a secret or config may have: see Versions.');
+export const lastChange = ({ ID }) => loaded(load(`/shoal/services/${ID}/changes`), (/** @type {string[] | null} */ changes) => {
+  if (!changes) return note('This service has no previous version.');
+  return changes.length ? h('ul.entries', { 'aria-label': 'Changes' }, changes.map((line) => h('li', {}, line))) : note('The last update changed nothing.');
 });

@@ -1,10 +1,10 @@
 // The dashboard's main screen: one stack with its services, sites, logs, history and files.
 
-import { changeButton, removeStack, syncStack } from './changes.js';
+import { changeButton, remove, syncStack } from './changes.js';
 import { loadUsage } from './charts.js';
 import { explanation } from './diagnosis.js';
 import { h } from './dom.js';
-import { stackFiles } from './edit-stack.js';
+import { leftoverEdits, stackFiles } from './edit-stack.js';
 import { count } from './format.js';
 import { gitPanel } from './git.js';
 import { stackHistory } from './history.js';
@@ -49,7 +49,7 @@ function stackHeading(stack) {
     [stackState(stack), facts.filter(Boolean).map((fact, index) => [index ? ' · ' : ' ', fact])],
     Git && changeButton(syncStack(Name)),
     changeButton(rollBackStack(Name)),
-    changeButton({ ...removeStack(Name), next: '#/' }, 'danger'));
+    changeButton(remove('stack', Name, '#/'), 'danger'));
 }
 
 /** @type {(cluster: Cluster, name: string, tab?: string) => Child} */
@@ -57,7 +57,7 @@ export function stackScreen(cluster, name, tab) {
   const records = loadRecords();
   if (!records.value && !records.error) return loaded(records, () => null);
   const stack = findStacks(cluster, records.value).find(({ Name }) => Name === name);
-  if (!stack) return heading('No such stack', `${name} may have been removed.`);
+  if (!stack) return [heading('No such stack', `${name} may have been removed.`), leftoverEdits(name)];
 
   /** @type {[id: string, label: string, view: () => Child, isAllowed: boolean][]} */
   const all = [

@@ -52,7 +52,7 @@ function tasks({ services }) {
 /** @param {StackRow} stack */
 function source(stack) {
   const { Git, HasSource, Expires } = stack;
-  const files = HasSource ? 'stored files' : 'not stored';
+  const files = HasSource ? 'stored files' : loadRecords().value ? 'not stored' : '';
   return [Git ? gitSummary(Git) : files, Expires && h('small.host', {}, expiry(stack))];
 }
 

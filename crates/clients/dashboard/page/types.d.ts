@@ -19,21 +19,20 @@ interface Service extends Named {
 interface ClusterNode extends Named {
   Role: string; Reachable: boolean | null; State: string; Message: string; Since: number; Availability: string;
   Address: string; Site: string; Version: string; Cores: number; Memory: number; Labels: Record<string, string>;
-  Tasks: number; OnlyCopies?: string[]; Certificate: string; Conditions: { Code: number; Message: string }[];
+  Tasks: number; Certificate: string; Conditions: { Code: number; Message: string }[];
 }
 
 interface PeerPath { PeerID: string; Peer: string; Path: string; Reason: string; RoundTripMs: number | null }
 
 interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: boolean; Subnets: string[]; Services: string[]; OtherUsers?: string[] }
-interface DataFile extends Named { Kind: string; Updated: number; Driver?: string | null; Services?: string[]; OtherUsers?: string[] }
+interface DataFile extends Named { Kind: string; Updated: number; Driver?: string | null; Services?: string[]; Outdated?: string[]; OtherUsers?: string[] }
 interface Task extends Named { Node: string | null; State: string; Active: boolean; AwaitsNode?: boolean; Since: number; Why: string; IsHistory?: boolean }
 interface Version {
   Number: number; CreatedAt: string; Caller: string; Image: string; Changes: string; Failed: boolean; Outcome?: string;
-  Files: { Kind: string; Name: string; Revision: number | null }[];
 }
 interface Volumes { Nodes: Record<string, { Name: string; Created: number; InUse: boolean }[]>; Missing: string[] }
 interface VolumeDetails {
-  Name: string; Node: string; SizeBytes: number | null; Holder: string | null;
+  Name: string; Node: string; SizeBytes: number | null; Holder: string | null; CopyAgeMs: number | null; CsiDriver?: string;
   BackupTarget: string | null; BackupAgeMs: number | null; Kept: string | null; Status: string;
 }
 
@@ -53,11 +52,11 @@ interface StackDeploy {
 interface RollbackPreview {
   Version: number; To: number | null; HasFailed: boolean; Services: { Name: string; Changes: string[] }[]; Warnings: string[];
 }
-interface Token extends Named { Role: string; Stacks: string[]; Hosts: string[]; ExpiresAt: string; Quota?: { Tasks: number; MemoryBytes: number; CpuNanos: number } }
+interface Token extends Named { Role: string; Stacks: string[]; Hosts: string[]; ExpiresAt: string; Quota?: { Tasks: number; MemoryBytes: number; CpuNanos: number; RequiresUserns?: boolean } }
 interface SignInSession extends Named { Person: string; Rules: string[]; Expires: number }
 interface AuditRecord { ID: string; Time: number; Class: string; Caller: string; Client: string; Action: string; Type: string; Object: string; Detail: string }
 interface AuditTrail { Records: AuditRecord[]; HasMore: boolean; Warnings: string[] }
-interface Webhook extends Named { Format: string; Origin: string; LastSentAgeMs: number | null; Error: string }
+interface Webhook extends Named { Format: string; Origin: string; PeriodMs: number; Queued: number; LastSentAgeMs: number | null; Error: string }
 
 interface WebRequest { ID: string; Time: string; Method: string; Host: string; Path: string; Status: number; Service: string; Reason: string }
 interface WebRoute { Host: string; Path: string; Service: string; Target: string; Issuer: string; ExpiresAt: string; IsPending: boolean; Error: string }

@@ -28,7 +28,7 @@ export function versions(cluster, service) {
       { head: 'By', class: 'narrow wide', cell: ({ Caller }) => Caller },
       { head: 'Image', class: 'soft wide clip', cell: ({ Image }) => shortImage(Image) },
       { head: 'Changes', class: 'text', cell: ({ Changes, Outcome }) => (Outcome ? `${Changes} (${Outcome})` : Changes) },
-      { head: 'Action', class: 'narrow', cell: (version) => (version.Number === current ? tag('current') : changeButton(restore(service, version))) },
+      { head: 'Action', class: 'narrow', cell: (version) => (version.Number === current ? tag('current') : changeButton(restore(service, version.Number))) },
     ];
     return table('Versions', columns, Versions.map((version) => ({ ...version, ID: String(version.Number) })).reverse(), 'No versions.');
   }));

@@ -1,8 +1,9 @@
 // Volumes, with their sizes and backups.
 
 import { changeButton, simple } from './changes.js';
+import { explanation } from './diagnosis.js';
 import { h } from './dom.js';
-import { ago, byName, href, moment, size } from './format.js';
+import { ago, byName, duration, href, moment, size } from './format.js';
 import { isAdmin } from './roles.js';
 import { load } from './store.js';
 import { table } from './table.js';
@@ -18,7 +19,7 @@ const dataSize = (volume) => (volume?.SizeBytes == null ? '–' : size(volume.Si
 /** @param {VolumeDetails} [volume] */
 const lastBackup = (volume) => (!volume?.BackupTarget ? '–' : volume.BackupAgeMs === null ? tag('none yet', 'warn') : ago(volume.BackupAgeMs));
 /** @param {VolumeDetails} [volume] */
-const standby = (volume) => volume?.Holder || '–';
+const standby = (volume) => (!volume?.Holder ? '–' : volume.CopyAgeMs === null ? volume.Holder : `${volume.Holder}, ${duration(volume.CopyAgeMs).toLowerCase()} old`);
 /** @param {VolumeDetails} [volume] */
 const status = (volume) => prose(volume?.Status || volume?.Kept || '');
 /** @type {Column<Named>} */
@@ -36,12 +37,12 @@ export function volumeTable(cluster, node = '') {
   if (!isAdmin()) return detailTable(({ Node }) => !node || Node === hosts.get(node));
 
   const known = new Map(loadDetails().value?.map((one) => [`${one.Node} ${one.Name}`, one]));
-  const details = (/** @type {VolumeRow} */ { Node, Name }) => known.get(`${hosts.get(Node)} ${Name}`);
+  const details = (/** @type {VolumeRow} */ { Node, Name }) => known.get(`${hosts.get(Node) ?? Node} ${Name}`);
   /** @type {Column<VolumeRow>[]} */
   const columns = [
     NAME,
-    { head: 'Node', cell: ({ Node }) => nodeLink(cluster, Node) },
-    { head: 'State', class: 'narrow', cell: ({ InUse, Created }) => (!Created ? tag('node down', 'bad') : InUse ? tag('in use') : tag('unused', 'idle')) },
+    { head: 'Node', cell: ({ Node }) => nodeLink(cluster, Node) ?? tag('removed', 'bad') },
+    { head: 'State', class: 'narrow', cell: ({ InUse, Created }) => (!Created ? tag('unreachable', 'bad') : InUse ? tag('in use') : tag('unused', 'idle')) },
     { head: 'Size', class: 'number', cell: (row) => dataSize(details(row)) },
     { head: 'Standby', class: 'wide', cell: (row) => standby(details(row)) },
     { head: 'Last backup', class: 'wide', cell: (row) => lastBackup(details(row)) },
@@ -49,11 +50,13 @@ export function volumeTable(cluster, node = '') {
     { head: 'Used by', class: 'wide wraps', cell: ({ Name }) => serviceLinks(cluster.Services.filter((one) => one.Volumes.includes(Name)).map((one) => one.Name)) },
     { head: 'Status', class: 'text', cell: (row) => status(details(row)) },
   ];
-  // A node that is down can't list its volumes, but the managers remember those that only it has.
-  const unreachable = cluster.Nodes.filter(({ ID }) => !node || ID === node).flatMap(({ ID, OnlyCopies = [] }) =>
-    OnlyCopies.map((Name) => ({ Name, Node: ID, ID: `down ${ID}${Name}`, Created: 0, InUse: false })));
-  return loaded(load(`/shoal/overview/volumes?node=${node}`, { periodic: true, prepare }), ({ rows, Missing }) =>
-    [table('Volumes', columns, [...rows, ...unreachable].sort(byName), 'No volumes.'), withoutNodes(Missing)]);
+  /** The managers remember the volumes of a node that hasn't responded, or has been removed. @param {Volumes['Nodes']} responses */
+  const unreachable = (responses) => [...known].flatMap(([ID, { Name, Node: host, CsiDriver }]) => {
+    const Node = cluster.Nodes.find((one) => one.Name === host)?.ID ?? host;
+    return CsiDriver || Node in responses || (node && Node !== node) ? [] : { ID, Name, Node, Created: 0, InUse: false };
+  });
+  return loaded(load(`/shoal/overview/volumes?node=${node}`, { periodic: true, prepare }), ({ rows, Nodes, Missing }) =>
+    [table('Volumes', columns, [...rows, ...unreachable(Nodes)].sort(byName), 'No volumes.'), withoutNodes(Missing)]);
 }
 
 /** @param {(volume: VolumeDetails) => boolean} isWanted */
@@ -63,8 +66,8 @@ function detailTable(isWanted) {
     NAME,
     { head: 'Node', cell: ({ Node }) => Node },
     { head: 'Size', class: 'number', cell: dataSize },
-    { head: 'Standby', class: 'wide', cell: standby },
-    { head: 'Last backup', class: 'wide', cell: lastBackup },
+    { head: 'Standby', cell: standby },
+    { head: 'Last backup', cell: lastBackup },
     { head: 'Status', class: 'text', cell: status },
   ];
   return loaded(loadDetails(), (all) => table('Volumes', columns, all.filter(isWanted).map((one) => ({ ...one, ID: `${one.Node} ${one.Name}` })), 'No named volumes found.'));
@@ -88,12 +91,14 @@ function backupList(name) {
 /** @param {string} volume The argument that selects it in a command. */
 const backUpButton = (volume) => changeButton(simple('Back up', volume, ['volume', 'backup', volume], 'The volume will be backed up now.', 'was backed up'));
 
-/** @param {string} name */
-function volumeScreen(name) {
+/** @param {Cluster} cluster @param {string} name */
+function volumeScreen(cluster, name) {
   const { value } = loadDetails();
   if (value?.every(({ Name }) => Name !== name)) return heading('No such volume', 'It may have been removed, or be an anonymous volume.');
   const backedUp = value?.filter(({ Name, BackupTarget }) => Name === name && BackupTarget) ?? [];
-  const data = panel('Data', command(['volume', 'ls', '--cluster']), detailTable(({ Name }) => Name === name));
+  const hasProblem = cluster.Problems.some(({ ObjectType, Object }) => ObjectType === 'volume' && Object === name);
+  const data = [hasProblem && explanation(cluster, 'volume', { ID: name, Name: name }),
+    panel('Data', command(['volume', 'ls', '--cluster']), detailTable(({ Name }) => Name === name))];
   if (backedUp.length > 1) {
     return [heading(name, 'Several nodes have a different volume with this name.'), data, backedUp.map(({ Node }) =>
       panel(`Backups of the volume on ${Node}`, backUpButton(`${name}@${Node}`), isAdmin() && backupList(`${name}@${Node}`)))];
@@ -113,5 +118,5 @@ const clusterBackup = () => panel("Backups of the cluster's state", null, loaded
   : note(prose('No backups are scheduled. See `shoal swarm backup --help`.')))));
 
 /** @param {Cluster} cluster @param {string} [name] */
-export const volumes = (cluster, name) => (name ? volumeScreen(name)
+export const volumes = (cluster, name) => (name ? volumeScreen(cluster, name)
   : [heading('Volumes', 'Volumes and the nodes that store their data.'), h('div.panel', {}, volumeTable(cluster)), isAdmin() && clusterBackup()]);

@@ -47,7 +47,7 @@ function failedRequests() {
 export function web() {
   /** @type {Remote<WebStats>} */
   const { value: stats } = seesCluster() ? load('/shoal/web/stats', { periodic: true }) : {};
-  /** @type {Column<WebRoute & { ID: string }>[]} */
+  /** @type {Column<WebRoute & { ID: string, isFirst: boolean }>[]} */
   const columns = [
     { head: 'Name', cell: (route) => h('span.name', {}, siteLink(route)) },
     { head: 'Service', cell: ({ Service, Target }) => (Service ? serviceLinks([Service]) : Target) },
@@ -60,9 +60,12 @@ export function web() {
     { head: 'Median', class: 'soft wide', cell: ({ Host }) => latency(stats?.Names[Host], 'MedianMs') },
     { head: '99th percentile', class: 'soft wide', cell: ({ Host }) => latency(stats?.Names[Host], 'P99Ms') },
   ];
+  /** @type {typeof columns} */
+  const oncePerHost = traffic.map((column) => ({ ...column, cell: (route) => route.isFirst && column.cell(route) }));
   /** @param {WebRoute[]} routes */
   const list = (routes) => [
-    table('Host names', seesCluster() ? [...columns, ...traffic] : columns, routes.map((route, at) => ({ ...route, ID: `${route.Host}${route.Path} ${at}` })), 'No service has a host name.'),
+    table('Host names', seesCluster() ? [...columns, ...oncePerHost] : columns,
+      routes.map((route, at) => ({ ...route, ID: `${route.Host}${route.Path} ${at}`, isFirst: routes[at - 1]?.Host !== route.Host })), 'No service has a host name.'),
     !routes.some(({ Service }) => Service) && firstName(),
     withoutNodes(stats?.Missing ?? []),
   ];

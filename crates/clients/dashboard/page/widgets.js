@@ -56,6 +56,12 @@ export function lazy(source, view) {
 export const tabBar = (label, path, tabs, current) =>
   h('nav.tabs', { 'aria-label': label }, tabs.map(([id, text]) => h('a', { href: href(...path, id), 'aria-current': id === current && 'page' }, text)));
 
+/** @type {Record<string, string>} */
+const PLAN_TONES = { '+': 'ok', '-': 'bad', '~': 'warn' };
+/** The output of `stack diff` or `--dry-run`. @param {string} output */
+export const planView = (output) => h('pre', {}, output.trimEnd().split('\n').map((line) =>
+  h('div', { class: line.startsWith('WARNING') ? 'warn' : PLAN_TONES[line[0]] }, line)));
+
 /** @param {string[]} words */
 export const commandLine = (words) => `${session.prefix} ${words.map(quoted).join(' ')}`;
 /** @param {string[]} words */
@@ -114,7 +120,7 @@ export function serviceState({ Stopped, Reasons, Update, Running, Desired, Compl
   if (Update === 'rollback_started') return tag('rolling back', 'warn');
   if (Completed !== null) return HasProblem ? tag('failed', 'bad') : tag('job', 'idle');
   if (Progress === 'blocked') return tag('waiting', 'warn');
-  if (Running < Desired) return tag('starting', 'warn');
+  if (Running < Desired) return tag(Progress === 'done' ? 'impaired' : 'starting', 'warn');
   if (HasProblem) return tag('impaired', 'warn');
   return Desired ? tag('running') : tag('no tasks', 'idle');
 }

@@ -17,31 +17,31 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("alert test _", &[]),
     ("auth session end _", &[]),
     ("config create _ -", &["--label _"]),
-    ("config rm _", &[]),
-    ("config update _ -", &["--if-version _"]),
+    ("config rm _", &["--dry-run"]),
+    ("config update _ -", &["--if-version _", "--dry-run"]),
     ("network create _ --driver overlay", NETWORK_OPTIONS),
-    ("network rm _", &[]),
+    ("network rm _", &["--dry-run"]),
     ("node demote _", &[]),
-    ("node rm _", &[]),
+    ("node rm _", &["--dry-run"]),
     ("node update --availability _ _", &[]),
     ("node update _", &["--label-add _", "--label-rm _"]),
     ("secret create _ -", &["--label _"]),
-    ("secret rm _", &[]),
-    ("secret update _ -", &["--if-version _"]),
+    ("secret rm _", &["--dry-run"]),
+    ("secret update _ -", &["--if-version _", "--dry-run"]),
     ("service promote _", &[]),
     ("service restart _", &[]),
-    ("service rm _", &[]),
-    ("service rollback --to _ _", &[]),
-    ("service rollback _", &[]),
+    ("service rm _", &["--dry-run"]),
+    ("service rollback --to _ _", &["--dry-run"]),
+    ("service rollback _", &["--dry-run"]),
     ("service run _", &[]),
     ("service scale _", &[]),
     ("service start _", &[]),
-    ("service update _ --if-version _", &["--image _", "--env-add _", "--env-rm _"]),
+    ("service update _ --if-version _", UPDATE_OPTIONS),
     ("stack deploy -c - _", STACK_OPTIONS),
     ("stack deploy _ -c _", STACK_OPTIONS),
     ("stack diff -c - _", STACK_OPTIONS),
     ("stack diff _ -c _", STACK_OPTIONS),
-    ("stack rm _", &[]),
+    ("stack rm _", &["--dry-run"]),
     ("stack rollback _", &["--to _", "--if-version _", "--force"]),
     ("stack sync _", &[]),
     ("swarm join-token _", &[]),
@@ -49,6 +49,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("token rm _", &[]),
     ("volume backup _", &[]),
 ];
+const UPDATE_OPTIONS: &[&str] = &["--dry-run", "--image _", "--env-add _", "--env-rm _"];
 const NETWORK_OPTIONS: &[&str] =
     &["--attachable", "--internal", "--label _", "--opt encrypted", "--subnet _"];
 const STACK_OPTIONS: &[&str] = &[
@@ -63,8 +64,15 @@ const STACK_OPTIONS: &[&str] = &[
     "--resolve-image _",
     "--with-registry-auth",
 ];
-const TOKEN_OPTIONS: &[&str] =
-    &["--expires _", "--http _", "--max-cpu _", "--max-memory _", "--max-tasks _", "--stack _"];
+const TOKEN_OPTIONS: &[&str] = &[
+    "--expires _",
+    "--http _",
+    "--max-cpu _",
+    "--max-memory _",
+    "--max-tasks _",
+    "--require-userns",
+    "--stack _",
+];
 
 pub(crate) fn is_command(words: &[String]) -> bool {
     COMMANDS.iter().any(|(command, options)| {
@@ -74,6 +82,10 @@ pub(crate) fn is_command(words: &[String]) -> bool {
         }
         rest.is_empty()
     })
+}
+
+pub(crate) fn reads_compose_files(words: &[String]) -> bool {
+    ["stack deploy", "stack diff"].iter().any(|command| strip_pattern(words, command).is_some())
 }
 
 /// Returns the remaining words if the first ones match the pattern.
@@ -92,7 +104,7 @@ pub(crate) fn read(segments: &[&str]) -> Option<Read> {
         ["shoal", "overview" | "usage" | "explain", ..]
         | ["shoal", "alerts" | "audit" | "sessions" | "stacks" | "tokens" | "volumes" | "web"]
         | ["shoal", "nodes", _, "paths"]
-        | ["shoal", "services", _, "history"]
+        | ["shoal", "services", _, "changes" | "history"]
         | ["shoal", "stacks", _, "history" | "rollback" | "source"]
         | ["shoal", "swarm", "backup", "schedule"]
         | ["shoal", "volumes", _, "backups"]

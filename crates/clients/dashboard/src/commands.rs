@@ -19,7 +19,7 @@ use types::Fault;
 
 use crate::output::Transcript;
 use crate::site::Backend;
-use crate::stored_inputs::{KeptInputs, LastDeploy};
+use crate::stored_inputs::LastDeploy;
 use crate::{allowed, unavailable};
 
 /// The program `shoal`, and the value of its `--host`.
@@ -103,18 +103,17 @@ impl Invocation {
 impl CheckedCommand {
     async fn run(mut self, backend: Backend, transcript: &Transcript) -> Result<i32, Fault> {
         if let (Some(last), Some(supplied)) = (self.keep.take(), &mut self.supplied) {
-            let edited = supplied.files.values().chain([&self.input]).map(String::as_str);
-            let edited = Vec::from_iter(edited);
-            let KeptInputs { stored, hidden } = last.fetch(&backend.daemon, &edited).await?;
-            transcript.hide(hidden)?;
-            transcript.shorten_paths(&stored.directory, supplied.files.keys());
-            supplied.stored = stored;
+            supplied.stored = last.fetch(&backend.daemon).await?;
+            transcript.shorten_paths(&supplied.stored.directory, supplied.files.keys());
         }
         (backend.runner)(self.into_cli_run(transcript)).await
     }
 
     fn into_cli_run(self, transcript: &Transcript) -> CliRun {
         let Self { mut args, mut input, supplied, .. } = self;
+        if allowed::reads_compose_files(&args) {
+            args.push("--hide-values".to_owned());
+        }
         if let Some(supplied) = supplied {
             args.insert(0, "--supplied-inputs".to_owned());
             input.insert_str(0, &supplied.to_line());
@@ -206,6 +205,7 @@ mod tests {
     #[test]
     fn only_a_file_pasted_locally_sees_the_shells_directory_and_environment() {
         let first_arg = |fields, is_shared| prepare(fields, is_shared).unwrap().args.remove(0);
+        assert_eq!(prepare(json!({}), false).unwrap().args.last().unwrap(), "--hide-values");
         assert_eq!(first_arg(json!({}), false), "stack");
         assert_eq!(first_arg(json!({}), true), "--supplied-inputs");
         assert_eq!(first_arg(json!({ "files": [] }), false), "--supplied-inputs");

@@ -1,57 +1,29 @@
-//! Collects a command's output for the browser, without the values of variables or the internal
-//! directory of the supplied files.
+//! Collects a command's output for the browser, without the internal directory of the supplied
+//! files.
 //!
-//! Only whole lines are passed on, so a value that arrives in two parts is still hidden.
+//! Only whole lines are passed on, so that the two streams don't mix within one.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use docker_api::dashboard::OutputSink;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
-use types::Fault;
 use types::limits::CONFINED_DIR;
 
 #[derive(Clone, Default)]
 pub(crate) struct Transcript(Arc<Mutex<State>>);
-
-/// The value of a variable, which the browser must not see.
-pub(crate) struct HiddenValue {
-    pub(crate) name: String,
-    pub(crate) value: String,
-}
 
 #[derive(Default)]
 struct State {
     shown: Vec<u8>,
     /// The unfinished lines of standard output and standard error.
     pending: [Vec<u8>; 2],
-    /// What to show instead of each hidden value.
-    placeholders: BTreeMap<String, String>,
+    /// Each with its shorter form.
+    paths: Vec<(String, String)>,
     code: Option<i32>,
 }
 
 impl Transcript {
-    /// Shows `${NAME}` wherever the output has the value of one of these variables.
-    pub(crate) fn hide(&self, variables: Vec<HiddenValue>) -> Result<(), Fault> {
-        let mut placeholders = BTreeMap::new();
-        for HiddenValue { name, value } in variables {
-            // A difference shows values as JSON, and an error shows them as they are.
-            let quoted = json!(value).to_string();
-            let spellings = value.lines().chain([&quoted[1..quoted.len() - 1]]);
-            for spelling in spellings.filter(|it| it.len() >= HIDDEN_BYTES_MIN) {
-                placeholders.insert(spelling.to_owned(), format!("${{{name:.NAME_CHARS_MAX$}}}"));
-            }
-        }
-        if placeholders.len() > HIDDEN_MAX {
-            let message = "the deployed values have too many lines to keep: enter them again";
-            return Err(Fault::invalid("variables", message));
-        }
-
-        self.0.lock().placeholders = placeholders;
-        Ok(())
-    }
-
     /// Shows the editor's files, and those that are missing, by their names in `directory`. Other
     /// paths stay whole, since they are those of bind mounts.
     pub(crate) fn shorten_paths<'a>(
@@ -62,11 +34,10 @@ impl Transcript {
         const MISSING: &str = "no such file: ";
 
         let directory = directory.trim_end_matches('/');
-        let placeholders = &mut self.0.lock().placeholders;
-        placeholders.insert(format!("{MISSING}{directory}/"), MISSING.to_owned());
-        for name in names.take(HIDDEN_MAX) {
-            placeholders.insert(format!("{directory}/{name}:"), format!("{name}:"));
-        }
+        let paths = &mut self.0.lock().paths;
+        paths.push((format!("{MISSING}{directory}/"), MISSING.to_owned()));
+        let names = names.take(PATHS_MAX);
+        paths.extend(names.map(|name| (format!("{directory}/{name}:"), format!("{name}:"))));
     }
 
     /// Returns the sinks for standard output and standard error.
@@ -111,69 +82,33 @@ impl State {
     }
 
     fn show(&mut self, line: &str) {
-        let line = without_env_value(line).unwrap_or_else(|| {
-            let line = line.replace(&format!("{CONFINED_DIR}/"), "").replace(CONFINED_DIR, ".");
-            self.without_hidden_values(&line)
-        });
+        let line = line.replace(&format!("{CONFINED_DIR}/"), "").replace(CONFINED_DIR, ".");
+        let line = self.paths.iter().fold(line, |line, (long, short)| line.replace(long, short));
         self.shown.extend(line.as_bytes());
         self.shown.drain(..self.shown.len().saturating_sub(OUTPUT_BYTES_MAX));
     }
-
-    fn without_hidden_values(&self, line: &str) -> String {
-        // Of two values that start at the same place, the longer one comes later and wins.
-        let mut found = BTreeMap::new();
-        for (value, placeholder) in &self.placeholders {
-            let places = line.match_indices(value.as_str());
-            found.extend(places.map(|(start, _)| (start, (start + value.len(), placeholder))));
-        }
-
-        let mut shown = String::new();
-        let mut done = 0;
-        for (start, (end, placeholder)) in found {
-            if start >= done {
-                shown.extend([&line[done..start], placeholder]);
-            }
-            done = done.max(end);
-        }
-        shown + &line[done..]
-    }
-}
-
-/// Masks a line such as `Env: - "NAME=value"` from `stack diff`.
-fn without_env_value(line: &str) -> Option<String> {
-    let (start, _) = line.split_once('=')?;
-    start.trim_start().starts_with("Env: ").then(|| format!("{start}=••••••\"\n"))
 }
 
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
-/// A shorter value, such as a replica count, also occurs in line numbers and ordinary words.
-const HIDDEN_BYTES_MIN: usize = 4;
 /// Every line of the output is searched for each of them.
-const HIDDEN_MAX: usize = 1_024;
-/// Limits how much longer a line gets.
-const NAME_CHARS_MAX: usize = 64;
+const PATHS_MAX: usize = 1_024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn values_and_the_internal_directory_never_reach_the_browser() {
+    fn lines_stay_whole_and_lose_the_internal_directory() {
         let transcript = Transcript::default();
-        let hidden = [("KEY", "hun\"ter"), ("COUNT", "4")]
-            .map(|(name, value)| HiddenValue { name: name.into(), value: value.into() });
-        transcript.hide(hidden.into()).unwrap();
         let [stdout, stderr] = transcript.sinks();
 
-        stdout(b"    Env: - \"OLD=se");
+        stdout(b"~ service");
         assert_eq!(transcript.status()["output"], "");
-        stderr(format!("{CONFINED_DIR}/compose.yaml:4:5: `hun\"ter` is no port\n").as_bytes());
-        stdout(b"cret\"\n    Args: [\"hun\\\"");
-        stdout(b"ter\"] -> []");
+        stderr(format!("{CONFINED_DIR}/compose.yaml:4:5: no port\n").as_bytes());
+        stdout(b" web");
         transcript.end(1, "");
 
-        let shown = "compose.yaml:4:5: `${KEY}` is no port\n    Env: - \"OLD=••••••\"\n    \
-                     Args: [\"${KEY}\"] -> []";
+        let shown = "compose.yaml:4:5: no port\n~ service web";
         assert_eq!(transcript.status(), json!({ "output": shown, "code": 1 }));
     }
 

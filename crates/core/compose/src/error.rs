@@ -3,6 +3,8 @@
 use std::fmt::{self, Display, Formatter};
 use std::sync::Arc;
 
+use crate::templates::Template;
+
 /// Lines and columns count from 1; zero means the whole file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Location {
@@ -10,6 +12,8 @@ pub struct Location {
     pub file: Option<Arc<str>>,
     pub line: usize,
     pub column: usize,
+    /// Set if variables have gone into the value at this place.
+    pub(crate) template: Option<Arc<Template>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,13 +36,13 @@ pub(crate) enum ErrorKind {
 
 impl Location {
     pub(crate) fn of_file(path: &str) -> Self {
-        Self { file: Some(path.into()), line: 0, column: 0 }
+        Self { file: Some(path.into()), ..Self::default() }
     }
 
     pub fn error(&self, message: impl Into<String>) -> ComposeError {
         ComposeError {
             location: self.clone(),
-            message: message.into(),
+            message: self.template.iter().fold(message.into(), |text, it| it.hide_in(text)),
             hint: String::new(),
             kind: ErrorKind::Invalid,
         }
@@ -47,7 +51,7 @@ impl Location {
 
 impl Display for ComposeError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { location: Location { file, line, column }, message, hint, .. } = self;
+        let Self { location: Location { file, line, column, .. }, message, hint, .. } = self;
         match (file, line) {
             (None, _) => f.write_str(message),
             (Some(file), 0) => write!(f, "{file}: {message}"),

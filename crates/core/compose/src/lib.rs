@@ -27,6 +27,7 @@ mod short_syntax;
 pub mod stack;
 mod stack_compat;
 pub mod swarm;
+mod templates;
 mod translate;
 mod validate;
 mod yaml;
@@ -42,6 +43,7 @@ pub use node::{YamlNode, YamlValue};
 pub use project::{DeployTarget, Project};
 pub use render::hash;
 pub use short_syntax::split_words;
+pub use templates::QuotedValues;
 pub use translate::ulimits;
 pub use translate::variables;
 

@@ -12,6 +12,7 @@ use crate::interpolate::{self, Lookup, Variable, expand};
 use crate::merge::{merge, strip_tags};
 use crate::node::{MemoryBudget, Origin};
 use crate::project::separator;
+use crate::templates::{QuotedValues, Template};
 use crate::{
     ComposeError, Environment, Location, Project, ProjectInputs, YamlNode, YamlValue, defaults,
     dotenv, path, stack_compat, swarm, validate, yaml,
@@ -44,6 +45,7 @@ pub struct LoadOptions {
     pub has_v1_names: bool,
     /// Variables are left in place and listed. Such a project can only be printed.
     pub keeps_variables: bool,
+    pub quoted_values: QuotedValues,
 }
 
 /// Reads a project.
@@ -91,6 +93,7 @@ pub fn load(options: &LoadOptions, read: ReadFile<'_>) -> Result<Project, Compos
         uses_swarm_rules: options.uses_swarm_rules,
         swarm_rejections: std::mem::take(&mut loader.swarm_rejections),
         variables: None,
+        quoted_values: options.quoted_values,
         inputs: ProjectInputs::default(),
     };
     if keeps_variables {
@@ -206,6 +209,7 @@ struct Loader<'a> {
     variables: BTreeMap<String, Variable>,
     is_stack: bool,
     uses_swarm_rules: bool,
+    quoted_values: QuotedValues,
     warnings: Vec<ComposeError>,
     swarm_rejections: Vec<ComposeError>,
     inputs: ProjectInputs,
@@ -224,6 +228,7 @@ impl<'a> Loader<'a> {
             variables,
             is_stack: false,
             uses_swarm_rules: false,
+            quoted_values: QuotedValues::Shown,
             warnings,
             swarm_rejections: Vec::new(),
             inputs: ProjectInputs::default(),
@@ -231,8 +236,8 @@ impl<'a> Loader<'a> {
     }
 
     fn with_options(options: &LoadOptions, read: ReadFile<'a>) -> Self {
-        let LoadOptions { is_stack, uses_swarm_rules, .. } = *options;
-        Self { is_stack, uses_swarm_rules, ..Self::new(read) }
+        let LoadOptions { is_stack, uses_swarm_rules, quoted_values, .. } = *options;
+        Self { is_stack, uses_swarm_rules, quoted_values, ..Self::new(read) }
     }
 
     fn text(&mut self, path: &str, at: &Location) -> Result<Option<String>, ComposeError> {
@@ -347,7 +352,10 @@ impl<'a> Loader<'a> {
             if node.text().contains(NAME_VARIABLE) && !self.uses_swarm_rules {
                 node.origin = Origin::NameVariable;
             }
-            node.value = self.expand_for_stack(node, environment)?.into();
+            let expanded = self.expand_for_stack(node, environment)?;
+            node.location.template =
+                Template::new(node.text(), &expanded, environment, self.quoted_values);
+            node.value = expanded.into();
         } else if node.text().contains('$') {
             let text = expand(node.text(), &|name| environment.get(name).cloned(), &mut self.unset);
             node.value = text.map_err(|error| node.error(error.message))?.into();
@@ -559,7 +567,9 @@ impl<'a> Loader<'a> {
                 }
             }
             for (name, value) in variables {
-                let value = service[files].with_value(value);
+                let template = Template::of_file(&value, self.quoted_values);
+                let mut value = service[files].with_value(value);
+                value.location.template = Some(template);
                 self.budget.spend(value.size_estimate(), &value.location)?;
                 service.entry(field).map_mut().entry(name).or_insert(value);
             }

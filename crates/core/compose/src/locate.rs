@@ -46,13 +46,15 @@ impl Project {
             }
             None => object.node.error(format!("{}: {}: {message}", object.path, fault.field)),
         };
-        error.hint = match found {
+        let node = found.as_ref().map_or(object.node, |place| place.node);
+        let hint = match found {
             Some(place) if fault.hint.is_empty() => {
                 let name = place.path.strip_prefix(&format!("{}.", object.path));
                 format!("correct `{}` in the file", name.unwrap_or(&place.path))
             }
             _ => restate(&fault.hint),
         };
+        error.hint = node.hide_in(hint);
         error
     }
 

@@ -50,7 +50,7 @@ pub(crate) enum Tag {
 
 static ABSENT: YamlNode = YamlNode {
     value: YamlValue::Null,
-    location: Location { file: None, line: 0, column: 0 },
+    location: Location { file: None, line: 0, column: 0, template: None },
     tag: None,
     origin: Origin::Literal,
 };
@@ -133,7 +133,7 @@ impl YamlNode {
     }
 
     pub fn error(&self, message: impl Into<String>) -> ComposeError {
-        self.location.error(message)
+        ComposeError { message: self.hide_in(message.into()), ..self.location.error("") }
     }
 
     /// Returns another value with the same position.

@@ -32,6 +32,7 @@ pub struct Project {
     /// The variables that the files refer to. It is `Some` only if they were left in place.
     pub variables: Option<BTreeMap<String, Variable>>,
     pub inputs: crate::ProjectInputs,
+    pub quoted_values: crate::QuotedValues,
 }
 
 /// What a project is deployed as.

@@ -1,6 +1,7 @@
 //! Interprets a node's report on a task in the light of the stored status.
 
 use state::Snapshot;
+use types::stack::hide_variable_fields;
 use types::{TaskId, TaskStatus};
 
 /// Returns the status to store for a report.
@@ -14,5 +15,20 @@ pub fn interpret_report(view: &Snapshot, task: TaskId, mut status: TaskStatus) -
     if let Some(known) = known.filter(|known| status.is_unhealthy() && !known.is_terminal()) {
         status.state = status.state.max(known);
     }
+    if let Some(error) = status.error.as_deref().and_then(|it| without_variables(view, task, it)) {
+        status.error = Some(error.into());
+    }
     status
+}
+
+/// Every role, alert and event sees a task's error, which may quote its command or its options.
+/// Returns `None` if no variable has gone into the task's stack.
+fn without_variables(view: &Snapshot, task: TaskId, error: &str) -> Option<String> {
+    let task = view.task(task)?;
+    let spec = &view.service(task.service)?.spec;
+    // A one-off task has the spec of another service.
+    let fields = view.stack(spec.stack()?)?.variable_fields();
+    let fields = Vec::from_iter(fields.filter(|it| it.service == spec.name || spec.is_one_off()));
+    let revision = view.revision(task.service, task.revision).filter(|_| !fields.is_empty())?;
+    Some(hide_variable_fields(error, &*revision.spec, &fields))
 }

@@ -30,6 +30,8 @@ pub enum Topic {
     /// A global service that no node suits. It counts as converged, since it wants no tasks.
     NoNode,
     SlowStart,
+    /// A global service that lacks the task of a node which is down.
+    LostNode,
     Listening,
     Publishing,
     RolledBackUpdate,
@@ -43,6 +45,7 @@ impl Topic {
         Self::Tasks,
         Self::NoNode,
         Self::SlowStart,
+        Self::LostNode,
         Self::Listening,
         Self::Publishing,
         Self::RolledBackUpdate,
@@ -55,7 +58,7 @@ impl Topic {
             ProblemKind::UpdatePaused => &[Self::PausedUpdate],
             ProblemKind::UpdateRolledBack => &[Self::RolledBackUpdate],
             ProblemKind::CrashLoop | ProblemKind::BelowReplicas | ProblemKind::JobFailed => {
-                &[Self::PausedUpdate, Self::Tasks, Self::SlowStart]
+                &[Self::PausedUpdate, Self::Tasks, Self::SlowStart, Self::LostNode]
             }
             ProblemKind::DataHeld => &[Self::Tasks],
             ProblemKind::PortNotListening => &[Self::Listening],
@@ -182,6 +185,7 @@ impl<'a> Examiner<'a> {
                 }
                 Topic::NoNode => own(self.global_without_node()),
                 Topic::SlowStart => own(self.slow_start()),
+                Topic::LostNode => own(self.global_on_lost_node()),
                 Topic::Listening => own(self.silent_port()),
                 Topic::Publishing => own(self.taken_port()),
             }

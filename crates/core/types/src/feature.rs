@@ -35,6 +35,8 @@ pub enum Feature {
     TeamAccess,
     /// Nodes search logs, and retain those of former tasks. The managers record which nodes do.
     FormerLogs,
+    /// A deploy records which fields have come from its variables.
+    VariableFields,
 }
 
 impl Feature {
@@ -53,7 +55,8 @@ impl Feature {
             | Self::BackupRecords
             | Self::PortAccess
             | Self::TeamAccess
-            | Self::FormerLogs => level >= 8,
+            | Self::FormerLogs
+            | Self::VariableFields => level >= 8,
         }
     }
 }

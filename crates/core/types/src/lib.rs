@@ -57,6 +57,7 @@ pub mod one_off;
 mod plugin;
 pub mod port_access;
 mod port_mapping;
+pub mod public_spec;
 mod random_name;
 mod reason_code;
 mod record;

@@ -293,7 +293,7 @@ pub enum ConditionCode {
     FirewallBypassed = 26,
     /// A manager that can't write its audit trail.
     AuditFailed = 27,
-    /// Its firewall drops a published port's packets after translation, so a list can't open it.
+    /// Its firewall drops a published port's packets on their way, so a list can't open it.
     PortDropped = 28,
 }
 

@@ -159,8 +159,8 @@ pub struct ClosedPort {
 pub enum ClosedBy {
     /// The rules that a port follows unless it has a list.
     InputRules,
-    /// A prerouting chain that drops the translated packets, with or without a list.
-    LateChain,
+    /// A prerouting or forward chain that drops the packets themselves, with or without a list.
+    Blocker,
 }
 
 impl ClosedPort {
@@ -173,7 +173,7 @@ impl ClosedPort {
                 "{fix}{place}, or say who may connect with the label {PORT_ALLOW}={ANYONE} or \
                  {PORT_ALLOW}=10.0.0.0/8"
             ),
-            ClosedBy::LateChain => format!("{fix}{place}"),
+            ClosedBy::Blocker => format!("{fix}{place}"),
         }
     }
 }

@@ -27,6 +27,15 @@ pub fn describe_version_changes(old: SpecWithFiles<'_>, new: SpecWithFiles<'_>) 
     rest.task.container.image.clone_from(&container.image);
     rest.task.container.env.clone_from(&container.env);
     rest.task.container.registry_auth.clone_from(&container.registry_auth);
+    let was = &mut rest.task.container;
+    let named = [
+        (take_over(&mut was.command, &container.command), "entrypoint"),
+        (take_over(&mut was.args, &container.args), "command"),
+        (take_over(&mut was.healthcheck, &container.healthcheck), "health check"),
+        (take_over(&mut was.mounts, &container.mounts), "mounts"),
+        (take_over(&mut was.secrets, &container.secrets), "mounted secrets"),
+        (take_over(&mut was.configs, &container.configs), "mounted configs"),
+    ];
     let wanted = new.0;
     let parts = [
         (rest.task.container != *container, "container settings"),
@@ -40,8 +49,14 @@ pub fn describe_version_changes(old: SpecWithFiles<'_>, new: SpecWithFiles<'_>) 
         (rest.update != wanted.update || rest.rollback != wanted.rollback, "update settings"),
         (!user_labels(&rest).eq(user_labels(wanted)), "labels"),
     ];
-    changes.extend(parts.iter().filter(|(differs, _)| *differs).map(|(_, name)| (*name).into()));
+    let differing = named.into_iter().chain(parts).filter(|(differs, _)| *differs);
+    changes.extend(differing.map(|(_, name)| name.to_owned()));
     changes
+}
+
+/// Copies `new` over `old`, and returns `true` if they differed.
+fn take_over<T: Clone + PartialEq>(old: &mut T, new: &T) -> bool {
+    std::mem::replace(old, new.clone()) != *new
 }
 
 /// Lists the changes from `old` to `new` that don't create a version.
@@ -100,13 +115,14 @@ mod tests {
         let mut new = old.clone();
         new.task.container.image = "web:2".into();
         new.task.container.env = vec!["KEEP=1".into(), "PASSWORD=new".into(), "V=2".into()];
+        new.task.container.args = vec!["--password=new".into()];
         new.task.placement.max_replicas = 1;
         new.labels.insert(labels::STACK_IMAGE.into(), "web:2".into());
         new.mode = ServiceMode::Replicated(4);
         let none = FileRevisions::new();
         assert_eq!(
             describe_version_changes((&old, &none), (&new, &none)),
-            ["image", "environment (PASSWORD, V)", "placement"]
+            ["image", "environment (PASSWORD, V)", "command", "placement"]
         );
         assert_eq!(describe_runtime_changes(&old, &new), ["scaling from 1 to 4"]);
     }

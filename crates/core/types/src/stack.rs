@@ -3,6 +3,7 @@
 
 mod history;
 mod run;
+mod variable_fields;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ pub use self::history::{
     DeployEntry, DeployResult, DeployedService, HISTORY_ENTRIES_MAX, Release, ServiceMark,
 };
 pub use self::run::{DeployOutcome, DeployRun, DeployState};
+pub use self::variable_fields::{VariableField, hide_variable_fields};
 use crate::{Fault, NodeId, RedactedString};
 
 pub const RECORDS_MAX: usize = 10_000;
@@ -62,6 +64,9 @@ pub struct StackInputs {
     pub variables: BTreeMap<String, RedactedString>,
     /// The contents of env and label files, named like a [`SourceFile`].
     pub files: BTreeMap<String, RedactedString>,
+    /// Where the variables have gone. `None` if an older release has made the deploy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fields: Option<Vec<VariableField>>,
 }
 
 /// A stack's Compose files as they were written, and the names of their other inputs.
@@ -156,6 +161,11 @@ impl StackRecord {
     /// The deploys of the history, and the pending one.
     pub fn all_deploys(&self) -> impl Iterator<Item = &StackDeploy> {
         self.deploys().chain(&self.earlier)
+    }
+
+    /// The fields that any of these deploys has taken from a variable, the latest first.
+    pub fn variable_fields(&self) -> impl Iterator<Item = &VariableField> {
+        self.all_deploys().filter_map(|deploy| deploy.inputs.as_ref()?.fields.as_ref()).flatten()
     }
 
     #[must_use]
@@ -253,7 +263,8 @@ impl StackInputs {
     #[must_use]
     pub fn size(&self) -> usize {
         let pairs = self.variables.iter().chain(&self.files);
-        pairs.map(|(name, value)| name.len() + value.0.len() + 2 * size_of::<String>()).sum()
+        let pairs = pairs.map(|(name, value)| name.len() + value.0.len() + 2 * size_of::<String>());
+        pairs.chain(self.fields.iter().flatten().map(VariableField::size)).sum()
     }
 }
 

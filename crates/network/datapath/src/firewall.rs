@@ -5,6 +5,7 @@
 pub(crate) mod admission;
 pub(crate) mod bans;
 pub(crate) mod blocked_ports;
+mod blockers;
 pub(crate) mod closed_ports;
 pub(crate) mod egress;
 pub(crate) mod firewalld;

@@ -249,6 +249,12 @@ impl BulkReader {
     }
 }
 
+/// The first and the last port from which the kernel picks, in the calling thread's namespace.
+pub fn ephemeral_ports() -> io::Result<Vec<u16>> {
+    let text = read(&path("net/ipv4/ip_local_port_range"))?;
+    text.split_whitespace().map(|port| port.parse().map_err(io::Error::other)).collect()
+}
+
 fn set(name: &str, value: &str) {
     if read(&path(name)).is_ok_and(|now| now != value) {
         write(name, value);

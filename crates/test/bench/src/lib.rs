@@ -18,6 +18,7 @@ pub mod elections;
 mod etcd;
 mod figure;
 pub mod idle;
+pub mod logs;
 mod memory;
 pub mod network;
 pub mod plug;

@@ -28,7 +28,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 struct Args {
     /// Benchmarks to run: containers, pull, scheduler, raft, failover, digest, writes, create,
     /// deploy, takeover, recovery, elections, idle, rollout, cluster, plug, network, dns, reach,
-    /// tunnel, api, run, build, web, sites
+    /// tunnel, api, run, build, web, sites, logs
     /// [default: all]. The parts of cluster are cluster-tasks and cluster-stacks. The parts of plug
     /// are plug-database, plug-files, plug-resync, plug-restore and plug-pgbench
     names: Vec<String>,
@@ -81,7 +81,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 32] = [
+const BENCHMARKS: [&str; 33] = [
     "containers",
     "pull",
     "scheduler",
@@ -114,6 +114,7 @@ const BENCHMARKS: [&str; 32] = [
     "build",
     "web",
     "sites",
+    "logs",
 ];
 
 fn main() -> Result<()> {
@@ -152,6 +153,9 @@ fn measure_scale(args: &Args, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
     }
     if wanted("sites") {
         show(bench::sites::measure(args.rounds)?)?;
+    }
+    if wanted("logs") {
+        show(bench::logs::measure(args.rounds)?)?;
     }
     if wanted("deploy") {
         show(bench::deploy::measure(args.rounds)?)?;

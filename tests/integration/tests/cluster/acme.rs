@@ -13,9 +13,9 @@ use serde_json::json;
 
 /// The requests that an order consists of.
 const ORDER_STEPS: [&str; 5] = ["/order-plz", "/authZ/", "/chalZ/", "/finalize-order/", "/certZ/"];
-const NINETY_DAYS: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+pub(crate) const NINETY_DAYS: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
-struct Pebble {
+pub(crate) struct Pebble {
     processes: [Child; 2],
     /// Pebble logs each request as it arrives.
     log: Receiver<String>,
@@ -23,7 +23,7 @@ struct Pebble {
 
 impl Pebble {
     /// Makes the cluster use it. All names resolve to `door`.
-    fn serve(lab: &Lab, door: &Host, lifetime: Duration) -> Self {
+    pub(crate) fn serve(lab: &Lab, door: &Host, lifetime: Duration) -> Self {
         let address = lab.client().address();
         let file = |name: &str| lab.folder().join(name).display().to_string();
         let now = base::Timestamp(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);

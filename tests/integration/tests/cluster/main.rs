@@ -81,6 +81,7 @@ mod placement_check;
 mod plugins;
 mod port_access;
 mod power_loss;
+mod previews;
 mod push;
 mod recorded_clusters;
 mod recorded_formats;

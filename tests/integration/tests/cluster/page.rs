@@ -1,12 +1,16 @@
 //! Tests the dashboard in Chromium, and the resource usage that it shows. The browser's steps are
 //! in `tests/dashboard`.
 
+use std::borrow::Borrow;
 use std::path::Path;
 use std::process::Command;
 
+use integration::steps::login::{PASSWORD, PASSWORD_HASH, USER};
 use integration::steps::web::{curl, lab_with_client, wait_for_status};
-use integration::{IMAGE, LONG, eventually, joined, program};
+use integration::{IMAGE, LONG, Lab, Registry, eventually, joined, program};
 use serde_json::Value as Json;
+
+use crate::acme::{NINETY_DAYS, Pebble};
 
 /// `SHOAL_PAGE` names another of the scripts that `tests/dashboard/run` lists.
 #[test]
@@ -33,7 +37,29 @@ fn each_role_works_through_the_shared_dashboard() {
     run_script("team", 2);
 }
 
+#[test]
+fn a_private_registry_s3_and_acme_work_through_the_dashboard() {
+    if !testkit::is_long_run() {
+        return testkit::skip("it needs three servers and a browser: set SHOAL_LONG_TESTS=1");
+    }
+
+    let lab = lab_with_client(1, 1);
+    let _pebble = Pebble::serve(&lab, lab.host(1), NINETY_DAYS);
+    let _registry = Registry::serve(&lab, Some(&format!("{USER}:{PASSWORD_HASH}"))).unwrap();
+    let Some(credentials) = integration::serve_s3(&lab, lab.host(2)).unwrap() else {
+        return testkit::skip("SeaweedFS is not installed");
+    };
+    std::fs::write(lab.folder().join("s3-key"), credentials).unwrap();
+    std::fs::write(lab.folder().join("login"), format!("-u {USER} -p {PASSWORD}")).unwrap();
+    run_script_in(|| &lab, "outside");
+}
+
 fn run_script(script: &str, workers: usize) {
+    run_script_in(|| joined(1, workers).unwrap(), script);
+}
+
+/// Only calls `start_lab` if the browser's tools are there.
+fn run_script_in<L: Borrow<Lab>>(start_lab: impl FnOnce() -> L, script: &str) {
     if Command::new("chromium").arg("--version").output().is_err() {
         return testkit::skip("chromium is not installed");
     }
@@ -43,7 +69,8 @@ fn run_script(script: &str, workers: usize) {
         Some(77) => return testkit::skip("Node.js 26 is not installed"),
         code => assert_eq!(code, Some(0)),
     }
-    let lab = joined(1, workers).unwrap();
+    let lab = start_lab();
+    let lab = lab.borrow();
     let sockets: Json =
         lab.hosts().iter().map(|host| host.socket().display().to_string()).collect();
     // In the host's namespace the browser reaches nothing but this cluster.
@@ -52,6 +79,7 @@ fn run_script(script: &str, workers: usize) {
     command.args(["timeout", "20m", "node"]).arg(dir.join(format!("{script}.mjs")));
     command.env("SHOAL_BIN", program("shoal", "SHOAL_BIN", false).unwrap());
     command.env("SOCKETS", sockets.to_string()).env("ADDRESS", lab.host(1).address());
+    command.env("DOCKER_CONFIG", lab.folder().join("docker"));
     let output = command.current_dir(lab.folder()).output().unwrap();
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -12,10 +12,11 @@ fn start(managers: usize, workers: usize) -> Lab {
     lab
 }
 
-/// Runs the command that a message has between backticks.
+/// Runs the commands that a message has between backticks.
 fn follow_advice(host: &Host, message: &str) {
-    let command = message.split('`').find(|part| part.starts_with("nft ")).expect(message);
-    host.inside("sh", &["-c", command]).unwrap().ok().unwrap();
+    let commands = Vec::from_iter(message.split('`').filter(|part| part.starts_with("nft ")));
+    assert!(!commands.is_empty(), "{message}");
+    host.inside("sh", &["-ec", &commands.join("; ")]).unwrap().ok().unwrap();
 }
 
 #[test]
@@ -79,25 +80,33 @@ fn a_port_that_the_firewall_closes_is_refused_with_advice_that_works() {
 }
 
 #[test]
-fn a_port_that_is_dropped_after_translation_is_refused_even_with_a_list() {
+fn a_port_that_a_chain_on_its_way_drops_is_refused_even_with_a_list() {
     let lab = start(1, 0);
     let host = lab.host(1);
     host.run("network create --subnet 172.29.0.0/24 own").unwrap();
-    let drop_late = |test: &str| {
-        let chain = format!("type filter hook prerouting priority 0; iif eth0 {test} drop");
+    let load = |place: &str, rules: &str| {
+        let chain = format!("type filter hook {place}; ct state established accept; {rules}");
         nft(host, "add table inet wall; delete table inet wall");
-        nft(host, &format!("table inet wall {{ chain late {{ {chain}; }}; }}"));
+        nft(host, &format!("table inet wall {{ chain only {{ {chain}; }}; }}"));
     };
-    let list = "-l shoal.port-allow=anyone";
-    let anywhere = "ct state new fib daddr type != local";
-    for (test, port, command) in [
-        ("ip daddr 172.29.0.0/24", 8080, "run -d --network own -p 8080:80".to_owned()),
-        (anywhere, 8081, format!("run -d -p 8081:80 {list}")),
-        (anywhere, 8082, format!("service create -d -p 8082:80 {list}")),
-        (anywhere, 8083, "service create -d -p 8083:80".to_owned()),
-    ] {
-        drop_late(test);
-        let command = format!("{command} {IMAGE}");
+    let late = "prerouting priority 0";
+    let early = "prerouting priority -150";
+    let to_own = "iif eth0 ip daddr 172.29.0.0/24 drop";
+    let not_local = "iif eth0 fib daddr type != local drop";
+    let only_ssh = "tcp dport { 22, 23 } accept; iif eth0 meta l4proto tcp drop";
+    let cases = [
+        (late, to_own, "run --network own"),
+        (late, not_local, "run -l shoal.port-allow=anyone"),
+        (late, not_local, "service create -l shoal.port-allow=anyone"),
+        (late, only_ssh, "run"),
+        (early, only_ssh, "run"),
+        (early, only_ssh, "service create -l shoal.port-allow=anyone"),
+        ("forward priority 0", "iif eth0 drop", "run"),
+        ("forward priority 0", "iif eth0 drop; drop", "service create"),
+    ];
+    for (port, (place, rules, command)) in (8080..).zip(cases) {
+        load(place, rules);
+        let command = format!("{command} -d -p {port}:80 {IMAGE}");
         let refusal = host.attempt(&command).unwrap().failure().expect(&command);
         assert!(!refusal.contains("port-allow"), "{refusal}");
         follow_advice(host, &refusal);
@@ -105,10 +114,25 @@ fn a_port_that_is_dropped_after_translation_is_refused_even_with_a_list() {
         await_reach(&lab, host.port_v4(port), true);
     }
 
+    // Shoal opens a default drop by itself, and can't tell whom a named set admits.
+    let client = lab.client().port_v4(0).ip();
+    load("forward priority 0", "drop");
+    let set = format!("set office {{ type ipv4_addr; elements = {{ {client} }}; }}");
+    let chain = format!("type filter hook {early}; ip saddr @office accept; iif eth0 drop");
+    nft(host, &format!("table inet wall {{ {set}; chain early {{ {chain}; }}; }}"));
+    host.run(&format!("run -d -p 8090:80 {IMAGE}")).unwrap();
+    await_reach(&lab, host.port_v4(8090), true);
+
+    // The kernel doesn't pick from the range of the mesh.
+    load("input priority 0", "tcp dport 30000-32767 accept; iif eth0 drop");
+    let refusal = host.attempt(&format!("run -d -p 80 {IMAGE}")).unwrap().failure().unwrap();
+    assert!(refusal.contains("publish a fixed port"), "{refusal}");
+    host.run(&format!("service create -d -p 80 {IMAGE}")).unwrap();
+
     // Only ports that go to that subnet are closed.
-    drop_late("ip daddr 172.29.0.0/24");
-    host.run(&format!("run -d -p 8084:80 {IMAGE}")).unwrap();
-    await_reach(&lab, host.port_v4(8084), true);
+    load(late, to_own);
+    host.run(&format!("run -d -p 8091:80 {IMAGE}")).unwrap();
+    await_reach(&lab, host.port_v4(8091), true);
     let status = eventually("the problem", LONG, || {
         Ok(Some(host.attempt("status")?.out).filter(|it| it.contains("8080/tcp of container")))
     });

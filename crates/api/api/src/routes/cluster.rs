@@ -22,6 +22,7 @@ pub(crate) mod nodes;
 pub(crate) mod objects;
 pub(crate) mod overview;
 pub(crate) mod plugins;
+pub(crate) mod preview;
 pub(crate) mod progress;
 pub(crate) mod remote_volumes;
 pub(crate) mod secrets_and_configs;

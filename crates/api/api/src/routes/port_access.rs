@@ -223,6 +223,7 @@ async fn ask_firewalls(
         target: port.target,
         host: port.host.clone(),
         follows_firewall: follows_firewall(&cluster.view, spec, port),
+        is_ingress: port.mode == PublishMode::Ingress,
     };
     let list = serde_json::json!(Vec::from_iter(ports.iter().map(query)));
     let path = format!("/shoal/node/firewall?ports={}", percent_encode(&list.to_string()));

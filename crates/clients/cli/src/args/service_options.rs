@@ -97,6 +97,8 @@ pub(crate) struct Update {
     /// Change nothing unless the service's `Version.Index` still has this value
     #[arg(long, value_name = "N", conflicts_with = "rollback")]
     pub(crate) if_version: Option<u64>,
+    #[command(flatten)]
+    pub(crate) dry_run: crate::commands::preview::DryRun,
     /// Add or change a reservation of a user-defined node resource
     #[arg(long, value_name = "KIND=N", value_parser = parse_generic_resource)]
     pub(crate) generic_resource_add: Vec<(String, u64)>,

@@ -145,6 +145,8 @@ pub(crate) struct Check {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
+    #[command(flatten)]
+    pub(crate) dry_run: super::preview::DryRun,
     /// Ignore networks that do not exist
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -284,6 +286,11 @@ async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
 }
 
 async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
+    if args.dry_run.is_set {
+        let path = |name: &str| format!("/networks/{name}");
+        return super::preview::delete_all(daemon, &args.networks, &path).await;
+    }
+
     let mut failures = Failures::default();
     for name in &args.networks {
         let result = match remove(daemon, name).await {

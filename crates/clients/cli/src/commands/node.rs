@@ -107,6 +107,8 @@ pub(crate) struct Names {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
+    #[command(flatten)]
+    pub(crate) dry_run: super::preview::DryRun,
     /// Remove the node even if it is not down
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -352,5 +354,8 @@ async fn change_roles(daemon: &mut Daemon, args: &Names, role: NodeRole) -> Resu
 
 async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
     let path = |name: &str| format!("/nodes/{name}?force={}", args.force);
-    batch::remove_all(daemon, &args.nodes, IfMissing::Fail, &path).await
+    match args.dry_run.is_set {
+        true => super::preview::delete_all(daemon, &args.nodes, &path).await,
+        false => batch::remove_all(daemon, &args.nodes, IfMissing::Fail, &path).await,
+    }
 }

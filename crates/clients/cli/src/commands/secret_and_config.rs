@@ -10,7 +10,7 @@ use docker_api::percent_encode;
 use serde_json::json;
 
 use super::batch::{self, IfMissing};
-use super::{list_filters, now, print_inspected, print_line};
+use super::{list_filters, now, preview, print_inspected, print_line};
 use crate::args::service_options::Waiting;
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::Daemon;
@@ -66,6 +66,8 @@ pub(crate) struct Update {
     #[arg(long, value_name = "N")]
     pub(crate) if_version: Option<u64>,
     #[command(flatten)]
+    pub(crate) dry_run: preview::DryRun,
+    #[command(flatten)]
     pub(crate) waiting: Waiting,
 }
 
@@ -88,6 +90,8 @@ pub(crate) struct Inspect {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Rm {
+    #[command(flatten)]
+    pub(crate) dry_run: preview::DryRun,
     /// Names or IDs of the secrets or configs
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
@@ -151,6 +155,10 @@ async fn update(daemon: &mut Daemon, kind: &str, args: &Update) -> Result<(), Cl
     let spec = SecretOrConfigRequest { data: Some(content(kind, &args.file)?), ..known.spec };
     let version = args.if_version.unwrap_or(known.version.index);
     let path = format!("/{kind}s/{}/update?version={version}", known.id);
+    if args.dry_run.is_set {
+        return preview::post(daemon, &path, &spec).await;
+    }
+
     let mut users: Vec<docker_api::object::Service> = Vec::new();
     if !args.waiting.detach {
         users = daemon.get("/services").await?;
@@ -177,7 +185,10 @@ async fn update(daemon: &mut Daemon, kind: &str, args: &Update) -> Result<(), Cl
             failures.collect(wait_with(watch, daemon, &service.id, name, &waiting).await);
         }
     }
-    failures.finish()
+    let name = &args.name;
+    failures.finish().inspect_err(|_| {
+        eprintln!("The {kind} {name} was replaced, but not every service runs with it.");
+    })
 }
 
 /// Returns `None` if the daemon keeps no history.
@@ -242,8 +253,11 @@ async fn inspect(daemon: &mut Daemon, kind: &str, args: &Inspect) -> Result<(), 
 }
 
 async fn rm(daemon: &mut Daemon, kind: &str, args: &Rm) -> Result<(), CliError> {
-    batch::remove_all(daemon, &args.names, IfMissing::Fail, &|name| format!("/{kind}s/{name}"))
-        .await
+    let path = |name: &str| format!("/{kind}s/{name}");
+    match args.dry_run.is_set {
+        true => preview::delete_all(daemon, &args.names, &path).await,
+        false => batch::remove_all(daemon, &args.names, IfMissing::Fail, &path).await,
+    }
 }
 
 /// More than any config may have, so that the daemon reports the real limit.

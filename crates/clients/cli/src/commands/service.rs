@@ -12,7 +12,6 @@ use serde_json::{Value as Json, json};
 use types::delivery::WaitIntent;
 use types::{Service, ServiceMode, ServiceSpec};
 
-use super::batch::{self, IfMissing};
 use super::image::login;
 use super::pin_image::pin;
 use super::service_change::{ChangeOptions, change};
@@ -74,7 +73,7 @@ pub(crate) enum Command {
     Adopt(super::swarm::backup::Adopt),
     /// Remove services
     #[command(visible_alias = "remove")]
-    Rm(Rm),
+    Rm(super::service_remove::Rm),
     /// Show the logs of services or tasks
     Logs(service_logs::Logs),
     /// Show CPU, memory, connection and traffic charts for the last day or hour
@@ -147,13 +146,6 @@ pub(crate) struct Switch {
     pub(crate) services: Vec<String>,
 }
 
-#[derive(clap::Args, Debug)]
-pub(crate) struct Rm {
-    /// Service names or IDs
-    #[arg(value_name = "SERVICE", required = true)]
-    pub(crate) services: Vec<String>,
-}
-
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     match command {
         Command::Create(args) => create(daemon, &args).await,
@@ -164,9 +156,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Update(mut args) => update(daemon, &mut args).await,
         Command::History(args) => service_history::history(daemon, &args).await,
         Command::Promote(args) => service_history::promote(daemon, &args).await,
-        Command::Rollback(args) => {
-            service_history::roll_back(daemon, &args.service, args.to, &args.waiting).await
-        }
+        Command::Rollback(args) => service_history::roll_back(daemon, &args).await,
         Command::Run(args) if args.one_off.command.is_empty() => run_job(daemon, &args).await,
         Command::Run(args) => super::one_off::run(daemon, &args).await,
         Command::Stop(args) => {
@@ -181,7 +171,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Rebalance(args) => rebalance(daemon, &args).await,
         Command::AcceptData(args) => super::service_data::accept(daemon, args).await,
         Command::Adopt(args) => super::swarm::backup::adopt(daemon, &args).await,
-        Command::Rm(args) => rm(daemon, &args).await,
+        Command::Rm(args) => super::service_remove::run(daemon, &args).await,
         Command::Stats(args) => super::service_stats::run(daemon, &args).await,
         Command::Logs(args) => service_logs::run(daemon, &args).await,
     }
@@ -427,7 +417,13 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
             let message = "other flags may not be combined with --rollback";
             return Err(CliError::usage("--rollback", message));
         }
-        return service_history::roll_back(daemon, &args.service, None, &args.waiting).await;
+        let rollback = service_history::Rollback {
+            waiting: args.waiting.clone(),
+            to: None,
+            dry_run: args.dry_run,
+            service: args.service.clone(),
+        };
+        return service_history::roll_back(daemon, &rollback).await;
     }
     // A spec names networks by id.
     for name in &mut args.network_rm {
@@ -454,9 +450,13 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
     let options = ChangeOptions {
         login: login.as_ref(),
         version: args.if_version,
+        dry_run: args.dry_run,
         ..ChangeOptions::default()
     };
     let id = change(daemon, &args.service, edit, options).await?;
+    if args.dry_run.is_set {
+        return Ok(());
+    }
     print_line(&args.service)?;
     wait(daemon, &id, &args.service, &args.waiting).await
 }
@@ -579,16 +579,4 @@ async fn scale(daemon: &mut Daemon, args: &Scale) -> Result<(), CliError> {
         failures.collect(waited);
     }
     failures.finish()
-}
-
-async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
-    let routes = super::web_blocked::routes(daemon).await;
-    batch::remove_all(daemon, &args.services, IfMissing::Fail, &|name| format!("/services/{name}"))
-        .await?;
-
-    // Other services may have used a removed one for their login or their middlewares.
-    if !routes.is_empty() {
-        super::web_blocked::warn(daemon, &routes).await;
-    }
-    Ok(())
 }

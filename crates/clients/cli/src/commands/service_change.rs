@@ -4,6 +4,7 @@ use docker_api::object::Created;
 use http::HeaderValue;
 use types::{ErrorCode, ServiceSpec};
 
+use super::preview::{self, DryRun};
 use super::service::{find, resolve_secret_ids, warn};
 use super::swarm::ATTEMPTS_MAX;
 use crate::client::Daemon;
@@ -17,6 +18,7 @@ pub(super) struct ChangeOptions<'a> {
     pub is_scale: bool,
     /// The command must not resume a paused update, as sending the same spec again would.
     pub keeps_pause: bool,
+    pub dry_run: DryRun,
 }
 
 /// Changes a service's spec, and returns its ID.
@@ -24,7 +26,7 @@ pub(super) async fn change(
     daemon: &mut Daemon,
     name: &str,
     edit: impl Fn(&mut ServiceSpec) -> Result<(), CliError>,
-    ChangeOptions { login, version, is_scale, keeps_pause }: ChangeOptions<'_>,
+    ChangeOptions { login, version, is_scale, keeps_pause, dry_run }: ChangeOptions<'_>,
 ) -> Result<String, CliError> {
     // Like Docker's CLI, only a scale leaves this out. That is how the daemon knows to start an
     // imported service that had completed.
@@ -44,6 +46,9 @@ pub(super) async fn change(
         resolve_secret_ids(daemon, &mut spec).await?;
         let index = version.unwrap_or(service.version.index);
         let path = format!("/services/{}/update?version={index}{credentials}", service.id);
+        if dry_run.is_set {
+            return preview::post(daemon, &path, &spec).await.map(|()| service.id);
+        }
         match daemon.post_with_login::<Created>(&path, &spec, login).await {
             Ok(response) => {
                 warn(&response.warnings.unwrap_or_default());

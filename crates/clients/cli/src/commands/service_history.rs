@@ -5,7 +5,7 @@ use http::Method;
 use serde_json::json;
 
 use super::service::{find, wait, warn};
-use super::{now, print_line};
+use super::{now, preview, print_line};
 use crate::args::ListFormat;
 use crate::args::service_options::Waiting;
 use crate::client::Daemon;
@@ -31,6 +31,8 @@ pub(crate) struct Rollback {
     /// Return to this version from `shoal service history`, and keep the number of replicas
     #[arg(long, value_name = "VERSION")]
     pub(crate) to: Option<u64>,
+    #[command(flatten)]
+    pub(crate) dry_run: preview::DryRun,
     /// Service name or ID
     #[arg(value_name = "SERVICE")]
     pub(crate) service: String,
@@ -131,21 +133,23 @@ pub(super) async fn promote(daemon: &mut Daemon, args: &Promote) -> Result<(), C
 }
 
 /// Returns to version `to`, or undoes the last change as Docker does.
-pub(super) async fn roll_back(
-    daemon: &mut Daemon,
-    name: &str,
-    to: Option<u64>,
-    waiting: &Waiting,
-) -> Result<(), CliError> {
+pub(super) async fn roll_back(daemon: &mut Daemon, args: &Rollback) -> Result<(), CliError> {
+    let Rollback { waiting, to, dry_run, service: name } = args;
     let service = find(daemon, name).await?;
     let id = &service.id;
     let version = service.version.index;
-    if let Some(to) = to {
-        let path = format!("/shoal/services/{id}/rollback?to={to}&version={version}");
+    let path = match to {
+        Some(to) => format!("/shoal/services/{id}/rollback?to={to}&version={version}"),
+        None => format!("/services/{id}/update?version={version}&rollback=previous"),
+    };
+    if dry_run.is_set {
+        return preview::post(daemon, &path, &*service.spec).await;
+    }
+
+    if to.is_some() {
         daemon.execute(Method::POST, &path).await?;
     } else {
         let history: ServiceHistory = daemon.get(&history_path(id)).await?;
-        let path = format!("/services/{id}/update?version={version}&rollback=previous");
         let response: Created = daemon.post(&path, &*service.spec).await?;
         let warnings = response.warnings.unwrap_or_default();
         if warnings.is_empty() && !history.rollback_undoes.is_empty() && !waiting.quiet {

@@ -5,6 +5,7 @@ mod bind_sources;
 mod check;
 mod csi_volumes;
 mod deploy;
+mod differences;
 mod files;
 mod follow;
 mod history;
@@ -18,6 +19,7 @@ mod sharing;
 mod status;
 #[cfg(test)]
 mod tests;
+mod variable_fields;
 mod volume_names;
 mod wait;
 
@@ -30,9 +32,9 @@ use docker_api::object;
 use http::Method;
 use serde_json::{Value as Json, json};
 
+pub(super) use self::differences::compare;
 use self::files::Files;
-pub(super) use self::plan::compare;
-use self::remaining_data::RemainingData;
+pub(super) use self::remaining_data::RemainingData;
 use super::{Failures, service, task};
 use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, Host, ListFilters, connect};
@@ -89,6 +91,8 @@ pub(crate) enum Command {
         #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
         #[arg(default_missing_value = "true")]
         detach: Option<bool>,
+        #[command(flatten)]
+        dry_run: super::preview::DryRun,
         /// Stack names
         #[arg(value_name = "STACK", required = true)]
         stacks: Vec<String>,
@@ -163,11 +167,14 @@ pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
             service::run(daemon, service::Command::Ls(service::Ls { filters, format, no_trunc }))
                 .await
         }
-        Command::Rm { detach, stacks } => {
+        Command::Rm { detach, dry_run, stacks } => {
             let daemon = &mut connect(host).await?;
             let mut failures = Failures::default();
             for stack in &stacks {
-                failures.collect(remove(daemon, stack, detach == Some(true)).await);
+                failures.collect(match dry_run.is_set {
+                    true => preview_removal(daemon, stack).await,
+                    false => remove(daemon, stack, detach == Some(true)).await,
+                });
             }
             failures.finish()
         }
@@ -254,6 +261,12 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
     list.print(format, &counts.into_iter().map(row).collect::<Vec<_>>())
 }
 
+async fn preview_removal(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
+    let services: Vec<Json> = daemon.list("/services", &stack_filter(stack)).await?;
+    super::preview::delete(daemon, &record::path(stack, "")).await?;
+    RemainingData::find(daemon, &services).await.print()
+}
+
 async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(), CliError> {
     let board = ProgressBoard::new(Progress::Auto);
     let mut count = 0;
@@ -283,13 +296,17 @@ async fn remove(daemon: &mut Daemon, stack: &str, is_detached: bool) -> Result<(
     let stopped =
         if is_detached { Ok(()) } else { wait_for_tasks(daemon, &board, &services).await };
 
+    // An object that something outside the stack uses is no reason to leave the others behind.
+    let mut failures = Failures::default();
     for kind in ["secret", "config", "network"] {
         let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &stack_filter(stack)).await?;
-        remove_objects(daemon, &board, kind, &all).await?;
+        failures.collect(remove_objects(daemon, &board, kind, &all).await);
         count += all.len();
     }
-    count += usize::from(record::remove(daemon, stack).await?);
     remaining.show(&board);
+    failures.finish()?;
+
+    count += usize::from(record::remove(daemon, stack).await?);
     if count == 0 { Err(nothing_in(stack)) } else { stopped }
 }
 
@@ -300,6 +317,7 @@ async fn remove_objects(
     kind: &str,
     objects: &[Json],
 ) -> Result<(), CliError> {
+    let mut failures = Failures::default();
     for object in objects {
         let path = format!("/{kind}s/{}", plan::id_of(object));
         let removal = async {
@@ -309,9 +327,9 @@ async fn remove_objects(
             }
         };
         let line = format!("{kind} {}", plan::name_of(object));
-        board.step(&line, ("Removing", "Removed"), removal).await?;
+        failures.collect(board.step(&line, ("Removing", "Removed"), removal).await);
     }
-    Ok(())
+    failures.finish()
 }
 
 /// Tasks hold their networks and ports until they have stopped. Those on a node that is down stop

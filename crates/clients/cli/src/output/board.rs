@@ -25,13 +25,21 @@ pub(crate) struct ProgressBoard {
     screen: Option<MultiProgress>,
     is_quiet: bool,
     lines: RefCell<BTreeMap<String, ProgressBar>>,
+    filter: Box<dyn Fn(&str) -> String>,
 }
 
 impl ProgressBoard {
     pub(crate) fn new(progress: Progress) -> Self {
         let draws = matches!(progress, Progress::Auto | Progress::Tty);
         let screen = (draws && std::io::stderr().is_terminal()).then(MultiProgress::new);
-        Self { screen, is_quiet: progress == Progress::Quiet, lines: RefCell::default() }
+        let is_quiet = progress == Progress::Quiet;
+        Self { screen, is_quiet, lines: RefCell::default(), filter: Box::new(str::to_owned) }
+    }
+
+    /// Passes every text through `filter` before it is shown.
+    pub(crate) fn filtered(mut self, filter: impl Fn(&str) -> String + 'static) -> Self {
+        self.filter = Box::new(filter);
+        self
     }
 
     /// `true` if each line is overwritten by the next state of its item.
@@ -86,6 +94,7 @@ impl ProgressBoard {
     }
 
     pub(crate) fn warn(&self, text: &str) {
+        let text = (self.filter)(text);
         let print = || eprintln!("WARNING: {text}");
         self.screen.as_ref().map_or_else(print, |screen| screen.suspend(print));
     }
@@ -98,6 +107,7 @@ impl ProgressBoard {
     }
 
     fn show(&self, name: &str, mark: &str, text: &str) {
+        let text = &(self.filter)(text);
         // Reasons quote the output of programs.
         let text = printable(text);
         let mut lines = self.lines.borrow_mut();

@@ -23,6 +23,7 @@ mod node_operation;
 mod overview;
 mod placement;
 pub mod plugin;
+mod preview;
 mod progress;
 mod resource;
 mod secret_or_config;
@@ -75,6 +76,7 @@ pub use overview::{
     OverviewReason, OverviewService, OverviewTask,
 };
 pub use placement::{PlacementCheck, PlacementRequest, ServiceToPlace};
+pub use preview::{PREVIEW_ROOT, PlannedAction, PlannedChange, Preview};
 pub use progress::{Rebalance, ServiceProgress, SlotProgress, TaskExit};
 pub use resource::{GenericResource, NodeResources, generic};
 pub use secret_or_config::{

@@ -151,6 +151,9 @@ pub struct OverviewFile {
     /// The services that use it, also for a route or a backup.
     #[serde(skip_serializing_if = "super::is_default")]
     pub services: std::collections::BTreeSet<String>,
+    /// Those of them that a rollback has returned to an earlier content.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub outdated: std::collections::BTreeSet<String>,
     /// Such as `the cluster's backups`.
     #[serde(skip_serializing_if = "super::is_default")]
     pub other_users: std::collections::BTreeSet<String>,

@@ -74,6 +74,8 @@ pub struct StoredInputs {
     pub directory: String,
     #[serde(flatten)]
     pub inputs: StackInputs,
+    /// The fields of all deploys in the stack's history, or `None` unless each has recorded them.
+    pub deployed_fields: Option<Vec<types::stack::VariableField>>,
 }
 
 /// One deploy or rollback in a stack's history.

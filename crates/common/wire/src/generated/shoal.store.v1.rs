@@ -1186,6 +1186,25 @@ pub struct StackInputsRecord {
     pub variables: ::prost::alloc::vec::Vec<StackInputRecord>,
     #[prost(message, repeated, tag = "2")]
     pub files: ::prost::alloc::vec::Vec<StackInputRecord>,
+    /// needs format level 8
+    #[prost(message, optional, tag = "3")]
+    pub fields: ::core::option::Option<VariableFieldsRecord>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VariableFieldsRecord {
+    #[prost(message, repeated, tag = "1")]
+    pub fields: ::prost::alloc::vec::Vec<VariableFieldRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VariableFieldRecord {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub digest: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub template: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StackInputRecord {

@@ -7,7 +7,7 @@ use base::{Millis, Timestamp};
 use types::stack::{
     DeployEntry, DeployOutcome, DeployRun, DeployState, DeployedService, ExpiryTerms, Release,
     ServiceMark, SourceFile, StackDeploy, StackExpiry, StackInputs, StackRecord, StackRemoval,
-    StackSource,
+    StackSource, VariableField,
 };
 use types::{Fault, RedactedString};
 
@@ -103,14 +103,32 @@ fn inputs_to_wire(inputs: StackInputs) -> form::StackInputsRecord {
     let list = |values: BTreeMap<String, RedactedString>| {
         values.into_iter().map(|(name, it)| form::StackInputRecord { name, value: it.0 }).collect()
     };
-    form::StackInputsRecord { variables: list(inputs.variables), files: list(inputs.files) }
+    let field = |VariableField { service, path, digest, template }| form::VariableFieldRecord {
+        service,
+        path,
+        digest,
+        template,
+    };
+    let fields = inputs.fields.map(|all| all.into_iter().map(field).collect());
+    form::StackInputsRecord {
+        variables: list(inputs.variables),
+        files: list(inputs.files),
+        fields: fields.map(|fields| form::VariableFieldsRecord { fields }),
+    }
 }
 
 fn inputs_from_wire(inputs: form::StackInputsRecord) -> StackInputs {
     let map = |values: Vec<form::StackInputRecord>| {
         values.into_iter().map(|it| (it.name, RedactedString(it.value))).collect()
     };
-    StackInputs { variables: map(inputs.variables), files: map(inputs.files) }
+    let field = |form::VariableFieldRecord { service, path, digest, template }| VariableField {
+        service,
+        path,
+        digest,
+        template,
+    };
+    let fields = inputs.fields.map(|all| all.fields.into_iter().map(field).collect());
+    StackInputs { variables: map(inputs.variables), files: map(inputs.files), fields }
 }
 
 fn entry_to_wire(entry: DeployEntry) -> form::StackEntryRecord {

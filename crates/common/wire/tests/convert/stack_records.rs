@@ -91,6 +91,7 @@ fn a_recorded_stack_keeps_its_history_and_inputs() {
     let inputs = StackInputs {
         variables: [("TAG".into(), RedactedString("v1".into()))].into(),
         files: [("a.env".into(), RedactedString("A=1".into()))].into(),
+        fields: None,
     };
     let deploy = |number, restored| StackDeploy {
         inputs: Some(inputs.clone().into()),

@@ -90,6 +90,7 @@ impl ClusterRequest {
 
     fn locks_needed(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> BTreeSet<usize> {
         let known = id.and_then(|id| self.view.service(id));
+        // A write under locks continues as a request of its own, which would be a real one.
         if self.dry_state.is_some() || known.is_some_and(|it| it.spec.labels == spec.labels) {
             return BTreeSet::new();
         }

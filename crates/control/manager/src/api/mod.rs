@@ -39,6 +39,7 @@ mod one_off;
 mod one_off_spec;
 mod placement;
 mod plugins;
+mod preview;
 mod problems;
 mod progress;
 mod promote;
@@ -145,7 +146,7 @@ pub struct ClusterRequest {
     pub deploy: String,
     /// If the request is part of a `docker stack deploy`, the index at which that began.
     pub docker_deploy: Option<u64>,
-    dry_state: Option<Box<Mutex<DryState>>>,
+    dry_state: Option<Arc<Mutex<DryState>>>,
 }
 
 /// The writes of a dry run, and the copy of the state that has taken them.
@@ -323,7 +324,7 @@ impl ClusterRequest {
     /// Turns this request into a dry run, whose writes only reach a copy of the state. Each call
     /// makes the earlier steps visible in `view`.
     pub fn next_dry_step(&mut self) -> &Self {
-        let new = || Box::new(Mutex::new(DryState { view: self.view.clone(), writes: Vec::new() }));
+        let new = || Arc::new(Mutex::new(DryState { view: self.view.clone(), writes: Vec::new() }));
         let state = self.dry_state.get_or_insert_with(new);
         self.view = state.lock().view.clone();
         self

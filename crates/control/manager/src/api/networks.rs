@@ -101,9 +101,14 @@ impl ClusterRequest {
         loop {
             match self.write(vec![Change::RemoveNetwork(id)]).await {
                 Err(fault) if fault.code == ErrorCode::Conflict => {
-                    let Some(left) = leaving_tasks(&self.api.snapshot(), id) else {
+                    let Some(left) = leaving_tasks(&self.latest(), id) else {
                         return Err(fault);
                     };
+                    // No task ever leaves the copy of a dry run.
+                    if let Some(state) = &self.dry_state {
+                        state.lock().writes.push(vec![Change::RemoveNetwork(id)]);
+                        return Ok(());
+                    }
 
                     // A rolling update replaces its tasks one after the other.
                     let now = clock.monotonic();

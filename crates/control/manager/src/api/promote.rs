@@ -35,7 +35,7 @@ impl ClusterRequest {
     pub(super) async fn confirm_switch(&self, id: ServiceId, from: HoldPhase) -> Result<(), Fault> {
         let before = self.view.service(id).and_then(|it| it.hold()).map(|hold| hold.phase);
         let switched = self.api.snapshot().service(id).filter(|_| before == Some(from)).cloned();
-        let Some(service) = switched else { return Ok(()) };
+        let Some(service) = switched.filter(|_| self.dry_state.is_none()) else { return Ok(()) };
 
         let index = service.hold().map_or(service.meta.spec_version, |hold| hold.index);
         if self.api.wait_for_nodes(index, SWITCH_WAIT).await {

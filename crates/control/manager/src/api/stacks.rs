@@ -91,13 +91,18 @@ impl ClusterRequest {
     }
 
     pub fn stack_inputs(&self, name: &str, is_previous: bool) -> Result<StoredInputs, Fault> {
-        let (_, deploy) = self.stored_deploy(name, is_previous)?;
+        let (record, deploy) = self.stored_deploy(name, is_previous)?;
+        let has_fields =
+            |it: &StackDeploy| it.inputs.as_ref().is_some_and(|it| it.fields.is_some());
+        let deployed_fields = record.all_deploys().all(has_fields).then(|| {
+            Vec::from_iter(std::collections::BTreeSet::from_iter(record.variable_fields().cloned()))
+        });
         let inputs = Arc::unwrap_or_clone(deploy.inputs.unwrap_or_default());
 
         // A token could otherwise choose which host path another caller's `./data` mounts.
         let is_trusted = self.author_of_inputs(name).is_none();
         let directory = if is_trusted { deploy.source.directory.clone() } else { String::new() };
-        Ok(StoredInputs { directory, inputs })
+        Ok(StoredInputs { directory, inputs, deployed_fields })
     }
 
     /// Returns the token that has stored the stack's inputs, if it has fewer permissions than an
@@ -215,7 +220,10 @@ impl ClusterRequest {
         let used: usize = stored.map(StackDeploy::size).sum();
         let room = stack::ALL_SOURCES_BYTES_MAX.saturating_sub(used).min(stack::SOURCE_BYTES_MAX);
 
-        let inputs = request.inputs.clone();
+        let mut inputs = request.inputs.clone();
+        if !self.view.supports(types::Feature::VariableFields) {
+            inputs.iter_mut().for_each(|inputs| inputs.fields = None);
+        }
         let mut deploy = StackDeploy {
             id: self.deploy.clone(),
             caller: self.caller.name.clone(),

@@ -48,6 +48,16 @@ impl Examiner<'_> {
         Some(self.no_suitable_node(revision, &scheduler::why_no_node_fits(self.view, revision)?))
     }
 
+    /// No other node can take over the task of a global service.
+    pub(super) fn global_on_lost_node(&self) -> Option<Symptom> {
+        let active = self.tasks().filter(|it| it.is_active() && self.service.spec.mode.is_global());
+        let node = active.filter_map(|task| self.view.node_of(task)).find(|node| node.is_lost())?;
+        let host = node.hostname();
+        let cause = format!("{} has no task on node {host}, which is down", self.subject());
+        let purpose = "bring that node back, or remove it; to see its state";
+        Some(Symptom::new(cause, Remedy::command(purpose, &["explain", "node", host])))
+    }
+
     fn no_suitable_node(&self, revision: &Revision, message: &str) -> Symptom {
         self.misfit(revision, message).unwrap_or_else(|| {
             let remedy = Remedy::advice("add a node, or remove the obstacle that is named above");

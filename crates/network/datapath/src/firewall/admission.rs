@@ -39,7 +39,7 @@ pub(crate) struct FirewallCopy {
     legacy: Vec<Arc<Ruleset>>,
     /// Until then, only a transaction of nftables makes the rules be read again.
     paused_until: Option<Instant>,
-    /// `None` if the host has no input chain.
+    /// `None` if the host has no chain that a client's packet passes.
     pub(super) view: Option<Arc<FirewallView>>,
     is_known: bool,
 }
@@ -177,10 +177,9 @@ impl DataPathState {
 
     fn try_read_firewall(&mut self) -> io::Result<NamespaceChanges> {
         let tables = self.read_tables()?;
-        let mut chains = tables.iter().flat_map(|table| &table.base_chains);
-        let now = match chains.any(is_input) {
-            true => Some((tables, self.doors()?)),
-            false => None,
+        let now = match tables.is_empty() {
+            true => None,
+            false => Some((tables, self.doors()?)),
         };
         let known = self.firewall.view.as_ref().map(|view| (&view.tables, &view.doors));
         let was_known = std::mem::replace(&mut self.firewall.is_known, true);
@@ -249,8 +248,10 @@ fn refresh_tables(
         if !std::mem::take(&mut is_outdated) && generation == known.0 {
             break;
         }
+        let chains = socket.base_chains()?;
+        let early = tables_with(&chains, BaseChain::is_before_dnat);
         let tables =
-            tables_with(&socket.base_chains()?, |it| is_input(it) || is_forward(it)).into_iter();
+            tables_with(&chains, |it| is_input(it) || is_forward(it)).into_iter().chain(early);
         let tables =
             tables.map(|table| Ruleset::read(socket, namespace, table, own_comment).map(Arc::new));
         *known = (generation, tables.collect::<io::Result<_>>()?);
@@ -260,8 +261,7 @@ fn refresh_tables(
 
 impl HostFirewall for FirewallView {
     fn entrances(&self, protocol: PortProtocol, port: u16, forwarded: u16) -> Entrances {
-        let class = |port: u16| self.boundaries.range(..=port).next_back().copied().unwrap_or(0);
-        let key = (protocol, class(port), class(forwarded));
+        let key = (protocol, self.class_of(port), self.class_of(forwarded));
         let find = || self.find_entrances(protocol, port, forwarded);
         self.known.lock().entry(key).or_insert_with(find).clone()
     }
@@ -272,6 +272,11 @@ impl FirewallView {
         let mut boundaries = BTreeSet::new();
         tables.iter().for_each(|table| table.port_boundaries(&mut boundaries));
         Self { tables, doors, boundaries, refused, known: Mutex::default() }
+    }
+
+    /// The rules treat all ports of one class alike.
+    pub(super) fn class_of(&self, port: u16) -> u16 {
+        self.boundaries.range(..=port).next_back().copied().unwrap_or(0)
     }
 
     /// Returns one entrance for each door. A port is only unrestricted if it would also be open on
@@ -399,23 +404,6 @@ impl FirewallView {
         InputPassage { sources, closer, forks }
     }
 
-    /// Returns a prerouting chain that drops the request once Shoal has translated it, whoever has
-    /// sent it. For example, `fib daddr type != local drop` does that.
-    pub(super) fn late_closer(
-        &self,
-        door: &Door,
-        (protocol, port): (PortProtocol, u16),
-        (destination, forwarded): (Option<IpAddr>, u16),
-    ) -> Option<&BaseChain> {
-        let mut request = Request { destination, ..door.request(protocol, port, forwarded) };
-        request.packet.translated = true;
-        let closes = |(table, chain): &(&Ruleset, &BaseChain)| {
-            let passage = table.pass(&chain.name, &request, all_sources(door.address));
-            passage.accepted.is_empty() && (chain.drops || passage.undecided.is_empty())
-        };
-        self.chains(|chain| chain.is_after_dnat, door).find(closes).map(|(_, chain)| chain)
-    }
-
     /// A rule that accepts any port from nearly everybody, as firewalld's `ct status dnat accept`
     /// does, says nothing about this one.
     fn through_forward(
@@ -439,7 +427,7 @@ impl FirewallView {
         sources
     }
 
-    fn chains(
+    pub(super) fn chains(
         &self,
         is_wanted: fn(&BaseChain) -> bool,
         door: &Door,
@@ -456,12 +444,12 @@ fn is_input(chain: &BaseChain) -> bool {
     chain.hook == hook::INPUT || chain.is_after_dnat
 }
 
-fn is_forward(chain: &BaseChain) -> bool {
+pub(super) fn is_forward(chain: &BaseChain) -> bool {
     chain.hook == hook::FORWARD
 }
 
 impl Door {
-    fn request(&self, protocol: PortProtocol, called_port: u16, port: u16) -> Request {
+    pub(super) fn request(&self, protocol: PortProtocol, called_port: u16, port: u16) -> Request {
         let packet = Packet {
             family: Family::of(self.address),
             input: Some(self.link.clone()),
@@ -475,7 +463,7 @@ impl Door {
 }
 
 /// Returns the sources of this address's family that a forwarded packet can have.
-fn all_sources(address: IpAddr) -> AddressSet {
+pub(super) fn all_sources(address: IpAddr) -> AddressSet {
     let mut all =
         AddressSet::from_iter(std::iter::once(address_range(IpNet::new_assert(address, 0))));
     let martians = MARTIANS.iter().flat_map(|subnet| subnet.parse::<IpNet>());

@@ -1,10 +1,13 @@
 //! Reports the published ports that the host's firewall closes, and those that bypass it.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use linux_net::netns::enter;
+use linux_net::nft::evaluate::Link;
 use linux_net::nft::table::BaseChain;
-use linux_net::nft::{INET, V6_ONLY};
+use linux_net::sysctl;
 use netplan::{
     Entrance, HostFirewall, HostPortPlan, LocalContainer, LocalLink, NetworkPlanner, Publication,
     serves_family,
@@ -14,14 +17,14 @@ use types::PortProtocol;
 use types::port_access::{Audience, ClosedBy, ClosedPort, PortKey};
 
 use super::admission::{Closer, Door, FirewallView, is_most};
+use super::blockers::{Backend, allow_command, unblock_command};
 use super::host_firewall::FIREWALLD;
-use super::iptables_legacy::LEGACY_PREFIX;
 use crate::host::{FirewallKind, UFW_CHAIN};
 use crate::state::DataPathState;
 use crate::{DataPath, DataPathError};
 
-/// Stand in for a port that hasn't been picked yet, by the managers or by the kernel.
-const PICKED_PORTS: [u16; 2] = [30_000, 49_152];
+/// The managers pick the lowest free port from here on.
+const FIRST_MESH_PORT: u16 = 30_000;
 
 /// A port that is about to be published.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,6 +36,8 @@ pub struct FirewallQuery {
     /// An address, an interface, or empty for all addresses.
     pub host: String,
     pub follows_firewall: bool,
+    /// It is a service's port on every node.
+    pub is_ingress: bool,
 }
 
 /// The way that a published port's packets take through the host.
@@ -44,6 +49,10 @@ struct PortRoute<'a> {
     bridge: Option<&'a LocalLink>,
     forwarded_port: u16,
 }
+
+/// The blockers by the classes of a route's ports, its host and its bridge's link. A range can have
+/// thousands of ports.
+type KnownBlockers<'a> = BTreeMap<(PortProtocol, [u16; 2], String, String), Vec<&'a BaseChain>>;
 
 /// How many of the other hosts the firewall admits to a port.
 enum Reach<'a> {
@@ -73,83 +82,108 @@ impl DataPath {
                 let host_ports = ports.iter().cloned().map(plan).collect();
                 node.expected_port_link(LocalContainer { host_ports, ..container })
             });
-            Ok(ports.iter().map(|port| node.would_close(port, bridge.as_ref())).collect())
+            let is_picked = ports.iter().any(|port| port.published == 0);
+            let range = is_picked.then(|| enter(&node.namespace, sysctl::ephemeral_ports));
+            let range = range.transpose()?.unwrap_or_default();
+            let known = &mut KnownBlockers::new();
+            Ok(ports
+                .iter()
+                .map(|port| node.would_close(port, bridge.as_ref(), &range, known))
+                .collect())
         })
         .await
     }
 }
 
 impl DataPathState {
-    fn would_close(&self, query: &FirewallQuery, bridge: Option<&LocalLink>) -> Option<ClosedPort> {
+    fn would_close<'a>(
+        &'a self,
+        query: &FirewallQuery,
+        bridge: Option<&LocalLink>,
+        ephemeral_range: &[u16],
+        known: &mut KnownBlockers<'a>,
+    ) -> Option<ClosedPort> {
         let view = self.firewall.view.as_ref()?;
-        let FirewallQuery { protocol, published, target, ref host, follows_firewall } = *query;
-        let closed = |port: u16| {
+        let FirewallQuery { protocol, published, target, ref host, .. } = *query;
+        let mut closed = |port: u16| {
             let forwarded_port = if bridge.is_some() { target } else { port };
             let entrances = view.entrances(protocol, port, forwarded_port);
             let route = PortRoute { port: (protocol, port), host, bridge, forwarded_port };
-            self.closure(route, entrances.filter(|_| follows_firewall))
+            self.closure(route, entrances.filter(|_| query.follows_firewall), known)
         };
-        if published != 0 {
-            return closed(published);
+        let candidates = match published {
+            0 if query.is_ingress => &[FIRST_MESH_PORT],
+            0 => ephemeral_range,
+            port => return closed(port),
+        };
+        let (port, mut closed) = candidates.iter().find_map(|port| Some((port, closed(*port)?)))?;
+        // Another port may be picked.
+        if closed.fix.contains(&port.to_string()) {
+            "publish a fixed port and allow it in the firewall".clone_into(&mut closed.fix);
         }
-
-        let all = PICKED_PORTS.into_iter().map(closed).collect::<Option<Vec<_>>>()?;
-        let first = all.into_iter().next()?;
-        Some(match first.cause {
-            ClosedBy::InputRules => ClosedPort {
-                fix: "publish a fixed port and allow it in the firewall".to_owned(),
-                ..first
-            },
-            ClosedBy::LateChain => first,
-        })
+        Some(closed)
     }
 
     /// Says why nobody reaches a port. `entrances` are `None` unless the input rules restrict it.
-    fn closure(
-        &self,
+    fn closure<'a>(
+        &'a self,
         route: PortRoute<'_>,
         entrances: Option<Arc<[Entrance]>>,
+        known: &mut KnownBlockers<'a>,
     ) -> Option<ClosedPort> {
         let view = self.firewall.view.as_ref()?;
         let (protocol, port) = route.port;
-        let late_chain = self.late_chain(view, route);
-        let fix = match view.reach(&self.planner, entrances, route.port, route.host) {
-            Reach::Nobody(door) => view.way_to_open(door, protocol, port),
-            Reach::Most | Reach::Some => {
-                format!("run `{}`", nft_command(late_chain?, "ct status dnat"))
-            }
+        let classes = [port, route.forwarded_port].map(|port| view.class_of(port));
+        let link = route.bridge.map(|link| link.link.clone()).unwrap_or_default();
+        let blockers = known
+            .entry((protocol, classes, route.host.to_owned(), link))
+            .or_insert_with(|| self.blockers(view, route));
+
+        let unblock = |chain: &&BaseChain| {
+            format!("run `{}`", unblock_command(chain, route.port, &self.exit_of(route)))
         };
-        let cause = if late_chain.is_some() { ClosedBy::LateChain } else { ClosedBy::InputRules };
-        Some(ClosedPort { cause, fix })
+        let mut fixes = Vec::from_iter(blockers.iter().map(unblock));
+        if let Reach::Nobody(door) = view.reach(&self.planner, entrances, route.port, route.host) {
+            fixes.push(view.way_to_open(door, protocol, port));
+        }
+        let cause = if blockers.is_empty() { ClosedBy::InputRules } else { ClosedBy::Blocker };
+        (!fixes.is_empty()).then(|| ClosedPort { cause, fix: fixes.join(" and ") })
     }
 
-    /// Returns a prerouting chain that drops a port's packets once they are translated.
-    fn late_chain<'a>(
-        &self,
-        view: &'a FirewallView,
-        route: PortRoute<'_>,
-    ) -> Option<&'a BaseChain> {
+    /// Returns the name of the link over which the port's packets leave the host.
+    fn exit_of(&self, route: PortRoute<'_>) -> String {
+        let network = route.bridge.and_then(|link| self.local.of_link(link));
+        network.map_or_else(|| self.names.gateway.clone(), |it| self.names.local_device(&it))
+    }
+
+    /// Returns the blockers at one of a port's doors, if every door has some.
+    fn blockers<'a>(&self, view: &'a FirewallView, route: PortRoute<'_>) -> Vec<&'a BaseChain> {
         let is_bound = bound_doors(&self.planner, route.port, route.host);
         let mut doors = Vec::from_iter(view.doors.iter().filter(|door| is_bound(door)));
         if doors.iter().any(|door| door.address.is_ipv4()) {
             doors.retain(|door| door.address.is_ipv4());
         }
 
-        let closer = |door: &Door| {
-            let backend = match (route.bridge, door.address) {
+        let name = self.exit_of(route);
+        let link = Link { index: self.host.links().get(&name).copied().unwrap_or_default(), name };
+        let at_door = |door: &Door| {
+            let address = match (route.bridge, door.address) {
                 (Some(link), IpAddr::V4(_)) => link.v4.map(IpAddr::V4),
                 (Some(link), IpAddr::V6(_)) => link.v6.map(IpAddr::V6),
                 (None, IpAddr::V4(_)) => Some(self.links.mesh_v4().into()),
                 (None, IpAddr::V6(_)) => Some(self.links.mesh_v6().into()),
             };
-            view.late_closer(door, route.port, (backend, route.forwarded_port))
+            let backend = Backend { link: link.clone(), address, port: route.forwarded_port };
+            Some(view.blockers(door, route.port, &backend)).filter(|all| !all.is_empty())
         };
-        doors.into_iter().map(closer).collect::<Option<Vec<_>>>()?.first().copied()
+        let all = doors.into_iter().map(at_door).collect::<Option<Vec<_>>>();
+        all.into_iter().flatten().next().unwrap_or_default()
     }
 
     /// Describes the ports that the firewall closes to everybody for this cause.
     pub(crate) fn closed_ports(&self, cause: ClosedBy) -> Option<String> {
         let view = self.firewall.view.as_ref()?;
+        let mut known = KnownBlockers::new();
         let mut all = self.planner.publications().filter_map(|port| {
             let route = PortRoute {
                 port: (port.protocol, port.published),
@@ -157,7 +191,7 @@ impl DataPathState {
                 bridge: port.bridge(),
                 forwarded_port: port.forwarded_port(),
             };
-            let closed = self.closure(route, self.planner.entrances_of(&port))?;
+            let closed = self.closure(route, self.planner.entrances_of(&port), &mut known)?;
             (closed.cause == cause).then_some((port, closed.fix))
         });
         let (port, fix) = all.next()?;
@@ -166,14 +200,13 @@ impl DataPathState {
             door.is_front && door.address.is_ipv6() && serves_family(port.host, door.address)
         };
         let detail = match cause {
-            ClosedBy::LateChain => " after translation",
             ClosedBy::InputRules
                 if view.only_filters_v4(port.protocol)
                     && view.doors.iter().any(is_open_over_v6) =>
             {
                 ", but only over IPv4"
             }
-            ClosedBy::InputRules => "",
+            ClosedBy::InputRules | ClosedBy::Blocker => "",
         };
         let ports = describe(&port, all.count());
         Some(format!("the firewall closes {ports}{detail}; to open it, {fix}"))
@@ -270,32 +303,13 @@ impl FirewallView {
 fn command(closer: &Closer<'_>, protocol: PortProtocol, port: u16) -> String {
     let Closer { table, chain, dropped_in } = closer;
     let zone = dropped_in.as_ref().and_then(|name| name.strip_prefix("filter_IN_"));
-    let is_v6 = chain.family == V6_ONLY;
     let has_ufw = [UFW_CHAIN, "ufw6-before-input"].iter().any(|name| table.has_rules_in(name));
-    let tool = if is_v6 { "ip6tables" } else { "iptables" };
-    let name = protocol.name();
-    let rule = format!("-I INPUT -p {name} --dport {port} -j ACCEPT");
-    match (chain.table.as_str(), chain.name.as_str()) {
-        (FIREWALLD, _) => {
-            let zone = zone.map(|zone| format!("--zone={zone} ")).unwrap_or_default();
-            FirewallKind::Firewalld
-                .allow_command(protocol, &[port])
-                .replace("--add", &(zone + "--add"))
-        }
-        _ if has_ufw => FirewallKind::Ufw.allow_command(protocol, &[port]),
-        (table, _) if let Some(table) = table.strip_prefix(LEGACY_PREFIX) => {
-            format!("{tool}-legacy -t {table} {rule}")
-        }
-        ("filter", "INPUT") if chain.family != INET => format!("{tool} {rule}"),
-        _ => nft_command(chain, &format!("{name} dport {port}")),
+    if chain.table == FIREWALLD {
+        let zone = zone.map(|zone| format!("--zone={zone} ")).unwrap_or_default();
+        FirewallKind::Firewalld.allow_command(protocol, &[port]).replace("--add", &(zone + "--add"))
+    } else if has_ufw {
+        FirewallKind::Ufw.allow_command(protocol, &[port])
+    } else {
+        allow_command(chain, protocol, port)
     }
-}
-
-fn nft_command(chain: &BaseChain, test: &str) -> String {
-    let family = match chain.family {
-        INET => "inet",
-        V6_ONLY => "ip6",
-        _ => "ip",
-    };
-    format!("nft insert rule {family} {} {} {test} accept", chain.table, chain.name)
 }

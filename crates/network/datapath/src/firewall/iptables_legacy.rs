@@ -14,12 +14,20 @@ use linux_net::nft::expression::Family;
 pub(crate) const LEGACY_PREFIX: &str = "iptables-legacy/";
 
 const FILTER: &str = "filter";
-/// The tables whose input chain may drop a packet.
-const INPUT_TABLES: [&str; 3] = ["mangle", FILTER, "security"];
+const NAT: &str = "nat";
+/// Each table with its chains that can drop or mark a client's packet.
+const TABLES: [(&str, &[Chain]); 5] = [
+    ("raw", &[Chain::Prerouting]),
+    ("mangle", &[Chain::Prerouting, Chain::Input, Chain::Forward]),
+    (NAT, &[Chain::Prerouting]),
+    (FILTER, &[Chain::Input, Chain::Forward]),
+    ("security", &[Chain::Input, Chain::Forward]),
+];
 
 /// One built-in chain of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chain {
+    Prerouting,
     Input,
     Forward,
 }
@@ -61,9 +69,9 @@ impl LegacyTable {
         Self::read_named(family, FILTER)
     }
 
-    /// Reads the tables of both families that can close one of the host's own ports.
+    /// Reads the tables of both families that can close a port.
     pub(crate) fn read_all() -> io::Result<Vec<Self>> {
-        let all = Family::ALL.into_iter().flat_map(|family| INPUT_TABLES.map(|it| (family, it)));
+        let all = Family::ALL.into_iter().flat_map(|family| TABLES.map(|(name, _)| (family, name)));
         all.filter_map(|(family, name)| Self::read_named(family, name).transpose()).collect()
     }
 
@@ -157,6 +165,7 @@ impl LegacyTable {
 impl Chain {
     fn hook(self) -> usize {
         match self {
+            Self::Prerouting => 0,
             Self::Input => 1,
             Self::Forward => 2,
         }
@@ -164,6 +173,7 @@ impl Chain {
 
     pub(crate) fn name(self) -> &'static str {
         match self {
+            Self::Prerouting => "PREROUTING",
             Self::Input => "INPUT",
             Self::Forward => "FORWARD",
         }
@@ -332,7 +342,7 @@ mod tests {
         get_option(&socket, family, GET_ENTRIES, &mut answer).unwrap();
         let mut entries = answer.split_off(ENTRIES_AT);
         let layout = if family == Family::V4 { &V4 } else { &V6 };
-        for hook in [1, 2] {
+        for hook in [1, 2].into_iter().filter(|hook| read_u32(&info, NAME_BYTES) & 1 << hook != 0) {
             let at = read_u32(&info, INFO_UNDERFLOWS + 4 * hook) as usize;
             let entry = Entry { layout, bytes: &entries[at..] };
             let place = at + entry.target().unwrap() + TARGET_HEAD;
@@ -386,6 +396,12 @@ mod tests {
                 let mut chains = tables.iter().flat_map(|table| table.to_ruleset().base_chains);
                 let closer = chains.find(|it| it.drops && it.family == family.number()).unwrap();
                 assert_eq!((&*closer.table, &*closer.name), ("iptables-legacy/mangle", "INPUT"));
+
+                set_policy(family, NAT, ACCEPT);
+                let tables = LegacyTable::read_all().unwrap();
+                let mut chains = tables.iter().flat_map(|table| table.to_ruleset().base_chains);
+                let late = chains.find(|it| it.is_after_dnat && it.family == family.number());
+                assert_eq!(late.unwrap().table, "iptables-legacy/nat", "it may set a mark");
             }
         });
     }

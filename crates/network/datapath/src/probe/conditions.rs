@@ -50,7 +50,7 @@ impl DataPathState {
             (ConditionCode::PortTaken, taken),
             (ConditionCode::FirewallDrops, drops),
             (ConditionCode::PortClosed, Vec::from_iter(self.closed_ports(ClosedBy::InputRules))),
-            (ConditionCode::PortDropped, Vec::from_iter(self.closed_ports(ClosedBy::LateChain))),
+            (ConditionCode::PortDropped, Vec::from_iter(self.closed_ports(ClosedBy::Blocker))),
             (ConditionCode::FirewallBypassed, Vec::from_iter(self.bypassing_ports())),
             (ConditionCode::ConntrackFull, full),
             (ConditionCode::ClearText, clear),

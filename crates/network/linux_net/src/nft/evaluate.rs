@@ -46,6 +46,10 @@ pub struct RequestMatch {
     pub is_limited: bool,
     /// It may change the packet's or the connection's mark.
     pub sets_mark: bool,
+    /// It may save a packet from a later drop, for a reason that the request doesn't show.
+    pub may_spare: bool,
+    /// It applies to every packet.
+    pub is_catch_all: bool,
 }
 
 #[derive(Debug)]
@@ -156,6 +160,7 @@ pub fn evaluate_request<'a>(
     }
 
     let Evaluator { matched, sources, verdict, residue, mut branches, escapes, .. } = machine;
+    let is_catch_all = matched == RuleMatch::Yes(PacketDetail::Nothing) && sources.is_none();
     let all = sources.unwrap_or_else(values::all_sources);
     if branches.is_empty() {
         branches.push(Branch { sources: all.clone(), verdict, residue: None });
@@ -164,10 +169,18 @@ pub fn evaluate_request<'a>(
         branch.sources = &branch.sources & &all;
         branch.residue = residue.iter().chain(&branch.residue).cloned().reduce(|a, b| a.and(&b));
     }
+    let may_spare = |it: &Branch| match it.verdict {
+        Verdict::None | Verdict::Drop => false,
+        Verdict::Elsewhere => true,
+        _ => matched == RuleMatch::Maybe || it.residue.is_some(),
+    };
+    let may_spare =
+        machine.has_any_verdict || !escapes.is_empty() || branches.iter().any(may_spare);
     branches.retain(|it| {
         matched != RuleMatch::Maybe || it.residue.is_some() && !machine.is_unexplained
     });
-    RequestMatch { branches, escapes, is_limited: machine.is_limited, sets_mark: machine.sets_mark }
+    let Evaluator { is_limited, sets_mark, .. } = machine;
+    RequestMatch { branches, escapes, is_limited, sets_mark, may_spare, is_catch_all }
 }
 
 /// Splits a rule into the names and attributes of its expressions.
@@ -216,6 +229,8 @@ struct Evaluator<'a> {
     escapes: Vec<Residue>,
     /// No comparison has followed an unknown expression, so that is a quota, for example.
     is_unexplained: bool,
+    /// The verdict comes from a map that can't be read.
+    has_any_verdict: bool,
     sets_mark: bool,
 }
 
@@ -235,6 +250,7 @@ impl<'a> Evaluator<'a> {
             residue: None,
             escapes: Vec::new(),
             is_unexplained: false,
+            has_any_verdict: false,
             sets_mark: false,
         }
     }

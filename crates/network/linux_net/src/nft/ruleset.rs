@@ -73,6 +73,10 @@ impl Ruleset {
         socket: &mut NftSocket,
         namespace: &OwnedFd,
     ) -> io::Result<()> {
+        if self.skips_named_sets() {
+            return Ok(());
+        }
+
         let is_v6 = self.base_chains.iter().any(|chain| chain.family == V6_ONLY);
         let family = if is_v6 { Family::V6 } else { Family::V4 };
         let matches = self.chains.values().flatten().flatten().filter(|(name, _)| name == b"match");
@@ -86,6 +90,12 @@ impl Ruleset {
         Ok(())
     }
 
+    /// The kernel applies the bans in early prerouting chains by itself. Their sets can be huge and
+    /// change all the time, so only those that are part of a rule are worth reading.
+    fn skips_named_sets(&self) -> bool {
+        self.base_chains.iter().all(BaseChain::is_before_dnat)
+    }
+
     /// Returns the verdicts in the set, if it is new.
     fn read_set(
         &mut self,
@@ -94,7 +104,7 @@ impl Ruleset {
         lookup: &[u8],
     ) -> io::Result<BTreeSet<Verdict>> {
         let name = String::from_utf8_lossy(name_in(lookup, 1)).into_owned();
-        if self.sets.contains_key(&name) {
+        if self.sets.contains_key(&name) || self.skips_named_sets() && !name.starts_with("__") {
             return Ok(BTreeSet::new());
         }
 

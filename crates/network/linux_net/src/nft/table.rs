@@ -399,6 +399,12 @@ pub struct BaseChain {
 }
 
 impl BaseChain {
+    /// `true` if it sees a packet before a published port is translated.
+    #[must_use]
+    pub const fn is_before_dnat(&self) -> bool {
+        self.hook == super::hook::PREROUTING && !self.is_after_dnat
+    }
+
     pub fn chain_name(&self) -> ChainName {
         ChainName { family: self.family, table: self.table.clone(), name: self.name.clone() }
     }

@@ -38,6 +38,9 @@ fn deploy_and_roll_back(world: &World) -> Result<()> {
     let results = world.run("stack history --format {{.Result}} shop")?;
     ensure!(results.starts_with("succeeded"), "the history doesn't show the deploy: {results}");
 
+    let removal = world.run("stack rm --dry-run shop")?;
+    ensure!(removal.contains("- service shop_db"), "the preview lacks the database: {removal}");
+
     let preview = world.run("stack rollback --dry-run shop")?;
     let (_, pinned) = preview.rsplit_once("run: shoal ").context("the preview has no command")?;
     world.run(&format!("{} -q", pinned.trim()))?;

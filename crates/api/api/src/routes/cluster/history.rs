@@ -52,6 +52,12 @@ pub(crate) async fn list(cluster: ClusterRequest, request: ApiRequest) -> ApiRes
     Ok(docker_api::json(&shown))
 }
 
+/// Unlike the history, this has only names, so every role may read it.
+pub(crate) async fn last_changes(cluster: ClusterRequest, request: ApiRequest) -> ApiResult {
+    let service = find::service(&cluster.view, &request.parameter)?;
+    Ok(docker_api::json(&cluster.last_changes(service)))
+}
+
 fn files(version: &types::ServiceVersion) -> Vec<FileRevision> {
     let container = &version.spec.task.container;
     let secrets = container.secrets.iter().map(|file| ("secret", file));

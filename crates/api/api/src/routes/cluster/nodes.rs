@@ -117,7 +117,7 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     let volumes = sole_volumes(&cluster.view, node).join(", ");
     if !volumes.is_empty() {
         warnings.push(format!(
-            "WARNING: {host} had the only copy of {volumes}. To use that data again, run `shoal \
+            "WARNING: {host} has the only copy of {volumes}. To use that data again, run `shoal \
              swarm leave` and `shoal swarm join` on that host."
         ));
     }
@@ -143,7 +143,7 @@ pub(crate) async fn remove(cluster: ClusterRequest, request: ApiRequest) -> ApiR
     let has_connected = node.status.state != types::NodeState::Unknown;
     if let Some(images) = sole_images(&cluster.view, node).filter(|_| has_connected) {
         warnings.push(format!(
-            "WARNING: {host} had the only available copy of {images}. Run `shoal image save` on \
+            "WARNING: {host} has the only available copy of {images}. Run `shoal image save` on \
              that host and `shoal image load` on a manager, or build again."
         ));
     }

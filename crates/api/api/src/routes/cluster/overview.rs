@@ -60,7 +60,7 @@ pub(crate) async fn cluster(cluster: ClusterRequest, _: ApiRequest) -> ApiResult
         stacks,
         nodes: nodes.collect(),
         networks: networks.map(|item| network(&cluster, item)).collect(),
-        files: files.map(|item| secret_or_config(caller, item, users.of(item.id))).collect(),
+        files: files.map(|item| secret_or_config(&cluster, item, users.of(item.id))).collect(),
     }))
 }
 
@@ -198,38 +198,53 @@ fn node(cluster: &ClusterRequest, node: &Node) -> OverviewNode {
 }
 
 fn network(cluster: &ClusterRequest, network: &Network) -> OverviewNetwork {
-    let services = cluster.view.services_needing_network(network.id);
-    let services = services.filter(|it| is_visible(&cluster.caller, &it.spec.labels));
-    let deploy = cluster.view.deploy_needing_network(network.id).map(FileUser::Deploy);
-    let deploy = deploy.filter(|_| cluster.view.services_on_network(network.id).next().is_none());
+    let ClusterRequest { view, caller, .. } = cluster;
+    let (services, others): (Vec<_>, Vec<_>) = view
+        .services_needing_network(network.id)
+        .partition(|it| is_visible(caller, &it.spec.labels));
+    let deploy = view.deploy_needing_network(network.id).map(FileUser::Deploy);
+    let deploy = deploy.filter(|_| view.services_on_network(network.id).next().is_none());
+    let containers = view.external_endpoints_on_network(network.id);
+
+    let others = others.into_iter().map(|it| FileUser::Service(it)).chain(deploy);
+    let others = others.map(|user| user.to_string());
+    let others = others.chain(containers.map(|it| format!("container {}", it.name())));
     OverviewNetwork {
-        other_users: deploy.iter().map(|user| other_user(&cluster.caller, user)).collect(),
+        other_users: BTreeSet::from_iter(others.map(|it| other_user(caller, it)))
+            .into_iter()
+            .collect(),
         id: network.id.to_string(),
         name: network.spec.name.clone(),
         driver: network.spec.driver_name().to_owned(),
         ingress: network.spec.ingress,
         encrypted: network.spec.is_encrypted(),
         subnets: network.subnets.iter().map(|subnet| subnet.net.to_string()).collect(),
-        services: services.map(|service| service.spec.name.clone()).collect(),
+        services: services.iter().map(|service| service.spec.name.clone()).collect(),
     }
 }
 
 fn secret_or_config(
-    caller: &Caller,
+    ClusterRequest { view, caller, .. }: &ClusterRequest,
     file: &SecretOrConfig,
     users: &[FileUser<'_>],
 ) -> OverviewFile {
     let mut services = BTreeSet::new();
+    let mut outdated = BTreeSet::new();
     let mut other_users = BTreeSet::new();
     for user in users {
-        match user.service().filter(|service| is_visible(caller, &service.spec.labels)) {
-            Some(service) => services.insert(service.spec.name.clone()),
-            None => other_users.insert(other_user(caller, user)),
+        let Some(service) = user.service().filter(|it| is_visible(caller, &it.spec.labels)) else {
+            other_users.insert(other_user(caller, user.to_string()));
+            continue;
         };
+        services.insert(service.spec.name.clone());
+        if view.history(service).files().get(&file.id).is_some_and(|it| *it != file.revision()) {
+            outdated.insert(service.spec.name.clone());
+        }
     }
 
     OverviewFile {
         services,
+        outdated,
         other_users,
         id: file.id.to_string(),
         name: file.spec.name.clone(),
@@ -239,9 +254,9 @@ fn secret_or_config(
     }
 }
 
-fn other_user(caller: &Caller, user: &FileUser<'_>) -> String {
+fn other_user(caller: &Caller, name: String) -> String {
     match sees_cluster(caller) {
-        true => user.to_string(),
+        true => name,
         false => "something outside your services".to_owned(),
     }
 }

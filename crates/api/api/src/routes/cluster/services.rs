@@ -62,7 +62,7 @@ fn for_caller(
     let mut shown = objects::service(&cluster.view, service, reasons);
     if !viewer::sees_values(&cluster.caller, &service.spec.labels) {
         for spec in [&mut shown.spec].into_iter().chain(&mut shown.previous_spec) {
-            *spec = Arc::new(viewer::service_spec(spec));
+            *spec = Arc::new(types::public_spec::service_spec(spec));
         }
     }
     shown

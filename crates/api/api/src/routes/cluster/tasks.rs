@@ -27,7 +27,7 @@ fn for_caller(view: &Snapshot, caller: &types::Caller, task: &Task) -> docker_ap
     let mut shown = objects::task(view, task);
     let stack = view.service(task.service).and_then(|service| service.spec.stack());
     if !access::allows(caller, types::Permission::Deploy, stack) {
-        shown.spec = Arc::new(viewer::task_spec(&shown.spec));
+        shown.spec = Arc::new(types::public_spec::task_spec(&shown.spec));
         for network in shown.networks_attachments.iter_mut().map(|it| &mut it.network.spec) {
             network.labels = viewer::resource_labels_for(caller, &network.labels).into_owned();
         }

@@ -1,10 +1,11 @@
 //! Checks a whole deploy before anything changes.
 
 use compose::Project;
-use docker_api::object::{DeploySteps, StackCheck};
+use docker_api::object::StackCheck;
 use types::web::LabelDialect;
 use types::{Fault, ServiceSpec};
 
+use super::plan::{DeployPlan, PlanOptions};
 use super::record;
 use crate::client::Daemon;
 use crate::error::CliError;
@@ -19,16 +20,19 @@ pub(super) struct Skipped;
 pub(super) async fn on_managers(
     daemon: &mut Daemon,
     project: &Project,
-    steps: &DeploySteps,
+    plan: &DeployPlan,
+    options: &PlanOptions,
 ) -> Result<Option<Skipped>, CliError> {
     let path =
         record::path(&project.name, if has_stored_values() { "/check?stored=1" } else { "/check" });
-    match daemon.post::<StackCheck>(&path, steps).await {
+    match daemon.post::<StackCheck>(&path, &plan.steps(options)).await {
         Ok(check) => {
-            check.warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
+            for warning in &check.warnings {
+                eprintln!("WARNING: {}", printable(&plan.fields.hide_in(warning)));
+            }
             Ok(check.skipped.then_some(Skipped))
         }
-        Err(error) => Err(error.locate(project)),
+        Err(error) => Err(plan.fields.hide_in_error(error).locate(project)),
     }
 }
 

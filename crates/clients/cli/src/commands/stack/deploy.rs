@@ -7,8 +7,7 @@ mod prune;
 
 use base::Timestamp;
 use compose::Project;
-use docker_api::object::{AcceptedDeploy, DeployRequest};
-use serde::Serialize;
+use docker_api::object::{AcceptedDeploy, DeployRequest, PlannedAction, PlannedChange};
 use serde_json::{Value as Json, json};
 use types::{ErrorCode, RedactedString};
 
@@ -23,7 +22,7 @@ use super::{Files, lost_variables, wait};
 use crate::args::ReportFormat;
 use crate::args::service_options::Waiting;
 use crate::client::{Daemon, Host, connect};
-use crate::commands::{now, print_line, print_one, terminal};
+use crate::commands::{now, preview, print_one, terminal};
 use crate::error::CliError;
 use crate::interrupt::interruptible;
 use crate::output::board::{Progress, ProgressBoard};
@@ -74,43 +73,6 @@ impl ResourceChange {
     }
 }
 
-/// One object that a deploy would change.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct PlannedChange {
-    action: Action,
-    kind: &'static str,
-    name: String,
-    /// Only for a new service.
-    image: Option<String>,
-    differences: Vec<String>,
-}
-
-#[derive(Clone, Copy, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Action {
-    Create,
-    Update,
-    Remove,
-}
-
-impl PlannedChange {
-    fn new(action: Action, kind: &'static str, name: &str) -> Self {
-        Self { action, kind, name: name.to_owned(), image: None, differences: Vec::new() }
-    }
-
-    fn text(&self) -> String {
-        let sign = match self.action {
-            Action::Create => '+',
-            Action::Update => '~',
-            Action::Remove => '-',
-        };
-        let image = self.image.as_ref().map(|image| format!(" ({image})")).unwrap_or_default();
-        let head = format!("{sign} {} {}{image}", self.kind, self.name);
-        self.differences.iter().fold(head, |text, line| format!("{text}\n    {line}"))
-    }
-}
-
 pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
     let reader = args.files.open(daemon).await?;
     let mut project = reader.load()?;
@@ -119,14 +81,13 @@ pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliErro
     }
     let plan = DeployPlan::new(daemon, &project, &args.plan, &[]).await?;
     lost_variables::check(daemon, &reader, &project, &plan).await?;
-    let skipped = check::on_managers(daemon, &project, &plan.steps(&args.plan)).await?;
+    let skipped = check::on_managers(daemon, &project, &plan, &args.plan).await?;
     skipped.iter().for_each(|reason| check::warn_of_skipped(reason));
 
     let changes = planned_changes(&plan, &args.plan);
     match &args.format.format {
         Some(format) => changes.iter().try_for_each(|change| print_one(format, &json!(change)))?,
-        None if changes.is_empty() => print_line("No changes.")?,
-        None => changes.iter().try_for_each(|change| print_line(change.text()))?,
+        None => preview::print_changes(&changes)?,
     }
     terminal::exit_with(if args.exit_code && !changes.is_empty() { 2 } else { 0 })
 }
@@ -136,30 +97,28 @@ fn planned_changes(plan: &DeployPlan, options: &PlanOptions) -> Vec<PlannedChang
 
     let mut changes = Vec::new();
     for ResourceChange { kind, body, is_new } in &plan.resources {
-        let change = |action| PlannedChange::new(action, kind.trim_end_matches('s'), name_of(body));
-        changes.push(match is_new {
-            true => change(Action::Create),
-            false => PlannedChange {
-                differences: vec![NEW_CONTENT.to_owned()],
-                ..change(Action::Update)
-            },
-        });
+        let (action, differences) = match is_new {
+            true => (PlannedAction::Create, Vec::new()),
+            false => (PlannedAction::Update, vec![NEW_CONTENT.to_owned()]),
+        };
+        let kind = kind.trim_end_matches('s');
+        changes.push(PlannedChange::new(action, kind, name_of(body), differences));
     }
 
+    let service = |action, name: &str, lines| PlannedChange::new(action, "service", name, lines);
     for ServiceChange { spec, old, differences, .. } in &plan.services {
-        let change = |action| PlannedChange::new(action, "service", &spec.name);
         if old.is_none() {
             let image = Some(spec.task.container.image.clone());
-            changes.push(PlannedChange { image, ..change(Action::Create) });
+            let created = service(PlannedAction::Create, &spec.name, Vec::new());
+            changes.push(PlannedChange { image, ..created });
         } else if !differences.is_empty() {
-            changes
-                .push(PlannedChange { differences: differences.clone(), ..change(Action::Update) });
+            changes.push(service(PlannedAction::Update, &spec.name, differences.clone()));
         }
     }
 
     warn_of_orphans(plan, options);
     let removed = if options.prune { &plan.orphans[..] } else { &[] };
-    changes.extend(removed.iter().map(|name| PlannedChange::new(Action::Remove, "service", name)));
+    changes.extend(removed.iter().map(|name| service(PlannedAction::Remove, name, Vec::new())));
     changes
 }
 
@@ -241,7 +200,9 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, origin: Origin) -> Result
         plan_and_post(daemon, (args, &reader), (&project, &built), &origin).await?;
 
     warn_of_orphans(&plan, &args.plan);
-    let board = &ProgressBoard::new(progress);
+    // Until all managers are upgraded, they don't hide the values in a task's error.
+    let fields = std::rc::Rc::clone(&plan.fields);
+    let board = &ProgressBoard::new(progress).filtered(move |text| fields.hide_in(text));
     record::show(board, &accepted.stack, &args.record);
     let (applied, awaited) = Applied::show(board, &plan, &pruned, since);
     accepted.warnings.iter().for_each(|warning| board.warn(&printable(warning)));
@@ -273,7 +234,7 @@ pub(super) async fn deploy(host: &Host, args: &Deploy, origin: Origin) -> Result
                 Err(failure) => Err(applied.explain_failure(daemon, failure.error).await),
             }
         };
-        interruptible(watch, CONTINUES).await?;
+        interruptible(watch, CONTINUES).await.map_err(|it| plan.fields.hide_in_error(it))?;
     }
 
     if !accepted.is_supervised {
@@ -316,7 +277,7 @@ async fn plan_and_post(
             steps.pruned_last = prune::take_deferred(daemon, &plan, &mut steps.pruned).await?;
         }
         let since = now();
-        match post(daemon, project, &request).await {
+        match post(daemon, project, &plan, &request).await {
             Err(error) if error.code == Some(ErrorCode::OutOfDate) && attempt < PLANS_MAX => {
                 attempt += 1;
             }
@@ -342,7 +303,7 @@ fn request_for(project: &Project, plan: &DeployPlan, args: &Deploy) -> DeployReq
     });
     DeployRequest {
         steps: plan.steps(&args.plan),
-        record: record::request(project, &args.record),
+        record: record::request(project, &plan.fields.new, &args.record),
         planned_from: plan.planned_from.clone(),
         scaled: plan.scaled.clone(),
         secrets: own("secrets"),
@@ -357,6 +318,7 @@ fn request_for(project: &Project, plan: &DeployPlan, args: &Deploy) -> DeployReq
 async fn post(
     daemon: &mut Daemon,
     project: &Project,
+    plan: &DeployPlan,
     request: &DeployRequest,
 ) -> Result<AcceptedDeploy, CliError> {
     let stack = &project.name;
@@ -369,7 +331,7 @@ async fn post(
     };
     let posted = interruptible(posted, "the deploy continues if the managers have received it");
     posted.await.map_err(|error| {
-        let mut error = error.locate(project);
+        let mut error = plan.fields.hide_in_error(error).locate(project);
         match error.code {
             Some(ErrorCode::NotFound) => {
                 error.hint("upgrade the daemon to the release of this command")

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use compose::{ComposeError, DeployTarget, LoadOptions, NAME_VARIABLE, Project};
+use compose::{ComposeError, DeployTarget, LoadOptions, NAME_VARIABLE, Project, QuotedValues};
 use docker_api::object;
 use serde_json::json;
 use types::labels::{STACK_RULES, STACK_RULES_SWARM};
@@ -33,6 +33,9 @@ pub(crate) struct Files {
     /// Decrypt secret, config and env files from age or SOPS with the key in this file
     #[arg(long, value_name = "FILE")]
     age_key: Option<std::path::PathBuf>,
+    /// Show `${NAME}` instead of a variable's value; the dashboard's commands need this
+    #[arg(long, hide = true)]
+    hide_values: bool,
     /// Stack name, as an alternative to the STACK argument
     #[arg(short, long, value_name = "NAME", conflicts_with = "stack")]
     project_name: Option<String>,
@@ -107,8 +110,10 @@ impl Files {
         crate::decryption::set_keys(keys.as_deref())?;
 
         let name = self.stack.as_deref().or(self.project_name.as_deref());
-        let options =
-            LoadOptions { is_stack: true, ..self.options.find(&self.compose_file, name)? };
+        let found = self.options.find(&self.compose_file, name)?;
+        let quoted_values =
+            if self.hide_values { QuotedValues::Hidden } else { QuotedValues::Shown };
+        let options = LoadOptions { is_stack: true, quoted_values, ..found };
         compose_files::require_files(&options)?;
 
         // The name decides which rules apply, so it can't depend on them.
@@ -338,7 +343,7 @@ async fn check_in_cluster(
     let options = plan::PlanOptions::without_registry(args.prune);
     let plan = plan::DeployPlan::new(daemon, &project, &options, &[]).await?;
     super::lost_variables::check(daemon, &reader, &project, &plan).await?;
-    let skipped = check::on_managers(daemon, &project, &plan.steps(&options)).await?;
+    let skipped = check::on_managers(daemon, &project, &plan, &options).await?;
     Ok(skipped.map(|reason| reason.to_string()))
 }
 

@@ -9,7 +9,7 @@ use docker_api::object::{StackFiles, StoredInputs};
 
 use super::files::StackReader;
 use super::plan::DeployPlan;
-use super::record;
+use super::record::{self, readable};
 use crate::client::Daemon;
 use crate::error::CliError;
 
@@ -68,12 +68,4 @@ pub(super) fn unset_variables(project: &Project) -> BTreeSet<&str> {
         unset.extend((is_inherited && !project.environment.contains_key(name)).then_some(name));
     }
     unset
-}
-
-/// A token that may change only some of the stack's services can't read its record.
-fn readable<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
-    match result {
-        Err(error) if error.is_not_found() || error.is_forbidden() => Ok(None),
-        other => other.map(Some),
-    }
 }

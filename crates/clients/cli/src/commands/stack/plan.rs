@@ -4,6 +4,7 @@
 //! Planning changes nothing, and `diff` and `deploy` use the same plan.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use base::Timestamp;
 use compose::stack::{self, IMAGE, NAMESPACE};
@@ -15,6 +16,8 @@ use types::labels::{STACK_RULES, STACK_RULES_COMPOSE, STACK_RULES_SWARM, STOPPED
 use types::web::{HTTP_AUTH, HTTP_CLIENTS};
 use types::{Fault, OFF, ServiceMode, ServiceSpec, UpdateState};
 
+use super::differences::{Side, compare, compare_sides};
+use super::variable_fields::VariableFields;
 use crate::client::Daemon;
 use crate::commands::{image, pin_image};
 use crate::compose_files::{read_file, reject_unsupported};
@@ -59,6 +62,7 @@ pub(super) struct DeployPlan {
     pub(super) planned_from: BTreeMap<String, u64>,
     /// The services whose number of replicas the files set.
     pub(super) scaled: BTreeSet<String>,
+    pub(super) fields: Rc<VariableFields>,
     ids: Ids,
     /// The labels that the files set to `off`, by service.
     turned_off: BTreeMap<String, Vec<String>>,
@@ -165,7 +169,8 @@ impl DeployPlan {
         built: &[String],
     ) -> Result<Self, CliError> {
         let specs = specs(project)?;
-        let mut plan = Self::default();
+        let fields = Rc::new(VariableFields::find(daemon, project, &specs).await?);
+        let mut plan = Self { fields, ..Self::default() };
         let mut old: Vec<object::Service> =
             daemon.list("/services", &super::stack_filter(&project.name)).await?;
         let members = old.iter().filter(|service| !service.spec.is_one_off());
@@ -311,10 +316,8 @@ impl DeployPlan {
             new.labels.remove(STACK_RULES);
         }
 
-        let mut changed = Vec::new();
-        compare("", &shown(&old.normalized()), &shown(&new.normalized()), &mut changed);
-        let mut lines = Vec::new();
-        compare("", &shown(&old), &shown(&new), &mut lines);
+        let changed = self.compare(&old.normalized(), &new.normalized());
+        let mut lines = self.compare(&old, &new);
         let fields: BTreeSet<_> = changed.iter().map(|line| line.split(": ").next()).collect();
         lines.retain(|line| fields.iter().any(|field| *field == line.split(": ").next()));
         // A part that one spec omits has no line of its own.
@@ -325,6 +328,13 @@ impl DeployPlan {
         let strict = created_only_by(&old, &new);
         lines.extend(strict.map(|path| format!("Mounts: {path} is no longer created if missing")));
         lines
+    }
+
+    fn compare(&self, old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+        let real = [old, new].map(as_json);
+        let Some(shown) = self.fields.hide(old, new) else { return compare(&real[0], &real[1]) };
+        let [old, new] = [0, 1].map(|at| Side { real: &real[at], shown: &shown[at] });
+        compare_sides(old, new)
     }
 
     /// `true` if `priority` puts the same networks in another order. The managers disregard the
@@ -358,7 +368,7 @@ impl DeployPlan {
     }
 }
 
-fn shown(spec: &ServiceSpec) -> serde_json::Value {
+pub(super) fn as_json(spec: &ServiceSpec) -> Json {
     json!(object::ShownSpec::new(spec))
 }
 
@@ -491,39 +501,5 @@ fn is_superset(whole: &Json, part: &Json) -> bool {
             part.iter().all(|item| all.iter().any(|other| is_superset(other, item)))
         }
         _ => whole == part,
-    }
-}
-
-/// Appends a line for each field in which two specs, or two task templates, differ.
-pub(in crate::commands) fn compare(path: &str, old: &Json, new: &Json, lines: &mut Vec<String>) {
-    let name = path.trim_start_matches(".TaskTemplate").trim_start_matches(".ContainerSpec");
-    let name = name.trim_start_matches('.');
-    if old == new {
-    } else if old.is_object() || new.is_object() {
-        let maps = [old, new].into_iter().filter_map(Json::as_object);
-        for key in maps.flat_map(serde_json::Map::keys).collect::<BTreeSet<_>>() {
-            compare(&format!("{path}.{key}"), &old[key], &new[key], lines);
-        }
-    } else if matches!(name, "Env" | "Mounts" | "Networks" | "EndpointSpec.Ports") {
-        let [old, new] = [old, new].map(|list| list.as_array().cloned().unwrap_or_default());
-        let before = lines.len();
-        for (sign, these, others) in [('-', &old, &new), ('+', &new, &old)] {
-            let only = these.iter().filter(|item| !others.contains(item));
-            lines.extend(only.map(|item| format!("{name}: {sign} {item}")));
-        }
-        // Only the order of networks has an effect: it is that of the interfaces.
-        if lines.len() == before && name == "Networks" {
-            lines.push(format!("{name}: order changed"));
-        }
-    } else if matches!(name, "Secrets" | "Configs") {
-        let files = |list: &Json| -> Json {
-            let file = |entry: &Json| {
-                json!([entry.get("SecretName").or(entry.get("ConfigName")), entry["File"]])
-            };
-            list.as_array().into_iter().flatten().map(file).collect()
-        };
-        lines.push(format!("{name}: {} -> {}", files(old), files(new)));
-    } else {
-        lines.push(format!("{name}: {old} -> {new}"));
     }
 }

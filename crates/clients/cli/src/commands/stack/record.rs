@@ -7,7 +7,7 @@ use docker_api::object::{Stack, StackDeployRequest, StackFiles};
 use docker_api::percent_encode;
 use http::Method;
 use types::RedactedString;
-use types::stack::{SOURCE_BYTES_MAX, SourceFile, StackInputs, StackSource};
+use types::stack::{SOURCE_BYTES_MAX, SourceFile, StackInputs, StackSource, VariableField};
 
 use crate::client::Daemon;
 use crate::commands::print;
@@ -49,6 +49,14 @@ fn optional<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
     }
 }
 
+/// A token that may change only some of the stack's services can't read its record.
+pub(super) fn readable<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
+    match result {
+        Err(error) if error.is_not_found() || error.is_forbidden() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 impl RecordOptions {
     /// `true` if the deploy is to give the stack an expiry.
     pub(super) fn sets_expiry(&self) -> bool {
@@ -56,10 +64,14 @@ impl RecordOptions {
     }
 }
 
-pub(super) fn request(project: &Project, options: &RecordOptions) -> StackDeployRequest {
+pub(super) fn request(
+    project: &Project,
+    fields: &[VariableField],
+    options: &RecordOptions,
+) -> StackDeployRequest {
     let mut source = source_of(project);
     let inputs =
-        Some(inputs_of(project)).filter(|it| source.size() + it.size() <= SOURCE_BYTES_MAX);
+        Some(inputs_of(project, fields)).filter(|it| source.size() + it.size() <= SOURCE_BYTES_MAX);
     if source.size() > SOURCE_BYTES_MAX {
         source = StackSource::default();
     }
@@ -206,7 +218,7 @@ pub(super) fn source_of(project: &Project) -> StackSource {
 }
 
 /// Leaves out everything that may have been decrypted.
-fn inputs_of(project: &Project) -> StackInputs {
+fn inputs_of(project: &Project, fields: &[VariableField]) -> StackInputs {
     // A pipe can't be read a second time.
     let read_secret = |path: &str| {
         let content = is_file(Path::new(path)).then(|| read_file(path))?.ok()??;
@@ -226,5 +238,6 @@ fn inputs_of(project: &Project) -> StackInputs {
     StackInputs {
         variables: variables.into_iter().map(|(name, it)| (name, RedactedString(it))).collect(),
         files: files.into_iter().map(file).collect(),
+        fields: Some(fields.to_vec()),
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn keep_missing(
                 // A deploy refers to an external object without changing it.
                 project.root.entry(kind).entry(key).set("external", YamlValue::Bool(true));
             } else {
-                missing.insert(input);
+                missing.insert(node.hide_in(input));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Tells the user which data stays after `stack rm`, and which expires.
+//! Tells the user which data stays after services are removed, and which expires.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,18 @@ use types::limits::TASK_VOLUME_RETENTION;
 
 use super::plan;
 use crate::client::Daemon;
+use crate::commands::print_line;
+use crate::error::CliError;
 use crate::output::board::ProgressBoard;
+use crate::output::printable;
 
 /// What happens to each volume and directory of some services once they are removed.
 #[derive(Default)]
-pub(super) struct RemainingData(BTreeMap<String, String>);
+pub(in crate::commands) struct RemainingData(BTreeMap<String, String>);
 
 impl RemainingData {
     /// Call this before the services are removed, while their tasks still have their volumes.
-    pub(super) async fn find(daemon: &mut Daemon, services: &[Json]) -> Self {
+    pub(in crate::commands) async fn find(daemon: &mut Daemon, services: &[Json]) -> Self {
         if services.is_empty() {
             return Self::default();
         }
@@ -44,6 +47,10 @@ impl RemainingData {
         }
 
         let days = TASK_VOLUME_RETENTION.0 / 86_400_000;
+        let expiry = format!("Retained if it was written to, and expires in {days} days");
+        if nodes.as_ref().is_none_or(|all| !all.missing.is_empty()) {
+            lines.insert("any other anonymous volume".to_owned(), expiry.clone());
+        }
         let volumes = nodes.into_iter().flat_map(|all| all.nodes.into_values()).flatten();
         for volume in volumes {
             let Some(task) = volume.task else { continue };
@@ -56,13 +63,16 @@ impl RemainingData {
                     format!("volume {}", volume.name),
                     format!("Kept until you remove it; it has the data of {place}"),
                 ),
-                false => lines.insert(
-                    format!("anonymous volume at {place}"),
-                    format!("Retained if it was written to, and expires in {days} days"),
-                ),
+                false => lines.insert(format!("anonymous volume at {place}"), expiry.clone()),
             };
         }
         Self(lines)
+    }
+
+    pub(in crate::commands) fn print(&self) -> Result<(), CliError> {
+        self.0
+            .iter()
+            .try_for_each(|(data, outcome)| print_line(printable(&format!("{data}: {outcome}"))))
     }
 
     pub(super) fn show(&self, board: &ProgressBoard) {

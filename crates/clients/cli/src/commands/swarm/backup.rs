@@ -339,8 +339,7 @@ pub(crate) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliEr
 fn differences(service: &str, templates: &UnknownTemplates) -> String {
     let mut text = Vec::new();
     for reported in &templates.reported {
-        let mut lines = Vec::new();
-        compare("", &json!(templates.task_template), &json!(reported.task_template), &mut lines);
+        let lines = compare(&json!(templates.task_template), &json!(reported.task_template));
         let nodes = reported.nodes.join(", ");
         text.push(match lines.is_empty() {
             true => format!("{service} runs unchanged on {nodes}."),

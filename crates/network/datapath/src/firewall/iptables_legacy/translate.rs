@@ -7,7 +7,7 @@ use linux_net::nft::expression::{Family, Meta, Rule};
 use linux_net::nft::ruleset::Ruleset;
 use linux_net::nft::table::BaseChain;
 
-use super::{ACCEPT, Chain, DROP, Entry, LEGACY_PREFIX, LegacyTable, NAME, TARGET_HEAD};
+use super::{ACCEPT, DROP, Entry, LEGACY_PREFIX, LegacyTable, NAME, NAT, TABLES, TARGET_HEAD};
 
 const RETURN: i32 = -5;
 const INVERT_IN_LINK: u8 = 0x01;
@@ -34,16 +34,17 @@ impl LegacyTable {
             add(&head.chain_name().unwrap_or_default(), start, usize::MAX);
         }
 
-        let built_in = [Chain::Input, Chain::Forward];
-        for chain in built_in {
+        let own = TABLES.iter().filter(|(name, _)| *name == self.name);
+        let built_in = Vec::from_iter(own.flat_map(|(_, chains)| *chains));
+        for chain in &built_in {
             add(chain.name(), self.hooks[chain.hook()], self.underflows[chain.hook()]);
         }
-        ruleset.base_chains.extend(built_in.map(|chain| BaseChain {
+        ruleset.base_chains.extend(built_in.into_iter().map(|chain| BaseChain {
             family: self.family.number(),
             table: format!("{LEGACY_PREFIX}{}", self.name),
             name: chain.name().to_owned(),
             hook: chain.hook() as u32,
-            is_after_dnat: false,
+            is_after_dnat: self.name == NAT,
             drops: self.entry(self.underflows[chain.hook()]).and_then(|it| it.verdict())
                 == Some(DROP),
         }));

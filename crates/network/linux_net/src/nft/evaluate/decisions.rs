@@ -83,7 +83,7 @@ impl<'a> Evaluator<'a> {
         let Some(set) = (self.matched != RuleMatch::No).then(|| sets(&name)).flatten() else {
             self.store(number(data, 3), &[Byte::Unknown; 16]);
             if is_verdict_map {
-                // It may have any verdict.
+                self.has_any_verdict = true;
                 self.verdict = self.request.map_or(Verdict::Elsewhere, |_| Verdict::Drop);
             }
             return self.conclude(Condition::Unknown, |_, _| Residue::OPAQUE);

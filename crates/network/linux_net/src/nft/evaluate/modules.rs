@@ -31,10 +31,11 @@ impl Evaluator<'_> {
                 port.map(|port| (read_u16(info, 0)..=read_u16(info, 2)).contains(&Some(port)))
             }
             (b"multiport", 1) => port.and_then(|port| lists_port(info, port)),
-            // A forwarded packet can also match the state `DNAT`.
-            (b"conntrack", 2 | 3) if state == NEW || is_request => {
-                has_state(info, state).filter(|holds| *holds || self.is_for_host())
+            (b"conntrack", 2 | 3) if is_request => {
+                has_state(info, if self.packet.translated { state | STATE_DNAT } else { state })
             }
+            // A forwarded packet can also match the state `DNAT`.
+            (b"conntrack", 2 | 3) if state == NEW => has_state(info, state).filter(|holds| *holds),
             (b"state", _) if is_request => read_u32(info, 0).map(|states| states & state != 0),
             (b"addrtype", 1) => matches_local(info).filter(|_| self.is_for_host()),
             (b"mark" | b"connmark", 1) if is_request => {
@@ -115,6 +116,9 @@ pub(super) fn verdict_of_target(name: &[u8]) -> Verdict {
         _ => Verdict::Elsewhere,
     }
 }
+
+/// `XT_CONNTRACK_STATE_DNAT`.
+const STATE_DNAT: u32 = 1 << 7;
 
 /// Evaluates an `xt_conntrack_mtinfo2` for this state; `None` if it has more than states.
 fn has_state(info: &[u8], state: u32) -> Option<bool> {

@@ -26,6 +26,10 @@ pub struct Passage {
     pub dropped_in: Option<String>,
     pub forks: Vec<Fork>,
     pub sets_mark: bool,
+    /// A rule that can't be evaluated may let some of the dropped sources through.
+    pub may_spare: bool,
+    /// A rule that drops every packet has been reached.
+    pub has_catch_all: bool,
     /// Encoded tests. A rule has accepted the packets from these sources that match them.
     exceptions: Vec<(Vec<u8>, AddressSet)>,
 }
@@ -76,12 +80,16 @@ impl Ruleset {
             let all = rule.iter().map(|(name, data)| (name.as_slice(), data.as_slice()));
             let mut found = evaluate_request(all, request, &mut |set| self.sets.get(set)?.clone());
             passage.sets_mark |= found.sets_mark;
+            passage.may_spare |= found.may_spare;
             for Branch { sources, verdict, residue } in std::mem::take(&mut found.branches) {
                 let sources = &sources & &left;
                 let Some(mut done) = self.follow(&verdict, start, request, &sources) else {
                     continue;
                 };
                 passage.sets_mark |= done.sets_mark;
+                passage.may_spare |= done.may_spare;
+                passage.has_catch_all |=
+                    done.has_catch_all || found.is_catch_all && verdict == Verdict::Drop;
                 let is_jump = matches!(verdict, Verdict::Jump(_));
 
                 if let Some(residue) = residue {
