@@ -49,7 +49,9 @@ function receive(draft, value) {
   const isSame = areEqual(draft.texts, latest.texts) && !hasExtras(draft);
   // A service returns to its spec if the update fails and is rolled back.
   const isStatusOnly = latest.spec !== undefined && [draft.base.spec, draft.sent && draft.origin?.spec].includes(latest.spec);
-  if (isSaved || isSame || isStatusOnly) draft.base = latest;
+  // The deploy that the edit started from has finished.
+  const hasFinished = draft.base.isRunning && latest.deploy && latest.deploy === draft.base.deploy;
+  if (isSaved || isSame || isStatusOnly || hasFinished) draft.base = latest;
   else if (!isEdited(draft) && !draft.sent) {
     reset(draft);
     draft.run = undefined;

@@ -33,6 +33,7 @@ function localName({ Name }, index, files) {
 /** @type {(value: StackFiles) => Snapshot<StackFiles>} */
 const parse = (value) => ({
   value, version: value.Version, isByOther: isShared && !value.DeployedBy.endsWith(session.name),
+  deploy: value.IsModified ? undefined : value.Deploy, isRunning: !value.IsFinished,
   texts: new Map(value.Source.Files.map((file, index, all) => [localName(file, index, all), file.Content])),
 });
 

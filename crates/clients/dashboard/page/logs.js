@@ -3,6 +3,7 @@
 import { chunks, messageOf, request, sleep } from './api.js';
 import { h } from './dom.js';
 import { clock, count, href } from './format.js';
+import { option } from './forms.js';
 import { keepFollowing, redraw, update, use } from './store.js';
 import { command, commandLine, filterField, panel, warning } from './widgets.js';
 
@@ -80,9 +81,12 @@ async function read(log, lines, query, signal, charsMax) {
   lines.sort((a, b) => Number(a.time > b.time) - Number(a.time < b.time));
 }
 
+/** @param {string} search */
+const pattern = (search) => search && `(?i)${search.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')}`;
+
 /** @type {(source: Source, tail: number, search?: string) => string} */
 const selection = ({ targets }, tail, search = '') => String(new URLSearchParams([
-  ...targets.map((id) => ['target', id]), ['tail', String(tail)], ['grep', search && `(?i)${search.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')}`],
+  ...targets.map((id) => ['target', id]), ['tail', String(tail)], ['grep', pattern(search)],
 ]));
 
 /** @param {Source} source @param {number} tail */
@@ -159,7 +163,7 @@ function logs(source) {
       found.length > log.size && h('button', { onclick: showEarlier }, 'Earlier lines'),
       found.slice(-log.size).map((line) => lineView(line, query)),
       !found.length && h('span.soft', {}, query ? 'No matching lines.' : 'No lines yet.')),
-    h('div.between.note', {}, count(Math.min(found.length, log.size), 'line'), command([source.noun, 'logs', '-f', source.name])));
+    h('div.between.note', {}, count(Math.min(found.length, log.size), 'line'), command([source.noun, 'logs', '-f', ...option('--grep', pattern(search.query)), source.name])));
 }
 
 /** @type {(service: Service, task: string) => VNode} */

@@ -42,7 +42,7 @@ interface GitStatus {
   Commit: string; RejectedCommit: string; Error: string; Drift: Record<string, string>; Waiting?: string[]; Warnings?: string[];
 }
 interface StackFiles {
-  Version: number; DeployedBy: string; IsFinished: boolean; IsModified: boolean; HasInputs?: boolean;
+  Version: number; Deploy?: string; DeployedBy: string; IsFinished: boolean; IsModified: boolean; HasInputs?: boolean;
   Source: { Files: { Name: string; Content: string; IsIncluded: boolean }[]; Variables: string[]; EnvFiles: string[] };
 }
 interface StackDeploy {
@@ -88,4 +88,4 @@ interface StackRow extends Partial<Stack> { ID: string; Name: string; services: 
 interface Session { token: string; title: string; prefix: string; name: string; role: string; stacks: string[] | null; viewed: string[] | null }
 type Texts = Map<string, string>;
 /** The editable parts of an object. `spec` is set if a change of status alone also raises the version. */
-interface Snapshot<T> { value: T; version: number; texts: Texts; spec?: string; isByOther?: boolean }
+interface Snapshot<T> { value: T; version: number; texts: Texts; spec?: string; isByOther?: boolean; deploy?: string; isRunning?: boolean }

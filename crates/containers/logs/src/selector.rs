@@ -84,7 +84,12 @@ impl LineSelector {
         let mut found = Vec::new();
         alone.select(block, &mut found);
         alone.finish(&mut found);
-        let mut offsets = Vec::from_iter(found.into_iter().map(|(at, _)| at));
+
+        // The pieces of a long line come together, and count as one.
+        let is_continued = |(_, first): &Selected, (_, next): &Selected| {
+            first.stream == next.stream && !first.data.ends_with(b"\n")
+        };
+        let mut offsets = Vec::from_iter(found.chunk_by(is_continued).map(|pieces| pieces[0].0));
         offsets.sort_unstable();
         offsets
     }

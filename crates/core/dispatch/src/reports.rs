@@ -15,20 +15,24 @@ pub fn interpret_report(view: &Snapshot, task: TaskId, mut status: TaskStatus) -
     if let Some(known) = known.filter(|known| status.is_unhealthy() && !known.is_terminal()) {
         status.state = status.state.max(known);
     }
-    if let Some(error) = status.error.as_deref().and_then(|it| without_variables(view, task, it)) {
-        status.error = Some(error.into());
+    for text in [&mut status.error, &mut status.message].into_iter().flatten() {
+        if let Some(hidden) = without_variables(view, task, text) {
+            *text = hidden.into();
+        }
     }
     status
 }
 
-/// Every role, alert and event sees a task's error, which may quote its command or its options.
+/// Every role, alert and event sees a task's error and message, which may quote its command,
+/// its health check or its options.
 /// Returns `None` if no variable has gone into the task's stack.
-fn without_variables(view: &Snapshot, task: TaskId, error: &str) -> Option<String> {
-    let task = view.task(task)?;
+fn without_variables(view: &Snapshot, task: TaskId, text: &str) -> Option<String> {
+    // Most reports only have a word such as `started`.
+    let task = view.task(task).filter(|_| text.contains(' '))?;
     let spec = &view.service(task.service)?.spec;
     // A one-off task has the spec of another service.
     let fields = view.stack(spec.stack()?)?.variable_fields();
     let fields = Vec::from_iter(fields.filter(|it| it.service == spec.name || spec.is_one_off()));
     let revision = view.revision(task.service, task.revision).filter(|_| !fields.is_empty())?;
-    Some(hide_variable_fields(error, &*revision.spec, &fields))
+    Some(hide_variable_fields(text, &*revision.spec, &fields))
 }

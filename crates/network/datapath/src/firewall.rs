@@ -3,6 +3,7 @@
 //! Rules that belong to anyone else are never changed or removed.
 
 pub(crate) mod admission;
+mod advice;
 pub(crate) mod bans;
 pub(crate) mod blocked_ports;
 mod blockers;

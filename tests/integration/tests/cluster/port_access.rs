@@ -19,6 +19,13 @@ fn follow_advice(host: &Host, message: &str) {
     host.inside("sh", &["-ec", &commands.join("; ")]).unwrap().ok().unwrap();
 }
 
+/// Replaces the firewall with one chain, which accepts established connections.
+fn load_chain(host: &Host, place: &str, rules: &str) {
+    let chain = format!("type filter hook {place}; ct state established accept; {rules}");
+    nft(host, "add table inet wall; delete table inet wall");
+    nft(host, &format!("table inet wall {{ chain only {{ {chain}; }}; }}"));
+}
+
 #[test]
 fn a_list_changes_without_a_restart_and_holds_without_managers() {
     let lab = start(1, 1);
@@ -84,11 +91,6 @@ fn a_port_that_a_chain_on_its_way_drops_is_refused_even_with_a_list() {
     let lab = start(1, 0);
     let host = lab.host(1);
     host.run("network create --subnet 172.29.0.0/24 own").unwrap();
-    let load = |place: &str, rules: &str| {
-        let chain = format!("type filter hook {place}; ct state established accept; {rules}");
-        nft(host, "add table inet wall; delete table inet wall");
-        nft(host, &format!("table inet wall {{ chain only {{ {chain}; }}; }}"));
-    };
     let late = "prerouting priority 0";
     let early = "prerouting priority -150";
     let to_own = "iif eth0 ip daddr 172.29.0.0/24 drop";
@@ -101,11 +103,9 @@ fn a_port_that_a_chain_on_its_way_drops_is_refused_even_with_a_list() {
         (late, only_ssh, "run"),
         (early, only_ssh, "run"),
         (early, only_ssh, "service create -l shoal.port-allow=anyone"),
-        ("forward priority 0", "iif eth0 drop", "run"),
-        ("forward priority 0", "iif eth0 drop; drop", "service create"),
     ];
     for (port, (place, rules, command)) in (8080..).zip(cases) {
-        load(place, rules);
+        load_chain(host, place, rules);
         let command = format!("{command} -d -p {port}:80 {IMAGE}");
         let refusal = host.attempt(&command).unwrap().failure().expect(&command);
         assert!(!refusal.contains("port-allow"), "{refusal}");
@@ -114,29 +114,50 @@ fn a_port_that_a_chain_on_its_way_drops_is_refused_even_with_a_list() {
         await_reach(&lab, host.port_v4(port), true);
     }
 
-    // Shoal opens a default drop by itself, and can't tell whom a named set admits.
+    // Only ports that go to that subnet are closed.
+    load_chain(host, late, to_own);
+    host.run(&format!("run -d -p 8088:80 {IMAGE}")).unwrap();
+    await_reach(&lab, host.port_v4(8088), true);
+    let status = eventually("the problem", LONG, || {
+        Ok(Some(host.attempt("status")?.out).filter(|it| it.contains("8080/tcp of container")))
+    });
+    assert!(!status.unwrap().contains("port-allow"));
+}
+
+#[test]
+fn no_advice_lifts_a_ban_and_only_a_certain_drop_is_refused() {
+    let lab = start(1, 0);
+    let host = lab.host(1);
+    let early = "prerouting priority -150";
     let client = lab.client().port_v4(0).ip();
-    load("forward priority 0", "drop");
+    let ban = format!("ip saddr {client} drop");
+    let refusal =
+        || host.attempt(&format!("run -d -p 8089:80 {IMAGE}")).unwrap().failure().unwrap();
+    for place in ["forward priority 0", early] {
+        load_chain(host, place, &format!("{ban}; iif eth0 drop"));
+        assert!(refusal().contains("just before the rule that drops it, in chain only"), "{place}");
+    }
+    load_chain(host, "input priority 0; policy drop", &ban);
+    follow_advice(host, &refusal());
+    host.run(&format!("run -d -p 8089:80 {IMAGE}")).unwrap();
+    assert!(lab.client().whoami(host.port_v4(8089)).is_err());
+
+    // Shoal opens a default drop by itself, and can't tell whom a named set admits.
+    load_chain(host, "forward priority 0", "drop");
     let set = format!("set office {{ type ipv4_addr; elements = {{ {client} }}; }}");
     let chain = format!("type filter hook {early}; ip saddr @office accept; iif eth0 drop");
     nft(host, &format!("table inet wall {{ {set}; chain early {{ {chain}; }}; }}"));
     host.run(&format!("run -d -p 8090:80 {IMAGE}")).unwrap();
     await_reach(&lab, host.port_v4(8090), true);
 
-    // The kernel doesn't pick from the range of the mesh.
-    load("input priority 0", "tcp dport 30000-32767 accept; iif eth0 drop");
-    let refusal = host.attempt(&format!("run -d -p 80 {IMAGE}")).unwrap().failure().unwrap();
-    assert!(refusal.contains("publish a fixed port"), "{refusal}");
+    // Only the first service gets the port that is open.
+    load_chain(host, "input priority 0", "tcp dport 30000 accept; iif eth0 drop");
     host.run(&format!("service create -d -p 80 {IMAGE}")).unwrap();
-
-    // Only ports that go to that subnet are closed.
-    load(late, to_own);
-    host.run(&format!("run -d -p 8091:80 {IMAGE}")).unwrap();
-    await_reach(&lab, host.port_v4(8091), true);
-    let status = eventually("the problem", LONG, || {
-        Ok(Some(host.attempt("status")?.out).filter(|it| it.contains("8080/tcp of container")))
-    });
-    assert!(!status.unwrap().contains("port-allow"));
+    eventually("its port", SHORT, || Ok(host.run("service ls")?.contains(":30000->"))).unwrap();
+    for command in ["run", "service create"] {
+        let refusal = host.attempt(&format!("{command} -d -p 80 {IMAGE}")).unwrap().failure();
+        assert!(refusal.unwrap().contains("publish a fixed port"));
+    }
 }
 
 #[test]

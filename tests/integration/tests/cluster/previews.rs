@@ -56,7 +56,8 @@ fn a_dry_run_names_the_effects_and_changes_nothing() {
 
     let rolled_back = ["environment (MODE)", "secret shop_key", "version 1", "tasks are replaced"];
     let data = ["volume shop_data: Kept", "anonymous volume at /a in shop_postgres: Retained"];
-    let removed = ["- service shop_postgres", "stops serving shop.test", data[0], data[1]];
+    let removed =
+        ["- service shop_postgres", "stops serving shop.test", "- stack shop", data[0], data[1]];
     let stays = ["secret shop_key stays", "outside", "- network shop_default"];
     for (command, expected) in [
         ("service rollback shop_postgres", &rolled_back[..]),
@@ -88,7 +89,11 @@ fn a_dry_run_names_the_effects_and_changes_nothing() {
     );
     assert!(!run(host, "network ls").contains("shop_default"));
     run(host, "service rm outside");
-    assert_has(&host.attempt("stack rm --dry-run shop").unwrap(), &["- secret", "- stack shop"]);
+    assert_has(&host.attempt("stack rm --dry-run shop").unwrap(), &["- secret shop_key"]);
+
+    stack(&lab, "deploy -d", "", "").ok().unwrap();
+    let preview = run(host, "stack rm --dry-run shop");
+    assert!(preview.contains("- stack shop") && preview.contains("- network"), "{preview}");
 }
 
 #[test]
@@ -104,6 +109,11 @@ fn only_the_fields_from_a_variable_are_hidden_in_differences_and_errors() {
         eventually(line, LONG, || Ok(host.attempt(line)?.out.contains("server --key"))).unwrap();
         assert_has(&host.attempt(line).unwrap(), &["server --key ${KEY}"]);
     }
+
+    let check = "healthcheck: {test: [CMD, 'check ${KEY}'], interval: 100ms, retries: 1}";
+    assert_has(&stack(&lab, "deploy", check, ""), &["check ${KEY}"]);
+    assert_has(&host.attempt("explain shop").unwrap(), &[]);
+    stack(&lab, "deploy -d", fields, "").ok().unwrap();
 
     // The running spec has the old value, which neither the files nor the variables have now.
     env("rotated-key");

@@ -9,6 +9,7 @@ use manager::ClusterRequest;
 use node_network::FirewallQuery;
 use state::Snapshot;
 use types::labels::{HTTP_CLIENTS, IMPORT_PORTS, PORT_ALLOW};
+use types::limits::{MESH_PORT_MAX, MESH_PORT_MIN};
 use types::port_access::{self, ANYONE, Audience, ClosedPort, PRIVATE_SOURCES, is_list_label};
 use types::{
     Constraint, ErrorCode, Fault, Feature, NetworkId, Node, NodeId, PortSpec, PublishMode, Service,
@@ -217,13 +218,23 @@ async fn ask_firewalls(
     spec: &ServiceSpec,
     ports: &[&PortSpec],
 ) -> Result<Responses, Fault> {
+    let mut picked = BTreeSet::from_iter(spec.ports().iter().map(|it| (it.protocol, it.published)));
+    let mut pick = |protocol| {
+        let is_free = |number: &u16| cluster.view.mesh_port(protocol, *number).is_none();
+        let next = cluster.view.cluster().and_then(|it| it.next_ports.get(&protocol)).copied();
+        let next = next.unwrap_or_default().clamp(MESH_PORT_MIN, MESH_PORT_MAX);
+        let mut free = (next..=MESH_PORT_MAX).chain(MESH_PORT_MIN..next).filter(is_free);
+        free.find(|number| picked.insert((protocol, *number)))
+    };
     let query = |port: &&PortSpec| FirewallQuery {
         protocol: port.protocol,
         published: port.published,
         target: port.target,
         host: port.host.clone(),
         follows_firewall: follows_firewall(&cluster.view, spec, port),
-        is_ingress: port.mode == PublishMode::Ingress,
+        picked: (port.published == 0 && port.mode == PublishMode::Ingress)
+            .then(|| pick(port.protocol))
+            .flatten(),
     };
     let list = serde_json::json!(Vec::from_iter(ports.iter().map(query)));
     let path = format!("/shoal/node/firewall?ports={}", percent_encode(&list.to_string()));

@@ -59,6 +59,8 @@ pub struct StackFiles {
     /// The stack's present version.
     pub version: u64,
     pub source: StackSource,
+    /// The deploy's ID, which stays the same when it finishes.
+    pub deploy: String,
     pub deployed_by: String,
     pub is_finished: bool,
     pub is_modified: bool,

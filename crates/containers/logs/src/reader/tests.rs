@@ -94,6 +94,13 @@ fn a_search_finds_a_long_line_as_a_whole() {
         writer.push(OutputStream::Stdout, text.as_bytes(), 11 * MILLI);
     }
     assert!(read(&path, &grep("needle")).concat() == line);
+
+    let line = format!("HEAD{}\n", "c".repeat(40_000));
+    writer.push(OutputStream::Stdout, line.as_bytes(), 12 * MILLI);
+    for tail in [1, 2] {
+        let found = read(&path, &LogOptions { tail: Some(tail), ..grep("HEAD") });
+        assert!(found.concat() == line, "--tail {tail}");
+    }
 }
 
 #[test]

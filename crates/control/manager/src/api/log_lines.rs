@@ -13,10 +13,12 @@ use super::logs::{LogItem, LogStream, TaskLine};
 
 /// Bytes of a line that are kept back; Docker's own readers take a line of any length.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
+/// A node cuts a long line into chunks of 16 KiB, so a much shorter one ends its line. That is how
+/// the last words of a task without a newline keep their place.
+const CHUNK_BYTES_MIN: usize = 8 * 1024;
 /// The limit for all partial lines together, since many tasks may write long ones.
 const ALL_BYTES_MAX: usize = 16 * LINE_BYTES_MAX;
-/// The chunks of a line arrive together. Anything still unfinished after this long, such as a
-/// prompt, is passed on.
+/// The chunks of a line arrive together. Anything still unfinished after this long is passed on.
 const PARTIAL_LINE_WAIT: Millis = Millis::from_secs(1);
 
 /// Returns the stream with each line reassembled.
@@ -76,6 +78,7 @@ impl LineJoiner {
             self.flush();
         }
         let key = (piece.task, piece.stderr);
+        let is_last = piece.data.len() < CHUNK_BYTES_MIN || piece.data.ends_with(b"\n");
         let line = match self.open.remove(&key) {
             None => piece,
             Some(mut line) => {
@@ -84,7 +87,7 @@ impl LineJoiner {
                 line
             }
         };
-        if line.data.last() == Some(&b'\n') || line.data.len() >= LINE_BYTES_MAX {
+        if is_last || line.data.len() >= LINE_BYTES_MAX {
             self.ready.push_back(line);
         } else {
             self.bytes += line.data.len();
@@ -129,21 +132,18 @@ mod tests {
     #[test]
     fn interleaved_chunks_are_joined_per_line() {
         let mut joined = LineJoiner::default();
-        for (task, data) in [(1, "long "), (2, "short\n"), (1, "line "), (1, "ends\n"), (2, "ask?")]
-        {
+        let long = "x".repeat(16 * 1024);
+        for (task, data) in [(1, &*long), (2, "short\n"), (2, "dying"), (1, "ends\n"), (3, &long)] {
             joined.add(piece(task, data), Millis(5));
         }
         let texts = |joined: &mut LineJoiner| -> Vec<String> {
             let ready = std::mem::take(&mut joined.ready).into_iter();
             ready.map(|line| String::from_utf8(line.data.to_vec()).unwrap()).collect()
         };
-        assert_eq!(texts(&mut joined), ["short\n", "long line ends\n"]);
+        assert_eq!(texts(&mut joined), ["short\n", "dying", &format!("{long}ends\n")]);
         assert_eq!(joined.since, Some(Millis(5)));
         joined.flush();
-        assert_eq!(
-            (texts(&mut joined), joined.since, joined.bytes),
-            (vec!["ask?".into()], None, 0)
-        );
+        assert_eq!((texts(&mut joined), joined.since, joined.bytes), (vec![long], None, 0));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use docker_api::object::{PlannedAction, PlannedChange, Preview};
 use orchestrator::stack_history::describe_versions;
 use state::{Change, Snapshot};
-use types::{RecordKind, Service, describe_runtime_changes};
+use types::{MountKind, RecordKind, Service, describe_runtime_changes};
 
 use super::ClusterRequest;
 
@@ -23,6 +23,17 @@ impl ClusterRequest {
         let writes = state.writes.iter().flatten();
         let changes = writes.filter_map(|change| describe_write(&self.view, change)).collect();
         let mut preview = Preview { changes, warnings: Vec::new() };
+
+        // A stack's record also goes with its last service.
+        for stack in self.view.stacks().filter(|it| state.view.stack(&it.name).is_none()) {
+            let effects = vec!["its stored files, values and history are deleted".to_owned()];
+            preview.changes.push(PlannedChange::new(
+                PlannedAction::Remove,
+                "stack",
+                &stack.name,
+                effects,
+            ));
+        }
 
         // A shared secret or config also updates the services of other stacks.
         let mut has_unseen = false;
@@ -65,8 +76,11 @@ fn describe_write(view: &Snapshot, change: &Change) -> Option<PlannedChange> {
     Some(match change {
         Change::RemoveService(id) => {
             let spec = &view.service(*id)?.spec;
-            let mut change =
-                removed("service", &spec.name, &["its tasks stop, and its versions are deleted"]);
+            let mut change = removed(
+                "service",
+                &spec.name,
+                &["its tasks stop, and you lose its versions and its logs"],
+            );
             let routes = spec.web(view.label_dialect()).unwrap_or_default().routes;
             let hosts = std::collections::BTreeSet::from_iter(routes.iter().map(|it| &it.host));
             change.differences.extend(hosts.iter().map(|host| format!("it stops serving {host}")));
@@ -86,9 +100,6 @@ fn describe_write(view: &Snapshot, change: &Change) -> Option<PlannedChange> {
         Change::RemoveNetwork(id) => removed("network", &view.network(*id)?.spec.name, &[]),
         Change::RemoveNode(id) => {
             removed("node", &view.node_name(*id), &["to come back, its host has to join again"])
-        }
-        Change::RemoveRecord((RecordKind::Stack, name)) => {
-            removed("stack", name, &["its stored files, values and history are deleted"])
         }
         Change::RemoveRecord((RecordKind::GitFollow, name)) => {
             let effects = vec!["it stops following Git".to_owned()];
@@ -119,6 +130,11 @@ fn describe_update(
     effects.extend(describe_runtime_changes(&old.spec, &new.spec));
     if old.revision != new.revision && !new.spec.mode.is_job() && !new.spec.is_stopped() {
         effects.push("its tasks are replaced".to_owned());
+        let mounts = old.spec.task.container.mounts.iter();
+        let anonymous = mounts.filter(|it| it.kind == MountKind::Volume && it.source.is_empty());
+        effects.extend(
+            anonymous.map(|it| format!("they leave the anonymous volume at {}", it.target)),
+        );
     }
 
     if !effects.is_empty() {

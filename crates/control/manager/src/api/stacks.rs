@@ -83,6 +83,7 @@ impl ClusterRequest {
         Ok(StackFiles {
             version: record.version,
             source: Arc::unwrap_or_clone(deploy.source),
+            deploy: deploy.id,
             deployed_by: deploy.caller,
             is_finished: deploy.is_finished,
             is_modified: record.is_modified,

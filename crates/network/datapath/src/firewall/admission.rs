@@ -16,7 +16,7 @@ use ipnet::IpNet;
 use linux_net::netns::enter;
 use linux_net::nft::evaluate::{Link, Packet, Request, Residue};
 use linux_net::nft::expression::{ESTABLISHED, Family, NEW};
-use linux_net::nft::ruleset::{Fork, Ruleset};
+use linux_net::nft::ruleset::{Fork, Passage, Ruleset};
 use linux_net::nft::table::{BaseChain, NftSocket};
 use linux_net::nft::{INET, hook};
 use netplan::{
@@ -84,12 +84,24 @@ pub(super) struct InputPassage<'a> {
     forks: Vec<Fork>,
 }
 
-/// An input chain that keeps some sources out.
+/// A chain that keeps some sources out.
 pub(super) struct Closer<'a> {
     pub(super) table: &'a Ruleset,
     pub(super) chain: &'a BaseChain,
     /// The chain with the rule that drops them, unless the policy does.
     pub(super) dropped_in: Option<String>,
+    /// The chain's policy drops the last of them.
+    pub(super) is_policy: bool,
+    /// Rules before that last drop keep out particular clients.
+    pub(super) has_bans: bool,
+}
+
+impl<'a> Closer<'a> {
+    pub(super) fn new(table: &'a Ruleset, chain: &'a BaseChain, passage: &Passage) -> Self {
+        let is_policy = chain.drops && !passage.undecided.is_empty();
+        let has_bans = !passage.forks.is_empty() || passage.drops > usize::from(!is_policy);
+        Self { table, chain, dropped_in: passage.dropped_in.clone(), is_policy, has_bans }
+    }
 }
 
 type Entrances = Option<Arc<[Entrance]>>;
@@ -382,10 +394,10 @@ impl FirewallView {
                 }
             }
             if !chain.drops {
-                passage.accepted.extend(passage.undecided);
+                passage.accepted.extend(std::mem::take(&mut passage.undecided));
             }
             if passage.accepted != sources {
-                closer = Some(Closer { table, chain, dropped_in: passage.dropped_in });
+                closer = Some(Closer::new(table, chain, &passage));
             }
             sources = passage.accepted;
 

@@ -6,15 +6,12 @@
 use std::net::IpAddr;
 
 use linux_net::nft::evaluate::{Link, Request};
-use linux_net::nft::ruleset::Ruleset;
+use linux_net::nft::hook;
 use linux_net::nft::table::BaseChain;
-use linux_net::nft::{INET, V6_ONLY, hook};
 use types::PortProtocol;
 
-use super::admission::{Door, FirewallView, all_sources, is_forward};
+use super::admission::{Closer, Door, FirewallView, all_sources, is_forward};
 use super::iptables_legacy::LEGACY_PREFIX;
-
-const IPTABLES_TABLES: [&str; 5] = ["raw", "mangle", "nat", "filter", "security"];
 
 /// Where the host forwards a published port's packets to.
 pub(super) struct Backend {
@@ -30,7 +27,7 @@ impl FirewallView {
         door: &Door,
         (protocol, port): (PortProtocol, u16),
         backend: &Backend,
-    ) -> Vec<&BaseChain> {
+    ) -> Vec<Closer<'_>> {
         let called =
             Request { destination: Some(door.address), ..door.request(protocol, port, port) };
         let mut translated =
@@ -39,7 +36,8 @@ impl FirewallView {
         let mut routed = translated.clone();
         routed.packet.output = Some(backend.link.clone());
 
-        let blocks = |(table, chain): &(&Ruleset, &BaseChain)| {
+        let on_the_way = |chain: &BaseChain| chain.hook == hook::PREROUTING || is_forward(chain);
+        let blockers = self.chains(on_the_way, door).filter_map(|(table, chain)| {
             let request = match chain {
                 _ if chain.is_before_dnat() => &called,
                 _ if chain.is_after_dnat => &translated,
@@ -52,51 +50,9 @@ impl FirewallView {
                 true => passage.has_catch_all || !passage.undecided.is_empty(),
                 false => !chain.drops && !passage.undecided.is_empty(),
             };
-            passage.accepted.is_empty() && !passage.may_spare && !passes_default
-        };
-        let on_the_way = |chain: &BaseChain| chain.hook == hook::PREROUTING || is_forward(chain);
-        self.chains(on_the_way, door).filter(blocks).map(|(_, chain)| chain).collect()
-    }
-}
-
-/// Returns the command that lets a port's packets pass one of these chains on their way to `link`.
-/// After the translation it doesn't name the port, because such a rule would override the input
-/// rules too.
-pub(super) fn unblock_command(
-    chain: &BaseChain,
-    (protocol, port): (PortProtocol, u16),
-    link: &str,
-) -> String {
-    if chain.is_before_dnat() {
-        allow_command(chain, protocol, port)
-    } else if chain.is_after_dnat {
-        insert_command(chain, "ct status dnat", "-m conntrack --ctstate DNAT")
-    } else {
-        // Without the link, this would also open the ports of Docker.
-        insert_command(chain, &format!("oifname {link}"), &format!("-o {link}"))
-    }
-}
-
-pub(super) fn allow_command(chain: &BaseChain, protocol: PortProtocol, port: u16) -> String {
-    let name = protocol.name();
-    insert_command(chain, &format!("{name} dport {port}"), &format!("-p {name} --dport {port}"))
-}
-
-/// iptables refuses to list a table of its own in which `nft` has added a rule.
-fn insert_command(chain: &BaseChain, for_nft: &str, for_iptables: &str) -> String {
-    let BaseChain { family, table, name, .. } = chain;
-    let tool = if *family == V6_ONLY { "ip6tables" } else { "iptables" };
-    let rule = format!("-I {name} {for_iptables} -j ACCEPT");
-    let is_of_iptables = *family != INET
-        && IPTABLES_TABLES.contains(&table.as_str())
-        && !name.contains(char::is_lowercase);
-
-    match (table.strip_prefix(LEGACY_PREFIX), *family) {
-        (Some(table), _) => format!("{tool}-legacy -t {table} {rule}"),
-        _ if is_of_iptables && table == "filter" => format!("{tool} {rule}"),
-        _ if is_of_iptables => format!("{tool} -t {table} {rule}"),
-        (None, INET) => format!("nft insert rule inet {table} {name} {for_nft} accept"),
-        (None, V6_ONLY) => format!("nft insert rule ip6 {table} {name} {for_nft} accept"),
-        (None, _) => format!("nft insert rule ip {table} {name} {for_nft} accept"),
+            let blocks = passage.accepted.is_empty() && !passage.may_spare && !passes_default;
+            blocks.then(|| Closer::new(table, chain, &passage))
+        });
+        blockers.collect()
     }
 }

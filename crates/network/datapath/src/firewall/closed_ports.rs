@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use linux_net::netns::enter;
 use linux_net::nft::evaluate::Link;
-use linux_net::nft::table::BaseChain;
 use linux_net::sysctl;
 use netplan::{
     Entrance, HostFirewall, HostPortPlan, LocalContainer, LocalLink, NetworkPlanner, Publication,
@@ -17,14 +16,9 @@ use types::PortProtocol;
 use types::port_access::{Audience, ClosedBy, ClosedPort, PortKey};
 
 use super::admission::{Closer, Door, FirewallView, is_most};
-use super::blockers::{Backend, allow_command, unblock_command};
-use super::host_firewall::FIREWALLD;
-use crate::host::{FirewallKind, UFW_CHAIN};
+use super::blockers::Backend;
 use crate::state::DataPathState;
 use crate::{DataPath, DataPathError};
-
-/// The managers pick the lowest free port from here on.
-const FIRST_MESH_PORT: u16 = 30_000;
 
 /// A port that is about to be published.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,8 +30,8 @@ pub struct FirewallQuery {
     /// An address, an interface, or empty for all addresses.
     pub host: String,
     pub follows_firewall: bool,
-    /// It is a service's port on every node.
-    pub is_ingress: bool,
+    /// The number that the managers would pick, unless the kernel does.
+    pub picked: Option<u16>,
 }
 
 /// The way that a published port's packets take through the host.
@@ -52,7 +46,7 @@ struct PortRoute<'a> {
 
 /// The blockers by the classes of a route's ports, its host and its bridge's link. A range can have
 /// thousands of ports.
-type KnownBlockers<'a> = BTreeMap<(PortProtocol, [u16; 2], String, String), Vec<&'a BaseChain>>;
+type KnownBlockers<'a> = BTreeMap<(PortProtocol, [u16; 2], String, String), Vec<Closer<'a>>>;
 
 /// How many of the other hosts the firewall admits to a port.
 enum Reach<'a> {
@@ -112,7 +106,7 @@ impl DataPathState {
             self.closure(route, entrances.filter(|_| query.follows_firewall), known)
         };
         let candidates = match published {
-            0 if query.is_ingress => &[FIRST_MESH_PORT],
+            0 if query.picked.is_some() => query.picked.as_slice(),
             0 => ephemeral_range,
             port => return closed(port),
         };
@@ -139,9 +133,7 @@ impl DataPathState {
             .entry((protocol, classes, route.host.to_owned(), link))
             .or_insert_with(|| self.blockers(view, route));
 
-        let unblock = |chain: &&BaseChain| {
-            format!("run `{}`", unblock_command(chain, route.port, &self.exit_of(route)))
-        };
+        let unblock = |it: &Closer<'_>| it.way_to_unblock(route.port, &self.exit_of(route));
         let mut fixes = Vec::from_iter(blockers.iter().map(unblock));
         if let Reach::Nobody(door) = view.reach(&self.planner, entrances, route.port, route.host) {
             fixes.push(view.way_to_open(door, protocol, port));
@@ -157,7 +149,7 @@ impl DataPathState {
     }
 
     /// Returns the blockers at one of a port's doors, if every door has some.
-    fn blockers<'a>(&self, view: &'a FirewallView, route: PortRoute<'_>) -> Vec<&'a BaseChain> {
+    fn blockers<'a>(&self, view: &'a FirewallView, route: PortRoute<'_>) -> Vec<Closer<'a>> {
         let is_bound = bound_doors(&self.planner, route.port, route.host);
         let mut doors = Vec::from_iter(view.doors.iter().filter(|door| is_bound(door)));
         if doors.iter().any(|door| door.address.is_ipv4()) {
@@ -280,36 +272,14 @@ impl FirewallView {
     fn way_to_open(&self, door: &Door, protocol: PortProtocol, port: u16) -> String {
         if let (_, Some(chain)) = self.entrance(door, protocol, port, port) {
             return format!(
-                "move the ban that Shoal can't apply from chain {chain} to a prerouting chain \
-                 with priority raw"
+                "replace the ban that Shoal can't apply from chain {chain} with one that tests no \
+                 mark, in a prerouting chain with priority raw"
             );
         }
 
-        // These front ends add their rules behind an explicit drop, where they have no effect.
-        let is_explicit = |name: &&String| {
-            name.ends_with("-user-input") || name.ends_with("_deny") || name.ends_with("_pre")
-        };
         match self.through_input(door, protocol, port).closer {
-            Some(ref closer) if let Some(name) = closer.dropped_in.as_ref().filter(is_explicit) => {
-                format!("remove the rule that denies it (chain {name}), and allow it")
-            }
-            Some(closer) => format!("run `{}`", command(&closer, protocol, port)),
+            Some(closer) => closer.way_to_allow(protocol, port),
             None => "allow it in the firewall".to_owned(),
         }
-    }
-}
-
-/// Returns the command that opens the port, in the language of whoever manages the chain.
-fn command(closer: &Closer<'_>, protocol: PortProtocol, port: u16) -> String {
-    let Closer { table, chain, dropped_in } = closer;
-    let zone = dropped_in.as_ref().and_then(|name| name.strip_prefix("filter_IN_"));
-    let has_ufw = [UFW_CHAIN, "ufw6-before-input"].iter().any(|name| table.has_rules_in(name));
-    if chain.table == FIREWALLD {
-        let zone = zone.map(|zone| format!("--zone={zone} ")).unwrap_or_default();
-        FirewallKind::Firewalld.allow_command(protocol, &[port]).replace("--add", &(zone + "--add"))
-    } else if has_ufw {
-        FirewallKind::Ufw.allow_command(protocol, &[port])
-    } else {
-        allow_command(chain, protocol, port)
     }
 }

@@ -254,8 +254,8 @@ impl DataPathState {
             for link in links.iter().filter(is_blocked) {
                 all.push(format!(
                     "{}: published ports and outbound container traffic are blocked; to allow \
-                     them, run `{tool} -I FORWARD -i {link} -j ACCEPT` and the same command \
-                     with -o",
+                     them, accept `-i {link}` and `-o {link}` after its other rules, but before \
+                     any final drop",
                     head(Chain::Forward)
                 ));
             }

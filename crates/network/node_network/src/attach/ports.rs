@@ -67,7 +67,7 @@ impl NetworkAttacher {
             |&PortRequest { protocol, first, target, host, .. }: &PortRequest| FirewallQuery {
                 protocol,
                 published: first,
-                is_ingress: false,
+                picked: None,
                 target,
                 host: host.map(|host| host.to_string()).unwrap_or_default(),
                 follows_firewall: wanted

@@ -7,7 +7,7 @@ use docker_api::object::Created;
 use docker_api::{ApiRequest, ApiResult, WARNING_HEADER};
 use futures::future::BoxFuture;
 use manager::ClusterRequest;
-use types::{ErrorCode, Fault};
+use types::{ErrorCode, Fault, Labels};
 
 use crate::token_access::stack_of;
 
@@ -40,6 +40,14 @@ where
 pub(crate) async fn remove_stack(mut trial: ClusterRequest, request: ApiRequest) -> ApiResult {
     let stack = request.parameter.as_str();
     let view = trial.view.clone();
+    let is_its = |labels: &Labels| stack_of(labels) == Some(stack);
+    let files = Vec::from_iter(view.secrets_and_configs().filter(|it| is_its(&it.spec.labels)));
+    let networks = Vec::from_iter(view.networks().filter(|it| is_its(&it.spec.labels)));
+    let has_record = view.stack(stack).is_some() || view.git_follow(stack).is_some();
+    if !has_record && view.services_of_stack(stack).count() + files.len() + networks.len() == 0 {
+        return Err(Fault::new(ErrorCode::NotFound, format!("nothing found in stack: {stack}")));
+    }
+
     if view.git_follow(stack).is_some() {
         trial.next_dry_step().unfollow_git(stack).await?;
     }
@@ -51,19 +59,16 @@ pub(crate) async fn remove_stack(mut trial: ClusterRequest, request: ApiRequest)
             |fault: Fault| format!("{kind} {name} stays, so the command will fail: {fault}");
         warnings.extend(result.err().map(stays));
     };
-    for file in view.secrets_and_configs().filter(|it| stack_of(&it.spec.labels) == Some(stack)) {
+    for file in files {
         let result = trial.next_dry_step().remove_secret_or_config(file.id).await;
         note(file.kind.name(), &file.spec.name, result);
     }
-    for network in view.networks().filter(|it| stack_of(&it.spec.labels) == Some(stack)) {
+    for network in networks {
         note("network", &network.spec.name, trial.next_dry_step().remove_network(network.id).await);
     }
 
-    if warnings.is_empty() && view.stack(stack).is_some() {
-        trial.next_dry_step().remove_stack_record(stack).await?;
-    }
-    if warnings.is_empty() && trial.preview().changes.is_empty() {
-        return Err(Fault::new(ErrorCode::NotFound, format!("nothing found in stack: {stack}")));
+    if warnings.is_empty() && trial.next_dry_step().view.stack(stack).is_some() {
+        trial.remove_stack_record(stack).await?;
     }
     Ok(docker_api::json(&Created { id: String::new(), warnings: Some(warnings) }))
 }

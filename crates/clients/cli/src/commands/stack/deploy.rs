@@ -116,6 +116,9 @@ fn planned_changes(plan: &DeployPlan, options: &PlanOptions) -> Vec<PlannedChang
         }
     }
 
+    for change in plan.services.iter().filter(|it| it.is_retried()) {
+        eprintln!("WARNING: a deploy would retry the paused update of {}", change.spec.name);
+    }
     warn_of_orphans(plan, options);
     let removed = if options.prune { &plan.orphans[..] } else { &[] };
     changes.extend(removed.iter().map(|name| service(PlannedAction::Remove, name, Vec::new())));

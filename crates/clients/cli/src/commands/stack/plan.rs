@@ -95,10 +95,15 @@ impl ServiceChange {
     }
 
     /// Deploying the same spec again retries a paused update, and its pre-deploy command.
+    pub(super) fn is_retried(&self) -> bool {
+        let state = self.old.as_ref().and_then(update_state);
+        self.differences.is_empty() && state.is_some_and(UpdateState::is_paused)
+    }
+
     pub(super) fn is_changed(&self) -> bool {
         self.old.as_ref().is_none_or(|old| {
             !self.differences.is_empty()
-                || update_state(old).is_some_and(UpdateState::is_paused)
+                || self.is_retried()
                 || starts_creating_sources(old, &self.spec)
         })
     }

@@ -31,11 +31,16 @@ impl Evaluator<'_> {
                 port.map(|port| (read_u16(info, 0)..=read_u16(info, 2)).contains(&Some(port)))
             }
             (b"multiport", 1) => port.and_then(|port| lists_port(info, port)),
-            (b"conntrack", 2 | 3) if is_request => {
-                has_state(info, if self.packet.translated { state | STATE_DNAT } else { state })
+            (b"conntrack", 2 | 3) if let Some(request) = self.request => {
+                let state = if self.packet.translated { state | STATE_DNAT } else { state };
+                // Revision 2 stores ports in another way.
+                let port = (number(data, 2) == Some(3)).then_some(request.called_port);
+                matches_connection(info, state, port)
             }
             // A forwarded packet can also match the state `DNAT`.
-            (b"conntrack", 2 | 3) if state == NEW => has_state(info, state).filter(|holds| *holds),
+            (b"conntrack", 2 | 3) if state == NEW => {
+                matches_connection(info, state, None).filter(|holds| *holds)
+            }
             (b"state", _) if is_request => read_u32(info, 0).map(|states| states & state != 0),
             (b"addrtype", 1) => matches_local(info).filter(|_| self.is_for_host()),
             (b"mark" | b"connmark", 1) if is_request => {
@@ -120,14 +125,24 @@ pub(super) fn verdict_of_target(name: &[u8]) -> Verdict {
 /// `XT_CONNTRACK_STATE_DNAT`.
 const STATE_DNAT: u32 = 1 << 7;
 
-/// Evaluates an `xt_conntrack_mtinfo2` for this state; `None` if it has more than states.
-fn has_state(info: &[u8], state: u32) -> Option<bool> {
+/// Evaluates an `xt_conntrack_mtinfo3` for a client's packet. Returns `None` if it tests more than
+/// the state, the direction and the called port.
+fn matches_connection(info: &[u8], state: u32, called_port: Option<u16>) -> Option<bool> {
     const STATE: u16 = 1;
+    const CALLED_PORT: u16 = 1 << 9;
+    const DIRECTION: u16 = 1 << 12;
     const STATE_ALIAS: u16 = 1 << 13;
-    let [flags, inverted, states] =
-        [146, 148, 150].map(|at| read_u16(info, at).unwrap_or_default());
-    let holds = (u32::from(states) & state != 0) == (inverted & STATE == 0);
-    (flags & !STATE_ALIAS == STATE).then_some(holds)
+    let [first, flags, inverted, states, last] =
+        [140, 146, 148, 150, 156].map(|at| read_u16(info, at).unwrap_or_default());
+    let known = STATE | STATE_ALIAS | called_port.map_or(0, |_| CALLED_PORT | DIRECTION);
+
+    let tests = [
+        (STATE, u32::from(states) & state != 0),
+        (CALLED_PORT, called_port.is_some_and(|port| (first..=last).contains(&port))),
+        (DIRECTION, true),
+    ];
+    let passes = |(flag, holds): (u16, bool)| flags & flag == 0 || holds == (inverted & flag == 0);
+    (flags & !known == 0).then(|| tests.into_iter().all(passes))
 }
 
 /// Evaluates an `xt_addrtype_info_v1` for a local destination; `None` if it is about the source.
