@@ -188,7 +188,7 @@ async function followGit({ admin: page, deployer, viewer }) {
   await confirm(page, 'stack sync news', /The command failed/);
   await see(page, 'Rejected commit');
   await inspect(page, 'git-rejected');
-  await see(deployer, 'imag');
+  await see(deployer, 'unknown field services.app.imag');
   await see(viewer, /only callers who may change the whole stack/i);
 }
 
