@@ -39,7 +39,7 @@ export const breakCheckout = () => shoal('service update -d --env-add DATABASE=d
 
 export const button = (scope, name) => scope.getByRole('button', { name, exact: true });
 export const link = (scope, name) => scope.getByRole('link', { name, exact: true }).first();
-export const see = (scope, text) => scope.getByText(text).first().waitFor();
+export const see = (scope, text) => scope.getByText(text).filter({ visible: true }).first().waitFor();
 export const screenshot = (page, name) => page.screenshot({ path: `${root}target/test-logs/page/${name}.png`, fullPage: true, caret: 'initial' });
 
 export async function settled(page) {

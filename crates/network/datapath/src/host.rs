@@ -51,7 +51,7 @@ impl FirewallKind {
             Self::Firewalld => format!("--add-port={port}/{protocol}"),
             Self::Ufw => format!("ufw allow {port}/{protocol}"),
             Self::IptablesLegacy => {
-                format!("iptables-legacy -I INPUT -p {protocol} --dport {port} -j ACCEPT")
+                format!("iptables-legacy -A INPUT -p {protocol} --dport {port} -j ACCEPT")
             }
         };
         let parts: Vec<String> = ports.iter().map(part).collect();
@@ -60,7 +60,9 @@ impl FirewallKind {
             Self::Firewalld => {
                 format!("firewall-cmd --permanent {} && firewall-cmd --reload", parts.join(" "))
             }
-            Self::Ufw | Self::IptablesLegacy => parts.join(" && "),
+            Self::Ufw => parts.join(" && "),
+            // At the start of the chain, the rules would override its bans.
+            Self::IptablesLegacy => parts.join(" && ") + " # move them above any final drop",
         }
     }
 }

@@ -12,11 +12,13 @@ fn start(managers: usize, workers: usize) -> Lab {
     lab
 }
 
-/// Runs the commands that a message has between backticks.
+/// Runs the commands that a message has between backticks. `N` is the last rule that drops.
 fn follow_advice(host: &Host, message: &str) {
     let commands = Vec::from_iter(message.split('`').filter(|part| part.starts_with("nft ")));
     assert!(!commands.is_empty(), "{message}");
-    host.inside("sh", &["-ec", &commands.join("; ")]).unwrap().ok().unwrap();
+    let last_drop = "$(nft -a list table inet wall | awk '/ drop #/ { n = $NF } END { print n }')";
+    let script = commands.join("; ").replace("handle N", &format!("handle {last_drop}"));
+    host.inside("sh", &["-ec", &script]).unwrap().ok().unwrap();
 }
 
 /// Replaces the firewall with one chain, which accepts established connections.
@@ -130,17 +132,38 @@ fn no_advice_lifts_a_ban_and_only_a_certain_drop_is_refused() {
     let host = lab.host(1);
     let early = "prerouting priority -150";
     let client = lab.client().port_v4(0).ip();
-    let ban = format!("ip saddr {client} drop");
-    let refusal =
-        || host.attempt(&format!("run -d -p 8089:80 {IMAGE}")).unwrap().failure().unwrap();
-    for place in ["forward priority 0", early] {
-        load_chain(host, place, &format!("{ban}; iif eth0 drop"));
-        assert!(refusal().contains("just before the rule that drops it, in chain only"), "{place}");
+    let cases = [
+        ("input priority 0; policy drop", ""),
+        ("input priority 0", "; iif eth0 drop"),
+        ("forward priority 0", "; iif eth0 drop"),
+        (early, "; iif eth0 drop"),
+        ("prerouting priority 0", "; iif eth0 fib daddr type != local drop"),
+    ];
+    for (port, (place, last_rule)) in (8070..).zip(cases) {
+        // As with fail2ban, the chain of bans is empty at first.
+        let chain = format!("type filter hook {place}; ct state established accept; jump bans");
+        nft(host, "add table inet wall; delete table inet wall");
+        let chains = format!("chain bans {{ }}; chain only {{ {chain}{last_rule}; }}");
+        nft(host, &format!("table inet wall {{ {chains}; }}"));
+        let run = format!("run -d -p {port}:80 {IMAGE}");
+        follow_advice(host, &host.attempt(&run).unwrap().failure().expect(place));
+        host.run(&run).unwrap();
+        await_reach(&lab, host.port_v4(port), true);
+        nft(host, &format!("add rule inet wall bans ip saddr {client} drop"));
+        await_reach(&lab, host.port_v4(port), false);
     }
-    load_chain(host, "input priority 0; policy drop", &ban);
-    follow_advice(host, &refusal());
-    host.run(&format!("run -d -p 8089:80 {IMAGE}")).unwrap();
-    assert!(lab.client().whoami(host.port_v4(8089)).is_err());
+
+    // The advice names every chain, and a port that is only left open over IPv6 is refused.
+    let chain = "type filter hook input priority 10; policy drop; ct state established accept";
+    nft(host, &format!("table ip second {{ chain only {{ {chain}; }}; }}"));
+    for (port, rule) in [(8088, "tcp dport 8088 accept"), (8089, "iif lo accept")] {
+        load_chain(host, "input priority 0; policy drop", rule);
+        let run = format!("run -d -p {port}:80 {IMAGE}");
+        follow_advice(host, &host.attempt(&run).unwrap().failure().expect(rule));
+        host.run(&run).unwrap();
+        await_reach(&lab, host.port_v4(port), true);
+    }
+    nft(host, "delete table ip second");
 
     // Shoal opens a default drop by itself, and can't tell whom a named set admits.
     load_chain(host, "forward priority 0", "drop");

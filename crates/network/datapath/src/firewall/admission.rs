@@ -92,15 +92,12 @@ pub(super) struct Closer<'a> {
     pub(super) dropped_in: Option<String>,
     /// The chain's policy drops the last of them.
     pub(super) is_policy: bool,
-    /// Rules before that last drop keep out particular clients.
-    pub(super) has_bans: bool,
 }
 
 impl<'a> Closer<'a> {
     pub(super) fn new(table: &'a Ruleset, chain: &'a BaseChain, passage: &Passage) -> Self {
         let is_policy = chain.drops && !passage.undecided.is_empty();
-        let has_bans = !passage.forks.is_empty() || passage.drops > usize::from(!is_policy);
-        Self { table, chain, dropped_in: passage.dropped_in.clone(), is_policy, has_bans }
+        Self { table, chain, dropped_in: passage.dropped_in.clone(), is_policy }
     }
 }
 
@@ -365,6 +362,24 @@ impl FirewallView {
         port: u16,
     ) -> InputPassage<'_> {
         self.follow_input(door, protocol, port, NEW)
+    }
+
+    /// Returns the input chains that each close the port to everybody.
+    pub(super) fn closers(
+        &self,
+        door: &Door,
+        protocol: PortProtocol,
+        port: u16,
+    ) -> Vec<Closer<'_>> {
+        let request =
+            Request { destination: Some(door.address), ..door.request(protocol, port, port) };
+        let closers = self.chains(is_input, door).filter_map(|(table, chain)| {
+            let passage = table.pass(&chain.name, &request, all_sources(door.address));
+            let closes =
+                passage.accepted.is_empty() && (chain.drops || passage.undecided.is_empty());
+            closes.then(|| Closer::new(table, chain, &passage))
+        });
+        closers.collect()
     }
 
     fn follow_input(

@@ -1,7 +1,7 @@
 //! Says how to let a port through a chain that drops it, in the language of whoever manages that.
 //!
-//! Following the advice must not lift a ban. For example, if a chain bans an address and then drops
-//! by its policy, the new rule goes to its end and not to its start.
+//! Following the advice must not lift a ban, nor one that is added later. For example, fail2ban's
+//! chain is at the start of `INPUT` even while it is empty, so a new rule never goes there.
 
 use linux_net::nft::table::BaseChain;
 use linux_net::nft::{INET, V6_ONLY};
@@ -14,16 +14,17 @@ use crate::host::{FirewallKind, UFW_CHAIN};
 
 const IPTABLES_TABLES: [&str; 5] = ["raw", "mangle", "nat", "filter", "security"];
 
-#[derive(Clone, Copy)]
-enum Position {
-    First,
-    Last,
-}
-
 /// What a rule matches, for each of the two tools.
 struct Test {
     nft: String,
     iptables: String,
+}
+
+impl Test {
+    fn port(protocol: PortProtocol, port: u16) -> Self {
+        let name = protocol.name();
+        Self { nft: format!("{name} dport {port}"), iptables: format!("-p {name} --dport {port}") }
+    }
 }
 
 impl Closer<'_> {
@@ -45,7 +46,7 @@ impl Closer<'_> {
         } else if [UFW_CHAIN, "ufw6-before-input"].iter().any(|it| self.table.has_rules_in(it)) {
             FirewallKind::Ufw.allow_command(protocol, &[port])
         } else {
-            return self.way_to_accept(protocol, port);
+            return self.way_to_accept(&[Test::port(protocol, port)]);
         };
         format!("run `{command}`")
     }
@@ -57,74 +58,62 @@ impl Closer<'_> {
         (protocol, port): (PortProtocol, u16),
         link: &str,
     ) -> String {
-        let command = |position, nft: String, iptables: String| {
-            accept_command(self.chain, position, &Test { nft, iptables })
+        let on_link = |nft: &str, iptables: &str| Test {
+            nft: format!("{nft} {link}"),
+            iptables: format!("{iptables} {link}"),
         };
         if self.chain.is_before_dnat() {
-            self.way_to_accept(protocol, port)
+            self.way_to_accept(&[Test::port(protocol, port)])
         } else if self.chain.is_after_dnat {
-            // Its bans still apply, since it counts as an input chain.
             let iptables = "-m conntrack --ctstate DNAT".to_owned();
-            format!("run `{}`", command(Position::First, "ct status dnat".to_owned(), iptables))
+            self.way_to_accept(&[Test { nft: "ct status dnat".to_owned(), iptables }])
         } else if self.is_policy {
-            let [requests, replies] =
-                [("oifname", "-o"), ("iifname", "-i")].map(|(nft, iptables)| {
-                    command(Position::Last, format!("{nft} {link}"), format!("{iptables} {link}"))
-                });
-            format!("run `{requests}; {replies}`")
+            self.way_to_accept(&[on_link("oifname", "-o"), on_link("iifname", "-i")])
         } else {
-            self.way_past_rule()
+            self.way_to_accept(&[on_link("oifname", "-o")])
         }
     }
 
-    fn way_to_accept(&self, protocol: PortProtocol, port: u16) -> String {
-        let position = match (self.has_bans, self.is_policy) {
-            (false, _) => Position::First,
-            (true, true) => Position::Last,
-            (true, false) => return self.way_past_rule(),
-        };
-        let name = protocol.name();
-        let test = Test {
-            nft: format!("{name} dport {port}"),
-            iptables: format!("-p {name} --dport {port}"),
-        };
-        format!("run `{}`", accept_command(self.chain, position, &test))
-    }
+    /// Only the administrator can tell a ban from other rules, and a rule's number changes whenever
+    /// one is added. So the command leaves the number open.
+    fn way_to_accept(&self, tests: &[Test]) -> String {
+        let commands = Vec::from_iter(tests.iter().map(|test| self.accept_command(test)));
+        let commands = commands.join("; ");
+        if self.is_policy {
+            return format!("run `{commands}`");
+        }
 
-    fn way_past_rule(&self) -> String {
         // A chain of iptables-legacy goes by its offset.
-        let name = self.dropped_in.as_ref().filter(|name| name.parse::<usize>().is_err());
-        let place = name.map_or_else(
-            || format!("below chain {}", self.chain.name),
-            |it| format!("in chain {it}"),
-        );
+        let is_other = |name: &&String| **name != self.chain.name && name.parse::<usize>().is_err();
+        let place = self.dropped_in.as_ref().filter(is_other);
+        let place = place.map(|name| format!(" via chain {name}")).unwrap_or_default();
         format!(
-            "accept it just before the rule that drops it, {place} of table {}",
-            self.chain.table
+            "run `{commands}` (N is the rule that drops it{place}; first move any bans above N)"
         )
     }
-}
 
-/// iptables refuses to list a table of its own in which `nft` has added a rule.
-fn accept_command(chain: &BaseChain, position: Position, test: &Test) -> String {
-    let BaseChain { family, table, name, .. } = chain;
-    let (verb, option) = match position {
-        Position::First => ("insert", "-I"),
-        Position::Last => ("add", "-A"),
-    };
-    let (nft_family, tool) = match *family {
-        INET => ("inet", None),
-        V6_ONLY => ("ip6", Some("ip6tables")),
-        _ => ("ip", Some("iptables")),
-    };
+    /// iptables refuses to list a table of its own in which `nft` has added a rule.
+    fn accept_command(&self, test: &Test) -> String {
+        let BaseChain { family, table, name, .. } = self.chain;
+        let (nft_family, tool) = match *family {
+            INET => ("inet", None),
+            V6_ONLY => ("ip6", Some("ip6tables")),
+            _ => ("ip", Some("iptables")),
+        };
+        let chain = format!("{nft_family} {table} {name}");
+        let (nft_place, place) = match self.is_policy {
+            true => (format!("add rule {chain}"), format!("-A {name}")),
+            false => (format!("insert rule {chain} handle N"), format!("-I {name} N")),
+        };
 
-    let rule = format!("{option} {name} {} -j ACCEPT", test.iptables);
-    let is_of_iptables =
-        IPTABLES_TABLES.contains(&table.as_str()) && !name.contains(char::is_lowercase);
-    match (tool, table.strip_prefix(LEGACY_PREFIX)) {
-        (Some(tool), Some(table)) => format!("{tool}-legacy -t {table} {rule}"),
-        (Some(tool), None) if is_of_iptables && table == "filter" => format!("{tool} {rule}"),
-        (Some(tool), None) if is_of_iptables => format!("{tool} -t {table} {rule}"),
-        _ => format!("nft {verb} rule {nft_family} {table} {name} {} accept", test.nft),
+        let rule = format!("{place} {} -j ACCEPT", test.iptables);
+        let is_of_iptables =
+            IPTABLES_TABLES.contains(&table.as_str()) && !name.contains(char::is_lowercase);
+        match (tool, table.strip_prefix(LEGACY_PREFIX)) {
+            (Some(tool), Some(table)) => format!("{tool}-legacy -t {table} {rule}"),
+            (Some(tool), None) if is_of_iptables && table == "filter" => format!("{tool} {rule}"),
+            (Some(tool), None) if is_of_iptables => format!("{tool} -t {table} {rule}"),
+            _ => format!("nft {nft_place} {} accept", test.nft),
+        }
     }
 }

@@ -1,15 +1,16 @@
 //! Reports the published ports that the host's firewall closes, and those that bypass it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use linux_net::netns::enter;
 use linux_net::nft::evaluate::Link;
+use linux_net::nft::{V4_ONLY, V6_ONLY};
 use linux_net::sysctl;
 use netplan::{
-    Entrance, HostFirewall, HostPortPlan, LocalContainer, LocalLink, NetworkPlanner, Publication,
-    serves_family,
+    AddressSet, Entrance, HostFirewall, HostPortPlan, LocalContainer, LocalLink, NetworkPlanner,
+    Publication, serves_family,
 };
 use serde::{Deserialize, Serialize};
 use types::PortProtocol;
@@ -251,7 +252,16 @@ impl FirewallView {
         let mut doors = Vec::from_iter(doors.filter(|(door, _)| is_bound(door)));
 
         // Many hosts have rules only for IPv4. A port that these close counts as closed.
-        if self.only_filters_v4(protocol) {
+        let is_closed_by_v4_table = |(door, sources): &(&Door, &Arc<AddressSet>)| {
+            let is_v4_table = |closer: &Closer<'_>| closer.chain.family == V4_ONLY;
+            let is_alone = |all: Vec<Closer<'_>>| !all.is_empty() && all.iter().all(is_v4_table);
+            door.address.is_ipv4()
+                && sources.is_empty()
+                && is_alone(self.closers(door, protocol, port))
+        };
+        if self.only_filters_v4(protocol)
+            || doors.iter().any(is_closed_by_v4_table) && !self.has_closed_v6_table(protocol)
+        {
             doors.retain(|(door, _)| door.address.is_ipv4());
         }
 
@@ -269,6 +279,12 @@ impl FirewallView {
         any_port.iter().all(|it| it.address.is_ipv4() || is_most(&it.sources, it.address))
     }
 
+    fn has_closed_v6_table(&self, protocol: PortProtocol) -> bool {
+        let doors = self.doors.iter().filter(|door| door.address.is_ipv6());
+        let mut closers = doors.flat_map(|door| self.closers(door, protocol, 0));
+        closers.any(|closer| closer.chain.family == V6_ONLY)
+    }
+
     fn way_to_open(&self, door: &Door, protocol: PortProtocol, port: u16) -> String {
         if let (_, Some(chain)) = self.entrance(door, protocol, port, port) {
             return format!(
@@ -277,9 +293,13 @@ impl FirewallView {
             );
         }
 
-        match self.through_input(door, protocol, port).closer {
-            Some(closer) => closer.way_to_allow(protocol, port),
-            None => "allow it in the firewall".to_owned(),
+        let mut closers = self.closers(door, protocol, port);
+        if closers.is_empty() {
+            // Each chain admits some sources, but none passes them all.
+            closers.extend(self.through_input(door, protocol, port).closer);
         }
+        let ways = BTreeSet::from_iter(closers.iter().map(|it| it.way_to_allow(protocol, port)));
+        let ways = ways.into_iter().reduce(|all, way| format!("{all} and {way}"));
+        ways.unwrap_or_else(|| "allow it in the firewall".to_owned())
     }
 }

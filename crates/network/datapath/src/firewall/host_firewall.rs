@@ -265,8 +265,8 @@ impl DataPathState {
             let closed = ports.iter().filter(|port| !table.allows_udp_port(**port));
             all.extend(closed.map(|port| {
                 format!(
-                    "{}: the data path is blocked; to allow it, run `{tool} -I INPUT -p udp \
-                     --dport {port} -j ACCEPT`",
+                    "{}: the data path is blocked; to allow it, run `{tool} -A INPUT -p udp \
+                     --dport {port} -j ACCEPT`, and move that rule above any final drop",
                     head(Chain::Input)
                 )
             }));

@@ -317,7 +317,7 @@ fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
 
 #[test]
 fn a_prerouting_chain_that_drops_translated_packets_is_reported() {
-    const FIX: &str = "nft insert rule inet wall late ct status dnat accept";
+    const FIX: &str = "nft insert rule inet wall late handle N ct status dnat accept";
     in_lab(2, async move |lab| {
         let _web = published(lab).await;
         set_list(lab, None).await;
@@ -334,7 +334,7 @@ fn a_prerouting_chain_that_drops_translated_packets_is_reported() {
             let problem = condition(host, ConditionCode::PortDropped).await;
             assert!(problem.contains(FIX), "{test}: {problem}");
 
-            run_in(&host.namespace, FIX);
+            run_in(&host.namespace, &FIX.replace("handle N", "index 0"));
             host.path.repair().await.unwrap();
             assert_reach(lab, [true; 4], test);
             assert_eq!(condition(host, ConditionCode::PortDropped).await, "");
@@ -411,7 +411,7 @@ fn common_firewalls_close_a_new_port_and_the_report_has_their_command() {
             FIREWALLD,
             "`firewall-cmd --permanent --zone=public --add-port=8080/tcp && firewall-cmd --reload`",
         ),
-        (IPTABLES, "`iptables -I INPUT -p tcp --dport 8080 -j ACCEPT`"),
+        (IPTABLES, "`iptables -I INPUT N -p tcp --dport 8080 -j ACCEPT`"),
         (DOCKER, ""),
     ] {
         in_lab(2, async move |lab| {

@@ -24,8 +24,6 @@ pub struct Passage {
     pub undecided: AddressSet,
     /// The last chain in which a rule has dropped some.
     pub dropped_in: Option<String>,
-    /// How many rules have dropped some.
-    pub drops: usize,
     pub forks: Vec<Fork>,
     pub sets_mark: bool,
     /// A rule that can't be evaluated may let some of the dropped sources through.
@@ -130,7 +128,6 @@ impl Ruleset {
                 left = without(left, &gone);
                 left.extend(returned);
                 passage.dropped_in = done.dropped_in.or(passage.dropped_in);
-                passage.drops += done.drops;
                 passage.accepted.extend(done.accepted);
                 passage.undecided.extend(done.undecided);
             }
@@ -153,7 +150,7 @@ impl Ruleset {
             Verdict::Accept => Passage { accepted: sources.clone(), ..Passage::default() },
             Verdict::Return => Passage { undecided: sources.clone(), ..Passage::default() },
             Verdict::Drop => {
-                Passage { dropped_in: Some(from.chain.to_owned()), drops: 1, ..Passage::default() }
+                Passage { dropped_in: Some(from.chain.to_owned()), ..Passage::default() }
             }
             Verdict::Jump(chain) | Verdict::Goto(chain) => {
                 self.walk(Place { chain, rule: 0, depth: from.depth + 1 }, request, sources.clone())
