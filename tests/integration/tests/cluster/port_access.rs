@@ -153,6 +153,17 @@ fn no_advice_lifts_a_ban_and_only_a_certain_drop_is_refused() {
         await_reach(&lab, host.port_v4(port), false);
     }
 
+    // As in `DOCKER-USER`, the ban and the drop are in a chain of their own. Other ports stay closed.
+    load_chain(host, "forward priority 0", "counter");
+    nft(host, "table inet wall { chain user { iif eth0 drop; }; chain only { jump user; }; }");
+    let run = format!("run -d -p 8079:80 {IMAGE}");
+    follow_advice(host, &host.attempt(&run).unwrap().failure().unwrap());
+    host.run(&run).unwrap();
+    await_reach(&lab, host.port_v4(8079), true);
+    await_reach(&lab, host.port_v4(8070), false);
+    nft(host, &format!("insert rule inet wall user ip saddr {client} drop"));
+    await_reach(&lab, host.port_v4(8079), false);
+
     // The advice names every chain, and a port that is only left open over IPv6 is refused.
     let chain = "type filter hook input priority 10; policy drop; ct state established accept";
     nft(host, &format!("table ip second {{ chain only {{ {chain}; }}; }}"));

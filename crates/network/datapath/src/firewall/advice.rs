@@ -51,50 +51,57 @@ impl Closer<'_> {
         format!("run `{command}`")
     }
 
-    /// For a chain that the packets pass on their way to `link`. After the translation the rule
-    /// doesn't name the port, because such a rule would override the input rules too.
+    /// For a chain that the packets pass on their way to `link`. The rule opens no other port. A
+    /// forward rule names the link, because it would otherwise override the input rules too.
     pub(super) fn way_to_unblock(
         &self,
         (protocol, port): (PortProtocol, u16),
         link: &str,
     ) -> String {
-        let on_link = |nft: &str, iptables: &str| Test {
-            nft: format!("{nft} {link}"),
-            iptables: format!("{iptables} {link}"),
+        let name = protocol.name();
+        let called = |nft: &str, iptables: &str| Test {
+            nft: format!("{nft} meta l4proto {name} ct original proto-dst {port}"),
+            iptables: format!("-p {name} -m conntrack --ctorigdstport {port} {iptables}"),
         };
+        let requests = called(&format!("oifname {link}"), &format!("-o {link}"));
         if self.chain.is_before_dnat() {
             self.way_to_accept(&[Test::port(protocol, port)])
         } else if self.chain.is_after_dnat {
-            let iptables = "-m conntrack --ctstate DNAT".to_owned();
-            self.way_to_accept(&[Test { nft: "ct status dnat".to_owned(), iptables }])
+            self.way_to_accept(&[called("ct status dnat", "--ctstate DNAT")])
         } else if self.is_policy {
-            self.way_to_accept(&[on_link("oifname", "-o"), on_link("iifname", "-i")])
+            let replies = called(&format!("iifname {link}"), &format!("-i {link}"));
+            self.way_to_accept(&[requests, replies])
         } else {
-            self.way_to_accept(&[on_link("oifname", "-o")])
+            self.way_to_accept(&[requests])
         }
     }
 
     /// Only the administrator can tell a ban from other rules, and a rule's number changes whenever
     /// one is added. So the command leaves the number open.
     fn way_to_accept(&self, tests: &[Test]) -> String {
-        let commands = Vec::from_iter(tests.iter().map(|test| self.accept_command(test)));
+        // A user's chain of iptables-legacy goes by its offset.
+        let is_named = |name: &&str| name.parse::<usize>().is_err();
+        let name = match self.dropped_in.as_deref().filter(|_| !self.is_policy) {
+            Some(name) => Some(name).filter(is_named).unwrap_or("CHAIN"),
+            None => &self.chain.name,
+        };
+        let commands = Vec::from_iter(tests.iter().map(|test| self.accept_command(name, test)));
         let commands = commands.join("; ");
         if self.is_policy {
             return format!("run `{commands}`");
         }
 
-        // A chain of iptables-legacy goes by its offset.
-        let is_other = |name: &&String| **name != self.chain.name && name.parse::<usize>().is_err();
-        let place = self.dropped_in.as_ref().filter(is_other);
-        let place = place.map(|name| format!(" via chain {name}")).unwrap_or_default();
-        format!(
-            "run `{commands}` (N is the rule that drops it{place}; first move any bans above N)"
-        )
+        // A ban may share a chain that logs and drops.
+        let jump = match name == self.chain.name {
+            true => String::new(),
+            false => format!(" or jump to {name}"),
+        };
+        format!("run `{commands}` (rule N of {name} drops it; no ban may follow that rule{jump})")
     }
 
     /// iptables refuses to list a table of its own in which `nft` has added a rule.
-    fn accept_command(&self, test: &Test) -> String {
-        let BaseChain { family, table, name, .. } = self.chain;
+    fn accept_command(&self, name: &str, test: &Test) -> String {
+        let BaseChain { family, table, name: base, .. } = self.chain;
         let (nft_family, tool) = match *family {
             INET => ("inet", None),
             V6_ONLY => ("ip6", Some("ip6tables")),
@@ -108,7 +115,7 @@ impl Closer<'_> {
 
         let rule = format!("{place} {} -j ACCEPT", test.iptables);
         let is_of_iptables =
-            IPTABLES_TABLES.contains(&table.as_str()) && !name.contains(char::is_lowercase);
+            IPTABLES_TABLES.contains(&table.as_str()) && !base.contains(char::is_lowercase);
         match (tool, table.strip_prefix(LEGACY_PREFIX)) {
             (Some(tool), Some(table)) => format!("{tool}-legacy -t {table} {rule}"),
             (Some(tool), None) if is_of_iptables && table == "filter" => format!("{tool} {rule}"),

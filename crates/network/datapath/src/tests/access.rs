@@ -317,7 +317,10 @@ fn the_kernel_applies_a_ban_that_cannot_be_evaluated() {
 
 #[test]
 fn a_prerouting_chain_that_drops_translated_packets_is_reported() {
-    const FIX: &str = "nft insert rule inet wall late handle N ct status dnat accept";
+    let fixes = ["tcp", "udp"].map(|protocol| {
+        let test = format!("ct status dnat meta l4proto {protocol} ct original proto-dst 8080");
+        format!("nft insert rule inet wall late handle N {test} accept")
+    });
     in_lab(2, async move |lab| {
         let _web = published(lab).await;
         set_list(lab, None).await;
@@ -332,9 +335,11 @@ fn a_prerouting_chain_that_drops_translated_packets_is_reported() {
             host.path.repair().await.unwrap();
             assert_reach(lab, expected, test);
             let problem = condition(host, ConditionCode::PortDropped).await;
-            assert!(problem.contains(FIX), "{test}: {problem}");
+            assert!(fixes.iter().any(|fix| problem.contains(fix)), "{test}: {problem}");
 
-            run_in(&host.namespace, &FIX.replace("handle N", "index 0"));
+            for fix in &fixes {
+                run_in(&host.namespace, &fix.replace("handle N", "index 0"));
+            }
             host.path.repair().await.unwrap();
             assert_reach(lab, [true; 4], test);
             assert_eq!(condition(host, ConditionCode::PortDropped).await, "");
