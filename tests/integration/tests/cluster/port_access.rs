@@ -153,7 +153,7 @@ fn no_advice_lifts_a_ban_and_only_a_certain_drop_is_refused() {
         await_reach(&lab, host.port_v4(port), false);
     }
 
-    // As in `DOCKER-USER`, the ban and the drop are in a chain of their own. Other ports stay closed.
+    // As in `DOCKER-USER`, the ban and the drop share a chain. Other ports stay closed.
     load_chain(host, "forward priority 0", "counter");
     nft(host, "table inet wall { chain user { iif eth0 drop; }; chain only { jump user; }; }");
     let run = format!("run -d -p 8079:80 {IMAGE}");
