@@ -164,6 +164,20 @@ fn no_advice_lifts_a_ban_and_only_a_certain_drop_is_refused() {
     nft(host, &format!("insert rule inet wall user ip saddr {client} drop"));
     await_reach(&lab, host.port_v4(8079), false);
 
+    // A default drop only limits a port that its chain names.
+    let for_another = "ip saddr 192.0.2.7 meta l4proto tcp ct original proto-dst 8079 accept";
+    load_chain(host, "forward priority 0; policy drop", for_another);
+    await_reach(&lab, host.port_v4(8070), true);
+    await_reach(&lab, host.port_v4(8079), false);
+    nft(
+        host,
+        &format!(
+            "add rule inet wall only {}",
+            for_another.replace("192.0.2.7", &client.to_string())
+        ),
+    );
+    await_reach(&lab, host.port_v4(8079), true);
+
     // The advice names every chain, and a port that is only left open over IPv6 is refused.
     let chain = "type filter hook input priority 10; policy drop; ct state established accept";
     nft(host, &format!("table ip second {{ chain only {{ {chain}; }}; }}"));

@@ -313,6 +313,9 @@ impl FirewallView {
         forwarded: u16,
     ) -> (Entrance, Option<String>) {
         let InputPassage { mut sources, forks, .. } = self.through_input(door, protocol, port);
+        for limit in self.forward_limits(door, protocol, port, forwarded) {
+            sources = &sources & &limit;
+        }
         // A rule about the payload can only match a later packet.
         let later = self.follow_input(door, protocol, port, ESTABLISHED).forks;
         let forks = [(NEW, forks), (ESTABLISHED, later)].into_iter();
@@ -442,16 +445,42 @@ impl FirewallView {
     ) -> AddressSet {
         let mut sources = AddressSet::new();
         for (table, chain) in self.chains(is_forward, door) {
-            let accepted = |port: u16, forwarded: u16| {
-                let mut request = door.request(protocol, port, forwarded);
-                request.packet.translated = true;
-                table.pass(&chain.name, &request, all_sources(door.address)).accepted
-            };
+            let accepted =
+                |port, forwarded| door.forward(table, chain, (protocol, port), forwarded).accepted;
             if !is_most(&accepted(0, 0), door.address) {
                 sources.extend(accepted(port, forwarded));
             }
         }
         sources
+    }
+
+    /// Docker makes the forward chain drop by default, so that alone closes nothing. But if such a
+    /// chain names a port, and the input rules leave every port open, it says who may connect. For
+    /// example, `-P FORWARD DROP` with `-s 10.0.0.0/8 -p tcp --dport 5432 -j ACCEPT` admits only
+    /// that subnet.
+    fn forward_limits(
+        &self,
+        door: &Door,
+        protocol: PortProtocol,
+        port: u16,
+        forwarded: u16,
+    ) -> impl Iterator<Item = AddressSet> {
+        self.chains(is_forward, door).filter_map(move |(table, chain)| {
+            let own = |door: &Door| door.forward(table, chain, (protocol, port), forwarded);
+            let names_port = |door: &Door| {
+                let others = door.forward(table, chain, (protocol, 0), 0).accepted;
+                !without(own(door).accepted, &others).is_empty()
+            };
+            let sees = |other: &&Door| {
+                other.is_front && [INET, Family::of(other.address).number()].contains(&chain.family)
+            };
+
+            let passage = own(door);
+            let is_limit = (chain.drops || passage.has_catch_all)
+                && self.doors.iter().filter(sees).any(names_port)
+                && is_most(&self.through_input(door, protocol, 0).sources, door.address);
+            is_limit.then_some(passage.accepted)
+        })
     }
 
     pub(super) fn chains(
@@ -476,6 +505,18 @@ pub(super) fn is_forward(chain: &BaseChain) -> bool {
 }
 
 impl Door {
+    fn forward(
+        &self,
+        table: &Ruleset,
+        chain: &BaseChain,
+        (protocol, port): (PortProtocol, u16),
+        forwarded: u16,
+    ) -> Passage {
+        let mut request = self.request(protocol, port, forwarded);
+        request.packet.translated = true;
+        table.pass(&chain.name, &request, all_sources(self.address))
+    }
+
     pub(super) fn request(&self, protocol: PortProtocol, called_port: u16, port: u16) -> Request {
         let packet = Packet {
             family: Family::of(self.address),

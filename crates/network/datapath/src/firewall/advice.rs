@@ -94,9 +94,12 @@ impl Closer<'_> {
         // A ban may share a chain that logs and drops.
         let jump = match name == self.chain.name {
             true => String::new(),
-            false => format!(" or jump to {name}"),
+            false => format!(" or use {name} as its target"),
         };
-        format!("run `{commands}` (rule N of {name} drops it; no ban may follow that rule{jump})")
+        format!(
+            "run `{commands}` (N is the number or handle of the rule in {name} that drops it; no \
+             ban may follow that rule{jump})"
+        )
     }
 
     /// iptables refuses to list a table of its own in which `nft` has added a rule.
