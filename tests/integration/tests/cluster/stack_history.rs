@@ -196,6 +196,8 @@ fn a_deploy_stores_the_inputs_that_it_used_and_a_shell_never_reuses_them() {
         "Directory": dir,
         "Variables": {"PASSWORD": "hunter2"},
         "Files": {"app.env": "A=1"},
+        "Fields": [],
+        "DeployedFields": [],
     });
     assert_eq!(get_json(host, "/shoal/stacks/shop/inputs").unwrap(), stored);
     assert!(!host.run("stack config --json shop").unwrap().contains("hunter2"));
